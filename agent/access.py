@@ -59,7 +59,7 @@ class TokenCheck:
         """Load the ACL status stored by the previous agent process."""
         self._acl_enabled = await self._state.access_control()
 
-    async def hear(self, on: bool) -> None:
+    async def set_enabled(self, on: bool) -> None:
         """Record whether the cluster has ACLs enabled. Raises OSError if that cannot be stored."""
         if on == self._acl_enabled:
             return

@@ -90,6 +90,35 @@ CHECKS_ALLOWED = "service_checks.allow"
 ADDRESS_ATTRIBUTE = "unique.network.ip-address"
 
 
+class Overrides(msgspec.Struct, frozen=True, kw_only=True):
+    """Replacements for the parts that touch the host, as in the simulator. None selects the real one."""
+
+    state: LocalState | None = None
+    directories: TaskDirectories | None = None
+    credentials: Credentials | None = None
+    renderer: Renderer | None = None
+    connect_vault: Connect | None = None
+    csi_host: PluginHost | None = None
+    watchdogs: Watchdogs | None = None
+
+
+class Extensions(msgspec.Struct, frozen=True, kw_only=True):
+    """What the daemon connects to a client.
+
+    servers: updated with addresses from heartbeats. more_hooks: run after the standard hooks. inside: see agent/services/probes.py.
+    """
+
+    servers: ServerList | None = None
+    more_hooks: HookOrder | None = None
+    devices: Devices | None = None
+    inside: Callable[[str], str] = lambda _: ""
+    local_addresses: Callable[[], list[str]] = list
+    observers: Sequence[TaskObserver] = ()
+    before_removal: Callable[[Allocation, int], Awaitable[None]] | None = None
+    on_reply: Callable[[NodeReply], None] = lambda _: None
+    vault_listeners: Callable[[], VaultListeners] | None = None
+
+
 class Agent:
     """A client. `run` serves until canceled; workloads keep running afterward unless configured otherwise."""
 
@@ -104,48 +133,30 @@ class Agent:
         task_logs: TaskLogs,
         clock: Clock,
         entropy: Entropy,
-        servers: ServerList | None = None,
-        state: LocalState | None = None,
-        directories: TaskDirectories | None = None,
-        credentials: Credentials | None = None,
-        more_hooks: HookOrder | None = None,
-        devices: Devices | None = None,
-        renderer: Renderer | None = None,
-        connect_vault: Connect | None = None,
-        csi_host: PluginHost | None = None,
-        inside: Callable[[str], str] = lambda _: "",
-        local_addresses: Callable[[], list[str]] = list,
-        observers: Sequence[TaskObserver] = (),
-        before_removal: Callable[[Allocation, int], Awaitable[None]] | None = None,
-        on_reply: Callable[[NodeReply], None] = lambda _: None,
-        watchdogs: Watchdogs | None = None,
-        vault_listeners: Callable[[], VaultListeners] | None = None,
+        extensions: Extensions | None = None,
+        overrides: Overrides | None = None,
     ) -> None:
-        """state, directories, credentials, renderer, connect_vault, csi_host, watchdogs: None uses the real ones; the simulator passes its own.
-
-        caller: connects to the servers. servers: updated with addresses from heartbeats. fingerprint: fingerprints
-        the host. more_hooks: run after the standard hooks. inside: see agent/services/probes.py. Raises OSError if
-        a directory is unusable.
-        """
+        """caller: connects to the servers. Raises OSError if a directory is unusable."""
+        extensions, overrides = extensions or Extensions(), overrides or Overrides()
         self.config = config
         self._caller = caller
         self._clock = clock
         self._entropy = entropy
         self._drivers = drivers
         self._host_stats = host_stats
-        self._on_reply = on_reply
+        self._on_reply = extensions.on_reply
         self.loaded = asyncio.Event()
         self._attributes_by_source: dict[str, dict[str, str]] = {}
         # A development agent's state is thrown away with it.
-        self._state = state or SQLiteState(
+        self._state = overrides.state or SQLiteState(
             Path(config.data_dir) / "client.db", fsync=not config.destroy_on_exit
         )
-        self._directories = directories or HostDirectories(Path(config.alloc_dir))
+        self._directories = overrides.directories or HostDirectories(Path(config.alloc_dir))
         self._identity = NodeIdentity(id="", secret="")
-        self._init_node(fingerprint, servers, local_addresses)
-        self._init_storage(csi_host)
-        self.devices = devices or Devices()
-        signed = credentials or ServerCredentials(
+        self._init_node(fingerprint, extensions.servers, extensions.local_addresses)
+        self._init_storage(overrides.csi_host)
+        self.devices = extensions.devices or Devices()
+        signed = overrides.credentials or ServerCredentials(
             caller,
             self._proof,
             self._directories,
@@ -154,11 +165,11 @@ class Agent:
             certificates=config.task_certificates,
             wait_s=config.credentials_wait_s,
         )
-        self._init_services(signed, inside)
-        self._init_templates(signed, renderer, connect_vault)
-        self._vault_listeners = vault_listeners
+        self._init_services(signed, extensions.inside)
+        self._init_templates(signed, overrides.renderer, overrides.connect_vault)
+        self._vault_listeners = extensions.vault_listeners
         hooks = self._standard_hooks(signed)
-        hooks = hooks if more_hooks is None else hooks.then(more_hooks)
+        hooks = hooks if extensions.more_hooks is None else hooks.then(extensions.more_hooks)
         self._events = NodeEvents(caller, self.credentials)
         orphans = self._orphan_sweep(hooks)
         context = RunnerContext(
@@ -175,10 +186,10 @@ class Agent:
             guard_volumes=partial(wait_for_stale_writers, orphans) if orphans else None,
             unhealthy_check=self.services.unhealthy,
             exhausted_check=self.services.exhausted,
-            observers=observers,
-            before_removal=before_removal,
+            observers=extensions.observers,
+            before_removal=extensions.before_removal,
             image_archive=self.images.archive,
-            watchdogs=watchdogs or self._host_watchdogs(),
+            watchdogs=overrides.watchdogs or self._host_watchdogs(),
         )
         self._init_allocations(context, orphans, task_logs)
 
@@ -243,7 +254,7 @@ class Agent:
             namespace_of=lambda alloc_id: self.sync.runners[alloc_id].alloc.namespace,
             enforce_sizes=self._enforce_sizes,
         )
-        publish = functools.partial(self.say, "volume backups")
+        publish = functools.partial(self.publish_attributes, "volume backups")
         self._backup_settings = BackupSettings(self._caller, self.credentials, publish)
         self._backups = BackupTasks(
             config.volume_backups or VolumeBackupsBlock(),
@@ -301,7 +312,7 @@ class Agent:
             entropy=self._entropy,
             poll_s=config.templates.vault_poll_s,
         )
-        self._vaults = TaskVaults(config.vault, sessions, self.say, connect_vault)
+        self._vaults = TaskVaults(config.vault, sessions, self.publish_attributes, connect_vault)
         self._templates = TemplateParts(
             vault=self._vaults.reader,
             has_builtin_vault=lambda task: bool(self._vaults.cluster_of(task).builtin),
@@ -422,7 +433,7 @@ class Agent:
             is_running=lambda alloc_id: (
                 self.holds(alloc_id) and not self.sync.runners[alloc_id].is_terminal
             ),
-            publish=lambda attributes: self.say("external consul", attributes),
+            publish=lambda attributes: self.publish_attributes("external consul", attributes),
         )
 
     # -- public interface --------------------------------------------------------------------------
@@ -452,7 +463,7 @@ class Agent:
         registry.register(csi.UNMOUNT, self.csi.mounts.release)
         registry.register(csi.EXPAND, self.csi.mounts.expand)
 
-    def say(self, part: str, attributes: dict[str, str]) -> None:
+    def publish_attributes(self, part: str, attributes: dict[str, str]) -> None:
         """Replace the node attributes published by a component that runs alongside the agent."""
         if self._attributes_by_source.get(part, {}) != attributes:
             self._attributes_by_source[part] = attributes
@@ -515,7 +526,7 @@ class Agent:
         await self.metadata.load()
         self.registration.identify(self._identity)
         await self.volumes.load()
-        await self.registration.look()
+        await self.registration.fingerprint_host()
         log.info("agent starting", node_id=self.node_id, name=self.config.name)
 
     async def _close(self) -> None:
@@ -589,7 +600,7 @@ class Agent:
         self._on_reply(reply)
         self._backup_settings.on_heartbeat(reply.settings_index)
         try:
-            await self.tokens.hear(reply.access_control)
+            await self.tokens.set_enabled(reply.access_control)
             await self.home.hear(reply.cluster_id)
         except OSError as error:
             # The next response reports it again.

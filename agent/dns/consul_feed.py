@@ -9,7 +9,7 @@ import msgspec
 
 from nomadpy.agent.dns.consul_directory import TOP
 from nomadpy.agent.proxy.controller.table_watcher import NAMES_WAIT_S, pause_s, tables
-from nomadpy.agent.proxy.host_names import Names
+from nomadpy.agent.proxy.instance_resolver import Names
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.network.addresses import destination_of
 from nomadpy.models.nodes.proxy import ConsulNames, ProxiedInstance, ProxiedService, unpack_consul

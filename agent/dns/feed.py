@@ -11,7 +11,7 @@ from nomadpy.agent.dns.consul_feed import ConsulFeed
 from nomadpy.agent.dns.settings import DnsSettings
 from nomadpy.agent.proxy.controller.local_allocations import Residents
 from nomadpy.agent.proxy.controller.table_watcher import NAMES_WAIT_S, pause_s, tables
-from nomadpy.agent.proxy.host_names import Names
+from nomadpy.agent.proxy.instance_resolver import Names
 from nomadpy.agent.proxy.messages import ListenerError, Status
 from nomadpy.agent.proxy.table import Table
 from nomadpy.agent.services.certificates import NodeProof

@@ -58,8 +58,8 @@ class SecretsHook(TaskHook):
             if secret.change_mode == MODE:
                 watched[secret.name] = items
         if subject.task.secrets:
-            from nomadpy.agent.hooks import saved_secrets
             from nomadpy.agent.hooks._secret_changes import remember
+            from nomadpy.agent.state import saved_secrets
 
             await remember(self._parts, subject, state, watched)
             await saved_secrets.save(self._parts, subject, state, values)
@@ -70,7 +70,7 @@ class SecretsHook(TaskHook):
         """See Hook."""
         if not state.saved:
             return Prepared()
-        from nomadpy.agent.hooks import saved_secrets
+        from nomadpy.agent.state import saved_secrets
 
         values = await saved_secrets.load(self._parts, subject, state)
         self._parts.secret_values[subject.alloc.id, subject.task.name] = values

@@ -14,7 +14,8 @@ from functools import partial
 from pathlib import Path
 
 from nomadpy.agent.images.blobs import RESERVED_BYTES, BlobStore
-from nomadpy.agent.volumes.backups.restic import BackupError, Repository
+from nomadpy.agent.volumes.backups.errors import BackupError
+from nomadpy.agent.volumes.backups.restic import Repository
 from nomadpy.models.calls.images import ImageBackupRequest, SyncResult
 from nomadpy.models.images import BACKUP_RENEWAL_NS, CHUNK_BYTES, Image, ImageKey
 from nomadpy.runtime import logs

@@ -135,7 +135,7 @@ class Registration:
         """Set the node's identity. Must be called first."""
         self._identity = identity
 
-    async def look(self) -> None:
+    async def fingerprint_host(self) -> None:
         """Fingerprint the host. Must be called once before `run`."""
         self._last_fingerprint = await self._fingerprint()
         self.refresh()
@@ -168,7 +168,7 @@ class Registration:
             timed_out = any(driver.health_description == PROBE_TIMED_OUT for driver in drivers)
             interval_s = min(_PROBE_RETRY_S, self._interval_s) if timed_out else self._interval_s
             await asyncio.sleep(interval_s * self._entropy.uniform(0.9, 1.1))
-            await self.look()
+            await self.fingerprint_host()
 
     async def _heartbeat_loop(self) -> None:
         backoff = Backoff(self._entropy)

@@ -15,8 +15,8 @@ import ssl
 from collections.abc import Callable
 
 from nomadpy.agent.proxy import peers
-from nomadpy.agent.proxy.hostnames import HANDSHAKE, MAX_BYTES, NoNameError, host_of
 from nomadpy.agent.proxy.relay import prepare
+from nomadpy.agent.proxy.requested_host import HANDSHAKE, MAX_BYTES, NoNameError, host_of
 from nomadpy.agent.proxy.services import Service, Surroundings
 from nomadpy.agent.proxy.table import Resident
 from nomadpy.pki.pem import load_certificate

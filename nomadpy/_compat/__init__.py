@@ -82,11 +82,21 @@ KEYWORDS = {
 }
 """For each current or former module, its functions' renamed parameters."""
 
+GROUPED = {
+    "agent.agent": {"Agent.__init__": {"extensions": "Extensions", "overrides": "Overrides"}}
+}
+"""For each module, its functions' struct parameters whose fields were parameters of their own."""
+
 MEMBERS = {
+    "agent.access": {"TokenCheck.hear": "set_enabled"},
+    "agent.agent": {"Agent.say": "publish_attributes"},
+    "agent.drivers.docker.image.images": {"Images.have": "ensure"},
+    "agent.node.registration": {"Registration.look": "fingerprint_host"},
     "chaos.history": {"Call.told": "describe"},
     "hcl.faults": {"DiagnosticError.fault": "problem", "HclError.faults": "problems"},
 }
 """For each current or former module, the current names of its classes' methods and attributes."""
+_EXTENDED = {*FORMER, *KEYWORDS, *GROUPED, *MEMBERS}
 
 
 class FormerNames:
@@ -104,7 +114,7 @@ class FormerNames:
             spec = None
         elif (spec := cls.find_current(name, path)) is None:
             spec = _load("modules").find_former_module(name)
-        elif key in FORMER or key in KEYWORDS or key in MEMBERS or key.startswith("api.routes."):
+        elif key in _EXTENDED or key.startswith("api.routes."):
             # Only these get a `__getattr__`, which slows down every attribute lookup on a module.
             _extend_after_loading(spec.loader)
         return spec
@@ -157,11 +167,17 @@ def keep_former_attributes(module: str) -> None:
 
 
 def adapt(former_name: str, module: "ModuleType") -> None:
-    """Apply KEYWORDS and MEMBERS to `module`. Its current names keep working."""
+    """Apply KEYWORDS, GROUPED and MEMBERS to `module`. Its current names keep working."""
     key = former_name.removeprefix("nomadpy.")
     for path, renamed in KEYWORDS.get(key, {}).items():
         owner, name = _locate(module, path)
         setattr(owner, name, _with_keywords(getattr(owner, name), renamed))
+    for path, groups in GROUPED.get(key, {}).items():
+        owner, name = _locate(module, path)
+        for parameter, struct in groups.items():
+            setattr(
+                owner, name, _ungrouped(getattr(owner, name), parameter, getattr(module, struct))
+            )
     for path, current in MEMBERS.get(key, {}).items():
         from operator import attrgetter
 
@@ -172,6 +188,20 @@ def adapt(former_name: str, module: "ModuleType") -> None:
 def _locate(module: "ModuleType", path: str) -> tuple[object, str]:
     owner, _, name = path.rpartition(".")
     return getattr(module, owner) if owner else module, name
+
+
+def _ungrouped(function: "Any", parameter: str, struct: "Any") -> object:
+    import functools
+    import inspect
+
+    @functools.wraps(function)
+    def call(*args: object, **keywords: object) -> object:
+        fields = {name: keywords.pop(name) for name in struct.__struct_fields__ if name in keywords}
+        return function(*args, **keywords, **({parameter: struct(**fields)} if fields else {}))
+
+    own, added = (inspect.signature(each).parameters.values() for each in (function, struct))
+    vars(call)["__signature__"] = inspect.Signature([*own, *added])
+    return call
 
 
 def _with_keywords(function: "Any", renamed: dict[str, str]) -> object:

@@ -128,11 +128,11 @@ async def test_tokens_are_required_until_a_server_reports_acls_disabled() -> Non
     assert tokens.required
     await tokens.load()
     assert not tokens.required
-    await tokens.hear(True)
+    await tokens.set_enabled(True)
     assert tokens.required
     # The setting survives a restart without servers.
     restarted = check(Servers(), enabled=False, state=state)
     await restarted.load()
     assert restarted.required
-    await restarted.hear(False)
+    await restarted.set_enabled(False)
     assert not restarted.required

@@ -231,7 +231,7 @@ class DockerDriver:
         """See MakesReady: pull or load the image."""
         _, config = await self._checked(task)
         await unpack_images(self._engine, self._images, task, config, preparing)
-        image = await self._images.have(task, config, preparing)
+        image = await self._images.ensure(task, config, preparing)
         self._images.keep_for_start(image.id)
         fetched = {"image": image.id, "warning": image.warning}
         return msgspec.structs.replace(task, fetched=fetched)
@@ -246,7 +246,7 @@ class DockerDriver:
         image = await self._images.take(fetched) if fetched else ""
         warning = task.fetched.get("warning", "")
         if not image:
-            acquired = await self._images.have(task, config, _FallbackPreparing())
+            acquired = await self._images.ensure(task, config, _FallbackPreparing())
             image, warning = acquired.id, acquired.warning
         try:
             started = await self._start(task, config, image)

@@ -38,7 +38,7 @@ async def unpack_images(
         if await asyncio.to_thread(directory.exists):
             continue
         source = DockerTaskConfig(image=mount.image, image_pull_timeout=config.image_pull_timeout)
-        image = await images.have(task, source, preparing)
+        image = await images.ensure(task, source, preparing)
         try:
             staging = await asyncio.to_thread(_new_staging, directory.parent)
             await copy_from_image(engine, task, image.id, DATA_DIRECTORY, staging)

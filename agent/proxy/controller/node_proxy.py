@@ -23,7 +23,7 @@ from nomadpy.agent.proxy.controller.local_destinations import BlockedDestination
 from nomadpy.agent.proxy.controller.return_routes import ReturnRoutes
 from nomadpy.agent.proxy.controller.table_watcher import tables
 from nomadpy.agent.proxy.controller.traffic import TrafficReports
-from nomadpy.agent.proxy.host_names import Names
+from nomadpy.agent.proxy.instance_resolver import Names
 from nomadpy.agent.proxy.listen_addresses import dns_port_addresses
 from nomadpy.agent.proxy.messages import ListenerError, Request, Status
 from nomadpy.agent.proxy.stats import RouteCounts, ServiceFigures, _RouteTotals

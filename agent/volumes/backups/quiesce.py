@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Iterable
 
 from nomadpy.agent.drivers.base import ExecInput
 from nomadpy.agent.runner.task_runner import TaskRunner
-from nomadpy.agent.volumes.backups.restic import BackupError
+from nomadpy.agent.volumes.backups.errors import BackupError
 from nomadpy.runtime.errors import NomadError, NotFoundError
 
 BEFORE, AFTER = "before-backup", "after-backup"

@@ -11,8 +11,8 @@ import asyncio
 import re
 from collections.abc import Awaitable, Callable, Mapping
 
+from nomadpy.agent.volumes.backups.errors import UNDECRYPTABLE, BackupError
 from nomadpy.agent.volumes.backups.repository_files import SET_ASIDE, repository_files
-from nomadpy.agent.volumes.backups.restic import UNDECRYPTABLE, BackupError
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 

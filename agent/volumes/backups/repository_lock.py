@@ -9,7 +9,8 @@ from collections.abc import AsyncIterator, Callable
 
 from msgspec.structs import replace
 
-from nomadpy.agent.volumes.backups.restic import LOCK_WAIT_S, BackupError
+from nomadpy.agent.volumes.backups.errors import BackupError
+from nomadpy.agent.volumes.backups.restic import LOCK_WAIT_S
 from nomadpy.models.calls.volume_backups import REPOSITORY_LEASE_S, RepositoryLockRequest
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods.host_volumes import LOCK_REPOSITORY

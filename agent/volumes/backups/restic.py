@@ -21,15 +21,14 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from nomadpy.agent.volumes.backups.errors import UNDECRYPTABLE, BackupError
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.models.nodes.volume_backup import VolumeBackup
-from nomadpy.runtime.errors import DefiniteError
 
 if TYPE_CHECKING:
     from nomadpy.agent.volumes.backups.repair import Repair
 
 LOCK_WAIT_S = 900.0
-UNDECRYPTABLE = "ciphertext verification failed"
 _HAS_KEYS = "repository already contains keys"
 _LOCK_RETRY_S = 5.0
 _EXIT_GRACE_S = 10.0
@@ -49,12 +48,6 @@ _NO_REPOSITORY = re.compile(
 
 Lock = Callable[[str], contextlib.AbstractAsyncContextManager[object]]
 """Excludes everyone else from creating or repairing the repository with this name."""
-
-
-class BackupError(DefiniteError):
-    """A backup or restore failed."""
-
-    code = "volume-backup"
 
 
 class _Snapshot(msgspec.Struct):

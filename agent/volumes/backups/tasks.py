@@ -18,8 +18,9 @@ from nomadpy.agent.endpoints import Registry
 from nomadpy.agent.runner.alloc_runner import AllocRunner
 from nomadpy.agent.state.local_state import VolumeRecord
 from nomadpy.agent.volumes.backups import replace_files
+from nomadpy.agent.volumes.backups.errors import BackupError
 from nomadpy.agent.volumes.backups.quiesce import quiesced
-from nomadpy.agent.volumes.backups.restic import BackupError, Lock, Repository, restic_version
+from nomadpy.agent.volumes.backups.restic import Lock, Repository, restic_version
 from nomadpy.agent.volumes.host_volumes import HostVolumes, VolumeInUseError
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.models.calls.volume_backups import (

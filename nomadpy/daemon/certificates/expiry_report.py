@@ -27,4 +27,6 @@ def report_expiry(
     if server is not None:
         server.server.members.expiry = CertificateExpiry(certificate=certificate, ca=ca)
     if client is not None:
-        client.say("tls", {CERTIFICATE_EXPIRY_ATTRIBUTE: certificate, CA_EXPIRY_ATTRIBUTE: ca})
+        client.publish_attributes(
+            "tls", {CERTIFICATE_EXPIRY_ATTRIBUTE: certificate, CA_EXPIRY_ATTRIBUTE: ca}
+        )

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from nomadpy.agent.agent import Agent
+from nomadpy.agent.agent import Agent, Extensions
 from nomadpy.agent.alloc_dir._host_layout import create_traversable
 from nomadpy.agent.alloc_dir.task_dir import let_through
 from nomadpy.agent.dns.consul_feed import ConsulFeed
@@ -222,24 +222,30 @@ class ClientParts:
             task_logs=RotatedLogs(),
             clock=self._clock,
             entropy=self._entropy,
-            servers=self.servers,
-            devices=build_devices(config, self._clock, self._entropy),
-            inside=residents.inside_of,
-            local_addresses=host_ip_addresses,
-            observers=observers,
-            vault_listeners=self._vault_listeners,
-            before_removal=self.task_logs.retain,
-            on_reply=lambda reply: self.overlay.hear(exists=reply.cluster_network),
-            more_hooks=HookOrder(
-                allocs=(
-                    networks.hook(self._known_node, residents, self.policy),
-                    networks.consul_hook(self._consul_listeners, self._node_address),
-                ),
-                tasks=(
-                    TaskApiHook(self._task_sockets),
-                    *containers,
-                    *([_read_only_logs.ReadOnlyLogsHook()] if protects_logs else []),
-                    *([RegistryHook(self.policy.current)] if settings.artifacts.confine else []),
+            extensions=Extensions(
+                servers=self.servers,
+                devices=build_devices(config, self._clock, self._entropy),
+                inside=residents.inside_of,
+                local_addresses=host_ip_addresses,
+                observers=observers,
+                vault_listeners=self._vault_listeners,
+                before_removal=self.task_logs.retain,
+                on_reply=lambda reply: self.overlay.hear(exists=reply.cluster_network),
+                more_hooks=HookOrder(
+                    allocs=(
+                        networks.hook(self._known_node, residents, self.policy),
+                        networks.consul_hook(self._consul_listeners, self._node_address),
+                    ),
+                    tasks=(
+                        TaskApiHook(self._task_sockets),
+                        *containers,
+                        *([_read_only_logs.ReadOnlyLogsHook()] if protects_logs else []),
+                        *(
+                            [RegistryHook(self.policy.current)]
+                            if settings.artifacts.confine
+                            else []
+                        ),
+                    ),
                 ),
             ),
         )
@@ -253,11 +259,13 @@ class ClientParts:
             state_dir=Path(settings.data_dir),
             proof=lambda: _proof(agent),
             node_address=agent.host_ip,
-            publish=lambda attributes: agent.say("cluster-network", attributes),
+            publish=lambda attributes: agent.publish_attributes("cluster-network", attributes),
         )
-        agent.say("ports", agent_ports_attribute(own_ports(config, node_settings, dns)))
+        agent.publish_attributes(
+            "ports", agent_ports_attribute(own_ports(config, node_settings, dns))
+        )
         self._consul_attributes = consul_attributes(config, serves_dns=dns is not None)
-        agent.say("builtin-consul", self._consul_attributes)
+        agent.publish_attributes("builtin-consul", self._consul_attributes)
         agent.register_endpoints(self._calls)
         self._calls.guard = Guard(agent.tokens, self._held_allocations)
         bridge = network_settings(config).bridge
@@ -297,12 +305,14 @@ class ClientParts:
             ),
             region=config.region,
             settings=node_settings,
-            errors_changed=lambda problems: agent.say("proxy", attribute_of(problems)),
+            errors_changed=lambda problems: agent.publish_attributes(
+                "proxy", attribute_of(problems)
+            ),
             ingress=IngressController(
                 haproxy,
                 Certificates(haproxy.directory, caller, lambda: _proof(agent), self._entropy),
                 ingress,
-                publish=lambda attributes: agent.say("ingress", attributes),
+                publish=lambda attributes: agent.publish_attributes("ingress", attributes),
                 node_address=agent.host_ip,
                 end_with_agent=settings.destroy_on_exit,
             ),
@@ -325,7 +335,7 @@ class ClientParts:
         """Stop advertising the built-in Consul API, so that jobs that need it get a warning."""
         attributes = dict(self._consul_attributes)
         del attributes["consul.builtin"], attributes["consul.dns.port"]
-        self.agent.say("builtin-consul", attributes)
+        self.agent.publish_attributes("builtin-consul", attributes)
 
     def _node_address(self) -> str:
         return self.agent.host_ip()

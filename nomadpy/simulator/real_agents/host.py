@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 
 import msgspec
 
-from nomadpy.agent.agent import Agent
+from nomadpy.agent.agent import Agent, Extensions, Overrides
 from nomadpy.agent.csi.host import PluginHost
 from nomadpy.agent.drivers.base import TaskConfig
 from nomadpy.agent.garbage_collector import GarbageLimits
@@ -116,16 +116,20 @@ class RealClient(SimClient):
             host_stats=_host_stats,
             task_logs=NoLogs(),
             clock=clock,
-            watchdogs=self._watchdogs,
             entropy=entropy,
-            servers=servers,
-            state=storage.state,
-            directories=storage.directories,
-            credentials=NoCredentials(),
-            csi_host=self.csi_host,
-            more_hooks=HookOrder(
-                allocs=(AllocEffects("alloc-effect", self.effects, entropy, is_calm),),
-                tasks=(TaskEffects("task-effect", self.effects, entropy, is_calm),),
+            overrides=Overrides(
+                watchdogs=self._watchdogs,
+                state=storage.state,
+                directories=storage.directories,
+                credentials=NoCredentials(),
+                csi_host=self.csi_host,
+            ),
+            extensions=Extensions(
+                servers=servers,
+                more_hooks=HookOrder(
+                    allocs=(AllocEffects("alloc-effect", self.effects, entropy, is_calm),),
+                    tasks=(TaskEffects("task-effect", self.effects, entropy, is_calm),),
+                ),
             ),
         )
         agent.register_endpoints(dispatcher)

@@ -43,7 +43,7 @@ async def test_a_slow_driver_is_probed_again_soon_and_with_more_time():
         return Node(drivers=infos(await drivers.fingerprint_all(), 0))
 
     registration = Registration(None, fingerprint, lambda n: n, clock, SeededEntropy(1), region="r")
-    await registration.look()
+    await registration.fingerprint_host()
     assert registration.node.drivers["slow"].health_description == PROBE_TIMED_OUT
     with pytest.raises(TimeoutError):
         # Virtual time, and less than the usual interval of 60 seconds.

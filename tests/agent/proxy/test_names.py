@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nomadpy.agent.proxy.hostnames import MAX_BYTES, NoNameError, host_of
+from nomadpy.agent.proxy.requested_host import MAX_BYTES, NoNameError, host_of
 
 
 def client_hello(name: str | None) -> bytes:

@@ -6,7 +6,8 @@ import shutil
 
 import pytest
 
-from nomadpy.agent.volumes.backups.restic import BackupError, Repository
+from nomadpy.agent.volumes.backups.errors import BackupError
+from nomadpy.agent.volumes.backups.restic import Repository
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from tests.support.debian_sid import sid_programs
 from tests.support.s3_servers import s3_server

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
+from nomadpy.agent.volumes.backups.errors import BackupError
 from nomadpy.agent.volumes.backups.repository_lock import RepositoryLock
-from nomadpy.agent.volumes.backups.restic import BackupError
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import UnreachableError, UnsupportedError
 from tests.support.server.server_world import running

@@ -61,7 +61,7 @@ class Pulled(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Images:
-    """Reference-counts images: a task uses one from `have` or `hold` until `release`."""
+    """Reference-counts images: a task uses one from `ensure` or `hold` until `release`."""
 
     def __init__(
         self, engine: DockerEngine, policy: DockerPolicy, clock: Clock, folder: str = ""
@@ -87,7 +87,9 @@ class Images:
         self._changed = asyncio.Event()
         self._collector: asyncio.Task[None] | None = None
 
-    async def have(self, task: TaskConfig, config: DockerTaskConfig, preparing: Preparing) -> Found:
+    async def ensure(
+        self, task: TaskConfig, config: DockerTaskConfig, preparing: Preparing
+    ) -> Found:
         """Return the image, loading or pulling it if it is missing or may be outdated. Raises DriverError.
 
         The caller must `release` it.

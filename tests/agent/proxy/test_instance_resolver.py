@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from nomadpy.agent.proxy.host_names import Names
+from nomadpy.agent.proxy.instance_resolver import Names
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 
 RECORDS = {"lb.test": "192.0.2.7", "inside.test": "10.160.0.2", "mapped.test": "::ffff:10.160.0.2"}
