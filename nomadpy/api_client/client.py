@@ -15,6 +15,9 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote, urlencode, urlsplit
 
+from nomadpy.api_client.connection_settings import CONNECT_S as CONNECT_S
+from nomadpy.api_client.connection_settings import DEFAULT_ADDRESS as DEFAULT_ADDRESS
+from nomadpy.api_client.connection_settings import Settings as Settings
 from nomadpy.api_client.errors import ApiError, CliError
 
 if TYPE_CHECKING:
@@ -23,8 +26,6 @@ if TYPE_CHECKING:
     from nomadpy.api_client._ssh_tunnel import Tunnel
     from nomadpy.api_client.failover import Failover
 
-DEFAULT_ADDRESS = "http://127.0.0.1:4646"
-CONNECT_S = 10.0
 ANSWER_S = 330.0  # the longest blocking query plus jitter
 _DEAD_HOST_S = 12
 _SMALL_BODY_BYTES = 32 << 10
@@ -34,25 +35,6 @@ _TLS_CLOSED = ("SSLEOFError", "SSLZeroReturnError")
 _IN_TARGETS = "%/?&=:@!$'()*+,;~[]"
 
 Query = dict[str, Any]
-
-
-class Settings(NamedTuple):
-    """The agent's address and the caller's credentials. The last four fields come from a named context."""
-
-    address: str = DEFAULT_ADDRESS
-    region: str = ""
-    namespace: str = ""
-    token: str = ""
-    ca_cert: str = ""
-    ca_path: str = ""
-    client_cert: str = ""
-    client_key: str = ""
-    server_name: str = ""
-    skip_verify: bool = False
-    context: str = ""
-    ca_pem: str = ""
-    ssh: str = ""
-    ssh_options: tuple[str, ...] = ()
 
 
 class Answered(NamedTuple):

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Iterator
 from urllib.parse import parse_qs
 
 from nomadpy.api_client import contexts, known_servers
-from nomadpy.api_client.client import CONNECT_S, Settings
+from nomadpy.api_client.connection_settings import CONNECT_S, Settings
 from nomadpy.api_client.errors import CliError, SSHLoginError
 from nomadpy.api_client.known_servers import KnownServers
 

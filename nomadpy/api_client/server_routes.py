@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from urllib.parse import quote, urlsplit
 
-from nomadpy.api_client.client import Settings
+from nomadpy.api_client.connection_settings import Settings
 from nomadpy.api_client.known_servers import Server, is_valid
 from nomadpy.api_client.logins import Login, saved_login, ssh_configuration
 
