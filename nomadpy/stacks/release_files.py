@@ -6,6 +6,7 @@ would let anyone who can read the job test guesses at a password.
 
 from __future__ import annotations
 
+import copy
 import dataclasses
 import json
 import re
@@ -78,6 +79,23 @@ def values_path(job: Row, group: Row, task: Row) -> str:
     """Return the release variable with a task's values from `.env`, or ""."""
     paths = (secret["Path"] for secret in task.get("Secrets") or ())
     return next((path for path in paths if path.startswith(f"{_group_path(job, group)}/~")), "")
+
+
+def with_revealed_values(client: Client, job: Row) -> Row:
+    """Return a copy of a job with its values from `.env` in plain text, if the token can read them. Raises CliError."""
+    job, items = copy.deepcopy(job), dict[str, str]()
+    for group, task in tasks_of(job):
+        path = values_path(job, group, task)
+        if path and (variable := readable(client, f"/v1/var/{path}", namespace=job["Namespace"])):
+            items |= variable["Items"]
+            task["Secrets"] = [block for block in task["Secrets"] if block["Path"] != path] or None
+
+    def value(match: re.Match[str]) -> str:
+        if match[1] not in items:
+            return match[0]
+        return json.dumps(items[match[1]].replace("${", "$${"))[1:-1]
+
+    return dict(json.loads(_VALUE.sub(value, json.dumps(job))))
 
 
 def changed_files(

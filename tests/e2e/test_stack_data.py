@@ -304,6 +304,7 @@ def test_values_from_outside_the_file_reach_only_the_container(app):
     assert (app.allocations("a"), app.sh("b", "echo $KEY")) == (unchanged, "hunter4")
     printed += app.cli("stack", "rollback", app.name)
     assert "hunter2" in app.cli("stack", "run", app.name, "b", "env")
+    assert "KEY: hunter2" in app.cli("export", "compose", f"{app.name}-b")
     assert "visible" in viewer_sees(app, "a")
     assert "hunter" not in printed + viewer_sees(app, "a") + viewer_sees(app, "b")
 

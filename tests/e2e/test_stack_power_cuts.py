@@ -41,10 +41,8 @@ def test_a_rollback_reaches_the_same_release_wherever_it_was_cut(site, tmp_path)
             break
         app.cli("stack", "rollback", "back")
         for name in "ab":
-            assert (
-                site.api.get(f"/v1/job/back-{name}")["TaskGroups"][0]["Tasks"][0]["Env"]["V"]
-                == "good"
-            )
+            [secret] = site.api.get(f"/v1/job/back-{name}")["TaskGroups"][0]["Tasks"][0]["Secrets"]
+            assert list(site.api.get(f"/v1/var/{secret['Path']}")["Items"].values()) == ["good"]
         assert statuses(app)[:3] == ["deployed", "rolled back", "deployed"]
     assert write > 4
 

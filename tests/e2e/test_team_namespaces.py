@@ -8,6 +8,7 @@ import pytest
 
 from nomadpy._postgres import job, record
 from tests.support.compose_site import App, compose_site, service
+from tests.support.lan_hosts import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
@@ -45,6 +46,8 @@ def test_both_teams_run_one_project_with_their_own_data_and_a_process_limit(app)
         assert f"seed-{name}\n200\n" in cli(
             "stack", "run", "-read-only", "shop", "db", "sh", "-c", script
         )
+        cli("job", "stop", "shop-db")
+        wait(lambda cli=cli: "running" not in cli("job", "allocs", "shop-db"), "its task to exit")
         app.cli("down", "-v", NOMAD_NAMESPACE=name)
 
 

@@ -15,13 +15,14 @@ from nomadpy.cli.files import job_file
 from nomadpy.cli.files.hcl_job import VARIABLES, variables
 from nomadpy.importers.export.registry import TARGETS, export
 from nomadpy.runtime.errors import NomadError
+from nomadpy.stacks.release_files import with_revealed_values
 
 
 @command(
     "export [options] <format> <job>...",
     "Convert registered jobs or job files to another orchestrator's format and print the result. "
     f"Supported formats: {', '.join(TARGETS)}.\n\n"
-    "Settings that cannot be converted are reported on stderr. Variables are never exported.",
+    "Settings that cannot be converted are reported on stderr. Variables are not exported, except for the values that `up` took from .env files and the shell.",
     flags=(STRICT, *VARIABLES),
     operands=(2, None),
     examples=("nomadpy export compose web",),
@@ -42,4 +43,6 @@ def _job(call: Call, name: str) -> dict[str, Any]:
         return job_file.read(name, variables(call.options)).job
     stub = find_job(call.client, name)
     path = f"/v1/job/{escaped(stub['ID'])}"
-    return dict(call.client.get(path, in_namespace(stub), doing="querying job"))
+    return with_revealed_values(
+        call.client, call.client.get(path, in_namespace(stub), doing="querying job")
+    )
