@@ -8,7 +8,7 @@ import msgspec
 
 from nomadpy.models.calls import NetworkChanges
 from nomadpy.models.network.overlay import ClusterNetwork, NodeSubnet
-from nomadpy.runtime.atomic_file import replace_file
+from nomadpy.runtime.atomic_file import replace_file, sync_path
 
 Change = tuple[NodeSubnet | None, NodeSubnet | None]
 """A subnet before and after an update; None if it was not, or is no longer, routed."""
@@ -81,4 +81,6 @@ class Journal:
         else:
             with self._path.open("ab") as file:
                 file.write(msgspec.json.encode(update) + b"\n")
+            # After a reboot, allocations start with this table before the servers can correct it.
+            sync_path(self._path)
             self._lines = lines + 1

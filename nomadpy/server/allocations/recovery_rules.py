@@ -23,7 +23,7 @@ AFTERMATH_NS = 300 * SECOND
 DETECTION_NS = 120 * SECOND
 """How long after an interruption the servers may first hear of it."""
 _ESTABLISHED_NS = 10 * SECOND
-"""A first run that fails sooner than this never worked, whatever happens to the rest of its stack."""
+"""A first run that fails sooner than this never worked, so only an interruption while it was starting explains it."""
 _DELAY_STEP_NS = 5 * SECOND
 _MAX_DELAY_NS = 120 * SECOND
 
@@ -60,8 +60,8 @@ def recovery_time_ns(snapshot: Snapshot, alloc: Allocation) -> int | None:
     if ran_ns <= AFTERMATH_NS and any(map(_was_displaced, earlier)):
         retries = sum(alloc.modify_time - other.modify_time < 3600 * SECOND for other in earlier)
         return alloc.modify_time + min(max(1, retries) * _DELAY_STEP_NS, _MAX_DELAY_NS)
-    suspects = _stack_allocations(snapshot, job) if ran_ns >= _ESTABLISHED_NS else [alloc]
-    if any(_explains(suspect, alloc, failed_ns) for suspect in suspects):
+    suspects = _stack_allocations(snapshot, job)
+    if any(_explains(suspect, alloc, failed_ns, ran_ns) for suspect in suspects):
         return alloc.modify_time + _DELAY_STEP_NS
     return None
 
@@ -86,10 +86,14 @@ def _stack_allocations(snapshot: Snapshot, job: Job) -> Iterable[Allocation]:
             yield from snapshot.allocs_by_job(member.namespace, member.id)
 
 
-def _explains(suspect: Allocation, failed: Allocation, failed_ns: int) -> bool:
+def _explains(suspect: Allocation, failed: Allocation, failed_ns: int, ran_ns: int) -> bool:
     times_ns = interruptions.interruption_times_ns(suspect)
     if suspect.desired_description in (LOST, MIGRATING):
         times_ns.append(suspect.modify_time)
+    if ran_ns < _ESTABLISHED_NS:
+        return any(
+            failed.create_time <= time_ns <= failed_ns + _DELAY_STEP_NS for time_ns in times_ns
+        )
     # An interruption of the allocation's own host would have reached it too, had it still been running.
     lead_ns = _DELAY_STEP_NS if suspect.node_id == failed.node_id else DETECTION_NS
     return any(-lead_ns <= failed_ns - time_ns <= AFTERMATH_NS for time_ns in times_ns)

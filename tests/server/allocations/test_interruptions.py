@@ -151,3 +151,17 @@ async def test_the_policy_is_validated_applied_in_place_and_kept_out_of_older_lo
         assert "cluster finalize" in warning
         with pytest.raises(ValidationError, match="on_interruption must be"):
             await world.register(spec(policy="always"))
+
+
+@pytest.mark.parametrize(("was_pending", "count"), [(True, 2), (False, 1)])
+async def test_a_first_start_is_retried_only_if_a_reboot_came_between(was_pending, count):
+    async with running() as world:
+        node = await world.node()
+        await deploy(node, "db")
+        steps = [world.register(spec()), report(node, rebooted, name="db")]
+        for step in steps if was_pending else reversed(steps):
+            await step
+            await asyncio.sleep(1)
+        await crash(node)
+        await asyncio.sleep(20)
+        assert len(runs(world)) == count

@@ -91,7 +91,14 @@ class Transfers:
             async with self._journal_lock:
                 self._journal.unsynced.append(transfer)
                 await self._save()
-            await fetch()
+            try:
+                await fetch()
+            except DriverError as error:
+                if not self.is_suspect(transfer.name):
+                    raise
+                # Docker fails to unpack a layer on top of a damaged one, and then deletes both.
+                log.info("retrying image transfer", image=transfer.name, reason=error.message)
+                await fetch()
             if self.is_suspect(transfer.name) and await self._discard(transfer):
                 await fetch()
             await self._sync(transfer)

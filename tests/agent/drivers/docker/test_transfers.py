@@ -101,3 +101,14 @@ async def test_a_layer_without_an_image_is_reused_unless_the_host_rebooted(node,
     assert [file.read_bytes() for file in node.files()] == [content]
     assert not node.transfers.is_suspect(node.second)
     await node.engine.close()
+
+
+async def test_a_load_that_fails_after_a_reboot_is_retried(node):
+    await node.interrupt_load()
+    node.boot("second")
+    archives = [b"not an archive", tar({"manifest.json": b"[]"})]
+    await node.transfers.run(
+        node.first, lambda: node.engine.load_archive(io.BytesIO(archives.pop(0)))
+    )
+    assert not archives
+    await node.engine.close()
