@@ -16,7 +16,6 @@ from collections.abc import Callable
 
 from nomadpy.agent.runner.alloc_runner import AllocRunner
 from nomadpy.agent.runner.context import RunnerContext
-from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.agent.state.local_state import AllocRecord
 from nomadpy.agent.state.orphaned_tasks import end_strays
@@ -41,6 +40,7 @@ from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import allocs, nodes
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.errors import NomadError, NotFoundError, UnsupportedError
 from nomadpy.runtime.units import SECOND
 

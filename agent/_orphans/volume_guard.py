@@ -10,6 +10,7 @@ from nomadpy.agent._orphans import processes
 from nomadpy.agent._orphans.processes import Writer
 from nomadpy.agent._orphans.sweep import OrphanSweep
 from nomadpy.agent.drivers.supervisor import process
+from nomadpy.runtime.backoff import Backoff
 
 _FIRST_RETRY_S = 0.25
 _MAX_RETRY_S = 10.0
@@ -20,7 +21,7 @@ async def wait_for_stale_writers(
 ) -> None:
     """Return once only running tasks have the volumes, which are host paths or names of Docker volumes."""
     alloc_dir = os.path.dirname(sweep.directories.root(alloc_id))
-    delay_s, reported = _FIRST_RETRY_S, None
+    backoff, reported = Backoff(first_s=_FIRST_RETRY_S, most_s=_MAX_RETRY_S), None
     while True:
         await sweep.sweep()
         writers = await asyncio.to_thread(_writers, sweep, alloc_dir, volumes)
@@ -34,8 +35,7 @@ async def wait_for_stale_writers(
                 f" {stale.alloc_id[:8]} still has it. If this persists, stop that process on the node"
             )
         await sweep.sweep_containers()
-        await asyncio.sleep(delay_s)
-        delay_s = min(delay_s * 2, _MAX_RETRY_S)
+        await asyncio.sleep(backoff.next_s())
 
 
 def _writers(sweep: OrphanSweep, alloc_dir: str, volumes: Sequence[str]) -> list[Writer]:

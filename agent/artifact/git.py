@@ -14,13 +14,13 @@ import os
 import re
 import shlex
 import shutil
-import signal
 from pathlib import Path
 from urllib.parse import unquote, urlsplit, urlunsplit
 
 from nomadpy.agent.artifact.http_download import check_host, route_to
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
 from nomadpy.agent.artifact.source import Source
+from nomadpy.runtime import programs
 
 _MAX_STDERR = 500
 _ALL_BRANCHES = "+refs/heads/*:refs/remotes/origin/*"
@@ -187,26 +187,18 @@ class _Git:
     async def run(self, *arguments: str) -> None:
         """Run a git command. Raises ArtifactError with git's error message."""
         self._directory.mkdir(mode=0o700, exist_ok=True)
-        process = await asyncio.create_subprocess_exec(
-            *self._enter,
-            self._program,
-            *arguments,
+        # The new session includes its helpers, such as ssh.
+        done = await programs.run_async(
+            [*self._enter, self._program, *arguments],
+            None,
             cwd=self._directory,
             env=self._environment,
-            stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.DEVNULL,
-            stderr=asyncio.subprocess.PIPE,
             start_new_session=True,
             umask=0o022,
         )
-        try:
-            _, stderr_bytes = await process.communicate()
-        finally:
-            # Its helpers, such as ssh, are in the same session.
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
-        if process.returncode:
-            raise ArtifactError(_reason(stderr_bytes.decode(errors="replace")), recoverable=True)
+        if done.returncode:
+            raise ArtifactError(_reason(done.stderr), recoverable=True)
 
 
 def _reason(stderr_bytes: str) -> str:

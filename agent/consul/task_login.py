@@ -8,11 +8,11 @@ import functools
 from nomadpy.agent.alloc_dir.task_dir import DirectoryError, TaskDirectories
 from nomadpy.agent.consul.tokens import ConsulTokens, Workload
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook
-from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import Credentials
 from nomadpy.agent.task_env import group_of
 from nomadpy.models.jobs.task_blocks import CONSUL_IDENTITY
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import InvalidRequestError, NomadError, PermissionDeniedError
 

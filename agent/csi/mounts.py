@@ -18,13 +18,13 @@ import msgspec
 from nomadpy.agent.csi.host import directory_name
 from nomadpy.agent.csi.plugins import NodePlugins, Plugin
 from nomadpy.agent.hooks.base import HookState, SetupError
-from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.models import calls
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.csi.capability import Message
 from nomadpy.models.csi.plugin import PluginRef
 from nomadpy.models.jobs.job import VolumeRequest
 from nomadpy.models.nodes.host_volume import index_of, source_of
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import (
     ConflictError,

@@ -19,12 +19,12 @@ import msgspec
 
 from nomadpy.agent.devices import wire
 from nomadpy.agent.devices.base import DeviceError, Reservation
-from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.models import gotime
 from nomadpy.models.jobs.resources import AllocatedDeviceResource
 from nomadpy.models.nodes.node import NodeDeviceResource
 from nomadpy.models.nodes.stats import DeviceGroupStats
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 

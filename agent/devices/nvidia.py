@@ -18,7 +18,7 @@ from nomadpy.models import gotime
 from nomadpy.models.jobs.resources import AllocatedDeviceResource, Attribute
 from nomadpy.models.nodes.node import NodeDevice, NodeDeviceLocality, NodeDeviceResource
 from nomadpy.models.nodes.stats import DeviceGroupStats, DeviceStats, StatObject, StatValue
-from nomadpy.runtime import logs
+from nomadpy.runtime import logs, programs
 from nomadpy.runtime.clock import Clock
 
 log = logs.get(__name__)
@@ -328,21 +328,8 @@ def _non_gpu_lines(output: str, columns: Sequence[str]) -> str:
 
 async def _run(*command: str) -> tuple[int, str, str]:
     """Run a command and return its exit code, stdout and stderr. Raises OSError, TimeoutError."""
-    process = await asyncio.create_subprocess_exec(
-        *command,
-        stdin=asyncio.subprocess.DEVNULL,
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.PIPE,
-    )
-    try:
-        async with asyncio.timeout(SMI_TIMEOUT_S):
-            output, stderr = await process.communicate()
-    finally:
-        if process.returncode is None:
-            process.kill()
-            await process.wait()
-    message = stderr.decode(errors="replace").strip()
-    return process.returncode or 0, output.decode(errors="replace"), message
+    done = await programs.run_async(command, SMI_TIMEOUT_S)
+    return done.returncode, done.stdout, done.stderr.strip()
 
 
 def _list_directory(path: Path) -> list[Path]:

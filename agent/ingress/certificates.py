@@ -12,7 +12,6 @@ from typing import NoReturn
 import msgspec
 
 from nomadpy.agent.ingress.backends import digest
-from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.envelope import QueryOptions, longest_wait_s
 from nomadpy.models.network.certificates import Bundle, Bundles, BundlesRequest
@@ -20,6 +19,7 @@ from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import web_certificates
 from nomadpy.runtime import logs
 from nomadpy.runtime.atomic_file import replace_file
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
 

@@ -20,6 +20,7 @@ from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.ingress.backends import FILES
 from nomadpy.agent.ingress.configuration import Configuration, Host, Place
 from nomadpy.agent.ingress.runtime_api import HaproxyError, RuntimeApi, Worker
+from nomadpy.runtime import programs
 from nomadpy.runtime.atomic_file import ensure_file, replace_file, sync_path
 
 OLDEST = (2, 6)
@@ -230,18 +231,7 @@ def _worker_user() -> tuple[int, int] | None:
 
 
 def _run(command: list[str], directory: Path) -> str:
-    try:
-        done = subprocess.run(
-            command,
-            cwd=directory,
-            capture_output=True,
-            text=True,
-            errors="replace",
-            timeout=START_S,
-            check=False,
-        )
-    except (OSError, subprocess.SubprocessError) as error:
-        raise HaproxyError(f"failed to run {command[0]}: {error}") from error
+    done = programs.run(command, START_S, HaproxyError, check=False, cwd=directory)
     if done.returncode:
         raise HaproxyError(f"haproxy {command[1]} failed: {_alerts(done.stderr + done.stdout)}")
     return done.stdout

@@ -15,13 +15,13 @@ import fcntl
 import os
 import shlex
 import shutil
-import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
 
 from nomadpy.agent.network.chains import ADMIN_CHAIN
 from nomadpy.agent.network.plugins import PluginError, PluginTimeoutError, search_path
+from nomadpy.runtime.programs import run
 
 VARIANTS = ("iptables", "iptables-nft", "iptables-legacy")
 _TIMEOUT_S = 20.0
@@ -215,24 +215,10 @@ class Firewall:
         argv = [program, *command[1:]]
         if inside:
             argv = ["nsenter", f"--net={inside}", *argv]
-        try:
-            done = subprocess.run(
-                argv,
-                capture_output=True,
-                text=True,
-                errors="replace",
-                timeout=_TIMEOUT_S,
-                check=False,
-            )
-        except subprocess.TimeoutExpired as error:
-            raise PluginTimeoutError(f"{command[0]} timed out after {_TIMEOUT_S:g} s") from error
-        except OSError as error:
-            raise PluginError(f"{command[0]}: {error}") from error
-        if done.returncode == 0:
-            return done.stdout
-        if may_fail:
-            return None
-        raise PluginError(f"{' '.join(command[:5])}: {done.stderr.strip()[-300:]}")
+        done = run(
+            argv, _TIMEOUT_S, PluginError, timeout_error=PluginTimeoutError, check=not may_fail
+        )
+        return None if done.returncode else done.stdout
 
     @contextmanager
     def _locked(self) -> Iterator[None]:

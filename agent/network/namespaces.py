@@ -7,10 +7,9 @@ so no agent thread ever leaves its own namespace. All functions block.
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
 
-from nomadpy.runtime import logs
+from nomadpy.runtime import logs, programs
 from nomadpy.runtime.errors import DefiniteError
 
 log = logs.get(__name__)
@@ -72,19 +71,4 @@ def exists(path: str) -> bool:
 
 
 def _run(command: list[str]) -> str:
-    try:
-        done = subprocess.run(
-            command,
-            capture_output=True,
-            text=True,
-            errors="replace",
-            timeout=_TIMEOUT_S,
-            check=False,
-        )
-    except (OSError, subprocess.TimeoutExpired) as error:
-        raise NamespaceError(f"{command[0]}: {error}") from error
-    if done.returncode:
-        raise NamespaceError(
-            f"{' '.join(command[:2])}: {done.stderr.strip() or f'exit code {done.returncode}'}"
-        )
-    return done.stdout
+    return programs.run(command, _TIMEOUT_S, NamespaceError).stdout

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 import msgspec
 
 from nomadpy.agent.drivers.base import PROBE_TIMED_OUT
-from nomadpy.agent.servers.server_list import Backoff, ServerList
+from nomadpy.agent.servers.server_list import ServerList
 from nomadpy.agent.state.local_state import LocalState, NodeIdentity
 from nomadpy.models.calls import NodeHeartbeat, NodeRegister, NodeReply
 from nomadpy.models.cluster.joining import REJECTED
@@ -16,6 +16,7 @@ from nomadpy.models.nodes.node import DriverInfo, Node
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import nodes
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import (

@@ -15,7 +15,6 @@ from nomadpy.agent.overlay.host import OverlayError
 from nomadpy.agent.overlay.kernel import Kernel
 from nomadpy.agent.overlay.membership import STATE_DIR_NAME, VXLAN, WIREGUARD, Member, Membership
 from nomadpy.agent.overlay.peers import JOURNAL, Change, Journal, PeerTable
-from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.config.cluster_network import ClientNetworkBlock
 from nomadpy.models.calls import NetworkChanges, NetworkChangesRequest, SubnetClaimRequest
@@ -25,6 +24,7 @@ from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import overlay
 from nomadpy.runtime import logs
 from nomadpy.runtime._error_text import without_errno
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import ConflictError, NomadError

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shutil
 import socket
-import subprocess
 import sys
 from collections.abc import Iterator
 from ipaddress import IPv4Address, IPv4Network
@@ -15,6 +14,7 @@ import psutil
 from nomadpy.agent.network.plugins import search_path
 from nomadpy.agent.overlay.membership import BRIDGE, VXLAN, WIREGUARD
 from nomadpy.models.network.overlay import ClusterNetwork
+from nomadpy.runtime import programs
 from nomadpy.runtime.errors import DefiniteError
 
 _TIMEOUT_S = 60.0
@@ -39,22 +39,7 @@ def find(program: str) -> str:
 
 def run(program: str, *arguments: str, stdin: str = "") -> str:
     """Return a program's output. Raises OverlayError."""
-    try:
-        done = subprocess.run(
-            [find(program), *arguments],
-            input=stdin,
-            capture_output=True,
-            text=True,
-            errors="replace",
-            timeout=_TIMEOUT_S,
-            check=False,
-        )
-    except (OSError, subprocess.TimeoutExpired) as error:
-        raise OverlayError(f"`{program}` failed: {str(error)[-200:]}") from error
-    if done.returncode:
-        reason = " ".join(done.stderr.split())[:200]
-        raise OverlayError(f"`{' '.join((program, *arguments[:4]))}` failed: {reason}")
-    return done.stdout
+    return programs.run([find(program), *arguments], _TIMEOUT_S, OverlayError, stdin=stdin).stdout
 
 
 def wireguard_obstacle() -> str:

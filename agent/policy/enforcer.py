@@ -19,7 +19,6 @@ from nomadpy.agent.overlay.membership import Member, Membership
 from nomadpy.agent.policy import rules
 from nomadpy.agent.policy.kernel import PolicyKernel, deletes_table, open_events
 from nomadpy.agent.policy.view import Port, View
-from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.calls.network_policy import AddressBindRequest, EndpointsRequest
 from nomadpy.models.envelope import QueryOptions, longest_wait_s
@@ -28,6 +27,7 @@ from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import network_policy
 from nomadpy.runtime import logs
 from nomadpy.runtime.atomic_file import replace_file
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import ConflictError, NomadError, NotFoundError
 from nomadpy.runtime.event_loop.notifier import ChangeNotifier

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container
 
+from nomadpy.runtime.backoff import doubled
+
 REFUSED_S = 1.0
 """The cooldown after a refusal. Trying again costs a client almost nothing."""
 TIMED_OUT_S, MAX_TIMED_OUT_S = 5.0, 30.0
@@ -25,7 +27,7 @@ class Cooldowns:
     def chosen(self, instance_id: str) -> None:
         """Record that a connection is about to try the instance."""
         if instance_id in self._backoff_s and instance_id not in self:
-            backoff_s = min(2 * self._backoff_s[instance_id], MAX_TIMED_OUT_S)
+            backoff_s = doubled(self._backoff_s[instance_id], MAX_TIMED_OUT_S)
             self._backoff_s[instance_id] = backoff_s
             self._until_s[instance_id] = self._now_s() + backoff_s
 

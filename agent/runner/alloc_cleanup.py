@@ -10,8 +10,8 @@ from nomadpy.agent.hooks.base import HookedAlloc
 from nomadpy.agent.hooks.executor import HookWalk
 from nomadpy.agent.runner.context import RunnerContext
 from nomadpy.agent.runner.task_runner import TaskRunner
-from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import Backoff
 
 log = logs.get(__name__)
 

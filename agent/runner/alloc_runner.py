@@ -21,7 +21,6 @@ from nomadpy.agent.runner.alloc_health import AllocHealth
 from nomadpy.agent.runner.context import RunnerContext
 from nomadpy.agent.runner.task_machine import Phase
 from nomadpy.agent.runner.task_runner import TaskNotRunningError, TaskRunner
-from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.state.local_state import AllocRecord
 from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import (
@@ -34,6 +33,7 @@ from nomadpy.models.jobs.job import TaskGroup
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.statuses import DESIRED_TERMINAL
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.errors import DefiniteError, NomadError
 from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 from nomadpy.runtime.units import SECOND

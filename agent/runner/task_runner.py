@@ -38,7 +38,6 @@ from nomadpy.agent.runner.context import RunnerContext
 from nomadpy.agent.runner.observers import TaskChange
 from nomadpy.agent.runner.task_machine import LIVE, Phase, TaskMachine, TaskRecord, TaskSpec
 from nomadpy.agent.runner.task_setup import TaskSetup
-from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import CredentialsError
 from nomadpy.models.allocations import interruptions
 from nomadpy.models.allocations._health_events import repeats_image_result
@@ -47,6 +46,7 @@ from nomadpy.models.jobs.task import Task
 from nomadpy.models.jobs.task_blocks import RestartPolicy
 from nomadpy.models.nodes.stats import TaskResourceUsage
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.errors import DefiniteError, NomadError, NotFoundError
 from nomadpy.runtime.units import SECOND
 

@@ -15,6 +15,7 @@ from nomadpy.models.calls import ServerAddress
 from nomadpy.rpc.caller import Caller, Stream
 from nomadpy.rpc.method import Method, Q, R, StreamMethod
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import (
     ConnectionLostError,
@@ -25,26 +26,6 @@ from nomadpy.runtime.errors import (
 )
 
 log = logs.get(__name__)
-
-
-class Backoff:
-    """Increasing retry delays with jitter. Iterates forever; call `reset` after a success."""
-
-    def __init__(self, entropy: Entropy, *, first_s: float = 0.5, most_s: float = 15.0) -> None:
-        self._entropy = entropy
-        self._first_s = first_s
-        self._max_s = most_s
-        self._next_s = first_s
-
-    def next_s(self) -> float:
-        """Return the next delay in seconds, between half and all of the current backoff."""
-        pause = self._next_s
-        self._next_s = min(pause * 2, self._max_s)
-        return self._entropy.uniform(pause / 2, pause)
-
-    def reset(self) -> None:
-        """Reset the backoff to its initial delay."""
-        self._next_s = self._first_s
 
 
 class ServerList:

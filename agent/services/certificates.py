@@ -19,7 +19,6 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
-from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.tokens import DEFAULT_IDENTITY, Changed, Lives, TaskTokens
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import (
@@ -35,6 +34,7 @@ from nomadpy.pki.certificate_authority import UNREADABLE
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import allocs
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import (

@@ -12,6 +12,7 @@ from nomadpy.models.calls import NodeIdentityRequest
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import nodes
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import doubled
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import DefiniteError, NomadError
 
@@ -73,7 +74,7 @@ class NodeIdentityToken:
             reply = await self._caller.call(nodes.SIGN_IDENTITY, request, timeout_s=_CALL_TIMEOUT_S)
         except NomadError as error:
             log.debug("node identity is not available yet", error=error.message)
-            wait_s, self._retry_s = self._retry_s, min(2 * self._retry_s, RETRY_S)
+            wait_s, self._retry_s = self._retry_s, doubled(self._retry_s, RETRY_S)
             return wait_s
         self._token, self._retry_s = reply.jwt, FIRST_RETRY_S
         return max(RETRY_S, (reply.expires_ns - self._clock.now_ns()) / 2e9)

@@ -10,7 +10,6 @@ from collections.abc import Callable
 
 import msgspec
 
-from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.check_rules import CheckSpec
 from nomadpy.agent.services.probes import Probes
 from nomadpy.models import calls
@@ -21,6 +20,7 @@ from nomadpy.models.jobs.service import ServiceCheck
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import catalog
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.fair_slots import FairSlots

@@ -12,7 +12,6 @@ from collections.abc import Callable
 
 import msgspec
 
-from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.addresses import Place, address_of
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.agent.task_env import TaskEnvironment
@@ -24,6 +23,7 @@ from nomadpy.models.network.ingress import has_routing_tags
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import service_registrations
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.notifier import ChangeNotifier

@@ -13,12 +13,12 @@ import msgspec
 
 from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.hooks.base import HookState, SetupError
-from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import SignedIdentity
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.jobs.task_blocks import WorkloadIdentity
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError

@@ -15,7 +15,6 @@ from dataclasses import dataclass
 
 import msgspec
 
-from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.task_logs.archive import private_file
 from nomadpy.agent.task_logs.cursor import Cursor
 from nomadpy.agent.task_logs.receiver import Batch, NodeLabels, Receiver, UnavailableError
@@ -24,6 +23,7 @@ from nomadpy.agent.task_logs.store import FileEnds, LogStore
 from nomadpy.models.calls.job_logs import LogPosition
 from nomadpy.runtime import logs
 from nomadpy.runtime._error_text import without_errno
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 

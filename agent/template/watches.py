@@ -12,10 +12,10 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.template.settings import TemplateSettings
 from nomadpy.jobspec.template.inputs import Input
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import Backoff, doubled
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import (
     InvalidRequestError,
@@ -135,7 +135,7 @@ class Watches:
             if changed:
                 self._notify(watch)
             returned_early = not changed and loop.time() - begin < LONGEST_PAUSE_S
-            pause_s = min(2 * pause_s, LONGEST_PAUSE_S) if returned_early else PAUSE_S
+            pause_s = doubled(pause_s, LONGEST_PAUSE_S) if returned_early else PAUSE_S
             await asyncio.sleep(pause_s)
 
     def _failed(self, watch: _Watch, cause: Exception) -> None:

@@ -6,7 +6,6 @@ import asyncio
 import json
 
 from nomadpy.agent.hooks.base import HookedTask, SetupError
-from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.template.watches import Read
 from nomadpy.agent.vault.client import Response
 from nomadpy.agent.vault.events import ProblemEvents
@@ -14,6 +13,7 @@ from nomadpy.agent.vault.session import MAX_BACKOFF_S
 from nomadpy.jobspec.template.inputs import Input, TemplateError, vault_path
 from nomadpy.jobspec.vault_paths import ENGINES
 from nomadpy.models.jobs.task_blocks import Secret
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import InvalidRequestError, NomadError, PermissionDeniedError
 

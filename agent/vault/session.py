@@ -16,7 +16,6 @@ import msgspec
 
 from nomadpy.agent.alloc_dir.task_dir import DirectoryError, TaskDirectories
 from nomadpy.agent.hooks.base import HookedTask, SetupError
-from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.template.watches import Reading
 from nomadpy.agent.vault import leases
 from nomadpy.agent.vault.client import (
@@ -36,6 +35,7 @@ from nomadpy.jobspec.template.limits import MAX_INPUTS
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.jobs.task_blocks import Vault
+from nomadpy.runtime.backoff import Backoff, doubled
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
@@ -196,7 +196,7 @@ class VaultSession:
         if response is None:
             # Poll quickly at first, because someone may be creating the secret right now.
             waited_s = before.term.duration_s if before and before.text is None else 0
-            wait_s = min(max(2 * waited_s, 1), MAX_BACKOFF_S, max(parts.poll_s, 1))
+            wait_s = max(1, doubled(waited_s, min(MAX_BACKOFF_S, parts.poll_s)))
             term = msgspec.structs.replace(leases.polled(now_ns, wait_s), duration_s=int(wait_s))
             return Secret(text=None, term=term)
         is_issued = bool(dependency.body or response.lease_id or response.auth)

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from nomadpy.agent.state.local_state import VolumeRecord
-from nomadpy.runtime import logs
+from nomadpy.runtime import logs, programs
 from nomadpy.runtime._error_text import without_errno
 
 log = logs.get(__name__)
@@ -191,21 +191,10 @@ def _disk_of(path: str) -> Disk:
 
 async def _used_bytes(path: str) -> int:
     """Count hard links once, and skip symlink targets and other mounts. Raises OSError."""
-    process = await asyncio.create_subprocess_exec(
-        *("du", "-skx", os.path.join(path, "")),
-        stdin=asyncio.subprocess.DEVNULL,
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.DEVNULL,
-    )
-    try:
-        output, _ = await process.communicate()
-    except asyncio.CancelledError:
-        with contextlib.suppress(ProcessLookupError, TimeoutError):
-            process.kill()
-            await asyncio.wait_for(process.wait(), 1)
-        raise
+    command = ["du", "-skx", os.path.join(path, "")]
+    done = await programs.run_async(command, None, stderr=asyncio.subprocess.DEVNULL)
     # `du` exits with 1 if a file disappears during the scan, but still prints the total.
-    total_kb = output.partition(b"\t")[0]
+    total_kb = done.stdout.partition("\t")[0]
     if not total_kb.isdigit():
-        raise OSError(f"du exited with code {process.returncode} in {path}")
+        raise OSError(f"du exited with code {done.returncode} in {path}")
     return int(total_kb) * 1024

@@ -19,6 +19,7 @@ from nomadpy.pki.address_proof import address_proof
 from nomadpy.pki.roles import common_name
 from nomadpy.pki.tls import load_material, rpc_client_context
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import doubled
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import ConfigError
 from nomadpy.runtime.event_loop._ticks import next_tick
@@ -62,7 +63,7 @@ class Announcer:
                 # A client that knows the address gets one round to reconnect on its own.
                 next_s, backoff_s = earlier.get(node.id, (now + ROUND_S / 2, ROUND_S / 2))
                 if now >= next_s:
-                    backoff_s = min(backoff_s * 2, MAX_BACKOFF_S)
+                    backoff_s = doubled(backoff_s, MAX_BACKOFF_S)
                     next_s = now + backoff_s
                     due.append(node)
                 self._retries[node.id] = next_s, backoff_s

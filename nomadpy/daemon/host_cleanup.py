@@ -8,7 +8,6 @@ import os
 import shutil
 import signal
 import socket
-import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
@@ -42,6 +41,7 @@ from nomadpy.daemon import systemd
 from nomadpy.daemon.setup.client_settings import network_settings
 from nomadpy.daemon.setup.devices import driver_plugins
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
+from nomadpy.runtime import programs
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.data_dir_lock import is_locked, lock_data_dir
 from nomadpy.runtime.errors import ConfigError, DefiniteError
@@ -191,12 +191,5 @@ def _remove_cgroups(allocs: list[str]) -> None:
 
 
 def _run(program: str, *arguments: str) -> str:
-    words = [shutil.which(program, path=search_path("")) or program, *arguments]
-    try:
-        done = subprocess.run(
-            words, capture_output=True, text=True, timeout=_COMMAND_TIMEOUT_S, check=True
-        )
-    except (OSError, subprocess.SubprocessError) as error:
-        reason = getattr(error, "stderr", None) or error
-        raise DefiniteError(f"`{' '.join(words)}` failed: {str(reason).strip()}") from error
-    return done.stdout
+    path = shutil.which(program, path=search_path("")) or program
+    return programs.run([path, *arguments], _COMMAND_TIMEOUT_S, DefiniteError).stdout

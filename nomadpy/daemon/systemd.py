@@ -9,14 +9,13 @@ import asyncio
 import os
 import shlex
 import socket
-import subprocess
 import sys
 from collections.abc import MutableMapping
 from pathlib import Path
 
 from nomadpy.agent.drivers import shutdown
 from nomadpy.agent.drivers.isolation import cgroups
-from nomadpy.runtime import logs
+from nomadpy.runtime import logs, programs
 from nomadpy.runtime.errors import DefiniteError
 
 log = logs.get(__name__)
@@ -109,9 +108,8 @@ def start_tasks_unit(service: str, alloc_dir: str) -> None:
             *(f"--property={setting}" for setting in properties),
             "true",
         )
-    except (OSError, subprocess.SubprocessError) as error:
-        reason = getattr(error, "stderr", None) or error
-        log.warning("tasks will not stop gracefully at shutdown", unit=unit, error=str(reason))
+    except OSError as error:
+        log.warning("tasks will not stop gracefully at shutdown", unit=unit, error=str(error))
 
 
 def stop_tasks_units(alloc_dir: str) -> None:
@@ -130,10 +128,9 @@ def stop_tasks_units(alloc_dir: str) -> None:
         if not users and _slice_file().exists():
             _run("systemctl", "stop", cgroups.DEFAULT_PARENT)
             _slice_file().unlink()
-    except (OSError, subprocess.SubprocessError) as error:
-        reason = getattr(error, "stderr", None) or error
+    except OSError as error:
         raise DefiniteError(
-            f"failed to stop the systemd unit nomadpy-tasks.service: {reason}"
+            f"failed to stop the systemd unit nomadpy-tasks.service: {error}"
         ) from error
 
 
@@ -142,7 +139,4 @@ def _slice_file() -> Path:
 
 
 def _run(*words: str) -> str:
-    done = subprocess.run(
-        words, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=True
-    )
-    return done.stdout.strip()
+    return programs.run(words, COMMAND_TIMEOUT_S).stdout.strip()

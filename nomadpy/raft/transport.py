@@ -28,6 +28,7 @@ from nomadpy.raft.messages import (
 )
 from nomadpy.rpc.network import ByteStream, Network
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
 
@@ -331,7 +332,7 @@ class RaftTransport:
         dialer.task = self._tasks.create_task(work, name=f"raft-dial-{dialer.peer.name}")
 
     async def _dial(self, dialer: _Dialer) -> None:
-        delay = BACKOFF_MIN_S
+        backoff = Backoff(self._entropy, first_s=BACKOFF_MIN_S, most_s=BACKOFF_MAX_S)
         logged_reason = ""
         while True:
             address = self._seen_addresses.get(dialer.peer.id, dialer.peer.address)
@@ -351,7 +352,8 @@ class RaftTransport:
                         reason=reason,
                     )
             else:
-                delay, logged_reason = BACKOFF_MIN_S, ""
+                backoff.reset()
+                logged_reason = ""
                 dialer.link = link
                 self._on_link(dialer.peer, True)
                 try:
@@ -361,8 +363,7 @@ class RaftTransport:
                 finally:
                     link.stream.close()
                     self._disconnect(dialer)
-            await asyncio.sleep(self._entropy.uniform(delay / 2, delay))
-            delay = min(delay * 2, BACKOFF_MAX_S)
+            await asyncio.sleep(backoff.next_s())
 
     def _disconnect(self, dialer: _Dialer) -> None:
         link, dialer.link = dialer.link, None

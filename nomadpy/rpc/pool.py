@@ -17,6 +17,7 @@ from nomadpy.rpc.listener import CALLS
 from nomadpy.rpc.method import Method, Q, R, StreamMethod
 from nomadpy.rpc.network import Network
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import doubled
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError, UnreachableError
 from nomadpy.runtime.event_loop.task_owner import Tasks
@@ -188,7 +189,7 @@ class Pool:
                 self._failed(peer, UnreachableError(f"{connection.address}: {reason}"))
 
     def _failed(self, peer: _Peer, error: NomadError) -> None:
-        limit = min(BACKOFF_LIMIT_S, BACKOFF_FIRST_S * 2.0 ** min(peer.failures, 16))
+        limit = doubled(BACKOFF_FIRST_S, BACKOFF_LIMIT_S, peer.failures)
         peer.failures += 1
         peer.error = error
         peer.retry_at = asyncio.get_running_loop().time() + self._entropy.uniform(limit / 2, limit)

@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from nomadpy.runtime import _idleness
+from nomadpy.runtime.event_loop import _idleness
 
 
 def test_each_window_is_judged_by_its_own_usage(monkeypatch):

@@ -22,6 +22,7 @@ from nomadpy.agent.drivers.supervised import notes_of
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.models.allocations import interruptions
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import Backoff
 
 log = logs.get(__name__)
 
@@ -62,7 +63,7 @@ def started_before_crash(state: dict[str, Any]) -> bool:
 
 async def end_of(engine: DockerEngine, task: Ending) -> ExitResult:
     """Wait for the container's final exit, however long the daemon is down."""
-    delay_s = RETRY_FIRST_S
+    backoff = Backoff(first_s=RETRY_FIRST_S, most_s=RETRY_MOST_S)
     was_unreachable = False
     while True:
         try:
@@ -82,7 +83,7 @@ async def end_of(engine: DockerEngine, task: Ending) -> ExitResult:
                 return await _correct_result(
                     engine, task, result, state, was_unreachable=was_unreachable
                 )
-            delay_s = RETRY_FIRST_S
+            backoff.reset()
             was_unreachable = False
         except EngineUnreachableError as error:
             # A slow daemon has not stopped, and a container that no agent watched may have finished long before.
@@ -98,8 +99,7 @@ async def end_of(engine: DockerEngine, task: Ending) -> ExitResult:
                     interrupted=task.predates_boot,
                 )
             log.warning("waiting for container", task=task.config.id, reason=error.message)
-        await asyncio.sleep(delay_s)
-        delay_s = min(delay_s * 2, RETRY_MOST_S)
+        await asyncio.sleep(backoff.next_s())
 
 
 async def _correct_result(

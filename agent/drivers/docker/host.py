@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import os
 import shutil
@@ -10,7 +9,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from nomadpy.agent.drivers.isolation import cgroups
-from nomadpy.runtime import logs
+from nomadpy.runtime import logs, programs
 
 log = logs.get(__name__)
 
@@ -72,22 +71,13 @@ async def daemon_was_stopping(at_ns: int) -> bool:
     if program is None:
         return False
     try:
-        child = await asyncio.create_subprocess_exec(
+        command = (
             *(program, "--quiet", "--output=json", f"--since=@{at_ns // 10**9 - _MAX_STOP_S}"),
             "_PID=1",
             *(f"UNIT={unit}" for unit in _UNITS),
             *(f"MESSAGE_ID={message}" for message in (_STOPPING, _STOPPED, _STARTING)),
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.DEVNULL,
         )
-        try:
-            async with asyncio.timeout(JOURNAL_TIMEOUT_S):
-                output, _ = await child.communicate()
-        finally:
-            if child.returncode is None:
-                child.kill()
-                await child.wait()
+        output = (await programs.run_async(command, JOURNAL_TIMEOUT_S)).stdout
         return _is_within_stop(map(json.loads, output.splitlines()), at_ns)
     except (OSError, ValueError, KeyError) as error:
         log.warning("cannot read Docker's restarts from the journal", error=repr(error))

@@ -18,6 +18,7 @@ from nomadpy.agent.drivers.isolation.container_spec import (
     bundle_config,
     chroot_binds,
 )
+from nomadpy.runtime import programs
 from nomadpy.runtime._error_text import without_errno
 
 RUNTIMES = ("runc", "crun")
@@ -105,20 +106,5 @@ def _write_bundle(bundle_dir: str, cgroup_parent: str) -> None:
 
 async def _output_of(*command: str) -> str:
     """Run a command and return its error, or "" on success. Raises TimeoutError."""
-    child = await asyncio.create_subprocess_exec(
-        *command,
-        stdin=asyncio.subprocess.DEVNULL,
-        stdout=asyncio.subprocess.DEVNULL,
-        stderr=asyncio.subprocess.PIPE,
-        cwd="/",
-    )
-    try:
-        async with asyncio.timeout(PROBE_TIMEOUT_S):
-            _, output = await child.communicate()
-    finally:
-        if child.returncode is None:
-            child.kill()
-            await child.wait()
-    if child.returncode == 0:
-        return ""
-    return output.decode("utf-8", "replace").strip()[-500:] or f"status {child.returncode}"
+    done = await programs.run_async(command, PROBE_TIMEOUT_S, cwd="/")
+    return (done.stderr.strip()[-500:] or f"status {done.returncode}") if done.returncode else ""

@@ -21,7 +21,7 @@ from nomadpy.agent.drivers.exec_layer import ExecLayer
 from nomadpy.agent.drivers.isolation.container_spec import Container
 from nomadpy.agent.drivers.qemu import command_line
 from nomadpy.agent.drivers.qemu.config import QemuPolicy, QemuTaskConfig
-from nomadpy.runtime import logs
+from nomadpy.runtime import logs, programs
 from nomadpy.runtime.clock import Clock
 
 log = logs.get(__name__)
@@ -124,21 +124,11 @@ class QemuDriver(ExecLayer):
 
 async def _version(program: str) -> str:
     """Raises DriverError."""
-    child = await asyncio.create_subprocess_exec(
-        *(program, "--version"),
-        stdin=asyncio.subprocess.DEVNULL,
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.STDOUT,
-    )
-    try:
-        output = (await child.communicate())[0].decode(errors="replace")
-    finally:
-        # The registry cancels a fingerprint that takes too long.
-        if child.returncode is None:
-            child.kill()
-            await child.wait()
+    # The registry cancels a fingerprint that takes too long.
+    done = await programs.run_async([program, "--version"], None)
+    output = done.stdout + done.stderr
     match = re.search(r"version (\d[\d.]*)", output)
-    if child.returncode or match is None:
+    if done.returncode or match is None:
         raise DriverError(f"`{program} --version` failed: {output.strip()[:200]}")
     return match[1]
 

@@ -28,7 +28,6 @@ from nomadpy.agent.proxy.listen_addresses import dns_port_addresses
 from nomadpy.agent.proxy.messages import ListenerError, Request, Status
 from nomadpy.agent.proxy.stats import RouteCounts, ServiceFigures, _RouteTotals
 from nomadpy.agent.proxy.table import Resident, Table
-from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.calls import ProxyTable
 from nomadpy.models.calls.services import ServiceTraffic
@@ -39,6 +38,7 @@ from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import proxies
 from nomadpy.runtime import logs
 from nomadpy.runtime._interface_scan import InterfaceScan
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 

@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import TypeVar
 
-from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.calls import NameTable, ProxyTable, ProxyTableRequest
 from nomadpy.models.envelope import QueryOptions, longest_wait_s
@@ -14,6 +13,7 @@ from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.method import Method
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError, UnsupportedError
 

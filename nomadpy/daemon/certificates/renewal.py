@@ -24,6 +24,7 @@ from nomadpy.raft.storage.file_operations import RealFiles
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import joining
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.units import SECOND
@@ -86,7 +87,7 @@ class CertificateRenewal:
 
     async def _follow_address(self) -> None:
         """Succeeds at most once, because the servers may withhold an address, such as a server's from a client."""
-        backoff_s = 1.0
+        backoff = Backoff(first_s=1.0, most_s=RETRY_S / 4)
         while True:
             try:
                 current = names_of_certificate(read_pem(self._material().certificate_file))
@@ -94,8 +95,7 @@ class CertificateRenewal:
                     await self.renew()
             except (NomadError, OSError) as error:
                 log.warning("certificate does not cover the new address yet", error=str(error))
-                await asyncio.sleep(backoff_s)
-                backoff_s = min(backoff_s * 2, RETRY_S / 4)
+                await asyncio.sleep(backoff.next_s())
             else:
                 return
 

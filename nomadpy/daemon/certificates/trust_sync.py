@@ -17,7 +17,7 @@ from pathlib import Path
 import msgspec
 
 from nomadpy.agent.servers.link import caller_of_servers
-from nomadpy.agent.servers.server_list import Backoff, ServerList
+from nomadpy.agent.servers.server_list import ServerList
 from nomadpy.daemon.certificates.trust_file import save_again
 from nomadpy.models.cluster.trust import TlsReport, TrustBundle, TrustSyncRequest
 from nomadpy.pki.certificate_ids import ca_id
@@ -30,6 +30,7 @@ from nomadpy.rpc.pool import Pool
 from nomadpy.rpc.revocation_gate import PeerGate
 from nomadpy.runtime import logs
 from nomadpy.runtime.atomic_file import replace_file
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError, UnsupportedError
 from nomadpy.runtime.event_loop.task_owner import OneForEach

@@ -11,10 +11,10 @@ import ipaddress
 import os
 import shlex
 import shutil
-import subprocess
 from collections.abc import Mapping, Sequence
 
 from nomadpy.faults.injector.instructions import Link, lock_path, try_lock
+from nomadpy.runtime import programs
 from nomadpy.runtime.errors import InvalidRequestError
 
 SPARED_MARK = 0x6E
@@ -110,12 +110,4 @@ class Rules:
 
     def _run(self, *words: str) -> str:
         command = [program_for(self._link), "-w", "-t", "mangle", *words]
-        try:
-            done = subprocess.run(
-                command, capture_output=True, errors="replace", timeout=COMMAND_S, check=False
-            )
-        except subprocess.TimeoutExpired as cause:
-            raise OSError(f"{command[0]} did not finish within {COMMAND_S:g} seconds") from cause
-        if done.returncode:
-            raise OSError(f"{shlex.join(command)}: {done.stderr.strip()}")
-        return done.stdout
+        return programs.run(command, COMMAND_S).stdout

@@ -21,8 +21,8 @@ from collections.abc import Mapping
 from types import FrameType
 
 from nomadpy.runtime import logs
-from nomadpy.runtime._idleness import WINDOW_S, Idleness
 from nomadpy.runtime.clock import Clock, SystemClock
+from nomadpy.runtime.event_loop._idleness import WINDOW_S, Idleness
 from nomadpy.runtime.event_loop.fair_selector import FairLoop
 from nomadpy.runtime.metrics import Registry
 

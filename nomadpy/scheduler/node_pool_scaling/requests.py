@@ -24,6 +24,7 @@ from nomadpy.models.autoscaling.pool_scaling import (
     PoolScalingEvent,
 )
 from nomadpy.models.nodes.node import Node
+from nomadpy.runtime.backoff import doubled
 from nomadpy.runtime.units import SECOND
 from nomadpy.state.engine.snapshot import Snapshot
 
@@ -104,7 +105,7 @@ class Pool:
     def after_backoff(self, failures: int) -> int:
         """When to try again after one more failure: the cooldown, doubled for each earlier one."""
         first_ns = max(self.rules.cooldown_ns, self.rules.interval_ns)
-        return self.now_ns + max(first_ns, min(first_ns << min(failures, 16), LONGEST_BACKOFF_NS))
+        return self.now_ns + max(first_ns, int(doubled(first_ns, LONGEST_BACKOFF_NS, failures)))
 
 
 def continue_addition(pool: Pool) -> Step | None:

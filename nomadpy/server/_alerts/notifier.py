@@ -14,6 +14,7 @@ from nomadpy.models.access.variable import Sealed
 from nomadpy.models.cluster._alerts import Delivery, Notice, ScopedName, StoredChannel
 from nomadpy.models.cluster._settings import StoredSetting
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import doubled
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server._alerts.channel_rules import reach_of
 from nomadpy.server._alerts.messages import delivery_for
@@ -159,7 +160,9 @@ class Notifier(Duty):
                     failures += 1
                 if repeats and not failures:
                     repeat_s = clock.monotonic() + REPEAT_S
-            await asyncio.sleep(min(FIRST_RETRY_S * failures**2, MAX_RETRY_S) or PAUSE_S)
+            await asyncio.sleep(
+                doubled(FIRST_RETRY_S, MAX_RETRY_S, failures - 1) if failures else PAUSE_S
+            )
 
     def _next_notices(
         self, channel: StoredChannel, failures: int, *, repeats: bool

@@ -17,6 +17,7 @@ from nomadpy.models.csi.volume import StoredVolume
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.rpc.methods import csi
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import doubled
 from nomadpy.runtime.errors import ConflictError, NomadError
 from nomadpy.server.csi import decide
 from nomadpy.server.csi.claims import grant_for
@@ -133,7 +134,7 @@ class Attacher(Duty):
                     step=step.action,
                     error=error.message,
                 )
-                await _wait(retry, min(FIRST_RETRY_S * 2 ** min(failures, 10), MAX_RETRY_S))
+                await _wait(retry, doubled(FIRST_RETRY_S, MAX_RETRY_S, failures))
                 failures += 1
 
     def _next(self, key: AttachmentKey) -> tuple[Attachment | None, decide.Step]:

@@ -14,6 +14,7 @@ import msgspec
 from nomadpy.fsm.commands import HealthNotificationsDelivered
 from nomadpy.models.jobs.health import HealthNotification
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import doubled
 from nomadpy.runtime.errors import NomadError, ProviderError
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
@@ -70,7 +71,7 @@ class HealthWebhook(Duty):
                     retry_s = FIRST_RETRY_S
                 log.warning("health webhook failed", error=error.message, retry_s=retry_s)
                 await asyncio.sleep(retry_s)
-                retry_s = min(retry_s * 2, MAX_RETRY_S)
+                retry_s = doubled(retry_s, MAX_RETRY_S)
             else:
                 retry_s = FIRST_RETRY_S
 

@@ -14,6 +14,7 @@ from nomadpy.models.nodes.volume_names import SHARED_NAMES_FORMAT
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import client, host_volumes
 from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import doubled
 from nomadpy.runtime.errors import NomadError, NotFoundError
 from nomadpy.server.core import Core
 from nomadpy.server.endpoint_base import Services, written
@@ -111,7 +112,7 @@ class VolumeReconciler(Duty):
             for request in requests:
                 await self._send(request, is_overdue=delay_s == _MAX_RETRY_S)
             await asyncio.sleep(delay_s)
-            delay_s = min(delay_s * 2, _MAX_RETRY_S)
+            delay_s = doubled(delay_s, _MAX_RETRY_S)
         self._pending.discard(node_id)
 
     @counted

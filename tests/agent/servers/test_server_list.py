@@ -7,10 +7,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from nomadpy.agent.servers.server_list import Backoff, FailoverCaller, ServerList
+from nomadpy.agent.servers.server_list import FailoverCaller, ServerList
 from nomadpy.models.calls import Empty, ServerAddress
 from nomadpy.rpc.method import Method, StreamMethod
 from nomadpy.rpc.methods import nodes, status
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import (
     ConnectionLostError,

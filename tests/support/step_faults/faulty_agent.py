@@ -21,10 +21,10 @@ from nomadpy.agent.network.alloc_networks import AllocNetworks
 from nomadpy.agent.network.firewall import Firewall
 from nomadpy.agent.network.plugins import Plugins
 from nomadpy.agent.network.settings import PACKAGED, NetworkSettings
-from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.state.local_state import SQLiteState
 from nomadpy.models.nodes.node import HostVolumeInfo, Node
 from nomadpy.runtime import libc
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.clock import SystemClock
 from tests.support.agent.agent_world import World
 from tests.support.step_faults.injection import Injector, os_error

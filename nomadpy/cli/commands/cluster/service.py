@@ -17,6 +17,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.cluster.machine import Machine
 from nomadpy.cli.commands.cluster.units import USER, unit
 from nomadpy.config.load import load
+from nomadpy.runtime import programs
 from nomadpy.runtime.atomic_file import replace_file, sync_path
 from nomadpy.runtime.data_dir_lock import LOCK_FILE, is_locked
 
@@ -165,10 +166,8 @@ def _journal() -> str:
     """Return the service's latest output, which says why it did not start."""
     command = ["journalctl", "-u", UNIT.name, "-n", str(SHOWN_LOG_LINES), "-o", "cat", "-q"]
     try:
-        return subprocess.run(
-            command, capture_output=True, text=True, timeout=10, check=False
-        ).stdout
-    except (OSError, subprocess.TimeoutExpired):
+        return programs.run(command, 10, check=False).stdout
+    except OSError:
         return ""
 
 
@@ -202,12 +201,5 @@ def _is_world_executable(path: Path) -> bool:
 
 
 def _run(*words: str) -> None:
-    try:
-        done = subprocess.run(words, capture_output=True, text=True, timeout=COMMAND_S, check=False)
-    except (OSError, subprocess.TimeoutExpired) as cause:
-        raise CliError(f"`{' '.join(words)}` failed: {cause}") from cause
-    if done.returncode:
-        raise CliError(
-            f"`{' '.join(words)}` failed: {(done.stderr or done.stdout).strip()}\n"
-            "Fix the problem and rerun this command. It resumes where it stopped."
-        )
+    advice = "Fix the problem and rerun this command. It resumes where it stopped."
+    programs.run(words, COMMAND_S, lambda failure: CliError(f"{failure}\n{advice}"))

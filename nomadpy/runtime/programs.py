@@ -1,0 +1,75 @@
+"""Run a program to completion and capture its output as text."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+from collections.abc import Callable, Sequence
+from typing import Any
+
+_SHOWN_WORDS = 6
+_SHOWN_CHARACTERS = 1000
+_KILL_WAIT_S = 1.0
+
+
+def run(
+    command: Sequence[str],
+    timeout_s: float | None,
+    error: Callable[[str], Exception] = OSError,
+    *,
+    timeout_error: Callable[[str], Exception] | None = None,
+    check: bool = True,
+    stdin: str = "",
+    **options: Any,
+) -> subprocess.CompletedProcess[str]:
+    """Raise `error` if the program cannot start, times out or, with `check`, fails. `options` are those of Popen.
+
+    Errors quote the first arguments, so pass secrets in `stdin` or the environment.
+    """
+    name = " ".join([os.path.basename(command[0]), *command[1:_SHOWN_WORDS]])[:200]
+    try:
+        done = subprocess.run(
+            command,
+            input=stdin,
+            capture_output=True,
+            errors="replace",
+            timeout=timeout_s,
+            **options,
+        )
+    except subprocess.TimeoutExpired as cause:
+        raise (timeout_error or error)(f"`{name}` timed out after {timeout_s:g} s") from cause
+    except OSError as cause:
+        raise error(f"`{name}` failed: {cause}") from cause
+    if check and done.returncode:
+        reason = " ".join((done.stderr or done.stdout).split())[:_SHOWN_CHARACTERS]
+        raise error(f"`{name}` failed: {reason or f'exit code {done.returncode}'}")
+    return done
+
+
+async def run_async(
+    command: Sequence[str], timeout_s: float | None, **options: Any
+) -> subprocess.CompletedProcess[str]:
+    """Return the result, whatever the exit code. Raises OSError and TimeoutError.
+
+    A timeout or cancellation kills the program. With `start_new_session`, its children never outlive this call.
+    """
+    import asyncio
+
+    pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    process = await asyncio.create_subprocess_exec(*command, **pipes | options)
+    try:
+        async with asyncio.timeout(timeout_s):
+            stdout, stderr = (
+                (data or b"").decode(errors="replace") for data in await process.communicate()
+            )
+    finally:
+        # A process that is blocked on a dead disk does not exit.
+        with contextlib.suppress(ProcessLookupError, TimeoutError):
+            if options.get("start_new_session"):
+                os.killpg(process.pid, signal.SIGKILL)
+            if process.returncode is None:
+                process.kill()
+                await asyncio.wait_for(process.wait(), _KILL_WAIT_S)
+    return subprocess.CompletedProcess(command, process.returncode or 0, stdout, stderr)
