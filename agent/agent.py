@@ -61,6 +61,7 @@ from nomadpy.agent.volumes.backups.repository_lock import RepositoryLock
 from nomadpy.agent.volumes.backups.tasks import BackupTasks
 from nomadpy.agent.volumes.host_volumes import HostVolumes
 from nomadpy.agent.volumes.volume_mounts import uses
+from nomadpy.config import client_options
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.allocations.allocation import Allocation
@@ -83,10 +84,7 @@ from nomadpy.runtime.entropy import Entropy
 log = logs.get(__name__)
 
 DISK_OPTION = "ephemeral_disk.enforce"
-"""The client option that controls eviction; "false" only warns allocations that exceed their disk size."""
-_VOLUMES_OPTION = "host_volumes.enforce"
 CHECKS_ALLOWED = "service_checks.allow"
-"""The client option that lists networks that checks may reach in addition to their allocation's addresses."""
 ADDRESS_ATTRIBUTE = "unique.network.ip-address"
 
 
@@ -234,14 +232,7 @@ class Agent:
 
     def _init_storage(self, csi_host: PluginHost | None) -> None:
         config = self.config
-        volume_rule = config.options.get(_VOLUMES_OPTION, "").lower()
-        if volume_rule not in ("", "0", "1", "false", "true"):
-            log.warning(
-                "option must be true or false; using false",
-                option=_VOLUMES_OPTION,
-                value=volume_rule,
-            )
-        self._enforce_sizes = volume_rule in ("1", "true")
+        self._enforce_sizes = client_options.ENFORCE_VOLUMES.read(config.options)
         self.volumes = HostVolumes(
             self._state,
             volumes_dir=config.host_volumes_dir,
@@ -291,7 +282,7 @@ class Agent:
             registered=self.registration.registered,
             settled=self.settled,
         )
-        allowed = allowed_networks(config.options.get(CHECKS_ALLOWED, ""))
+        allowed = allowed_networks(",".join(client_options.CHECKS_ALLOWED.read(config.options)))
         self._consul = consul = self._external_consul(signed)
         self.services = NodeServices(
             self._reports,
@@ -327,13 +318,7 @@ class Agent:
 
     def _standard_hooks(self, signed: Credentials) -> HookOrder:
         config = self.config
-        disk_rule = config.options.get(DISK_OPTION, "").lower()
-        if disk_rule not in ("", "0", "1", "false", "true", "pressure"):
-            log.warning(
-                "option must be true, false or pressure; using true",
-                option=DISK_OPTION,
-                value=disk_rule,
-            )
+        disk_rule = client_options.ENFORCE_DISKS.read(config.options).lower()
         full_percent = (config.pressure.disk if config.pressure else 0.0) or FULL_PERCENT
         vault_api = None
         if self._vault_listeners is not None and config.vault:

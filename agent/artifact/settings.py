@@ -7,6 +7,7 @@ import ipaddress
 import msgspec
 
 from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
+from nomadpy.config import client_options
 from nomadpy.runtime.errors import DefiniteError
 
 GIB = 1 << 30
@@ -52,7 +53,7 @@ class ArtifactSettings(msgspec.Struct, frozen=True, kw_only=True):
     most_files: int = 4096
     web_timeout_s: float = 1800.0
     git_timeout_s: float = 1800.0
-    denied: tuple[str, ...] = ("169.254.0.0/16", "fe80::/10", "fd00:ec2::254/128")
+    denied: tuple[str, ...] = client_options.ARTIFACTS_DENIED.read({})
     local_paths: tuple[str, ...] = ()
     cache_bytes: int = GIB
     private: PrivatePaths = PrivatePaths()

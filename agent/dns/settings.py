@@ -10,11 +10,8 @@ import msgspec
 Address = tuple[str, int]
 
 ENABLED = "dns.enabled"
-"""The client option that disables DNS."""
 ADDRESSES = "dns.addresses"
-"""The client option that lists additional listen addresses, each with an optional port."""
 FORWARD = "dns.forward"
-"""The client option that lists upstream DNS servers to use instead of the host's, or `none`."""
 PORT = 53
 INSIDE: Address = ("127.0.0.1", 62_999)
 """Where an allocation's queries are redirected to within its own network. That listener identifies the allocation."""
@@ -34,10 +31,10 @@ class DnsSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
 def dns_settings(options: Mapping[str, str], kept: Collection[int]) -> DnsSettings | None:
     """Parse the DNS options; None if DNS is disabled. kept: the agent's ports. Raises ValueError."""
-    enabled = options.get(ENABLED, "").strip().lower() or "true"
-    if enabled not in ("true", "false"):
-        raise ValueError(f'"{ENABLED}" is {enabled!r}: write "true" or "false"')
-    listen = _addresses(options, ADDRESSES)
+    # The proxy process imports this module, but reads no options.
+    from nomadpy.config import client_options
+
+    listen = client_options.DNS_ADDRESSES.read(options)
     for address, port in listen:
         if ipaddress.ip_address(address).is_unspecified:
             raise ValueError(
@@ -47,9 +44,8 @@ def dns_settings(options: Mapping[str, str], kept: Collection[int]) -> DnsSettin
             raise ValueError(
                 f'"{ADDRESSES}" contains port {port}, which the agent already uses: choose another port'
             )
-    disabled = options.get(FORWARD, "").strip().lower() == "none"
-    forward = None if disabled else _addresses(options, FORWARD)
-    return DnsSettings(listen=listen, forward=forward) if enabled == "true" else None
+    settings = DnsSettings(listen=listen, forward=client_options.DNS_FORWARD.read(options))
+    return settings if client_options.DNS_ENABLED.read(options) else None
 
 
 def with_gateways(settings: DnsSettings, addresses: Collection[str]) -> DnsSettings:
@@ -59,25 +55,3 @@ def with_gateways(settings: DnsSettings, addresses: Collection[str]) -> DnsSetti
     ]
     listen = tuple(dict.fromkeys((*gateways, *settings.listen)))
     return msgspec.structs.replace(settings, listen=listen)
-
-
-def _addresses(options: Mapping[str, str], name: str) -> tuple[Address, ...]:
-    parts = [part.strip() for part in options.get(name, "").split(",")]
-    return tuple(_address(part, name) for part in parts if part)
-
-
-def _address(text: str, name: str) -> Address:
-    """ADDRESS, ADDRESS:PORT or [ADDRESS]:PORT."""
-    host, port = text, str(PORT)
-    if text.startswith("["):
-        host, _, rest = text[1:].partition("]")
-        port = rest.removeprefix(":") or port
-    elif text.count(":") == 1:
-        host, _, port = text.partition(":")
-    try:
-        address = str(ipaddress.ip_address(host))
-    except ValueError as error:
-        raise ValueError(f'"{name}" contains {text!r}: expected ADDRESS or ADDRESS:PORT') from error
-    if not port.isascii() or not port.isdigit() or not 0 < int(port) < 65536:
-        raise ValueError(f'"{name}" contains {text!r}: the port must be between 1 and 65535')
-    return address, int(port)

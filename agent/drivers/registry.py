@@ -21,6 +21,7 @@ from nomadpy.agent.drivers.isolation.dynamic_users import DEFAULT_IDS, DynamicUs
 from nomadpy.agent.drivers.mock import MockDriver
 from nomadpy.agent.drivers.raw_exec import RawExecDriver, RawExecPolicy
 from nomadpy.agent.drivers.supervisor.fork_client import ForkServer
+from nomadpy.config import client_options
 from nomadpy.runtime import logs
 from nomadpy.runtime._error_text import without_errno
 from nomadpy.runtime.clock import Clock
@@ -92,13 +93,13 @@ def build(
     """
     old = options or {}
     raw_exec = dict(plugins.get("raw_exec", {}))
-    if "enabled" not in raw_exec and old.get("driver.raw_exec.enable", "").lower() in ("1", "true"):
+    if "enabled" not in raw_exec and client_options.RAW_EXEC.read(old):
         raw_exec["enabled"] = True
     docker = dict(plugins.get("docker", {}))
     if "allow_privileged" not in docker and "docker.privileged.enabled" in old:
-        docker["allow_privileged"] = old["docker.privileged.enabled"]
+        docker["allow_privileged"] = client_options.DOCKER_PRIVILEGED.read(old)
     if "volumes" not in docker and "docker.volumes.enabled" in old:
-        docker["volumes"] = {"enabled": old["docker.volumes.enabled"]}
+        docker["volumes"] = {"enabled": client_options.DOCKER_VOLUMES.read(old)}
     fork_server = ForkServer()
     cpu = CpuControl()
     shared: dict[str, Any] = {
@@ -143,8 +144,8 @@ def build(
     for name in plugins:
         if name not in drivers and name != optional.PODMAN_PLUGIN:
             log.warning("plugin block refers to an unknown driver", driver=name)
-    allowed = _names(old.get("driver.allowlist", ""))
-    denied = _names(old.get("driver.denylist", ""))
+    allowed = set(client_options.DRIVERS_ALLOWED.read(old))
+    denied = set(client_options.DRIVERS_DENIED.read(old))
     if "exec" in denied and not allowed:
         # These can run any command in the same sandbox.
         denied |= {"java", "qemu"}
@@ -183,7 +184,3 @@ def _policy(name: str, config: Mapping[str, Any], schema: type[P]) -> P:
         return decode(dict(config), schema)
     except ValueError as error:
         raise ConfigError(f'plugin "{name}": {error}') from error
-
-
-def _names(text: str) -> set[str]:
-    return {name.strip() for name in text.split(",") if name.strip()}

@@ -5,7 +5,6 @@ from __future__ import annotations
 from nomadpy.agent.drivers.base import TaskMount
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, TaskHook
 
-OPTION = "logs.read_only"
 _DRIVERS = ("docker", "exec", "java", "podman", "qemu")
 """These pin the source, which a task could otherwise replace with a symlink."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nomadpy.config import client_options
 from nomadpy.config.integrations.consul import consul_warnings
 from nomadpy.config.integrations.identities import identity_warnings
 from nomadpy.config.integrations.vault import vault_warnings
@@ -167,6 +168,8 @@ def unused_settings(config: Config) -> list[str]:
             reason = "server.federated_regions lists no other regions"
         if reason is not None and origin != "-dev" and not _is_outer(path, config):
             lines.append(f"{origin}: {path} has no effect: {reason}")
+    options = client_options.option_warnings(config.client.options)
+    lines += [config.origin("client.options") + warning for warning in options]
     return lines + consul_warnings(config) + identity_warnings(config) + vault_warnings(config)
 
 

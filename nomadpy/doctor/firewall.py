@@ -21,7 +21,8 @@ from nomadpy.agent.host_firewall.ruleset import Ruleset
 from nomadpy.agent.ingress.settings import OFF, ingress_settings
 from nomadpy.agent.overlay.host import OverlayError, run
 from nomadpy.agent.overlay.membership import VXLAN, WIREGUARD
-from nomadpy.agent.proxy.listen_addresses import WEB_PORT, is_on, port_of
+from nomadpy.agent.proxy.listen_addresses import WEB_PORT, port_of
+from nomadpy.config import client_options
 from nomadpy.config.addresses import is_loopback, split_host_port
 from nomadpy.config.interfaces import HostNetwork
 from nomadpy.config.model import Config
@@ -154,7 +155,7 @@ def _private_subnet(address: str) -> str:
 
 def _check_exceptions(config: Config, ruleset: Ruleset) -> Iterator[Finding]:
     state_dir = Path(config.client.state_dir)
-    if not config.client.enabled or not is_on(config.client.options, access.MANAGE, default=True):
+    if not config.client.enabled or not client_options.MANAGE_FIREWALL.read(config.client.options):
         return
     saved = access.load(state_dir)
     if saved and (

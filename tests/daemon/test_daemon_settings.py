@@ -5,13 +5,8 @@ from __future__ import annotations
 from nomadpy.agent.template.settings import TemplateSettings
 from nomadpy.config.load import load_text
 from nomadpy.config.model import Config
-from nomadpy.daemon.settings import (
-    agent_config,
-    fingerprint_config,
-    raft_config,
-    server_settings,
-    with_port,
-)
+from nomadpy.daemon.settings import raft_config, server_settings, with_port
+from nomadpy.daemon.setup.client_settings import agent_config, fingerprint_config
 
 TEXT = """
 region = "north"

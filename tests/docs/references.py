@@ -12,6 +12,7 @@ import msgspec
 from nomadpy.cli.core.command import GENERAL, JSON, TEMPLATE, Command
 from nomadpy.cli.core.flags import Flag
 from nomadpy.cli.registry import ALIASES, COMMANDS
+from nomadpy.config import client_options
 from nomadpy.config.integrations.consul import Consul
 from nomadpy.config.model import Settings
 from nomadpy.config.unused import REASONS
@@ -97,6 +98,13 @@ def settings_reference() -> str:
         heading = f"## {group}" if group else "## Top level"
         table = "\n".join(["| Setting | Default | Why it has no effect |", "|---|---|---|"])
         parts.append(f"{heading}\n\n{table}\n" + "\n".join(groups[group]) + "\n")
+    parts.append(
+        "## Client options\n\nThese are the keys of `client { options }`. Values are strings, and lists are separated by commas.\n"
+    )
+    parts.append("| Option | Default | Meaning |\n|---|---|---|")
+    for name, option in client_options.OPTIONS.items():
+        parts.append(f"| `{name}` | {option.default and f'`{option.default}` '}| {option.about} |")
+    parts.append("")
     return "\n".join(parts)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import sys
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import Call, command
@@ -105,14 +106,22 @@ def agent(call: Call) -> int:
 )
 def validate(call: Call) -> int:
     """Load the configuration the way the agent does."""
+    from nomadpy.config.client_options import check_options
     from nomadpy.config.load import check_tls, load, unused_settings
 
     try:
         config = load(call.operands, {})
-        warnings = check_tls(config)
+        notes = [*check_tls(config), *unused_settings(config)]
+        if sys.platform == "linux":
+            from nomadpy.daemon.validation import check_startup
+
+            notes += check_startup(config)
+        else:
+            check_options(config.client.options)
+            notes.append("Plugin blocks and referenced files can be checked only on Linux.")
     except NomadError as error:
         raise CliError(f"Configuration is invalid: {error.message}") from error
     say("Configuration is valid!")
-    if notes := [*warnings, *unused_settings(config)]:
+    if notes:
         say(each_line(notes))
     return 0

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
 from pathlib import Path
 
 from nomadpy import NOMAD_COMPATIBLE
@@ -16,6 +15,7 @@ from nomadpy.agent.node.pressure import PressureLimits
 from nomadpy.agent.settings import AgentConfig
 from nomadpy.agent.template.settings import TemplateSettings
 from nomadpy.agent.template.settings import Wait as TemplateWait
+from nomadpy.config import client_options
 from nomadpy.config.blocks import ClientTemplate
 from nomadpy.config.byte_sizes import parse_size
 from nomadpy.config.integrations.consul import external_consul
@@ -124,7 +124,6 @@ def template_settings(
 
 def _artifact_settings(config: Config, private: PrivatePaths) -> ArtifactSettings:
     configured, options = config.client.artifact, config.client.options
-    defaults = ArtifactSettings()
     # As on Nomad, 0 turns a limit off.
     unlimited = 1 << 62
     try:
@@ -134,44 +133,27 @@ def _artifact_settings(config: Config, private: PrivatePaths) -> ArtifactSetting
             most_files=configured.decompression_file_count_limit or unlimited,
             web_timeout_s=(configured.http_read_timeout or unlimited) / 1e9,
             git_timeout_s=(configured.git_timeout or unlimited) / 1e9,
-            denied=_listed(options, "artifacts.deny", defaults.denied),
-            local_paths=_listed(options, "artifacts.local_paths", ()),
-            cache_bytes=parse_size(options.get("artifacts.cache_size", "1GiB")),
+            denied=client_options.ARTIFACTS_DENIED.read(options),
+            local_paths=client_options.LOCAL_PATHS.read(options),
+            cache_bytes=client_options.ARTIFACT_CACHE.read(options),
             private=private,
-            s3_credential_hosts=_listed(options, "artifacts.s3_credential_hosts", ()),
-            isolate_git=_switch(options, "artifacts.isolate_git"),
-            confine=_switch(options, "network.confine"),
+            s3_credential_hosts=client_options.S3_HOSTS.read(options),
+            isolate_git=client_options.ISOLATE_GIT.read(options),
+            confine=client_options.CONFINE.read(options),
         )
-        settings.check()
     except ValueError as error:
         raise ConfigError(f"client.artifact and client.options: {error}") from error
     return settings
-
-
-def _switch(options: Mapping[str, str], name: str) -> bool:
-    """An option that is off by default. Raises ValueError."""
-    value = options.get(name, "false")
-    if value.lower() not in ("true", "false", "1", "0"):
-        raise ValueError(f'{name} must be "true" or "false", not {value!r}')
-    return value.lower() in ("true", "1")
-
-
-def _listed(options: Mapping[str, str], name: str, default: tuple[str, ...]) -> tuple[str, ...]:
-    """Parse a comma-separated option."""
-    if name not in options:
-        return default
-    return tuple(part.strip() for part in options[name].split(",") if part.strip())
 
 
 def fingerprint_config(config: Config, http: str) -> FingerprintConfig:
     """Build the operator's fingerprint overrides."""
     client = config.client
     reserved = client.reserved
-    denied = client.options.get("fingerprint.denylist") or client.options.get(
-        "fingerprint.blacklist"
-    )
+    denied = client_options.FINGERPRINT_DENYLIST.read(client.options)
+    denied = denied or client_options.FINGERPRINT_BLACKLIST.read(client.options)
     return FingerprintConfig(
-        query_aws="env_aws" not in (denied or ""),
+        query_aws="env_aws" not in denied,
         data_dir=client.alloc_dir,
         network_interface=client.network_interface,
         network_speed=client.network_speed,

@@ -23,7 +23,6 @@ from nomadpy.agent.hooks.consul_api import ConsulListeners
 from nomadpy.agent.hooks.container_dns import ContainerDnsHook
 from nomadpy.agent.hooks.order import HookOrder
 from nomadpy.agent.hooks.task_api import TaskApiHook
-from nomadpy.agent.host_firewall.access import MANAGE
 from nomadpy.agent.host_firewall.controller import HostFirewall
 from nomadpy.agent.ingress.certificates import Certificates
 from nomadpy.agent.ingress.controller import IngressController
@@ -37,10 +36,8 @@ from nomadpy.agent.proxy.controller.client import ProxyClient
 from nomadpy.agent.proxy.controller.local_allocations import Residents
 from nomadpy.agent.proxy.controller.node_proxy import NodeProxy, attribute_of
 from nomadpy.agent.proxy.listen_addresses import (
-    DENY_LOCAL,
     addresses_of,
     docker_gateways,
-    is_on,
     local_addresses,
     settings_of,
 )
@@ -56,6 +53,7 @@ from nomadpy.agent.task_logs.service import TaskLogService, live_logs
 from nomadpy.agent.usage.stats import HostSampler
 from nomadpy.agent.vault._api_hook import VaultListeners
 from nomadpy.api.listener.task_sockets import TaskSockets
+from nomadpy.config import client_options
 from nomadpy.config.integrations.consul import consul_of
 from nomadpy.config.interfaces import host_ip_addresses
 from nomadpy.config.model import Config
@@ -142,6 +140,7 @@ class ClientParts:
 
     def _build_agent(self) -> Agent:
         config = self._config
+        client_options.check_options(config.client.options)
         caller, addresses = self._server_caller()
         settings = agent_config(config, self._http, addresses)
         create_traversable(Path(settings.alloc_dir))
@@ -168,9 +167,9 @@ class ClientParts:
             chosen = addresses_of(config.client.options)
             reserved = (config.ports.http, config.ports.rpc)
             node_settings = settings_of(config.client.options, reserved)
-            deny_local = is_on(config.client.options, DENY_LOCAL)
-            manage_firewall = is_on(config.client.options, MANAGE, default=True)
-            protects_logs = is_on(config.client.options, _read_only_logs.OPTION)
+            deny_local = client_options.DENY_LOCAL.read(config.client.options)
+            manage_firewall = client_options.MANAGE_FIREWALL.read(config.client.options)
+            protects_logs = client_options.READ_ONLY_LOGS.read(config.client.options)
             ingress = ingress_settings(config.client.options)
             dns = dns_settings(config.client.options, node_settings.kept)
         except ValueError as error:

@@ -245,9 +245,9 @@ def test_listen_addresses_are_configurable() -> None:
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"dns.enabled": "no"}, 'write "true" or "false"'),
+        ({"dns.enabled": "no"}, 'must be "true" or "false"'),
         ({"dns.addresses": "localhost"}, "'localhost': expected ADDRESS"),
-        ({"dns.addresses": "127.0.0.1:0"}, "must be between 1 and 65535"),
+        ({"dns.addresses": "127.0.0.1:0"}, "port between 1 and 65535"),
         ({"dns.addresses": "0.0.0.0"}, "list specific node addresses"),
         ({"dns.addresses": "127.0.0.1:4646"}, "port 4646, which the agent already uses"),
         ({"dns.forward": "no"}, "'no': expected ADDRESS"),
