@@ -19,7 +19,7 @@ from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.config.cluster_network import ClientNetworkBlock
 from nomadpy.models.calls import NetworkChanges, NetworkChangesRequest, SubnetClaimRequest
 from nomadpy.models.envelope import QueryOptions, longest_wait_s
-from nomadpy.models.network.overlay import BACKEND_ATTRIBUTE, PROBLEM_ATTRIBUTE, Endpoint
+from nomadpy.models.network.overlay import BACKEND_ATTRIBUTE, NO_TUNNEL, PROBLEM_ATTRIBUTE, Endpoint
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import overlay
 from nomadpy.runtime import logs
@@ -86,7 +86,7 @@ class Overlay:
         self._conflict = self._claim_problem = ""
         self._uplink_mtu = 0
         self._desired: Endpoint | None = None
-        self._is_current = False
+        self._is_current = self._is_single_node = False
 
     def hear(self, *, exists: bool) -> None:
         """Take note of whether the cluster has a cluster network, which every heartbeat reports."""
@@ -208,7 +208,7 @@ class Overlay:
                 if update.config != self._table.config:
                     self._check_at_s = 0.0
                 self._unapplied += self._table.apply(update)
-                self._is_current = True
+                self._is_current, self._is_single_node = True, update.single_node
                 try:
                     await asyncio.to_thread(self._journal.record, update, self._table)
                 except OSError as error:
@@ -237,7 +237,7 @@ class Overlay:
             log.warning(
                 "new allocations use the local bridge, not the cluster network", reason=problem
             )
-        backend = ",".join(_NAMES[name] for name in member.tunnels) if member else ""
+        backend = (",".join(_NAMES[name] for name in member.tunnels) or NO_TUNNEL) if member else ""
         if member is not None and member != self._membership.member:
             log.info("joined the cluster network", subnet=member.subnet, backend=backend)
         self._membership.update(member, problem)
@@ -258,7 +258,10 @@ class Overlay:
             self._conflict = host.conflict(config) if self._settings.enabled else _OPTED_OUT
             self._uplink_mtu = host.uplink_mtu(self._node_address())
         tunnels = self._tunnels(address)
-        lacks_tunnels = self._settings.enabled and not tunnels
+        # A single host keeps its network when nodes without tunnels are added, because its jobs depend on it.
+        is_alone = len(self._table.subnets) == 1 if own_subnet else self._is_single_node
+        can_connect = bool(tunnels) or is_alone
+        lacks_tunnels = self._settings.enabled and not can_connect
         problem = self._without_tunnels() if lacks_tunnels else self._conflict
         if own_subnet is None and (problem or not config.enabled):
             self._desired = None
@@ -271,11 +274,11 @@ class Overlay:
         self._desired = Endpoint(
             address=address, public_key=next_key.public if next_key else "", vxlan=VXLAN in tunnels
         )
-        if own_subnet is None or not tunnels:
+        if own_subnet is None or not can_connect:
             self._configured = ()
-            return self._while_unassigned(has_tunnels=bool(tunnels)), problem or self._claim_problem
+            return self._while_unassigned(can_connect=can_connect), problem or self._claim_problem
         mtu = self._settings.mtu or self._uplink_mtu - max(
-            plan.OVERHEAD[tunnel] for tunnel in tunnels
+            plan.OVERHEAD[tunnel] for tunnel in tunnels or plan.OVERHEAD
         )
         member = Member(config=config, subnet=own_subnet.subnet, tunnels=tunnels, mtu=mtu)
         keepalive = self._settings.behind_nat or len(self._table.subnets) <= KEEPALIVE_NODES
@@ -300,9 +303,9 @@ class Overlay:
         self._configured = desired
         return member, problem
 
-    def _while_unassigned(self, *, has_tunnels: bool) -> Member | None:
+    def _while_unassigned(self, *, can_connect: bool) -> Member | None:
         """Keep the network of a node that lost its row, since it usually gets the same subnet back."""
-        if has_tunnels:
+        if can_connect:
             return self._membership.member
         self._kernel.disconnect()
         return None

@@ -5,6 +5,7 @@ Everything here outlives the agent, and nothing is recreated that is already rig
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import json
 import os
@@ -16,11 +17,15 @@ from typing import IO, Any
 import psutil
 
 from nomadpy.agent.network.firewall import Firewall
+from nomadpy.agent.network.xfrm import TUNNEL_PRIORITIES, Policies
 from nomadpy.agent.overlay import host, plan
 from nomadpy.agent.overlay.host import OverlayError, run
 from nomadpy.agent.overlay.membership import BRIDGE, VXLAN, WIREGUARD, Member, cni_network
 from nomadpy.agent.overlay.peers import Change
 from nomadpy.models.network.overlay import VXLAN_PORT, WIREGUARD_PORT, NodeSubnet
+from nomadpy.runtime import logs
+
+log = logs.get(__name__)
 
 _LEASES = "/var/lib/cni/networks"
 _VXLAN_ID = 1
@@ -36,6 +41,9 @@ class Kernel:
         self._lock: IO[bytes] | None = None
         self._rules = ""
         self._routed: set[str] = set()
+        self._policies = Policies(TUNNEL_PRIORITIES)
+        self._vxlan_peers: dict[str, str] = {}
+        self._has_warned = False
 
     def acquire(self, node_id: str) -> None:
         """Make sure that no other agent in this network namespace uses the interfaces."""
@@ -81,6 +89,9 @@ class Kernel:
         batch = plan.batch_for(member, [(None, peer) for peer in peers], keepalive=keepalive)
         # The rules come first, so that a tunnel never accepts packets unchecked.
         run("nft", "-f", "-", stdin="\n".join([*plan.ruleset(member), *batch.nft, ""]))
+        self._vxlan_peers = {}
+        self._policies.forget()
+        self._admit(member, [(None, peer) for peer in peers])
         _ensure_tunnels(member, address)
         self._routed = {peer.subnet for peer in peers if plan.tunnel_to(member, peer)}
         stale = [
@@ -97,12 +108,32 @@ class Kernel:
         self._rules = _rules()
 
     def update(self, member: Member, changes: list[Change], *, keepalive: bool) -> None:
-        """Apply changes to peers, in time proportional to their number."""
+        """Apply changes to peers, with commands in proportion to their number."""
         for old, _ in changes:
             if old is not None:
                 self._routed.discard(old.subnet)
         self._routed.update(new.subnet for _, new in changes if new and plan.tunnel_to(member, new))
+        if VXLAN in member.tunnels:
+            if not changes:
+                self._policies.forget()
+            self._admit(member, changes)
         _execute(plan.batch_for(member, changes, keepalive=keepalive))
+
+    def _admit(self, member: Member, changes: list[Change]) -> None:
+        for old, new in changes:
+            if old is not None:
+                self._vxlan_peers.pop(old.subnet, None)
+            if new is not None and plan.tunnel_to(member, new) == VXLAN:
+                self._vxlan_peers[new.subnet] = new.endpoint.address
+        has_vxlan = VXLAN in member.tunnels
+        try:
+            self._policies.load(
+                plan.vxlan_policies(self._vxlan_peers.values()) if has_vxlan else ()
+            )
+        except OverlayError as error:
+            if has_vxlan and not self._has_warned:
+                self._has_warned = True
+                log.warning("only nftables restricts VXLAN to other nodes", error=error.message)
 
     def is_intact(self, member: Member) -> bool:
         """Whether nothing was removed since `configure`, as by a firewall reload or a network manager."""
@@ -160,6 +191,8 @@ def remove(run_dir: str, firewall: Firewall, directory: Path) -> bool:
     subnet = _label()[1]
     _delete_links(WIREGUARD, VXLAN, BRIDGE)
     run("nft", "-f", "-", stdin=f"table ip {plan.TABLE}\ndelete table ip {plan.TABLE}\n")
+    with contextlib.suppress(OverlayError):  # The kernel may lack IPsec.
+        Policies(TUNNEL_PRIORITIES).load(())
     firewall.close_bridge(BRIDGE)
     shutil.rmtree(os.path.join(_LEASES, cni_network(subnet)), ignore_errors=True)
     lock.unlink()

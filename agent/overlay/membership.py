@@ -19,7 +19,7 @@ STATE_DIR_NAME = "overlay"
 
 
 class Member(msgspec.Struct, frozen=True, kw_only=True):
-    """A node's place in the cluster network. `tunnels` has WIREGUARD, VXLAN or both."""
+    """A node's place in the cluster network. `tunnels` has WIREGUARD, VXLAN, both or, on a single host, neither."""
 
     config: ClusterNetwork
     subnet: str

@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network
 
+from nomadpy.agent.network.xfrm import ANY_IPV4, TUNNEL_PRIORITIES, Policy
 from nomadpy.agent.overlay.membership import (
     BRIDGE,
     OWN_INTERFACES,
@@ -103,6 +104,16 @@ def _wireguard_peer(old: NodeSubnet | None, new: NodeSubnet, *, keepalive: bool)
 
 def _sender(peer: NodeSubnet) -> str:
     return f"{peer.endpoint.address} . {int(IPv4Network(peer.subnet).network_address):#x}"
+
+
+def vxlan_policies(peer_addresses: Iterable[str]) -> list[Policy]:
+    """Return the IPsec policies that accept VXLAN only from other nodes, even after the ruleset is flushed."""
+    allow, block = TUNNEL_PRIORITIES[:2]
+    port = (ANY_IPV4, "udp", VXLAN_PORT)
+    return [
+        *(Policy(allow, "allow", "in", f"{address}/32", *port) for address in peer_addresses),
+        Policy(block, "block", "in", ANY_IPV4, *port),
+    ]
 
 
 def ruleset(member: Member) -> list[str]:

@@ -18,7 +18,7 @@ from nomadpy.agent.proxy import peers
 from nomadpy.agent.proxy.relay import prepare
 from nomadpy.agent.proxy.requested_host import HANDSHAKE, MAX_BYTES, NoNameError, host_of
 from nomadpy.agent.proxy.services import Service, Surroundings
-from nomadpy.agent.proxy.table import Resident
+from nomadpy.agent.proxy.table import Resident, Table, is_routed_in
 from nomadpy.pki.pem import load_certificate
 from nomadpy.runtime.event_loop.relay_selector import READ
 
@@ -57,6 +57,7 @@ class WebPort:
         self.certificate = ""
         """Path of a PEM file with a certificate and its key; "" lets TLS through."""
         self.reject_plain_http = False
+        self.table = Table()
 
     def accept_from_haproxy(
         self, client: socket.socket, caller_at: Callable[[str], Resident | None]
@@ -78,19 +79,24 @@ class WebPort:
                 return
             selector.drop(client.fileno())
             selector.attend()
-            self.accept(client, caller_at(source), destination)
+            self.accept(client, caller_at(source), destination, source)
 
         selector.handle(client.fileno(), READ, read_header)
 
-    def accept(self, client: socket.socket, caller: Resident | None, address: str = "") -> None:
-        """Accept a connection and wait for its hostname. address: where it reached HAProxy, if it did."""
+    def accept(
+        self, client: socket.socket, caller: Resident | None, address: str = "", source: str = ""
+    ) -> None:
+        """Accept a connection and wait for its hostname. address, source: its two ends, if it came through HAProxy."""
         prepare(client)
         selector = self._surroundings.selector
         timeout = self._surroundings.loop.call_later(FIRST_BYTES_S, self._reject, client, b"")
 
         def peek_hostname(_: int) -> None:
-            data, name = b"", None
+            data, name, destination = b"", None, ""
             try:
+                destination = address or client.getsockname()[0]
+                if is_routed_in(self.table, source or client.getpeername()[0], destination):
+                    destination = ""
                 data = client.recv(MAX_BYTES, socket.MSG_PEEK)
                 name = host_of(data)
             except BlockingIOError:
@@ -106,7 +112,7 @@ class WebPort:
                 return
             timeout.cancel()
             selector.attend()
-            service = self._find(name, address or client.getsockname()[0]) if name else None
+            service = self._find(name, destination) if name else None
             if self.reject_plain_http and not address and data[:1] != bytes([HANDSHAKE]):
                 self._reject(client, _TLS_ONLY)
                 return

@@ -12,6 +12,7 @@ from typing import Protocol
 
 from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.agent.proxy.table import Listener, ServiceKey, changes
+from nomadpy.runtime.interface_filter import accept_only_from
 
 BACKLOG = 4096
 ACCEPTED_AT_ONCE = 64
@@ -50,7 +51,25 @@ class Listening:
         self._desired: Mapping[Listener, ServiceKey] = {}
         self._sockets: dict[Listener, socket.socket] = {}
         self._handed_over: dict[Listener, socket.socket] = {}
+        self._gateways: tuple[str, ...] = ()
+        self._interfaces: tuple[int, ...] = ()
         self.problems: dict[Listener, str] = {}
+
+    def confine(self, gateways: tuple[str, ...], interfaces: tuple[int, ...]) -> None:
+        """Keep other hosts from routing to the listeners on these addresses; see Table. Call `follow` next."""
+        if (gateways, interfaces) == (self._gateways, self._interfaces):
+            return
+        self._gateways, self._interfaces = gateways, interfaces
+        for listener, sock in list(self._sockets.items()):
+            try:
+                self._filter(listener, sock)
+            except OSError:
+                # `follow` reopens it or reports the error.
+                self._close(listener)
+
+    def _filter(self, listener: Listener, sock: socket.socket) -> None:
+        if not listener.inside and listener.address in self._gateways:
+            accept_only_from(sock, self._interfaces)
 
     def adopt(
         self, sockets: Mapping[Listener, socket.socket], wanted: Mapping[Listener, ServiceKey]
@@ -69,7 +88,7 @@ class Listening:
         self.problems = {}
         for listener in opened:
             try:
-                self._serve(listener, _listen(listener))
+                self._serve(listener, _listen(listener, self._filter))
             except OSError as error:
                 if ":" not in listener.address or error.errno not in _NO_IPV6:
                     self.problems[listener] = _reason(error)
@@ -133,7 +152,9 @@ class Listening:
             self._loop.remove_reader(sock)
 
 
-def _listen(listener: Listener) -> socket.socket:
+def _listen(
+    listener: Listener, before_bind: Callable[[Listener, socket.socket], None]
+) -> socket.socket:
     if listener.protocol == "unix":
         return _listen_unix(listener.address)
     family = socket.AF_INET6 if ":" in listener.address else socket.AF_INET
@@ -146,6 +167,7 @@ def _listen(listener: Listener) -> socket.socket:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        before_bind(listener, sock)
         sock.bind((listener.address, listener.port))
         if stream:
             sock.listen(BACKLOG)

@@ -210,6 +210,8 @@ class ProxyProcess:
     async def _follow(self, table: Table) -> None:
         if not self._handed_over:
             self._define(table)
+            for listening in (self._name_listening, self._listening):
+                listening.confine(table.gateways, table.interfaces)
             # First, because a service may have taken its port.
             self._name_listening.follow(name_listeners(table))
             self._listening.follow(split(table)[0])
@@ -230,6 +232,7 @@ class ProxyProcess:
         self._surroundings.identities = table.identities
         self._web.certificate = table.web_certificate
         self._web.reject_plain_http = table.reject_plain_http
+        self._web.table = table
         if table.dns is not None:
             self._names.follow(table, table.dns)
         self._surroundings.certificates.keep(self._surroundings.residents)

@@ -13,6 +13,7 @@ import msgspec
 
 from nomadpy.agent.dns.settings import INSIDE, PORT, DnsSettings
 from nomadpy.agent.proxy import transparent
+from nomadpy.models.network.addresses import is_within
 from nomadpy.models.nodes.proxy import ConsulNames, LookupGrant, ProxiedInstance, ProxiedService
 
 LOOPBACK = ("127.0.0.1", "::1")
@@ -130,6 +131,9 @@ class Table(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     preserving: the instances that see their clients' addresses, by ID. dns_port_addresses: where a service may listen on
     port 53, or None for anywhere.
+
+    gateways: the addresses whose listeners accept packets only from the interfaces with the indexes in `interfaces`.
+    subnets: the CIDR blocks behind those interfaces.
     """
 
     services: list[ProxiedService] = []
@@ -151,6 +155,9 @@ class Table(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     partial: bool = False
     preserving: dict[str, LocalInstance] = {}
     dns_port_addresses: tuple[str, ...] | None = None
+    gateways: tuple[str, ...] = ()
+    interfaces: tuple[int, ...] = ()
+    subnets: tuple[str, ...] = ()
 
 
 def completed(table: Table, previous: Table) -> Table:
@@ -271,6 +278,13 @@ def service_named(table: Table, name: str, address: str) -> ServiceKey | None:
             is_local = address.removeprefix("::ffff:") in table.addresses
             return key_of(service) if is_local or service.publish else None
     return None
+
+
+def is_routed_in(table: Table, source: str, destination: str) -> bool:
+    """Whether another host connected to a gateway. A wildcard listener has no filter that would prevent it."""
+    return destination.removeprefix("::ffff:") in table.gateways and not any(
+        is_within(subnet, source) for subnet in table.subnets
+    )
 
 
 def may_connect(service: ProxiedService, identity: str) -> bool:

@@ -199,6 +199,9 @@ COMMANDS: dict[str, Entry] = {
     "network check": Entry("network.check", "check", "Check whether one task can reach another"),
     "network disable": Entry("network.cluster", "disable", "Disable the cluster network"),
     "network enable": Entry("network.cluster", "enable", "Enable or configure the cluster network"),
+    "network exposure": Entry(
+        "network.exposure", "exposure", "List the ports that are open outside the cluster"
+    ),
     "network release": Entry("network.cluster", "release", "Free the subnets of removed nodes"),
     "network status": Entry("network.cluster", "status", "Show each node's subnet and tunnel"),
     "node cleanup": Entry(

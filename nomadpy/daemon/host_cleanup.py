@@ -31,6 +31,8 @@ from nomadpy.agent.network.plugins import Plugins, search_path
 from nomadpy.agent.network.settings import NetworkSettings
 from nomadpy.agent.overlay import kernel
 from nomadpy.agent.overlay.membership import STATE_DIR_NAME
+from nomadpy.agent.perimeter.guard import STATE_FILE as PERIMETER_FILE
+from nomadpy.agent.perimeter.kernel import PerimeterKernel
 from nomadpy.agent.policy.enforcer import STATE_FILE as POLICY_FILE
 from nomadpy.agent.policy.kernel import PolicyKernel
 from nomadpy.agent.proxy.controller.client import ProxyClient, ProxyError
@@ -139,6 +141,11 @@ def _remove_networks(
         if (record := networks.noted(alloc_id)) is not None:
             networks.remove(record)
             report(f"Removed the network of allocation {alloc_id[:8]}")
+    if (state_dir / PERIMETER_FILE).exists():
+        with contextlib.closing(PerimeterKernel(state_dir, settings.run_dir)) as perimeter:
+            perimeter.load(None)
+        (state_dir / PERIMETER_FILE).unlink()
+        report("Removed the rules for private ports")
     if kernel.remove(settings.run_dir, firewall, state_dir / STATE_DIR_NAME):
         PolicyKernel().remove()
         (state_dir / POLICY_FILE).unlink(missing_ok=True)

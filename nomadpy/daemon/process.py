@@ -48,6 +48,7 @@ from nomadpy.daemon.gauges.jobs import JobSummaryGauges
 from nomadpy.daemon.gauges.proxy import ProxyGauges
 from nomadpy.daemon.gauges.tasks import TaskGauges
 from nomadpy.daemon.local_node import LocalNode
+from nomadpy.daemon.port_reports import PortReports
 from nomadpy.daemon.setup.audit import audit_log
 from nomadpy.daemon.setup.observability import span_exporter
 from nomadpy.daemon.setup.serf_port import open_serf_port
@@ -60,6 +61,7 @@ from nomadpy.raft.storage.file_operations import RealFiles
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.methods._alerts import CHECK_NODE, CHECK_SERVER
+from nomadpy.rpc.methods.network_policy import NODE_PORTS, SERVER_PORTS
 from nomadpy.rpc.pool import Pool
 from nomadpy.rpc.revocation_gate import GatedNetwork
 from nomadpy.rpc.tls_network import TLSNetwork, split_address
@@ -128,6 +130,7 @@ class Node:
         self.proxy = client.proxy if client else None
         self._overlay = client.overlay if client else None
         self._policy = client.policy if client else None
+        self._perimeter = client.perimeter if client else None
         self._task_logs = client.task_logs if client else None
         self.servers = client.servers if client else None
         self._pool = client.pool if client else None
@@ -249,6 +252,11 @@ class Node:
             doctor.serve_node(self._agent_calls)
         self._serve_faults()
         self._serve_alerts()
+        ports = PortReports(self.config, self._perimeter)
+        if self.server is not None:
+            self.server.server.router.register(SERVER_PORTS, ports.handle)
+        if self.agent is not None:
+            self._agent_calls.register(NODE_PORTS, ports.handle)
 
     def _serve_alerts(self) -> None:
         checks = HostChecks(self.config, self._clock)
@@ -397,6 +405,9 @@ class Node:
                     tasks.create_task(self._overlay.run(self.agent.loaded), name="cluster-network")
                 if self._policy is not None:
                     tasks.create_task(self._policy.run(), name="network-policy")
+                if self.agent is not None and self._perimeter is not None:
+                    registered = self.agent.registration.registered
+                    tasks.create_task(self._perimeter.run(registered), name="perimeter")
                 if self.proxy is not None:
                     tasks.create_task(self.proxy.run(), name="service-proxy")
                 if self.agent is not None and self.server is not None:

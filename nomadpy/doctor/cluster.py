@@ -8,8 +8,13 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Protocol
 
+import msgspec
+
+from nomadpy.doctor import exposure
 from nomadpy.doctor.findings import NO_BACKUPS, Finding
 from nomadpy.models.cluster._alerts import MAX_CLOCK_SKEW_S
+from nomadpy.models.network.exposure import Exposure
+from nomadpy.models.network.overlay import NO_TUNNEL
 
 _MAX_NAMES = 5
 
@@ -59,6 +64,15 @@ def check_cluster(get: Get, now_s: Callable[[], float]) -> Iterator[Finding]:
             text = response.body[:200].decode(errors="replace").strip()
             message = f"{path} returned HTTP {response.status}: {text}"
             yield Finding(name, "fail", message, "Check the agent's log.")
+
+
+def check_open_ports(get: Get) -> list[Finding]:
+    """Report what machines outside the cluster can reach."""
+    response = get(exposure.PATH)
+    if response.status == 200:
+        return exposure.check_exposure(msgspec.json.decode(response.body, type=Exposure))
+    message = f"{exposure.PATH} returned HTTP {response.status}"
+    return [Finding("exposure", "skip", message, "Run `nomadpy network exposure` for the reason.")]
 
 
 def _check_alerts(get: Get) -> Iterator[Finding]:
@@ -117,6 +131,9 @@ def check_network(status: Mapping[str, Any]) -> list[Finding]:
         findings.append(
             Finding("network", "ok", f"The cluster network uses {' and '.join(tunnels)}")
         )
+    if alone := [node["Name"] for node in nodes if node["Backend"] == NO_TUNNEL]:
+        message = f"The cluster network covers only {alone[0]}, which needs WireGuard or VXLAN to reach other nodes"
+        findings.append(Finding("network", "ok", message))
     if outside := [node for node in nodes if node["Problem"]]:
         message = (
             f"Nodes are outside the cluster network: {_names([node['Name'] for node in outside])}"

@@ -95,6 +95,18 @@ def firewall_findings(host: HostNetwork) -> list[Finding]:
         ]
 
 
+def firewalled_ports(ports: set[access.Port], addresses: Sequence[str]) -> set[access.Port]:
+    """Return the ports that the firewall blocks at all of these local addresses. Raises OverlayError or OSError."""
+    if not ports or not addresses or os.geteuid() != 0:
+        return set()
+    ruleset = Ruleset()
+    for interface, entries in psutil.net_if_addrs().items():
+        for address in {entry.address for entry in entries} & {*addresses}:
+            rules = _IncomingRules(ruleset, interface, address)
+            ports = {port for port in ports if rules.check(_ranges([port]), "")}
+    return ports
+
+
 def _check_incoming(
     host: HostNetwork, ruleset: Ruleset, agent_ports: set[access.Port]
 ) -> list[Finding]:
@@ -104,14 +116,21 @@ def _check_incoming(
     rules = _IncomingRules(ruleset, host.interface_of(advertised) or host.default_route, address)
     cluster = _ranges(agent_ports | _client_ports(config))
     passed = Finding("firewall", "ok", f"No rule found that blocks {_describe(cluster)}")
-    findings = rules.check(cluster, "To let other agents and API users connect") or [passed]
+    source = _private_subnet(address) or _PLACEHOLDER
+    senders = f"another node at {source}" if source == _PLACEHOLDER else f"nodes in {source}"
+    # VXLAN is the only one of these protocols without authentication.
+    vxlan = PortRange("udp", VXLAN_PORT, VXLAN_PORT)
+    findings = rules.check(
+        [port for port in cluster if port != vxlan], "To let other agents and API users connect"
+    )
+    if vxlan in cluster:
+        findings += rules.check([vxlan._replace(source=source)], f"To accept VXLAN from {senders}")
+    findings = findings or [passed]
     if client.enabled:
-        source = _private_subnet(address) or _PLACEHOLDER
         dynamic = [
             PortRange(protocol, client.min_dynamic_port, client.max_dynamic_port, source)
             for protocol in ("tcp", "udp")
         ]
-        senders = f"another node at {source}" if source == _PLACEHOLDER else f"nodes in {source}"
         findings += rules.check(dynamic, f"To let {senders} reach this node's tasks", mapped=True)
         findings += rules.check(
             _ranges(_public_ports(config)),
@@ -180,8 +199,9 @@ class _IncomingRules:
             text = _iptables_input(table.listing)
             if table.name.startswith(other_family) or _IPTABLES_TRUSTED.search(text):
                 continue
-            if table.denying_chains():
-                is_ufw = re.search(r"-j ufw6?-user-input", text)
+            is_ufw = re.search(r"-j ufw6?-user-input", text)
+            # Some of ufw's chains end in DROP even when it allows incoming traffic.
+            if _IPTABLES_DROPS.search(text) if is_ufw else table.denying_chains("input"):
                 self._filters.append(
                     (
                         text,

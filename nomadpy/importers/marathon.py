@@ -241,6 +241,10 @@ def _port(app: _App, entry: Field, group: Group, index: int, *, fixed: bool) -> 
     name = entry["name"].text()
     label = group.port(container_port, name)
     group.ports[label].map_from(static, entry["hostPort"])
+    # On a container network, Marathon maps only the ports that have a hostPort.
+    modes = [network["mode"] for network in app.spec["networks"]]
+    mode = next(iter(modes), app.spec["container"]["docker"]["network"]).text().lower()
+    group.ports[label].is_private = mode in ("container", "user") and not entry["hostPort"].text()
     for key in (
         f"PORT{index}",
         *(f"PORT_{suffix}" for suffix in (name.upper(), container_port) if suffix),

@@ -15,6 +15,7 @@ from typing import Any, Literal, NamedTuple
 
 from nomadpy.importers.source import Field
 from nomadpy.models.network._middleware import REFUSE_ALL, Middleware
+from nomadpy.models.network.addresses import destination_of
 
 MARK = "\0"
 """Delimits a reference. Inputs never contain this character."""
@@ -223,6 +224,8 @@ class Port:
     protocols: set[str] = field(default_factory=set)
     is_public: bool = False
     """Whether the files ask for a dynamic host port."""
+    is_private: bool = False
+    """Whether machines outside the cluster must not reach the host port."""
 
     def map_from(self, static: int, source_field: Field) -> None:
         """Set the static host port, and report at `source_field` if it replaces another. 0 is ignored."""
@@ -231,6 +234,19 @@ class Port:
                 f"this mapping replaces port {self.static} because a port can be mapped only once"
             )
         self.static = static or self.static
+
+    def bind_to(self, address: str, source_field: Field) -> None:
+        """Approximate a host port's bind address, without opening it more widely than the files do."""
+        parsed = destination_of(address.strip("[]"))
+        if not address or (parsed is not None and parsed.is_unspecified):
+            return
+        self.is_private = parsed is None or not parsed.is_global
+        source_field.differs(
+            "the port is open to the cluster's nodes and tasks; list other callers in the cluster "
+            "setting network.trusted_sources"
+            if self.is_private
+            else "the port is open on all of the node's addresses"
+        )
 
 
 class Ingress(NamedTuple):
@@ -376,6 +392,11 @@ class Group:
     csi: dict[str, CsiVolume] = field(default_factory=dict)
     """The mounted volumes that are not host volumes, by name."""
     on_interruption: str = ""
+
+    def close_unpublished_ports(self) -> None:
+        """Make the host ports that the files did not ask for private."""
+        for port in self.ports.values() if self.network != "host" else ():
+            port.is_private |= not (port.static or port.is_public)
 
     def port(self, inside: int, name: str = "") -> str:
         """Return the label of a container port, adding the port if needed."""

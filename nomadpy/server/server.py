@@ -98,6 +98,8 @@ from nomadpy.server.metric_sources.proxy_traffic import ProxyTraffic
 from nomadpy.server.metric_sources.registry import all_sources
 from nomadpy.server.namespaces.endpoints import Namespaces
 from nomadpy.server.namespaces.quotas import Quotas
+from nomadpy.server.network.exposure import Exposures
+from nomadpy.server.network.perimeters import Perimeters
 from nomadpy.server.network.policy import NetworkPolicies
 from nomadpy.server.network.subnets import NodeSubnets
 from nomadpy.server.nodes.endpoints import NodeReads, NodeWrites
@@ -182,6 +184,8 @@ _ENDPOINTS = (
     Proxies,
     NodeSubnets,
     NetworkPolicies,
+    Perimeters,
+    Exposures,
     IngressRoutes,
     CSIReads,
     CSIVolumes,

@@ -21,6 +21,7 @@ from nomadpy.importers.host_paths import why_not_data
 from nomadpy.importers.jobs.stack import Stack
 from nomadpy.importers.target import Cluster
 from nomadpy.models.images import PREFIX
+from nomadpy.models.network.overlay import NO_TUNNEL
 from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.requests import readable
@@ -33,9 +34,10 @@ def has_network(client: Client) -> bool | None:
     status = readable(client, "/v1/network/status")
     if status is None:
         return None
+    backends = [node["Backend"] for node in status["Nodes"] or () if node["Status"] != "retired"]
     # Nodes keep their tunnels after `network disable`, for the allocations that still use them.
     return bool(status["Config"]["Enabled"]) and any(
-        node["Backend"] for node in status["Nodes"] or ()
+        backend and (backend != NO_TUNNEL or len(backends) == 1) for backend in backends
     )
 
 

@@ -73,6 +73,7 @@ async def test_every_method_of_a_node_is_served() -> None:
             "Client.Fault",
             "Client.FaultCheck",
             "Client.Host",
+            "Client.ListPorts",
             "Client.Log",
             "Client.Profile",
             "Client.Usage",

@@ -166,8 +166,13 @@ def test_reservation_needs_no_limit_and_the_effect_is_reported() -> None:
 @pytest.mark.parametrize(
     "port", ["'127.0.0.1:81:80'", "{target: 80, published: 81, host_ip: 127.0.0.1, mode: host}"]
 )
-def test_the_report_reports_that_a_port_at_loopback_is_not_private(port: str) -> None:
-    assert "other machines can reach" in service(f"ports: [{port}]").report[-1].reason
+def test_a_port_at_loopback_is_private(port: str) -> None:
+    assert service(f"ports: [{port}]").group().meta["nomadpy_private_ports"] == "p80"
+
+
+def test_only_the_host_ports_that_the_file_asks_for_are_open() -> None:
+    result = service("expose: [1], ports: ['2', '8003:3', {target: 4, published: 4, mode: host}]")
+    assert sorted(result.group().meta["nomadpy_private_ports"].split()) == ["p1", "p3"]
 
 
 def test_a_variable_that_gets_no_value_is_reported_without_its_text() -> None:

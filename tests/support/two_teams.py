@@ -86,6 +86,71 @@ def generate(seed):
     return apps
 
 
+def generate_guarded(seed):
+    """Return apps on dynamic ports, with and without access rules, also on h3, which is outside the cluster network."""
+    rng, apps = random.Random(seed), []
+    for node, mode, exposure in itertools.product(
+        ("h1", "h3"), ("host", "bridge"), ("guarded", "ingress")
+    ):
+        driver = rng.choice(DRIVERS if node == "h1" else DRIVERS[:2])
+        app = App(
+            name=f"guarded{seed}-{len(apps)}",
+            number=100 + len(apps),
+            team="a" if mode == "host" else rng.choice("ab"),
+            node=node,
+            driver=driver,
+            mode=mode,
+            task_mode="host" * (mode == "host" and driver == "podman"),
+            port_style="dynamic",
+            exposure=exposure,
+        )
+        apps.append(app)
+    return apps
+
+
+def imported_files(name, port):
+    """Return a file for each format that has unpublished ports. Only `port` and `port + 1` are published to other hosts."""
+    command = ["sh", "-c", "httpd -p 81; httpd -p 82; trap exit TERM; sleep 3600 & wait"]
+    service = {"image": IMAGE, "command": command, "restart": "always", "mem_limit": "32m"}
+    ports = [f"{port}:81", f"127.0.0.1:{port + 2}:82"]
+    container = {"name": "main", "image": IMAGE, "command": command}
+    metadata = {"name": f"{name}-pod", "labels": {"app": name}}
+    pod = {"containers": [container | {"ports": [{"containerPort": 82}]}]}
+    node_port = {
+        "type": "NodePort",
+        "selector": {"app": name},
+        "ports": [{"port": 81, "nodePort": port + 1}],
+    }
+    mappings = {"portMappings": [{"containerPort": 81}]}
+    return {
+        "compose": {
+            "services": {"web": service | {"ports": ports}, "cache": service | {"expose": [81]}}
+        },
+        "swarm": {"services": {"db": service | {"expose": [81]}}},
+        "kubernetes": {
+            "apiVersion": "v1",
+            "kind": "List",
+            "items": [
+                {"apiVersion": "v1", "kind": kind, "metadata": metadata, "spec": spec}
+                for kind, spec in (("Pod", pod), ("Service", node_port))
+            ],
+        },
+        "ecs": {
+            "family": f"{name}-ecs",
+            "networkMode": "awsvpc",
+            "containerDefinitions": [container | mappings | {"cpu": 32, "memory": 32}],
+        },
+        "marathon": {
+            "id": f"/{name}-marathon",
+            "args": command,
+            "cpus": 0.05,
+            "mem": 32,
+            "networks": [{"mode": "container"}],
+            "container": {"type": "DOCKER", "docker": {"image": IMAGE}, **mappings},
+        },
+    }
+
+
 def upstreams_of(app, apps):
     """Restricted lookups keep upstreams within a team."""
     if app.mode != "bridge" or app.on_host:
@@ -105,6 +170,8 @@ def job_of(app, apps, marker):
     )
     if app.driver in CONTAINERS:
         task["Config"] |= {"image": IMAGE, "network_mode": app.task_mode}
+        if declared and app.mode == "host" and not app.task_mode:
+            task["Config"]["ports"] = ["http"]
     network = {"Mode": app.mode}
     mapping = {"Label": "http", "To": 0 if app.on_host else 9000 + app.number}
     if app.port_style == "static":
@@ -118,6 +185,13 @@ def job_of(app, apps, marker):
         "host_name": {"Proxy": {"HostNames": names}},
         "published": {"Proxy": {"Port": app.proxy_port, "Publish": True}},
         "ingress": {"Ingress": {"HostNames": names, "Redirect": False}},
+        "guarded": {
+            "Ingress": {
+                "HostNames": names,
+                "Redirect": False,
+                "Middleware": [{"Allow": ["10.88.0.1"]}],
+            }
+        },
     }
     services = []
     if app.exposure:

@@ -358,6 +358,17 @@ def test_network_policies_are_listed(anonymous_page, tmp_path):
         check_appearance(anonymous_page, "network-policies")
 
 
+def test_open_ports_show_their_job(stage, page):
+    task = shell("exec busybox httpd -f -p $NOMAD_PORT_http -h $NOMAD_TASK_DIR")
+    run(stage, job("lobby", group(task, Networks=[{"DynamicPorts": [{"Label": "http"}]}])))
+    wait(lambda: "lobby" in str(stage.api.get("/v1/network/exposure")))
+    page.goto(stage.at("/network"))
+    page.get_by_role("link", name="Open ports").click()
+    row = page.get_by_role("row", name='lobby dynamic port "http"')
+    expect(row).to_contain_text("nothing")
+    check_appearance(page, "open-ports")
+
+
 def test_a_connection_is_checked(stage, page):
     run(stage, job("caller", group(shell("sleep 1000"))))
     page.goto(stage.at("/network"))

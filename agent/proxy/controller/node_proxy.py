@@ -7,7 +7,7 @@ agent stops the process on exit.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import NoReturn
 
 import msgspec
@@ -17,6 +17,7 @@ from nomadpy.agent.dns.settings import PORT as DNS_PORT
 from nomadpy.agent.host_firewall.controller import HostFirewall
 from nomadpy.agent.ingress.controller import IngressController
 from nomadpy.agent.ingress.meter import measure
+from nomadpy.agent.network.task_interfaces import TaskInterfaces
 from nomadpy.agent.proxy.controller.client import ProxyClient, ProxyError
 from nomadpy.agent.proxy.controller.local_allocations import Residents
 from nomadpy.agent.proxy.controller.local_destinations import BlockedDestinations, LocalDestinations
@@ -78,6 +79,7 @@ class NodeProxy:
         on_stats: Callable[[list[ServiceFigures]], None] = lambda _: None,
         deny_local: bool = False,
         firewall: HostFirewall | None = None,
+        task_interfaces: Callable[[], Awaitable[TaskInterfaces]] | None = None,
     ) -> None:
         """registered: set once the node is registered. addresses: where unpublished services listen; may block.
 
@@ -88,6 +90,7 @@ class NodeProxy:
         """
         self._client = client
         self._firewall = firewall
+        self._task_interfaces = task_interfaces
         self._caller = caller
         self._proof = proof
         self._entropy = entropy
@@ -224,6 +227,11 @@ class NodeProxy:
             await self._open_firewall(table)
             self._residents.served(residents, [])
             return None
+        if self._task_interfaces is not None:
+            host = await self._task_interfaces()
+            table = msgspec.structs.replace(
+                table, gateways=host.gateways, interfaces=host.indexes, subnets=host.subnets
+            )
         status = await self._client.ensure()
         self._runs = True
         if sent != (status.pid, table):

@@ -15,7 +15,6 @@ from collections.abc import Callable, Iterable, Sequence
 
 from nomadpy.api.consul.app import create_consul_app
 from nomadpy.api.consul.context import ConsulApi
-from nomadpy.api.listener.interface_filter import accept_only_from
 from nomadpy.api.listener.server import ApiServer
 from nomadpy.config.addresses import is_any, is_loopback, join_host_port
 from nomadpy.config.interfaces import network_interfaces
@@ -23,6 +22,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime._interface_scan import InterfaceScan
 from nomadpy.runtime.errors import ConfigError
 from nomadpy.runtime.event_loop._ticks import next_tick
+from nomadpy.runtime.interface_filter import accept_only_from
 
 log = logs.get(__name__)
 

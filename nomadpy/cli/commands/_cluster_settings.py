@@ -25,6 +25,7 @@ _FORCE = Flag("force", "Change the repository or password that existing backups 
     "and cannot be read back. The keys are:\n\n"
     "  acme.accept_terms, acme.email, acme.directory, acme.ca_pem\n"
     "  acme.eab_key_id, acme.eab_hmac_key\n"
+    "  network.dynamic_ports_allow, network.trusted_sources\n"
     "  volume_backups.repository, volume_backups.password\n"
     "  volume_backups.environment.NAME, for storage credentials",
     flags=(_FORCE, Flag("detach", "Do not wait for clients to apply the change.")),
@@ -47,6 +48,11 @@ def set_(call: Call) -> int:
         say(
             "Keep a copy of the password outside the cluster. Backups cannot be restored without it."
         )
+    if any(name.startswith("network.") for name in values) and not call.options.on("detach"):
+        exposure = call.client.get("/v1/network/exposure", doing="checking the hosts' ports")
+        for problem in exposure["Problems"]:
+            warn(f"Warning: {problem}")
+        say("To see what is open, run: nomadpy network exposure")
     status = _status(call)
     affects_clients = any(name.startswith("volume_backups.") for name in values)
     if affects_clients and status["PendingNodes"] and not call.options.on("detach"):

@@ -46,5 +46,7 @@ def joins_network(call: Call, name: str, namespaces: tuple[str, ...], *, live: b
 
 
 def _use_host_ports(advice: str) -> bool:
-    warn(f"Every container port gets a host port that other machines can reach. {advice}")
+    warn(
+        f"Every container port gets a host port that every task in the cluster can reach. {advice}"
+    )
     return False

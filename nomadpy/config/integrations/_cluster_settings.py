@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
+from nomadpy.models.network import perimeter
 
 MAX_VALUE_BYTES = 16 << 10
 REDACTED = "<redacted>"
@@ -21,6 +22,8 @@ _STORAGE_VARIABLES = """
 AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY AWS_SESSION_TOKEN AWS_DEFAULT_REGION B2_ACCOUNT_ID B2_ACCOUNT_KEY
 AZURE_ACCOUNT_NAME AZURE_ACCOUNT_KEY AZURE_ACCOUNT_SAS RESTIC_REST_USERNAME RESTIC_REST_PASSWORD
 """.split()
+_NETWORKS = r"[0-9a-fA-F.:/, ]+"
+_NETWORKS_EXPECTED = f"up to {perimeter.MAX_NETWORKS} comma-separated addresses or CIDR blocks, such as 10.0.0.0/8,203.0.113.7"
 
 
 class Setting(NamedTuple):
@@ -41,6 +44,10 @@ SETTINGS = {
     ),
     "acme.eab_key_id": Setting(),
     "acme.eab_hmac_key": Setting(r"[\w+/-]+=*", "base64 text", is_secret=True),
+    perimeter.DYNAMIC_PORTS_SETTING: Setting(
+        f"all|none|{_NETWORKS}", f"all, none, or {_NETWORKS_EXPECTED}"
+    ),
+    perimeter.TRUSTED_SETTING: Setting(_NETWORKS, _NETWORKS_EXPECTED),
     REPOSITORY: Setting(
         r"(s3:|b2:|azure:|rest:https?://)[!-~]+",
         "an s3:, b2:, azure: or rest: location; other repositories need a volume_backups block in each client's configuration",
@@ -74,6 +81,11 @@ def value_errors(values: Mapping[str, str]) -> Iterator[str]:
             yield f"{name} is larger than {MAX_VALUE_BYTES >> 10} KiB"
         elif not re.fullmatch(SETTINGS[name].pattern, value, re.ASCII):
             yield f"{name} must be {SETTINGS[name].expected}"
+        elif name.startswith("network.") and value != perimeter.ALL:
+            try:
+                perimeter.parse_networks(value)
+            except ValueError:
+                yield f"{name} must be {SETTINGS[name].expected}"
 
 
 def missing_errors(names: list[str]) -> Iterator[str]:

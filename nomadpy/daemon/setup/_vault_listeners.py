@@ -15,7 +15,7 @@ from nomadpy.agent.vault._api_hook import LOOPBACK, Endpoint
 from nomadpy.api._vault import Identify, Routes, VaultServer
 from nomadpy.api.consul.node_listener import local_interfaces
 from nomadpy.api.context import Api
-from nomadpy.api.listener.interface_filter import accept_only_from
+from nomadpy.runtime.interface_filter import accept_only_from
 
 
 class _Listener(NamedTuple):

@@ -7,9 +7,11 @@ from collections.abc import Callable
 from nomadpy.agent.fingerprint.run import FINGERPRINTERS, Fingerprinter
 from nomadpy.agent.hooks.consul_api import ConsulApiHook, ConsulListeners
 from nomadpy.agent.hooks.network import NetworkHook
+from nomadpy.agent.hooks.perimeter import PerimeterHook
 from nomadpy.agent.network.alloc_networks import AllocNetworks
 from nomadpy.agent.overlay.kernel import Kernel
 from nomadpy.agent.overlay.membership import Membership
+from nomadpy.agent.perimeter.guard import PerimeterGuard
 from nomadpy.agent.policy.enforcer import PolicyEnforcer
 from nomadpy.agent.proxy.controller.local_allocations import Residents
 from nomadpy.config.integrations.consul import consul_of
@@ -60,6 +62,12 @@ class NodeNetworks:
             resolves_consul=residents.names and bool(self._consul.resolve_dns),
             consul_port=self._consul.dns_port if self._consul.builtin else 0,
         )
+
+    def perimeter_hook(
+        self, guard: PerimeterGuard, node_address: Callable[[], str]
+    ) -> PerimeterHook:
+        """Return the hook that closes private ports."""
+        return PerimeterHook(guard, self._networks.noted, node_address)
 
     def check_rules(self) -> None:
         """Have every allocation check its firewall rules now, because a reload may have flushed them."""

@@ -28,7 +28,10 @@ from nomadpy.agent.ingress.certificates import Certificates
 from nomadpy.agent.ingress.controller import IngressController
 from nomadpy.agent.ingress.haproxy import Haproxy
 from nomadpy.agent.ingress.settings import ingress_settings
+from nomadpy.agent.network import task_interfaces
 from nomadpy.agent.overlay.controller import Overlay
+from nomadpy.agent.perimeter.guard import PerimeterGuard
+from nomadpy.agent.perimeter.kernel import PerimeterKernel
 from nomadpy.agent.policy._registry_hook import RegistryHook
 from nomadpy.agent.policy.enforcer import PolicyEnforcer
 from nomadpy.agent.policy.kernel import PolicyKernel
@@ -76,6 +79,7 @@ from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.methods import job_logs
 from nomadpy.rpc.network import Network
 from nomadpy.rpc.pool import Pool
+from nomadpy.runtime._interface_scan import InterfaceScan
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import ConfigError
@@ -207,6 +211,16 @@ class ClientParts:
             proof=lambda: _proof(agent),
             state_dir=Path(settings.data_dir),
         )
+        self.perimeter: PerimeterGuard = PerimeterGuard(
+            PerimeterKernel(Path(settings.data_dir), network_settings(config).run_dir),
+            caller,
+            self._entropy,
+            proof=lambda: _proof(agent),
+            is_running=self._may_be_running,
+            interfaces=InterfaceScan(self._task_interfaces).current,
+            state_dir=Path(settings.data_dir),
+            end_with_agent=settings.destroy_on_exit,
+        )
         agent = Agent(
             settings,
             caller=caller,
@@ -233,6 +247,7 @@ class ClientParts:
                 more_hooks=HookOrder(
                     allocs=(
                         networks.hook(self._known_node, residents, self.policy),
+                        networks.perimeter_hook(self.perimeter, self._node_address),
                         networks.consul_hook(self._consul_listeners, self._node_address),
                     ),
                     tasks=(
@@ -277,7 +292,7 @@ class ClientParts:
             agent_ports=consul_ports(config),
             ingress_http_port=ingress.http_port,
             manage=manage_firewall,
-            on_reload=networks.check_rules,
+            on_reload=lambda: self._check_rules(networks),
             end_with_agent=settings.destroy_on_exit,
         )
         self.proxy = NodeProxy(
@@ -320,6 +335,7 @@ class ClientParts:
             on_ingress_counts=(lambda _: None) if usage is None else usage.traffic.add_ingress,
             deny_local=deny_local,
             firewall=self.firewall,
+            task_interfaces=InterfaceScan(self._task_interfaces).current,
         )
         if self.pool is not None and self.servers is not None:
             self.attachments = Attachments(
@@ -335,6 +351,18 @@ class ClientParts:
         attributes = dict(self._consul_attributes)
         del attributes["consul.builtin"], attributes["consul.dns.port"]
         self.agent.publish_attributes("builtin-consul", attributes)
+
+    def _check_rules(self, networks: NodeNetworks) -> None:
+        self.perimeter.recheck()
+        networks.check_rules()
+
+    def _task_interfaces(self) -> task_interfaces.TaskInterfaces:
+        return task_interfaces.scan(network_settings(self._config).bridge)
+
+    def _may_be_running(self, alloc_id: str) -> bool:
+        sync = self.agent.sync
+        runner = sync.runners.get(alloc_id)
+        return not runner.is_terminal if runner else not sync.restored.is_set()
 
     def _node_address(self) -> str:
         return self.agent.host_ip()

@@ -18,7 +18,6 @@ from nomadpy.agent.dns.serving import Datagrams, NameServer
 from nomadpy.agent.dns.settings import DnsSettings
 from nomadpy.agent.proxy.table import Table
 from nomadpy.api.consul.node_listener import LOOPBACK, REFRESH_S, local_interfaces
-from nomadpy.api.listener.interface_filter import accept_only_from
 from nomadpy.config.addresses import is_any, join_host_port
 from nomadpy.config.integrations.consul import consul_of, is_builtin_required
 from nomadpy.config.model import Config
@@ -26,6 +25,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime._interface_scan import InterfaceScan
 from nomadpy.runtime.errors import ConfigError
 from nomadpy.runtime.event_loop._ticks import next_tick
+from nomadpy.runtime.interface_filter import accept_only_from
 
 log = logs.get(__name__)
 

@@ -49,6 +49,32 @@ def join_network(project: Project, workloads: dict[str, Workload]) -> None:
     _add_policies(project, namespace, bridged)
 
 
+def stay_outside_network(project: Project, workloads: dict[str, Workload]) -> None:
+    """Keep private the host ports through which services reach each other without the cluster network."""
+    for workload in workloads.values():
+        group, service = workload.groups[0], workload.origin
+        networks = project.root["networks"]
+        names = service["networks"].entries() or ["default"]
+        if project.inputs.compose_semantics and all(
+            networks[name]["internal"].flag() for name in names
+        ):
+            service.differs(
+                "without the cluster network, an internal network does not block egress"
+            )
+            _unpublish(workload)
+        group.close_unpublished_ports()
+
+
+def _unpublish(workload: Workload) -> None:
+    group = workload.groups[0]
+    for port in group.ports.values():
+        port.is_private = True
+    for endpoint in group.endpoints:
+        if endpoint.published:
+            endpoint.published = 0
+            workload.origin["ports"].differs("ports are not published on an internal network")
+
+
 def _use_virtual_addresses(stack: str, workload: Workload, *, fallback: bool) -> None:
     group = workload.groups[0]
     names = {}
@@ -109,10 +135,8 @@ def _add_policies(project: Project, namespace: str, workloads: dict[str, Workloa
             isolate=True,
             egress=() if all(internal) else None,
         )
-        for endpoint in workload.groups[0].endpoints if all(internal) else ():
-            if endpoint.published and project.inputs.compose_semantics:
-                endpoint.published = 0
-                workload.origin["ports"].differs("ports are not published on an internal network")
+        if all(internal) and project.inputs.compose_semantics:
+            _unpublish(workload)
 
 
 def _networks(project: Project, service: Field) -> dict[str, Field]:

@@ -54,7 +54,7 @@ def connect(project: Project, workloads: dict[str, Workload]) -> None:
             _add(mapping, entry, workload, hosts)
         if project.inputs.compose_semantics:
             _preserve_client_addresses(service, group)
-        else:
+        if not (project.inputs.compose_semantics and routed):
             for entry in service["ports"]:
                 for mapping in _mappings(entry, routed=routed):
                     if not mapping.outside and not mapping.address:
@@ -142,16 +142,9 @@ def _mappings(entry: Field, *, routed: bool) -> list[_Mapping]:
         entry.differs("only the first port in the range is published")
     if address in ("0.0.0.0", "::", "[::]"):  # noqa: S104 - compared, not bound
         address = ""
-    if address and on_host:
-        entry.differs("the bind address is ignored, so other machines can reach the port")
-    elif address and routed:
+    if address and not on_host:
         entry.differs(
             "the port is published on each node's loopback interface, for that node and its tasks"
-        )
-    elif address:
-        entry.differs(
-            "the port is published on each node's loopback interface, and "
-            "other machines can reach the instance on a dynamic port"
         )
     if udp and not routed:
         entry.differs(
@@ -179,6 +172,7 @@ def _add(mapping: _Mapping, entry: Field, workload: Workload, hosts: list[str]) 
     published = 0 if mapping.on_host or group.network == "host" else mapping.outside
     if mapping.on_host:
         group.ports[label].map_from(mapping.outside, entry)
+        group.ports[label].bind_to(mapping.address, entry)
     matching = [
         endpoint
         for endpoint in group.endpoints

@@ -10,7 +10,7 @@ from nomadpy.importers.compose import _preview, semantics
 from nomadpy.importers.compose.deploy import add_deployment
 from nomadpy.importers.compose.images import image_of
 from nomadpy.importers.compose.merging import PLAIN_NAME
-from nomadpy.importers.compose.networks import join_network
+from nomadpy.importers.compose.networks import join_network, stay_outside_network
 from nomadpy.importers.compose.ports import connect
 from nomadpy.importers.compose.private_values import hide_values
 from nomadpy.importers.compose.project import Project
@@ -100,6 +100,8 @@ def read(inputs: Inputs) -> list[Workload]:
             report_labels(service)
     if project.in_cluster_network:
         join_network(project, workloads)
+    else:
+        stay_outside_network(project, workloads)
     hide_values(project, workloads)
     _omit_unused(project)
     return list(workloads.values())

@@ -200,6 +200,7 @@ def _ports(spec: Field, group: Group, *, own_address: bool) -> None:
             port = group.ports[group.port(container_port, mapping["name"].text())]
             port.protocols.add(mapping["protocol"].choice({"tcp": "tcp", "udp": "udp"}, "tcp"))
             port.map_from(0 if own_address else mapping["hostPort"].port(), mapping["hostPort"])
+            port.is_private = own_address
 
 
 def _amount(field: Field, unit: str) -> float:

@@ -26,6 +26,7 @@ from nomadpy.importers.model import (
 )
 from nomadpy.models.network.ingress import PARTIAL_SEGMENTS_TAG
 from nomadpy.models.network.policy import FALLBACK_TAG
+from nomadpy.models.network.service_tags import PRIVATE_PORTS_KEY
 from nomadpy.models.nodes.node import (
     CLUSTER_NAMES,
     FEATURES_ATTRIBUTE,
@@ -41,6 +42,7 @@ _LOGS_MB = 100
 
 def group_block(group: Group, workload: Workload, names: Names, variables: Variables) -> Block:
     """Return the `group` block, including its tasks."""
+    private = " ".join(label for label, port in group.ports.items() if port.is_private)
     block = Block(
         "group",
         group.name,
@@ -48,7 +50,7 @@ def group_block(group: Group, workload: Workload, names: Names, variables: Varia
         max_run_duration=duration(group.longest_s) if group.longest_s else None,
         shutdown_delay=duration(group.shutdown_delay_s) if group.shutdown_delay_s else None,
         on_interruption=group.on_interruption or None,
-        meta=group.meta,
+        meta=group.meta | ({PRIVATE_PORTS_KEY: private} if private else {}),
     )
     for wait in group.waits:
         # If a dependency recovers later, the services that depend on it should still start.

@@ -152,7 +152,7 @@ def _apply(policies: list[Field], workload: Workload, pod: Pod, peers: _Peers) -
         public or set(pod.group.ports) - {endpoint.label for endpoint in endpoints}
     ):
         inbound[0].differs(
-            f'job "{workload.id}" has ports that anyone who reaches its node can use: those that are '
+            f'job "{workload.id}" has ports that any task in the cluster can use: those that are '
             "published, routed, UDP or in no Service"
         )
 

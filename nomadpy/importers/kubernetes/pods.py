@@ -59,6 +59,7 @@ def _add_port(pod: Pod, port: Field) -> None:
     label = pod.group.port(port["containerPort"].port(), port["name"].text())
     pod.ports[port["name"].text()] = label
     pod.group.ports[label].map_from(port["hostPort"].port(), port["hostPort"])
+    pod.group.ports[label].bind_to(port["hostIP"].text(), port["hostIP"])
     for protocol in ("TCP", "UDP"):
         port.accept(protocol=protocol)
 

@@ -67,6 +67,8 @@ def read(inputs: Inputs) -> list[Workload]:
     add_network_policies(objects, workloads, has_network=routed or inputs.cluster.network)
     if routed:
         join_network(workloads)
+    for _, pod in workloads:
+        pod.group.close_unpublished_ports()
     for manifest in objects.of_kind("Namespace"):
         if all(pod.namespace != name_of(manifest) for _, pod in workloads):
             manifest.skip("no pod in the imported files belongs to it")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import QueryOptions
+from nomadpy.models.network.perimeter import Perimeter
 from nomadpy.models.network.policy import AllocEndpoint, ClosedPorts
 
 
@@ -45,3 +46,20 @@ class EndpointChanges(Call, frozen=True, kw_only=True, omit_defaults=True):
     removed: list[str] = []
     closed: list[ClosedPorts] | None = None
     closed_mark: str = ""
+
+
+class PerimeterRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """A blocking query for the ports that a node must close. `mark` is from the previous reply."""
+
+    node_id: str
+    secret_id: str
+    mark: str = ""
+    options: QueryOptions = QueryOptions()
+
+
+class PerimeterReply(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """A node's perimeter at `index`. mark: its digest."""
+
+    index: int
+    mark: str
+    perimeter: Perimeter

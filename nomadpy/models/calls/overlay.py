@@ -45,10 +45,14 @@ class NetworkChangesRequest(Call, frozen=True, kw_only=True, omit_defaults=True)
 
 
 class NetworkChanges(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """The subnets that changed, up to `index`. If `complete`, they replace all that the node knows."""
+    """The subnets that changed, up to `index`. If `complete`, they replace all that the node knows.
+
+    single_node: whether the cluster has no other client, so that the node needs no tunnel.
+    """
 
     index: int = 0
     config: ClusterNetwork = ClusterNetwork()
     subnets: list[NodeSubnet] = []
     complete: bool = False
     restored: int = 0
+    single_node: bool = False

@@ -12,7 +12,8 @@ WIREGUARD_PORT = 4650
 VXLAN_PORT = 4651
 
 BACKEND_ATTRIBUTE = "unique.network.cluster.backend"
-"""The node attribute with its tunnels: "wireguard", "vxlan", or both with a comma between them."""
+"""The node attribute with its tunnels: "wireguard", "vxlan", both with a comma between them, or NO_TUNNEL."""
+NO_TUNNEL = "local"
 PROBLEM_ATTRIBUTE = "unique.network.cluster.unavailable"
 """The node attribute that explains why new allocations do not join the cluster network."""
 

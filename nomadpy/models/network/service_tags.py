@@ -21,7 +21,9 @@ CLUSTER_ZONE = "cluster"
 """`cluster.nomad` mirrors `cluster.local` for search domains, whose misses must not be forwarded."""
 
 PUBLIC_PORTS_KEY = "nomadpy_public_ports"
-"""Group metadata with the labels of the mapped ports that `isolate` leaves open, separated by spaces."""
+"""Group metadata with the labels of the ports that stay open despite `isolate` or a route's access rules, separated by spaces."""
+PRIVATE_PORTS_KEY = "nomadpy_private_ports"
+"""Group metadata with the labels of the ports that only the cluster may reach, separated by spaces."""
 PORT_ALIASES_KEY = "nomadpy_port_aliases"
 """Group metadata such as "tcp/80=8080 udp/53=5353", which redirects incoming connections."""
 MAX_PORT_ALIASES = 100

@@ -7,10 +7,14 @@ from nomadpy.models.calls.network_policy import (
     AddressBindRequest,
     EndpointChanges,
     EndpointsRequest,
+    PerimeterReply,
+    PerimeterRequest,
 )
-from nomadpy.rpc.method import AGENTS, Method, read
+from nomadpy.models.network.exposure import HostPorts, HostPortsRequest
+from nomadpy.rpc.method import AGENTS, SERVERS, Method, read
 
 CHECK = read("NetworkPolicy.Check", "namespace:read-job")
+EXPOSURE = read("NetworkPolicy.Exposure", "operator:read")
 
 BIND = Method(
     name="NetworkPolicy.Bind",
@@ -25,4 +29,17 @@ ENDPOINTS = Method(
     reply=EndpointChanges,
     where="read",
     roles=AGENTS,
+)
+PERIMETER = Method(
+    name="NetworkPolicy.Perimeter",
+    request=PerimeterRequest,
+    reply=PerimeterReply,
+    where="read",
+    roles=AGENTS,
+)
+NODE_PORTS = Method(
+    name="Client.ListPorts", request=HostPortsRequest, reply=HostPorts, where="node", roles=SERVERS
+)
+SERVER_PORTS = Method(
+    name="Server.ListPorts", request=HostPortsRequest, reply=HostPorts, where="any", roles=SERVERS
 )

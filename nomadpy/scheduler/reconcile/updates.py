@@ -19,6 +19,7 @@ from nomadpy.models.jobs.job import Job, TaskGroup, find_group
 from nomadpy.models.jobs.service import Service, ServiceCheck
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.jobs.task_blocks import LogConfig, RestartPolicy
+from nomadpy.models.network.service_tags import PRIVATE_PORTS_KEY
 
 
 def same_version(job: Job | None, other: Job) -> bool:
@@ -134,6 +135,8 @@ def _group_view(group: TaskGroup) -> TaskGroup:
 def _task_view(job: Job, group: TaskGroup, task: Task) -> Task:
     """The task with everything that may change in place left out, and its merged meta."""
     meta = {**(job.meta or {}), **(group.meta or {}), **(task.meta or {})}
+    # Nodes close and open these ports around running tasks.
+    meta.pop(PRIVATE_PORTS_KEY, None)
     return msgspec.structs.replace(
         task,
         constraints=None,

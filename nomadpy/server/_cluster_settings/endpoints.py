@@ -21,6 +21,7 @@ from nomadpy.models.cluster._settings import (
     SettingsWrite,
 )
 from nomadpy.models.envelope import Answer
+from nomadpy.models.network.perimeter import PERIMETER_FORMAT
 from nomadpy.models.nodes.volume_backup import RESTIC_ATTRIBUTE
 from nomadpy.pki.pem import plain_pem
 from nomadpy.rpc.dispatch import CallContext
@@ -74,6 +75,11 @@ class SettingsEndpoints:
         kept = [name for name in stored if name not in deleted]
         if error := next(_errors(change, kept), ""):
             raise InvalidRequestError(error)
+        for name in change.set:
+            if name.startswith("network.") and snapshot.log_format() < PERIMETER_FORMAT:
+                raise InvalidRequestError(
+                    needs_finalization(name, PERIMETER_FORMAT, snapshot.log_format())
+                )
         if not change.force:
             self._protect_backups(snapshot, dict.fromkeys(deleted, "") | change.set)
         rows = [self._store.row(name, value) for name, value in change.set.items()]

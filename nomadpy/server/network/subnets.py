@@ -135,6 +135,7 @@ def changes_since(snapshot: Snapshot, known: int) -> calls.NetworkChanges:
         ),
         complete=complete,
         restored=snapshot.table_index(schema.RESTORED),
+        single_node=snapshot.node_count() == 1,
     )
 
 

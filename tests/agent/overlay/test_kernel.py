@@ -78,13 +78,13 @@ def first(tmp_path):
         yield kernel
 
 
-def first_to_arrive(tmp_path, *sources):
+def first_to_arrive(tmp_path, *sources, timeout_s=10):
     """Send from each of the peer's addresses in turn, and return the one that the task hears from first."""
     with entered(tmp_path / "task"):
         task = socket.socket(type=socket.SOCK_DGRAM)
     with task, entered(tmp_path / "peer"):
         task.bind(("10.160.0.2", 7000))
-        task.settimeout(10)
+        task.settimeout(timeout_s)
         for source in sources:
             ip("address", "replace", f"{source}/32", "dev", VXLAN)
             with socket.socket(type=socket.SOCK_DGRAM) as sender:
@@ -98,6 +98,17 @@ def test_a_node_can_send_only_from_its_own_subnet(tmp_path):
     assert first_to_arrive(tmp_path, "10.160.2.9", "10.160.1.9") == "10.160.1.9"
     host.run("nft", "flush", "ruleset")
     assert first_to_arrive(tmp_path, "10.160.2.9", "10.160.1.9") == "10.160.2.9"
+
+
+def test_vxlan_is_accepted_only_from_nodes_even_after_a_flush(first, tmp_path):
+    assert first_to_arrive(tmp_path, "10.160.1.9") == "10.160.1.9"
+    moved = replace(ROWS[1], endpoint=Endpoint(address="10.88.0.9", vxlan=True))
+    first.update(MEMBERS[0], [(ROWS[1], moved)], keepalive=False)
+    host.run("nft", "flush", "ruleset")
+    with pytest.raises(TimeoutError):
+        first_to_arrive(tmp_path, "10.160.1.9", timeout_s=0.5)
+    ip("xfrm", "policy", "flush")
+    assert first_to_arrive(tmp_path, "10.160.1.9") == "10.160.1.9"
 
 
 @pytest.mark.parametrize(

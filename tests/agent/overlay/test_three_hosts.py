@@ -83,17 +83,20 @@ def all_connected(cluster):
 def test_without_wireguard_or_consent_nodes_use_their_local_bridge_and_explain_why(cluster):
     wait(
         lambda: (
-            [("-allow-unencrypted" in n["Problem"]) for n in nodes(cluster).values()] == [True] * 3
+            [("-allow-unencrypted" in n["Problem"]) for n in nodes(cluster).values()]
+            == [False, True, True]
         ),
-        "all nodes to report the problem",
+        "the added nodes to report the problem",
     )
-    assert all(HIDDEN in node["Problem"] for node in nodes(cluster).values())
+    assert all(HIDDEN in nodes(cluster)[name]["Problem"] for name in ("h2", "h3"))
+    assert nodes(cluster)["h1"]["Backend"] == "local"
     cluster.early = start(cluster, "early", cluster.hosts[1])
     assert cluster.early.address.startswith("172.26.")
     assert "instead of the cluster network" in cluster.server.cli(
         "alloc", "status", cluster.early.id
     )
-    assert "nomadpy" not in in_netns(cluster.server.namespace, "ip", "link")
+    assert "nomadpy" not in in_netns(cluster.hosts[1].namespace, "ip", "link")
+    assert "nomadpy-" not in in_netns(cluster.server.namespace, "ip", "link")
 
 
 def test_a_node_with_a_conflicting_route_joins_once_the_route_is_gone(cluster):

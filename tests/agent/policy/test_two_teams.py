@@ -1,11 +1,14 @@
-"""On a default two-host cluster, real connections between two teams' jobs match a model of network policy."""
+"""On a default cluster, real connections match a model of network policy and, from outside, the list of open ports."""
 
 import contextlib
 import functools
 import hashlib
 import http.server
+import json
 import os
+import re
 import socket
+import subprocess
 import sys
 import threading
 import time
@@ -51,6 +54,11 @@ def entered(host):
 def cluster():
     with lan() as add_host, contextlib.ExitStack() as stack:
         first, second = add_host("h1", 11), add_host("h2", 12)
+        third, outsider = add_host("h3", 13), add_host("outsider", 50)
+        third.configure("client {\n cluster_network { enabled = false }\n}\n", "network.hcl")
+        first.configure("client { cpu_total_compute = 20000 }\n", "capacity.hcl")
+        for host in (first, second, third, outsider):
+            host.ip(f"address add {ipv6_of(host)}/64 dev eth0 nodad")
         docker = PrivateDocker()
         stack.callback(docker.remove)
         with entered(first):
@@ -58,7 +66,11 @@ def cluster():
             podman = stack.enter_context(private_podman())
         import_image(docker.socket)
         absent = f"unix://{docker.root}/absent.sock"
-        for host, sockets in ((first, (docker.endpoint, podman.endpoint)), (second, (absent,) * 2)):
+        for host, sockets in (
+            (first, (docker.endpoint, podman.endpoint)),
+            (second, (absent,) * 2),
+            (third, (absent,) * 2),
+        ):
             host.configure(
                 f'plugin "docker" {{\n config {{ endpoint = "{sockets[0]}" }}\n}}\n'
                 f'plugin "podman" {{\n config {{ socket_path = "{sockets[1]}" }}\n}}\n'
@@ -69,6 +81,7 @@ def cluster():
         settings = {"AllowUnencrypted": True, "CIDR": CIDR}
         api.put("/v1/network/configuration", api.get("/v1/network/configuration") | settings)
         second.join(first, "-node", "h2", "-raw-exec")
+        third.join(first, "-node", "h3", "-raw-exec")
         wait(
             lambda: sum(bool(n["Backend"]) for n in api.get("/v1/network/status")["Nodes"]) == 2,
             "both nodes to join",
@@ -77,10 +90,19 @@ def cluster():
         api.put(
             "/v1/namespace/b", {"Name": "b", "Capabilities": {"DisabledNetworkModes": ["host"]}}
         )
-        yield SimpleNamespace(api=api, site=Site(first, docker, docker))
+        yield SimpleNamespace(
+            api=api,
+            site=Site(first, docker, docker),
+            hosts=(first, second, third),
+            outsider=outsider,
+        )
         for stub in api.get("/v1/jobs", namespace="*"):
             api.delete(f"/v1/job/{stub['ID']}", namespace=stub["Namespace"])
         wait(lambda: not live_jobs(api), "all jobs to stop")
+
+
+def ipv6_of(host):
+    return f"fd88::{host.address.rpartition('.')[2]}"
 
 
 def live_jobs(api):
@@ -146,8 +168,13 @@ def paths(caller, target, allocs, apps):
 
 
 @pytest.fixture(params=SEEDS)
-def apps(cluster, request):
-    generated = two_teams.generate(int(request.param))
+def seed(request):
+    return int(request.param)
+
+
+@pytest.fixture
+def apps(cluster, seed):
+    generated = two_teams.generate(seed)
     accepted = list(filter(two_teams.is_accepted, generated))
     for app in generated:
         body = {"Job": two_teams.job_of(app, accepted, MARKER)}
@@ -190,6 +217,109 @@ def test_connections_match_the_model(cluster, apps):
         f"open: {c}" for c in connected(blocked)
     ]
     assert not violations, "\n".join(violations)
+
+
+def answering(cluster, caller, host):
+    """Return the TCP ports, of all that a host's kernel listens on or maps, that accept a connection at any of its addresses."""
+    with entered(host):
+        sockets, rules, links = (
+            subprocess.check_output(command.split(), text=True)
+            for command in ("ss -Htln", "iptables-save -t nat", "ip -o address show scope global")
+        )
+    ports = set(map(int, re.findall(r":(\d+) ", sockets) + re.findall(r"--dport (\d+)", rules)))
+    addresses = {host.address, ipv6_of(host)}
+    if caller is cluster.outsider:
+        caller.ip(f"route replace default via {host.address}")
+        addresses.update(re.findall(r"inet ([\d.]+)", links))
+
+    def accepts(target):
+        family = socket.AF_INET6 if ":" in target[0] else socket.AF_INET
+        with socket_in(str(caller.namespace), family, socket.SOCK_STREAM) as sock:
+            sock.settimeout(2)
+            return not sock.connect_ex(target)
+
+    targets = [(address, port) for address in addresses for port in ports]
+    with ThreadPoolExecutor(128) as pool:
+        results = zip(targets, pool.map(accepts, targets), strict=True)
+        return {(host.name, port) for (_, port), result in results if result}
+
+
+def open_ports(cluster):
+    """Return the ports that the outsider reaches, once they are exactly those that the command lists."""
+    deadline = time.monotonic() + SETTLE_S
+    while True:
+        rows = json.loads(cluster.hosts[0].cli("network", "exposure", "-json"))["Ports"]
+        listed = {(row["Node"], row["Port"]) for row in rows if "tcp" in row["Protocol"]}
+        reached = set().union(*(answering(cluster, cluster.outsider, h) for h in cluster.hosts))
+        if listed == reached or time.monotonic() > deadline:
+            print(cluster.hosts[0].cli("network", "exposure"))
+            assert listed == reached
+            assert not [row for row in rows if row["Warning"] or "host process" in row["Reason"]]
+            return reached
+
+
+def dynamic_ports(allocs):
+    return {
+        (alloc["NodeName"], port["Value"])
+        for alloc in allocs
+        for port in alloc["AllocatedResources"]["Shared"]["Ports"] or ()
+        if port["Value"] >= 20000
+    }
+
+
+@pytest.fixture
+def imported(cluster, apps, seed, tmp_path):
+    """The allocations of every format, imported without the cluster network and then with it."""
+    for app in apps:
+        allocation(cluster, app.team, app.name, "running")
+    for verb, port in (("disable", 8100), ("enable", 8200)):
+        cluster.hosts[0].cli("network", verb)
+        project = App(cluster.site, tmp_path / f"{verb}{seed}")
+        for kind, content in two_teams.imported_files(project.name, port).items():
+            project.write(f"{kind}.yaml", json.dumps(content))
+            flags = ("-apply", "-detach", f"-name={project.name}-{kind}")
+            project.cli(
+                *(["up"] if kind == "compose" else ["import", *flags, kind, f"{kind}.yaml"])
+            )
+        names = [stub["ID"] for stub in cluster.api.get("/v1/jobs") if not stub["Stop"]]
+        allocs = [allocation(cluster, "default", name, "running") for name in names]
+    yield allocs
+    for name in names:
+        cluster.api.delete(f"/v1/job/{name}")
+
+
+@pytest.fixture
+def guarded(cluster, seed):
+    generated = two_teams.generate_guarded(seed)
+    for app in generated:
+        cluster.api.put("/v1/jobs", {"Job": two_teams.job_of(app, [], MARKER)})
+    yield generated
+    cluster.hosts[0].cli("cluster", "unset", "network")
+    for app in generated:
+        cluster.api.delete(f"/v1/job/{app.name}", namespace=app.team)
+
+
+def test_an_outside_host_reaches_exactly_the_listed_ports(cluster, apps, imported, guarded):
+    first, second, third = cluster.hosts
+    private, ordinary = dynamic_ports(imported), set()
+    for app in (*apps, *guarded):
+        ports = dynamic_ports([allocation(cluster, app.team, app.name, "running")])
+        (private if app.exposure == "guarded" else ordinary).update(ports)
+    wait(
+        lambda: private <= answering(cluster, second, first) | answering(cluster, second, third),
+        "another node to reach the private ports",
+    )
+    reached = open_ports(cluster)
+    assert not reached & (private | {("h1", 8102), ("h1", 8202)})
+    assert reached >= ordinary | {("h2", port) for port in (8100, 8101, 8200, 8201)}
+
+    first.cli("cluster", "set", "network.dynamic_ports_allow=none")
+    assert open_ports(cluster) == reached - ordinary
+    for host in cluster.hosts:
+        for app in guarded:
+            wait(functools.partial(serves, "", host.address, 80, app.name), f"{app.name}'s route")
+    first.cli("cluster", "set", f"network.dynamic_ports_allow={cluster.outsider.address}")
+    assert open_ports(cluster) == reached
 
 
 def submit(cluster, name, task, *, team="a", node="h1", policy=None, **fields):

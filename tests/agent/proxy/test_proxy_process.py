@@ -453,6 +453,13 @@ async def test_a_shared_port_routes_by_host_name(world: World, tmp_path: Any) ->
     await world.client.ask(Request(op="table", table=table))
     assert await http_response(world.port, "a.example") == "a"
     assert "No service has this host name" in await http_response(world.port, "c.example")
+    # At a gateway, only the callers behind a task bridge get an unpublished name.
+    for subnet, is_served in (("172.17.0.0/16", False), ("127.0.0.0/8", True)):
+        confined = msgspec.structs.replace(
+            table, gateways=table.addresses, interfaces=(1,), subnets=(subnet,)
+        )
+        await world.client.ask(Request(op="table", table=confined))
+        assert (await http_response(world.port, "a.example") == "a") == is_served
     # A client that closes before it sends a host name is handled immediately.
     reader, writer = await world.connect()
     writer.write(b"GET / HTTP/1.1\r\n")

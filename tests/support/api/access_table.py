@@ -387,6 +387,7 @@ ROWS = [
     Row("GET", "/v1/operator/capacity", "node:read"),
     Row("GET", "/v1/network/status", "node:read"),
     Row("GET", "/v1/network/check", "namespace:read-job", query="from={job}&to={job}"),
+    Row("GET", "/v1/network/exposure", "operator:read"),
     Row("GET", "/v1/network/configuration", "operator:read"),
     Row("PUT POST", "/v1/network/configuration", "operator:write", 400, body={"CIDR": "none"}),
     Row("PUT POST", "/v1/network/release", "operator:write", body={}),

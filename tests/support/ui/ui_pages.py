@@ -25,6 +25,7 @@ PAGES = [
     "/ingress",
     "/ingress/certificates",
     "/network",
+    "/network/exposure",
     "/storage/csi",
     "/admission",
     "/services",

@@ -29,7 +29,13 @@ def report_network(client: Client, node_ids: Collection[str] | None, timeout_s: 
         except CliError:  # The setup itself has succeeded.
             warn("Warning: could not check the cluster network. Run: nomadpy network status")
             return
-        failing = [n for n in nodes if n["Problem"] and (node_ids is None or n["ID"] in node_ids)]
+        # A first host without a tunnel drops out when a second one joins the network.
+        failing = [
+            node
+            for node in nodes
+            if node["Problem"]
+            and (node_ids is None or node["ID"] in node_ids or node.get("Subnet"))
+        ]
         is_settled = not any(node["Problem"].startswith(_STILL_JOINING) for node in failing)
         if is_settled or time.monotonic() > deadline:  # noqa: TID251
             break

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 from pathlib import Path
@@ -23,11 +24,13 @@ from nomadpy.cli.commands.cluster.membership import (
     wait_until,
 )
 from nomadpy.cli.commands.cluster.plan import Plan, warn_of_ignored_flags
+from nomadpy.cli.commands.cluster.port_offer import any_public, offer_closed_ports
 from nomadpy.cli.commands.cluster.preflight import preflight
 from nomadpy.cli.commands.cluster.service import running
 from nomadpy.cli.core.output import now_ns, say, warn
 from nomadpy.config.addresses import split_host_port
 from nomadpy.config.cluster_defaults import new_cluster_settings
+from nomadpy.config.interfaces import host_ip_addresses
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.pki.certificate_authority import create_ca, load_ca
 from nomadpy.pki.issuing import certify
@@ -88,6 +91,9 @@ def found(machine: Machine, *, as_service: bool, backup: Backup | None = None) -
     if backup is None:
         report_network(node.client(secret), None, _NETWORK_WAIT_S)
         _print_created(node, secret, as_service=as_service)
+        addresses = [machine.advertise, *host_ip_addresses()]
+        if os.geteuid() == 0 and any_public(addresses):
+            offer_closed_ports(node.client(secret), addresses, may_prompt=True)
     else:
         if backup.hosts_lost and backup.has_volumes and backup.admin_token and machine.client:
             _wait_for_own_node(node, secret)

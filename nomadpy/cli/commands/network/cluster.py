@@ -82,7 +82,8 @@ def enable(call: Call) -> int:
         "AllowUnencrypted"
     ]:
         say(
-            "Nodes without WireGuard stay on their local bridge, unless you add -allow-unencrypted."
+            "Nodes without WireGuard stay on their local bridge, unless you add -allow-unencrypted. "
+            "A single node needs neither."
         )
     return 0
 

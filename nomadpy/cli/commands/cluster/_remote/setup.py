@@ -28,6 +28,7 @@ from nomadpy.cli.commands.cluster._remote.hosts import (
     load_bundle,
 )
 from nomadpy.cli.commands.cluster._remote.servers import server_health
+from nomadpy.cli.commands.cluster.port_offer import offer_closed_ports
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.core.output import say, warn
@@ -72,6 +73,7 @@ def create_cluster(call: Call) -> None:
         enable_acme(client, email)
     if is_rerun:  # Otherwise the host has just reported this.
         report_network(client, host.ids, _READY_S)
+    _offer_closed_ports(call, client, [host])
     route = f"through SSH to {context.ssh}" if context.ssh else f"at {context.address}"
     say(
         f'\nThe cluster is running. The context "{context.name}" reaches it {route}.\n\n'
@@ -119,6 +121,7 @@ def add_hosts(call: Call) -> None:
         _wait_for_voters(client, [host for host in hosts if host.agent["server_id"]])
         client.locate()  # The context must know the new servers before the first one fails.
     report_network(client, ids, _READY_S)
+    _offer_closed_ports(call, client, hosts)
     say(f"\nIn the cluster: {', '.join(host.agent['name'] for host in hosts)}")
 
 
@@ -142,6 +145,11 @@ def _two_server_warning(host: Host) -> list[str]:
         "Warning: Two servers tolerate no failure. The cluster loses quorum if either one fails, so it is less available than with one.",
         f"  Add a third server as well, or add this host as a client by leaving out -server: nomadpy cluster add {host.destination}",
     ]
+
+
+def _offer_closed_ports(call: Call, client: Client, hosts: Sequence[Host]) -> None:
+    addresses = (host.hostname() for host in hosts)
+    offer_closed_ports(client, addresses, may_prompt=not call.options.on("yes"))
 
 
 def _runs_jobs(call: Call) -> bool:

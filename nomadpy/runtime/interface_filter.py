@@ -7,8 +7,10 @@ Unlike a source address, the interface cannot be forged by another host.
 from __future__ import annotations
 
 import array
+import contextlib
 import socket
 import struct
+import weakref
 from collections.abc import Sequence
 
 _SO_ATTACH_FILTER = 26
@@ -17,6 +19,7 @@ _INSTRUCTION = struct.Struct("HBBI")
 _LOAD, _JUMP_IF_EQUAL, _RETURN = 0x20, 0x15, 0x06
 _INTERFACE_INDEX = 0xFFFFF000 + 8  # SKF_AD_OFF + SKF_AD_IFINDEX
 _WHOLE_PACKET = 0xFFFFFFFF
+_filtered: weakref.WeakKeyDictionary[socket.socket, None] = weakref.WeakKeyDictionary()
 
 
 def accept_only_from(listening: socket.socket, interface_indexes: Sequence[int]) -> None:
@@ -30,3 +33,14 @@ def accept_only_from(listening: socket.socket, interface_indexes: Sequence[int])
     listening.setsockopt(
         socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", len(program), pointer)
     )
+    _filtered[listening] = None
+
+
+def filtered_addresses() -> set[tuple[str, int]]:
+    """Return the addresses and ports of this process's open sockets that have a filter."""
+    addresses = set()
+    for reference in _filtered.keyrefs():
+        if (listening := reference()) is not None:
+            with contextlib.suppress(OSError):
+                addresses.add(listening.getsockname()[:2])
+    return addresses

@@ -1,0 +1,103 @@
+"""Hold back an allocation's tasks until its private ports are closed to machines outside the cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from nomadpy.agent import task_env
+from nomadpy.agent.hooks.base import AllocHook, HookedAlloc, HookState, Prepared, SetupError
+from nomadpy.agent.network.alloc_networks import Record, addresses
+from nomadpy.agent.network.settings import NetworkSettings
+from nomadpy.agent.perimeter.guard import PerimeterGuard
+from nomadpy.agent.perimeter.rules import host_block
+from nomadpy.models.allocations.exclusive_resources import ports_of
+from nomadpy.models.jobs._stack_meta import STACK_KEY
+from nomadpy.models.network import perimeter
+from nomadpy.models.network.addresses import is_within
+from nomadpy.models.network.perimeter import ClosedPort
+from nomadpy.models.network.service_tags import PRIVATE_PORTS_KEY, PUBLIC_PORTS_KEY
+from nomadpy.runtime.errors import NomadError, UnsupportedError
+
+_DEFAULT_SUBNET = NetworkSettings().subnet
+
+
+class PerimeterHook(AllocHook):
+    """Runs after the network hook."""
+
+    name = "perimeter"
+
+    def __init__(
+        self,
+        guard: PerimeterGuard,
+        network_of: Callable[[str], Record | None],
+        node_address: Callable[[], str],
+    ) -> None:
+        self._guard = guard
+        self._network_of = network_of
+        self._node_address = node_address
+
+    async def prepare(self, subject: HookedAlloc, state: HookState) -> Prepared:  # noqa: ARG002
+        """See Hook."""
+        alloc = subject.alloc
+        networks = task_env.group_of(alloc).networks or ()
+        is_bridged = any(network.mode == "bridge" for network in networks)
+        if not is_bridged and not ports_of(alloc):
+            return Prepared()
+        closed = await self._closed_ports(subject) if ports_of(alloc) else ()
+        record = await asyncio.to_thread(self._network_of, alloc.id) if is_bridged else None
+        is_local = is_within("127.0.0.0/8", self._node_address())
+        if record is not None and (record.routed or not is_local):
+            is_private = bool(closed or (alloc.job and STACK_KEY in (alloc.job.meta or {})))
+            cidrs = _closed_networks(record, is_private=is_private)
+            self._guard.close_networks(alloc.id, cidrs, record.routed)
+        if await self._guard.apply() or not closed:
+            return Prepared()
+        port = closed[0]
+        message = (
+            f'Port "{port.label}" must be private, because {port.reason}. {self._guard.problem}. '
+            f"Run the agent as root with nftables installed, or {_override(port)}"
+        )
+        if not is_local:
+            raise SetupError(message, recoverable=True)
+        # A development agent assigns ports on loopback, so only a task that binds another address is exposed.
+        subject.say(message)
+        return Prepared()
+
+    async def stop(self, subject: HookedAlloc, state: HookState) -> None:  # noqa: ARG002
+        """See Hook. Its ports open once the allocation has ended."""
+        await self._guard.open_networks(subject.alloc.id)
+
+    async def _closed_ports(self, subject: HookedAlloc) -> tuple[ClosedPort, ...]:
+        may_be_private = perimeter.may_have_private_ports(task_env.group_of(subject.alloc))
+        try:
+            closed = await self._guard.closed_ports(
+                subject.alloc.id, may_be_private=may_be_private, resumed=subject.resumed
+            )
+        except UnsupportedError:
+            if may_be_private:
+                subject.say("Other hosts can reach its ports until the servers are upgraded")
+            return ()
+        except NomadError as error:
+            raise SetupError(
+                f"cannot tell which ports must be private: {error.message}", recoverable=True
+            ) from error
+        if closed is None:
+            raise SetupError("the servers no longer run this allocation", recoverable=True)
+        return closed
+
+
+def _closed_networks(record: Record, *, is_private: bool) -> list[str]:
+    """An operator may route a custom bridge subnet on purpose, so only private allocations are closed there."""
+    if record.routed:
+        return record.subnets
+    own = [host_block(address) for address in addresses(record)] if is_private else []
+    return [*own, *(subnet for subnet in record.subnets if subnet == _DEFAULT_SUBNET)]
+
+
+def _override(port: ClosedPort) -> str:
+    if port.reason == perimeter.BY_SETTING:
+        return f"open dynamic ports with `nomadpy cluster unset {perimeter.DYNAMIC_PORTS_SETTING}`"
+    if port.reason == perimeter.UNPUBLISHED:
+        return f"open the port by removing it from {PRIVATE_PORTS_KEY} in the group's meta block"
+    return f'open the port with meta {{ {PUBLIC_PORTS_KEY} = "{port.label}" }} in the group'

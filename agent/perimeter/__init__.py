@@ -1,0 +1,1 @@
+"""Close private task ports and task networks to machines outside the cluster."""
