@@ -45,7 +45,7 @@ _LOCAL_RULES = re.compile(
     r'^.*(nomadpy-|(-i |iif(name)? ")(lo|docker0|nomad|nomadpy0|virbr\d+)[ "]).*$', re.MULTILINE
 )
 """Rules that admit nothing from other hosts, including the agent's own exceptions."""
-_IPTABLES_DROPS = re.compile(r"^(:INPUT DROP|-A INPUT -j (DROP|REJECT))\b", re.MULTILINE)
+_IPTABLES_DROPS = re.compile(r"^((:|-P )INPUT DROP|-A INPUT -j (DROP|REJECT))\b", re.MULTILINE)
 _IPTABLES_PORTS = r" .*--dports? ([\d,:]+) .*-j ACCEPT"
 _IPTABLES_TRUSTED = re.compile(
     r"^-A \S+ (-s (?!127\.)\S+ |-i (?!lo )\S+ )+-j ACCEPT$", re.MULTILINE

@@ -90,7 +90,7 @@ class OpenPorts:
             # Docker forwards its ports past the firewall's input rules.
             is_firewalled = sock.is_firewalled and sock.process != "docker-proxy"
             for explained in rows or [replace(row, reason="service proxy")]:
-                parts = (explained.protection, "host firewall" * is_firewalled)
+                parts = (explained.protection, "probably the host firewall" * is_firewalled)
                 yield replace(explained, protection=", ".join(filter(None, parts)))
 
     def _proxy_rows(self, row: OpenPort, use: str) -> Iterator[OpenPort]:
