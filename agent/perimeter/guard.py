@@ -18,7 +18,6 @@ from nomadpy.agent.network.task_interfaces import TaskInterfaces
 from nomadpy.agent.overlay.host import OverlayError
 from nomadpy.agent.perimeter.kernel import PerimeterKernel
 from nomadpy.agent.perimeter.rules import rules_for
-from nomadpy.agent.servers.server_list import Backoff
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.calls.network_policy import PerimeterRequest
 from nomadpy.models.envelope import QueryOptions, longest_wait_s
@@ -27,6 +26,7 @@ from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import network_policy
 from nomadpy.runtime import logs
 from nomadpy.runtime.atomic_file import replace_file
+from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
 

@@ -9,7 +9,7 @@ import pytest
 
 from nomadpy.agent.proxy.namespace_sockets import socket_in
 from tests.support.drill.default_site import default_site
-from tests.support.drill.drill_manual import wait
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
