@@ -21,10 +21,6 @@ FORMER = {
     "agent.runner.alloc_runner": {"runtime.event_loop.notifier": "Pulse=ChangeNotifier"},
     "agent.runner.context": {"agent.hooks.base": "SetupError"},
     "cli.alloc": {"cli.commands.alloc.commands": "status stop restart signal stats one_task"},
-    "cli.files.driver_fields": {
-        "agent.task_checks": "schema_of",
-        "cli.files.driver_fields": "config_faults=config_errors",
-    },
     "cli.files.volume_spec": {"cli.files.spec_values": "size_in_bytes"},
     "cli.job": {"cli.commands.job.commands": "run stop scale revert evaluate"},
     "cli.main": {"cli.registry": "Entry"},

@@ -8,7 +8,10 @@ from pathlib import Path
 from nomadpy._postgres.record import Database, Row, find
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.views import view
 from nomadpy.config.cluster_defaults import quoted
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.task import Task
 
 IMAGE_CONTEXT = Path(__file__).with_name("image")
 TASK = "postgres"
@@ -85,18 +88,20 @@ def parse(client: Client, database: Database) -> Row:
 def deployed(client: Client, database: Database) -> Row | None:
     """Return the database's job. Raises CliError if another job has its name."""
     job: Row | None = find(client, f"/v1/job/{database.name}")
-    if job is not None and (job["Meta"] or {}).get("nomadpy_postgres") != database.id:
+    if job is not None and (view(Job, job).meta or {}).get("nomadpy_postgres") != database.id:
         raise CliError(f'The job "{database.name}" already exists, and is not this database.')
     return job
 
 
 def adopt_edits(database: Database, job: Row) -> None:
     """Take over the settings that `job run` or `job rollback` may have changed."""
-    group, task = _parts(job)
-    database.members = group["Count"] or database.members
-    database.image = task["Config"]["image"]
-    database.cpu, database.memory_mb = task["Resources"]["CPU"], task["Resources"]["MemoryMB"]
-    database.allow_from = " ".join((job.get("NetworkPolicy") or {}).get("AllowFrom") or ())
+    documents, policy = _parts(job), view(Job, job).network_policy
+    group, task = view(TaskGroup, documents[0]), view(Task, documents[1])
+    database.members = group.count or database.members
+    database.image = (task.config or {})["image"]
+    if task.resources:
+        database.cpu, database.memory_mb = task.resources.cpu, task.resources.memory_mb
+    database.allow_from = " ".join((policy and policy.allow_from) or ())
 
 
 def submit(client: Client, database: Database, *, start: bool = False) -> str:

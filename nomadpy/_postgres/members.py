@@ -7,9 +7,11 @@ import contextlib
 import msgspec
 
 from nomadpy._postgres.job import TASK
-from nomadpy._postgres.record import Row, find
+from nomadpy._postgres.record import find
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.views import views
+from nomadpy.models.allocations.allocation import AllocationListStub, TaskState
 from nomadpy.models.nodes.host_volume import index_of
 
 _TIMEOUT_S = 5
@@ -38,15 +40,15 @@ class Member(msgspec.Struct, kw_only=True):
     backup_revision: str = ""
 
 
-def allocations(client: Client, name: str) -> list[Row]:
+def allocations(client: Client, name: str) -> list[AllocationListStub]:
     """Return the allocations that may be running, by index."""
-    allocs = find(client, f"/v1/job/{name}/allocations") or ()
+    allocs = views(AllocationListStub, find(client, f"/v1/job/{name}/allocations"))
     live = [
         alloc
         for alloc in allocs
-        if alloc["TaskGroup"] == TASK and alloc["ClientStatus"] in ("pending", "running", "unknown")
+        if alloc.task_group == TASK and alloc.client_status in ("pending", "running", "unknown")
     ]
-    return sorted(live, key=lambda alloc: index_of(alloc["Name"]))
+    return sorted(live, key=lambda alloc: index_of(alloc.name))
 
 
 def read(client: Client, name: str) -> list[Member]:
@@ -60,11 +62,11 @@ def primary_of(members: list[Member]) -> Member | None:
     return primaries[0] if len(primaries) == 1 else None
 
 
-def _member(client: Client, alloc: Row) -> Member:
-    state = (alloc["TaskStates"] or {}).get(TASK, {}).get("State", "pending")
-    status = {"state": "disconnected" if alloc["ClientStatus"] == "unknown" else state}
+def _member(client: Client, alloc: AllocationListStub) -> Member:
+    state = (alloc.task_states or {}).get(TASK, TaskState(state="pending")).state
+    status = {"state": "disconnected" if alloc.client_status == "unknown" else state}
     if status["state"] == "running":
-        path, query = f"/v1/client/fs/cat/{alloc['ID']}", {"path": f"{TASK}/local/status.json"}
+        path, query = f"/v1/client/fs/cat/{alloc.id}", {"path": f"{TASK}/local/status.json"}
         try:
             with contextlib.closing(Client(client.settings, answer_s=_TIMEOUT_S)) as impatient:
                 status = impatient.get(path, query, doing="reading a member's status")
@@ -74,5 +76,5 @@ def _member(client: Client, alloc: Row) -> Member:
                 raise
             lacks_file = code == 404 and "No path to node" not in str(error)
             status = {"state": "starting" if lacks_file else "unreachable"}
-    place = {"alloc_id": alloc["ID"], "node_id": alloc["NodeID"], "node": alloc["NodeName"]}
+    place = {"alloc_id": alloc.id, "node_id": alloc.node_id, "node": alloc.node_name}
     return msgspec.convert(status | place, Member)

@@ -8,11 +8,16 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Collection, Sequence
 
+import msgspec
+
 from nomadpy._postgres.job import NODE_ID
 from nomadpy._postgres.record import Database, Row, find
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.views import views
 from nomadpy.api_client.volumes import finish_creation, wait_until_offered
+from nomadpy.models.nodes.host_volume import HostVolumeStub
+from nomadpy.models.nodes.node import NodeListStub
 
 _UID = "5432"
 _NO_VOLUME = "00000000-0000-0000-0000-000000000000"
@@ -23,10 +28,10 @@ _REQUIREMENTS = (
 )
 
 
-def named(client: Client, name: str) -> list[Row]:
+def named(client: Client, name: str) -> list[HostVolumeStub]:
     """Return the dynamic host volumes with a name, oldest first."""
-    volumes = find(client, "/v1/volumes", type="host") or []
-    return sorted((v for v in volumes if v["Name"] == name), key=lambda v: v["CreateIndex"])
+    volumes = views(HostVolumeStub, find(client, "/v1/volumes", type="host"))
+    return sorted((v for v in volumes if v.name == name), key=lambda v: v.create_index)
 
 
 def require_delete_permission(client: Client) -> None:
@@ -38,12 +43,17 @@ def require_delete_permission(client: Client) -> None:
             raise
 
 
+def list_nodes(client: Client) -> list[NodeListStub]:
+    """Return the nodes, or none if the token cannot list them."""
+    return views(NodeListStub, find(client, "/v1/nodes", optional=True))
+
+
 def unusable_nodes(client: Client) -> set[str]:
     """Return the nodes that cannot take a member, as far as the token can tell."""
     return {
-        node["ID"]
-        for node in find(client, "/v1/nodes", optional=True) or ()
-        if (node["Status"], node["SchedulingEligibility"]) != ("ready", "eligible")
+        node.id
+        for node in list_nodes(client)
+        if (node.status, node.scheduling_eligibility) != ("ready", "eligible")
     }
 
 
@@ -59,14 +69,14 @@ def provide(client: Client, database: Database, running: Sequence[str] = ()) -> 
     """Create the missing volumes, and set `retired_nodes`. If `members` is 0, set it to what fits, up to three."""
     unusable = unusable_nodes(client)
     for volume in named(client, database.id) + named(client, database.backup_volume):
-        if volume["NodeID"] not in unusable:
+        if volume.node_id not in unusable:
             # If this fails, it stays pending, and another node gets a volume instead.
             with contextlib.suppress(ApiError):
-                finish_creation(client, volume)
+                finish_creation(client, msgspec.to_builtins(volume))
     existing = named(client, database.id)
-    unusable |= {v["NodeID"] for v in existing if v["State"] != "ready"}
+    unusable |= {v.node_id for v in existing if v.state != "ready"}
     unusable -= set(running)
-    nodes = [volume["NodeID"] for volume in existing]
+    nodes = [volume.node_id for volume in existing]
     constraints = list(_REQUIREMENTS)
     if database.backup_volume and (allowed := _backup_nodes(client, database)):
         targets = ",".join(sorted(allowed))
@@ -95,7 +105,7 @@ def provide(client: Client, database: Database, running: Sequence[str] = ()) -> 
 
 def active_nodes(client: Client, database: Database) -> set[str]:
     """Return the nodes on which members may run."""
-    nodes = {volume["NodeID"] for volume in named(client, database.id)}
+    nodes = {volume.node_id for volume in named(client, database.id)}
     return nodes - set(database.retired_nodes.split())
 
 
@@ -120,13 +130,13 @@ def _with_spare(members: int) -> int:
 
 
 def _backup_nodes(client: Client, database: Database) -> set[str]:
-    name, nodes = database.backup_volume, find(client, "/v1/nodes", optional=True) or ()
+    name, nodes = database.backup_volume, list_nodes(client)
     static = {
-        node["ID"]
+        node.id
         for node in nodes
-        if (volume := (node.get("HostVolumes") or {}).get(name)) and not volume.get("ID")
+        if (volume := (node.host_volumes or {}).get(name)) and not volume.id
     }
-    return static | {volume["NodeID"] for volume in named(client, name)}
+    return static | {volume.node_id for volume in named(client, name)}
 
 
 def _create(client: Client, database: Database, name: str, placement: Row) -> str:

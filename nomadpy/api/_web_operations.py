@@ -1,6 +1,6 @@
 """/ui/api: the web UI's private routes for what the CLI does with several API requests, such as a stack's rollback.
 
-A worker process runs the CLI's own code (cli/_web/). It calls back into this agent's API with the user's token, so
+A worker process runs the same libraries (ui_worker/). It calls back into this agent's API with the user's token, so
 every step is authorized and audited as if the user had run the command.
 """
 
@@ -42,7 +42,7 @@ class WebOperations:
         self._server: ApiServer | None = None
         self._starting = asyncio.Lock()
         self._workers = WorkerPool(
-            "nomadpy.cli._web.worker",
+            "nomadpy.ui_worker.process",
             OperationResult,
             processes=2,
             max_s=MAX_S,

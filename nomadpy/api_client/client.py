@@ -19,6 +19,7 @@ from nomadpy.api_client.connection_settings import CONNECT_S as CONNECT_S
 from nomadpy.api_client.connection_settings import DEFAULT_ADDRESS as DEFAULT_ADDRESS
 from nomadpy.api_client.connection_settings import Settings as Settings
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.progress import Kind, Listener, ProgressEvent, log_event
 
 if TYPE_CHECKING:
     import ssl
@@ -54,9 +55,11 @@ class Answered(NamedTuple):
 class Client:
     """Sends requests to one agent, or to any server of a context. On failure, `doing` completes the message "Error ..."."""
 
-    def __init__(self, settings: Settings, *, answer_s: float = ANSWER_S) -> None:
-        """`answer_s` is the read timeout."""
-        self.settings = settings
+    def __init__(
+        self, settings: Settings, *, answer_s: float = ANSWER_S, listener: Listener = log_event
+    ) -> None:
+        """`answer_s` is the read timeout. `listener` receives the progress of operations that use this client."""
+        self.settings, self.listener = settings, listener
         self._read_timeout_s = answer_s
         if "://" not in settings.address:
             self.settings = settings._replace(address=f"http://{settings.address}")
@@ -85,6 +88,14 @@ class Client:
         from nomadpy.api_client.failover import for_settings
 
         return for_settings(self.settings)
+
+    def report(self, text: str, kind: Kind = "info", subject: str = "") -> None:
+        """Send an event to the listener."""
+        self.listener(ProgressEvent(text, kind, subject))
+
+    def warn(self, text: str) -> None:
+        """Report a problem that does not stop the operation."""
+        self.report(text, "warning")
 
     def locate(self) -> Settings:
         """Update a context's servers, and return the settings of one that responds, or else the client's own."""

@@ -52,3 +52,7 @@ class ApiError(CliError):
         self.code = code
         self.body = body
         self.advice = advice
+
+
+class UsageError(CliError):
+    """The flags or arguments are invalid."""

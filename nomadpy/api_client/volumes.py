@@ -1,11 +1,11 @@
-"""Wait for a new host volume to become usable."""
+"""Place a new host volume, and wait for it to become usable."""
 
 from __future__ import annotations
 
 from http import HTTPStatus
 from typing import Any
 
-from nomadpy.api_client.client import Client
+from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError
 
 _WAITS = 7
@@ -43,3 +43,15 @@ def wait_until_offered(client: Client, volume: dict[str, Any]) -> bool:
         if any(offered.get("ID") == volume["ID"] for offered in reported):
             return True
     return False
+
+
+def default_pool(client: Client, namespace: str) -> str:
+    """Return the node pool of the volumes for jobs that do not specify one."""
+    path = f"/v1/namespace/{escaped(namespace)}"
+    try:
+        row = client.get(path, {"namespace": namespace}, doing=f"reading {path}")
+    except ApiError as error:
+        if error.code != HTTPStatus.NOT_FOUND:
+            raise
+        return "default"
+    return str((row.get("NodePoolConfiguration") or {}).get("Default") or "default")

@@ -292,29 +292,21 @@ COMMANDS: dict[str, Entry] = {
     ),
     "plugin status": Entry("plugin", "status", "List CSI plugins or show a plugin's status"),
     "port-forward": Entry("_port_forward", "port_forward", "Forward a local port to a service"),
-    "postgres attach": Entry(
-        "_postgres.access", "attach", "Give jobs a database's URL and network access"
-    ),
-    "postgres backup": Entry("_postgres.operations", "backup", "Back up a database now"),
-    "postgres create": Entry("_postgres.lifecycle", "create", "Start a PostgreSQL database"),
+    "postgres attach": Entry("postgres", "attach", "Give jobs a database's URL and network access"),
+    "postgres backup": Entry("postgres", "backup", "Back up a database now"),
+    "postgres create": Entry("postgres", "create", "Start a PostgreSQL database"),
     "postgres delete": Entry(
-        "_postgres.lifecycle", "delete", "Remove a database's job, and optionally its data"
+        "postgres", "delete", "Remove a database's job, and optionally its data"
     ),
-    "postgres detach": Entry("_postgres.access", "detach", "Revoke jobs' access to a database"),
-    "postgres dump": Entry("_postgres.access", "dump", "Export a database with pg_dump"),
-    "postgres job": Entry("_postgres.status", "job_", "Print a database's job file"),
-    "postgres psql": Entry("_postgres.access", "psql", "Run psql on a database's primary"),
-    "postgres restore": Entry("_postgres.lifecycle", "restore", "Create a database from a backup"),
-    "postgres scale": Entry("_postgres.operations", "scale", "Set a database's number of members"),
-    "postgres status": Entry(
-        "_postgres.status", "status", "Show databases, their members and backups"
-    ),
-    "postgres switchover": Entry(
-        "_postgres.operations", "switchover", "Make a replica the primary"
-    ),
-    "postgres update": Entry(
-        "_postgres.operations", "update", "Change a database's image, size or backups"
-    ),
+    "postgres detach": Entry("postgres", "detach", "Revoke jobs' access to a database"),
+    "postgres dump": Entry("postgres", "dump", "Export a database with pg_dump"),
+    "postgres job": Entry("postgres", "job_", "Print a database's job file"),
+    "postgres psql": Entry("postgres", "psql", "Run psql on a database's primary"),
+    "postgres restore": Entry("postgres", "restore", "Create a database from a backup"),
+    "postgres scale": Entry("postgres", "scale", "Set a database's number of members"),
+    "postgres status": Entry("postgres", "status", "Show databases, their members and backups"),
+    "postgres switchover": Entry("postgres", "switchover", "Make a replica the primary"),
+    "postgres update": Entry("postgres", "update", "Change a database's image, size or backups"),
     "quota apply": Entry("quota", "apply", "Create or update a quota"),
     "quota delete": Entry("quota", "delete", "Delete a quota"),
     "quota init": Entry("quota", "init", "Create an example quota specification"),

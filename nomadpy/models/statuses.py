@@ -15,3 +15,9 @@ DEPLOYMENT_ACTIVE = frozenset(
 )
 DEPLOYMENT_WAITING = frozenset({"pending", "blocked"})
 """Deployments that are waiting for other regions, before or after their own rollout."""
+
+
+AUTO_REVERTED = " - rolling back to job version "
+"""Part of a failed deployment's description if its job was reverted."""
+NOT_PLACED = 2
+"""The result of following a job that is waiting for capacity. 0 is success, and 1 is failure."""

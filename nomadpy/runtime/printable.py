@@ -1,6 +1,8 @@
-"""Escape untrusted text for terminals: control sequences, invisible characters and line breaks."""
+"""Format text for people, and escape control sequences, invisible characters and line breaks in it."""
 
 from __future__ import annotations
+
+from collections.abc import Iterable
 
 _CONTROL_CHARACTERS = (
     *range(0x20),
@@ -27,3 +29,17 @@ def printable(text: str) -> str:
 def one_line(text: str) -> str:
     r"""Like `printable`, but on one line: a newline becomes \n."""
     return text if text.isprintable() else text.translate(_ONE_LINE)
+
+
+def each_line(texts: Iterable[str]) -> str:
+    """Join strings one per line, even if they contain line breaks."""
+    return "\n".join(map(one_line, texts))
+
+
+def size(count: float) -> str:
+    """Format a byte count in binary units."""
+    for unit in ("B", "KiB", "MiB", "GiB", "TiB"):
+        if abs(count) < 1024 or unit == "TiB":
+            return f"{count:.0f} {unit}" if unit == "B" else f"{count:.1f} {unit}"
+        count /= 1024
+    raise AssertionError("unreachable")

@@ -1,10 +1,11 @@
 """A typed client for nomadpy clusters. docs/how-to/python-sdk.md is its manual.
 
-It reads settings and job files with the CLI's code, so that the two cannot disagree. That code loads on first use.
+It shares its libraries with the CLI, so that the two cannot disagree. They load on first use.
 """
 
 from msgspec.structs import replace
 
+from nomadpy.api_client.progress import ProgressEvent
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.event import Event
 from nomadpy.models.jobs.health import JobHealth
@@ -27,7 +28,7 @@ from nomadpy.sdk._constructors import file, group, job, service, task, template,
 from nomadpy.sdk._errors import JobFailedError, LockLostError, NomadWarning, WaitTimeoutError
 from nomadpy.sdk._job_files import load_job, validate
 from nomadpy.sdk._lock import Lock
-from nomadpy.sdk._results import KeyEdit, LogLine, Output, Plan, Submission
+from nomadpy.sdk._results import KeyEdit, LogLine, Output, Plan, StackDeployment, Submission
 
 __all__ = [
     "AllocationListStub",
@@ -51,6 +52,8 @@ __all__ = [
     "Output",
     "PermissionDeniedError",
     "Plan",
+    "ProgressEvent",
+    "StackDeployment",
     "Submission",
     "Task",
     "TaskGroup",

@@ -58,6 +58,7 @@ class Deadline:
     """A time limit that also runs while the machine is suspended, which stops the monotonic clock."""
 
     def __init__(self, timeout: timedelta | None) -> None:
+        self.timeout = timeout
         self._timeout_s = math.inf if timeout is None else nanoseconds(timeout, "timeout") / 1e9
         self._started_s, self._started_ns = SystemClock.monotonic(), SystemClock.now_ns()
         self._pause_s = 0.05

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import os
 from collections.abc import Generator, Iterator, Mapping
 from datetime import datetime, timedelta
-from typing import Any, Literal, Self
+from typing import TYPE_CHECKING, Any, Literal, Self
 
 from nomadpy.api_client.client import ANSWER_S, Settings, escaped
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.progress import Listener
 from nomadpy.models import replies
 from nomadpy.models.access.variable import Variable, VariableMetadata
 from nomadpy.models.allocations.allocation import AllocationListStub
@@ -24,10 +26,14 @@ from nomadpy.sdk import _lock, _storage, _streams, _task_output, _waiting
 from nomadpy.sdk._cancellation import Deadline
 from nomadpy.sdk._constructors import Strings, string_list
 from nomadpy.sdk._errors import JobFailedError, warn
-from nomadpy.sdk._job_files import validate
-from nomadpy.sdk._results import KeyEdit, LogLine, Output, Plan, Submission
+from nomadpy.sdk._job_files import flag_value, validate
+from nomadpy.sdk._results import KeyEdit, LogLine, Output, Plan, StackDeployment, Submission
 from nomadpy.sdk._transport import Transport, decode, discover_settings
 from nomadpy.sdk._waiting import Progress, job_path
+
+if TYPE_CHECKING:
+    from nomadpy.stacks.plan import StackPlan
+    from nomadpy.stacks.status import ReleaseSummary
 
 DEFAULT_TIMEOUT = timedelta(minutes=15)
 """Longer than a deployment's default progress deadline, so that the deployment's own failure is reported."""
@@ -88,8 +94,8 @@ class Client(BaseClient):
 
     def plan(self, job: Job) -> Plan:
         """Validate a job, and return what running it would change."""
-        from nomadpy.cli.commands.job.diff import diff_lines
-        from nomadpy.cli.progress.placement import failures
+        from nomadpy.api_client.placement import failures
+        from nomadpy.jobspec.diff_text import diff_lines
 
         self._check(job)
         transport, path = self._transport, f"{job_path(job.id)}/plan"
@@ -126,7 +132,7 @@ class Client(BaseClient):
         if STACK_KEY in (job.meta or {}):
             raise ValidationError(
                 f'Job "{job_id}" was deployed by `nomadpy up`. '
-                "Use `nomadpy job rollback`, which checks that no stored data is lost."
+                "Use rollback_stack() or `nomadpy job rollback`, which check that no stored data is lost."
             )
         return self._submit(
             job_id, f"{job_path(job_id)}/rollback", {"EnforcePriorVersion": job.version}
@@ -176,6 +182,75 @@ class Client(BaseClient):
         warn(response.warnings)
         return Submission(job_id, response.job_modify_index)
 
+    # -- stacks --
+
+    def plan_stack(
+        self,
+        *files: str | os.PathLike[str],
+        name: str = "",
+        services: Strings = (),
+        env_files: Strings = (),
+        profiles: Strings = (),
+        variables: Mapping[str, object] | None = None,
+        prune: bool = False,
+        progress: Listener | None = None,
+    ) -> StackPlan:
+        """Return what `nomadpy up` would change. This builds and uploads images, but changes no job or volume."""
+        from nomadpy.local.application import application_files
+        from nomadpy.local.hcl_job import Variables
+        from nomadpy.sdk._stacks import connect
+        from nomadpy.stacks.project import plan_project
+        from nomadpy.stacks.sources import Sources
+
+        with connect(self._transport, progress) as client:
+            sources = Sources(
+                paths=application_files([os.fspath(file) for file in files]),
+                name=name,
+                namespace=self.settings.namespace,
+                services=string_list(services, "services"),
+                env_files=string_list(env_files, "env_files"),
+                profiles=string_list(profiles, "profiles"),
+                variables=Variables({k: flag_value(v) for k, v in (variables or {}).items()}),
+                prune=prune,
+            )
+            return plan_project(client, sources)
+
+    def plan_stack_rollback(
+        self, name: str, release: int | None = None, *, skip: Strings = (), prune: bool = False
+    ) -> StackPlan | None:
+        """Return what `nomadpy stack rollback` would change, or None if the stack is already on that release."""
+        from nomadpy.sdk._stacks import connect
+        from nomadpy.stacks.rollback import plan_rollback
+
+        with connect(self._transport) as client:
+            return plan_rollback(client, name, release, skip=string_list(skip, "skip"), prune=prune)
+
+    def deploy_stack(
+        self,
+        plan: StackPlan,
+        *,
+        allow_data_loss: bool = False,
+        timeout: timedelta | None = DEFAULT_TIMEOUT,
+        progress: Listener | None = None,
+    ) -> StackDeployment:
+        """Apply a plan, and wait until the stack is up. Raises ConflictError if it has changed since the plan."""
+        from nomadpy.sdk._stacks import deploy
+
+        return deploy(self._transport, plan, allow_data_loss, timeout, progress)
+
+    def rollback_stack(self, name: str, release: int | None = None) -> StackDeployment | None:
+        """Deploy the result of `plan_stack_rollback`, if there is one."""
+        plan = self.plan_stack_rollback(name, release)
+        return None if plan is None else self.deploy_stack(plan)
+
+    def stack_history(self, name: str) -> list[ReleaseSummary]:
+        """Return a stack's last ten releases, newest first."""
+        from nomadpy.sdk._stacks import connect
+        from nomadpy.stacks.status import list_releases, require_history
+
+        with connect(self._transport) as client:
+            return list_releases(require_history(client, name)[1])
+
     # -- waiting --
 
     def wait(
@@ -190,7 +265,7 @@ class Client(BaseClient):
         A job ID means its current version. `progress` receives a line whenever the status changes. Raises
         JobFailedError, even if the job reverted automatically, or WaitTimeoutError.
         """
-        return _waiting.wait(self._transport, job, timeout, progress)
+        return _waiting.wait(self._transport, job, Deadline(timeout), progress)
 
     def result(
         self,

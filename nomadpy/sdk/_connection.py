@@ -11,7 +11,7 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.runtime import errors
 from nomadpy.sdk._cancellation import current_scope
 
-_BY_STATUS: dict[int, type[errors.NomadError]] = {
+BY_STATUS: dict[int, type[errors.NomadError]] = {
     400: errors.ValidationError,
     401: errors.PermissionDeniedError,
     403: errors.PermissionDeniedError,
@@ -73,7 +73,7 @@ class Connection(Client):
         self._error_header = ""
         kind: type[errors.NomadError]
         if outcome == "definite" or (not outcome and error.code < 500):
-            kind = _BY_STATUS.get(error.code) or _BY_CODE.get(code, errors.DefiniteError)
+            kind = BY_STATUS.get(error.code) or _BY_CODE.get(code, errors.DefiniteError)
         elif code in _LOST_CODES or error.code > 501 or error.body == "No cluster leader":
             # Proxies and older agents send no header.
             kind = errors.ConnectionLostError

@@ -12,6 +12,7 @@ import msgspec
 from nomadpy.api_client.errors import CliError
 from nomadpy.models.jobs.job import Job
 from nomadpy.runtime.errors import NomadError, ValidationError
+from nomadpy.sdk._errors import warn
 
 
 def load_job(
@@ -21,14 +22,14 @@ def load_job(
     var_files: Sequence[str | os.PathLike[str]] = (),
 ) -> Job:
     """Read an HCL, JSON or YAML job file, as `nomadpy job run` does. Raises ValidationError."""
-    from nomadpy.cli.files import hcl_job, job_file
     from nomadpy.jobspec.canonical.canonicalize import canonicalize
     from nomadpy.jobspec.parsing.decode import decode
+    from nomadpy.local import hcl_job, job_file
 
-    flags = {name: _flag_value(value) for name, value in (variables or {}).items()}
+    flags = {name: flag_value(value) for name, value in (variables or {}).items()}
     inputs = hcl_job.Variables(flags, tuple(os.fspath(file) for file in var_files))
     try:
-        written = decode(job_file.read(os.fspath(path), inputs).job, Job, path="Job")
+        written = decode(job_file.read_job(os.fspath(path), inputs, warn)[0], Job, path="Job")
         complete = msgspec.to_builtins(canonicalize(written))
     except (CliError, NomadError) as error:
         raise ValidationError(str(error).removeprefix("Error getting job struct: ")) from None
@@ -36,7 +37,7 @@ def load_job(
     return msgspec.convert(complete, Job)
 
 
-def _flag_value(value: object) -> str:
+def flag_value(value: object) -> str:
     if isinstance(value, str):
         return value
     # Other values are parsed as HCL expressions, whose strings are templates.
@@ -60,9 +61,9 @@ def _unset_cluster_defaults(complete: dict[str, Any], written: dict[str, Any]) -
 
 def validate(job: Job) -> list[str]:
     """Return a job's warnings. Raises ValidationError with all errors, including those in driver options."""
-    from nomadpy.cli.files.driver_fields import config_errors
-    from nomadpy.cli.files.job_check import check_job
     from nomadpy.jobspec.validation.error_list import format_errors
+    from nomadpy.local.driver_fields import config_errors
+    from nomadpy.local.job_check import check_job
 
     if not isinstance(job, Job):
         raise ValidationError(

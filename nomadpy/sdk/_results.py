@@ -27,6 +27,14 @@ class Plan(msgspec.Struct, frozen=True):
     index: int
 
 
+class StackDeployment(msgspec.Struct, frozen=True):
+    """A stack that is up. release: 0 if the token cannot record it. urls: each deployed job's ID with a URL."""
+
+    name: str
+    release: int
+    urls: list[tuple[str, str]]
+
+
 class Output(msgspec.Struct, frozen=True):
     """The exit code and output of a task or command."""
 

@@ -13,6 +13,7 @@ import msgspec
 
 from nomadpy.api_client.client import Answered, Query, Settings
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.settings import resolve_settings
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import (
     ConnectionLostError,
@@ -41,8 +42,6 @@ _entropy = SystemEntropy()
 
 def discover_settings(flags: dict[str, Any]) -> tuple[Settings, str]:
     """Return the settings for these CLI flags and, inside a task, the path of its workload identity."""
-    from nomadpy.cli.core.connection import settings_from
-    from nomadpy.cli.core.flags import Options
 
     given = {name: value for name, value in flags.items() if value is not None}
     if given.get("address") == "":
@@ -54,7 +53,7 @@ def discover_settings(flags: dict[str, Any]) -> tuple[Settings, str]:
     if not chosen and (task_socket := env.get("NOMAD_UNIX_ADDR")):
         given["address"] = task_socket
         token_file = os.path.join(env.get("NOMAD_SECRETS_DIR", "/secrets"), "nomad_token")
-    settings = settings_from(Options(given))
+    settings = resolve_settings(given)
     return settings, "" if settings.token else token_file
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from datetime import timedelta
 
 from nomadpy.api_client.client import escaped
 from nomadpy.models.allocations.allocation import AllocationListStub
@@ -35,13 +34,10 @@ def job_path(job_id: str) -> str:
 
 
 def wait(
-    transport: Transport,
-    change: Submission | str,
-    timeout: timedelta | None,
-    progress: Progress | None,
+    transport: Transport, change: Submission | str, deadline: Deadline, progress: Progress | None
 ) -> JobHealth:
     """See Client.wait."""
-    deadline, reported = Deadline(timeout), ""
+    reported = ""
     if not isinstance(change, Submission):
         job = transport.read(Job, job_path(change))
         change = Submission(job.id, job.job_modify_index)
@@ -60,7 +56,7 @@ def wait(
         if is_done:
             return health
         if not deadline.remaining_s:
-            raise WaitTimeoutError(f"Timed out after {timeout} waiting for {status}")
+            raise WaitTimeoutError(f"Timed out after {deadline.timeout} waiting for {status}")
         deadline.back_off()
 
 

@@ -5,18 +5,17 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError
 from nomadpy.models.network._middleware import REFUSE_ALL
-from nomadpy.stacks.requests import readable
+from nomadpy.stacks.requests import Row, readable
 
 if TYPE_CHECKING:
     from nomadpy.importers.jobs.stack import JobText, Stack
 
-Row = dict[str, Any]
 _SCHEMES = {"443": "https", "8443": "https"} | dict.fromkeys(
     ("22", "25", "53", "1883", "3306", "5432", "5672", "6379", "9092", "11211", "27017"), "tcp"
 )

@@ -4,39 +4,34 @@ from __future__ import annotations
 
 import dataclasses
 import shlex
-from collections.abc import Callable, Collection
-from typing import Any, NamedTuple
+from collections.abc import Callable, Collection, Sequence
+from typing import NamedTuple
+
+import msgspec
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.volumes import finish_creation, wait_until_offered
+from nomadpy.api_client.progress import ProgressEvent
+from nomadpy.api_client.views import view, views
+from nomadpy.api_client.volumes import default_pool, finish_creation, wait_until_offered
 from nomadpy.importers.jobs.csi_volumes import MAX_MEMBERS, NeededVolume
-from nomadpy.importers.jobs.stack import JOB_FILE_KEY, STACK_KEY, JobText, Stack
+from nomadpy.importers.jobs.stack import JOB_FILE_KEY, JobText, Stack
 from nomadpy.importers.jobs.tasks import Variables
 from nomadpy.importers.jobs.volumes import VolumeSet
 from nomadpy.importers.model import Rule
-from nomadpy.models.nodes.host_volume import index_of
+from nomadpy.models.jobs.job import Job, JobListStub
+from nomadpy.models.nodes.host_volume import HostVolumeStub, index_of
+from nomadpy.models.nodes.node import NodeListStub
+from nomadpy.models.replies import JobRegisterResponse
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.cluster import check_nodes
+from nomadpy.stacks.jobs import listed_jobs, stack_name
 from nomadpy.stacks.release_files import release_variables
-from nomadpy.stacks.requests import create_namespace, find, host_volumes, job_versions
+from nomadpy.stacks.requests import Row, create_namespace, find, host_volumes, job_versions
 
-Row = dict[str, Any]
-Report = Callable[[str], None]
-"""Receives a line for each completed step."""
+Report = Callable[[ProgressEvent], object]
 Preview = Callable[[list[tuple[JobText, Row]]], None]
 """Receives each job with its plan, which may be empty, after all checks and before the first change."""
-
-
-def listed_jobs(client: Client, namespace: str = "") -> list[Row]:
-    """Return the jobs in a namespace, including their metadata."""
-    query = {"meta": True, **({"namespace": namespace} if namespace else {})}
-    return client.get("/v1/jobs", query, doing="listing jobs") or []
-
-
-def stack_name(job: Row) -> str:
-    """Return a job's stack name, or ""."""
-    return str((job.get("Meta") or {}).get(STACK_KEY, ""))
 
 
 def supply_command(variables: Variables) -> str:
@@ -56,6 +51,72 @@ class Applied(NamedTuple):
     registered: list[tuple[JobText, Row]]
     obsolete: list[str]
 
+    def report_warnings(self, warn: Callable[[str], None]) -> None:
+        """Report the servers' warnings, and the jobs that the files no longer define."""
+        for _, response in self.registered:
+            if text := view(JobRegisterResponse, response).warnings:
+                warn(text)
+        for job_id in map(one_line, self.obsolete):
+            warn(f'Job "{job_id}" is no longer defined in the files. Use -prune to remove it.')
+
+
+class CheckedStack(NamedTuple):
+    """A stack that the servers would accept. plans: each job with theirs, which may be empty."""
+
+    stack: Stack
+    plans: list[tuple[JobText, Row]]
+    new_namespaces: Sequence[str] = ()
+    pruned: Sequence[JobListStub] = ()
+    obsolete: Sequence[str] = ()
+
+
+def check_stack(
+    client: Client,
+    stack: Stack,
+    report: Report,
+    *,
+    prune: bool,
+    keep: Collection[str],
+    namespace: str,
+) -> CheckedStack:
+    """Validate a stack, and change nothing. Raises CliError.
+
+    keep: the IDs of jobs that `stack` omits but that are not obsolete. namespace: where to prune if it has no jobs.
+    """
+    names = sorted({job.namespace for job in stack.jobs} or {namespace} - {""})
+    new = [name for name in names if find(client, f"/v1/namespace/{escaped(name)}", name) is None]
+    present = [job for name in names if name not in new for job in listed_jobs(client, name)]
+    left_over = _left_over(stack, views(JobListStub, present))
+    remaining = [job for job in left_over if (job.parent_id or job.id) not in keep]
+    pruned = remaining if prune else []
+    _check_secrets(client, stack, new)
+    check_nodes(client, stack, lambda text: report(ProgressEvent(text)))
+    plans = [
+        (job, {} if job.namespace in new else _plan(client, job, pruned)) for job in stack.jobs
+    ]
+    obsolete = [job.id for job in remaining if not prune and not job.parent_id]
+    return CheckedStack(stack, plans, new, pruned, obsolete)
+
+
+def write_stack(
+    client: Client,
+    checked: CheckedStack,
+    report: Report,
+    before_register: Callable[[], None] | None,
+) -> Applied:
+    """Create or update a stack. before_register: runs once the volumes exist. Raises CliError."""
+    try:
+        _prepare(client, checked.stack, checked.new_namespaces, report)
+        if before_register is not None:
+            before_register()
+        remove(client, checked.pruned, report)
+        registered = [(job, _register(client, job, report)) for job in checked.stack.jobs]
+    except CliError as error:
+        raise CliError(
+            f"{error}\nOnly the steps above were completed. Run the same command again to finish."
+        ) from error
+    return Applied(registered, list(checked.obsolete))
+
 
 def apply_stack(
     client: Client,
@@ -68,51 +129,20 @@ def apply_stack(
     keep: Collection[str] = (),
     namespace: str = "",
 ) -> Applied:
-    """Create or update a stack. Raises CliError.
-
-    before_register: runs once the volumes exist. keep: the IDs of jobs that `stack` omits but that are not obsolete.
-    namespace: where to prune if `stack` has no jobs.
-    """
-    namespaces = sorted({job.namespace for job in stack.jobs} or {namespace} - {""})
-    new = [
-        candidate
-        for candidate in namespaces
-        if find(client, f"/v1/namespace/{escaped(candidate)}", candidate) is None
-    ]
-    present = [job for name in namespaces if name not in new for job in listed_jobs(client, name)]
-    remaining = [
-        job for job in _left_over(stack, present) if (job.get("ParentID") or job["ID"]) not in keep
-    ]
-    pruned = remaining if prune else []
-    _check_secrets(client, stack, new)
-    check_nodes(client, stack, report)
-    plans = [
-        (job, {} if job.namespace in new else _plan(client, job, pruned)) for job in stack.jobs
-    ]
+    """Check and write a stack that may span namespaces, without recording a release. Raises CliError."""
+    checked = check_stack(client, stack, report, prune=prune, keep=keep, namespace=namespace)
     if preview is not None:
-        preview(plans)
-    try:
-        _prepare(client, stack, new, report)
-        if before_register is not None:
-            before_register()
-        remove(client, pruned, report)
-        registered = [(job, _register(client, job, report)) for job in stack.jobs]
-    except CliError as error:
-        raise CliError(
-            f"{error}\nOnly the steps above were completed. Run the same command again to finish."
-        ) from error
-    return Applied(
-        registered, [job["ID"] for job in remaining if not prune and not job.get("ParentID")]
-    )
+        preview(checked.plans)
+    return write_stack(client, checked, report, before_register)
 
 
-def remove(client: Client, jobs: list[Row], report: Report) -> None:
+def remove(client: Client, jobs: Sequence[JobListStub | Row], report: Report) -> None:
     """Purge jobs and their imported secrets. Remove parents first so that they launch no more children."""
-    for stub in sorted(jobs, key=lambda job: bool(job.get("ParentID"))):
-        path, scope = f"/v1/job/{escaped(stub['ID'])}", {"namespace": stub["Namespace"]}
-        imported = not stub.get("ParentID") and JOB_FILE_KEY not in (stub.get("Meta") or {})
+    for stub in sorted(views(JobListStub, jobs), key=lambda job: bool(job.parent_id)):
+        path, scope = f"/v1/job/{escaped(stub.id)}", {"namespace": stub.namespace}
+        imported = not stub.parent_id and JOB_FILE_KEY not in (stub.meta or {})
         variables = _imported_variables(client, stub) if imported else []
-        if variables and not stub.get("Stop"):
+        if variables and not stub.stop:
             client.delete(path, scope, doing="stopping job")
         denial = None
         try:
@@ -126,73 +156,62 @@ def remove(client: Client, jobs: list[Row], report: Report) -> None:
         client.delete(path, {**scope, "purge": True}, doing="removing job")
         if denial:
             raise denial
-        report(f'Removed job "{one_line(stub["ID"])}"')
+        report(ProgressEvent(f'Removed job "{one_line(stub.id)}"', "job", stub.id))
 
 
 def add_instance_volumes(
-    client: Client, job: Row, group_name: str, count: int, report: Report
+    client: Client, job: Job | Row, group_name: str, count: int, report: Report
 ) -> None:
     """Create the per-instance volumes that an imported job needs to run `count` instances. Raises CliError."""
-    if not stack_name(job) or JOB_FILE_KEY in job["Meta"]:
+    job = view(Job, job)
+    if not stack_name(job) or JOB_FILE_KEY in (job.meta or {}):
         return
-    for group in (group for group in job["TaskGroups"] if group["Name"] == group_name):
-        requests = [
-            request
-            for request in (group.get("Volumes") or {}).values()
-            if request["Type"] == "host"
-        ]
-        per_alloc = [request["Source"] for request in requests if request["PerAlloc"]]
+    for group in (group for group in job.task_groups or () if group.name == group_name):
+        requests = [request for request in (group.volumes or {}).values() if request.type == "host"]
+        per_alloc = [request.source for request in requests if request.per_alloc]
         if not per_alloc or count > min(
-            MAX_MEMBERS, (group.get("Scaling") or {}).get("Max") or count
+            MAX_MEMBERS, (group.scaling and group.scaling.max) or count
         ):
             return
-        existing = {volume["Name"] for volume in host_volumes(client, job["Namespace"])}
-        shared = existing & {request["Source"] for request in requests}
+        existing = {volume["Name"] for volume in host_volumes(client, job.namespace)}
+        shared = existing & {request.source for request in requests}
         rules = frozenset(
-            Rule(rule["LTarget"][2:-1], rule["Operand"], rule["RTarget"])
-            for rule in group.get("Constraints") or ()
-            if rule["LTarget"].startswith("${") and "distinct" not in rule["Operand"]
-        ) | {Rule(f"attr.driver.{task['Driver']}", "is_set") for task in group["Tasks"]}
+            Rule(rule.l_target[2:-1], rule.operand, rule.r_target)
+            for rule in group.constraints or ()
+            if rule.l_target.startswith("${") and "distinct" not in rule.operand
+        ) | {Rule(f"attr.driver.{task.driver}", "is_set") for task in group.tasks or ()}
         # A gap is a lost volume, which must not silently become an empty one.
         indexes = [index_of(name) for name in existing if name.partition("[")[0] in per_alloc]
         first_new = max(indexes, default=-1) + 1
         for index in range(first_new, count):
             names = frozenset({*shared, *(f"{name}[{index}]" for name in per_alloc)})
-            _create_volumes(client, VolumeSet(job["Namespace"], names, rules, False), report)
+            _create_volumes(client, VolumeSet(job.namespace, names, rules, False), report)
 
 
-def _imported_variables(client: Client, stub: Row) -> list[str]:
-    versions = job_versions(client, stub["Namespace"], stub["ID"])
+def _imported_variables(client: Client, stub: JobListStub) -> list[str]:
+    versions = views(Job, job_versions(client, stub.namespace, stub.id))
     paths = {
         variable["Path"] for job in versions[:1] for variable in release_variables(client, job)
     }
-    for group in (group for job in versions for group in job["TaskGroups"]):
-        path = Variables(stub["Namespace"], stub["ID"], group["Name"]).imported_path
-        if path in str(group["Tasks"]):
+    for group in (group for job in versions for group in job.task_groups or ()):
+        path = Variables(stub.namespace, stub.id, group.name).imported_path
+        if path in msgspec.json.encode(group.tasks).decode():
             paths.add(path)
     return sorted(paths)
 
 
-def _left_over(stack: Stack, present: list[Row]) -> list[Row]:
+def _left_over(stack: Stack, present: list[JobListStub]) -> list[JobListStub]:
     """Return the stack's jobs that are no longer in the files. Raises CliError if a job name is taken outside the stack."""
     desired = {(job.namespace, job.id) for job in stack.jobs}
     for job in present:
-        if (
-            (job["Namespace"], job["ID"]) in desired
-            and stack_name(job) != stack.name
-            and not job["Stop"]
-        ):
+        if (job.namespace, job.id) in desired and stack_name(job) != stack.name and not job.stop:
             owner = f'stack "{stack_name(job)}"' if stack_name(job) else "no stack"
             raise CliError(
-                f'No changes were made: job "{job["ID"]}" already exists and belongs to {owner}, not to '
+                f'No changes were made: job "{job.id}" already exists and belongs to {owner}, not to '
                 f'"{stack.name}". Stop it, or use a different name or namespace.'
             )
     stack_jobs = [job for job in present if stack_name(job) == stack.name]
-    return [
-        job
-        for job in stack_jobs
-        if (job["Namespace"], job.get("ParentID") or job["ID"]) not in desired
-    ]
+    return [job for job in stack_jobs if (job.namespace, job.parent_id or job.id) not in desired]
 
 
 def _check_secrets(client: Client, stack: Stack, new_namespaces: list[str]) -> None:
@@ -214,7 +233,7 @@ def _check_secrets(client: Client, stack: Stack, new_namespaces: list[str]) -> N
         raise CliError("\n  ".join([head, *dict.fromkeys(commands)]))
 
 
-def _plan(client: Client, job: JobText, pruned: list[Row]) -> Row:
+def _plan(client: Client, job: JobText, pruned: list[JobListStub]) -> Row:
     try:
         plan: Row = client.put(
             f"/v1/job/{escaped(job.id)}/plan",
@@ -224,16 +243,16 @@ def _plan(client: Client, job: JobText, pruned: list[Row]) -> Row:
         )
     except ApiError as error:
         # A renamed service requests the same port as the job that is about to be removed.
-        if not any(f'of job "{stub["ID"]}"' in error.body for stub in pruned):
+        if not any(f'of job "{stub.id}"' in error.body for stub in pruned):
             raise CliError(f"{error}\nNo changes were made.") from error
         return {}
     return plan
 
 
-def _prepare(client: Client, stack: Stack, new_namespaces: list[str], report: Report) -> None:
+def _prepare(client: Client, stack: Stack, new_namespaces: Sequence[str], report: Report) -> None:
     for name in new_namespaces:
         if create_namespace(client, name):
-            report(f'Created namespace "{name}"')
+            report(ProgressEvent(f'Created namespace "{name}"', "namespace", name))
     for volume_set in stack.volumes:
         _create_volumes(client, volume_set, report)
     for needed in stack.csi_volumes:
@@ -246,27 +265,26 @@ def _prepare(client: Client, stack: Stack, new_namespaces: list[str], report: Re
                 {"namespace": variable.namespace},
                 doing="storing secrets",
             )
-            report(f'Stored variable "{variable.imported_path}"')
+            report(
+                ProgressEvent(
+                    f'Stored variable "{variable.imported_path}"',
+                    "variable",
+                    variable.imported_path,
+                )
+            )
 
 
 def _create_volumes(client: Client, volume_set: VolumeSet, report: Report) -> None:
     scope = {"namespace": volume_set.namespace}
     listed = client.get("/v1/volumes", {**scope, "type": "host"}, doing="listing volumes") or []
-    present = [
-        (volume["Name"], volume["NodeID"])
-        for volume in listed
-        if volume["Name"] in volume_set.names
-    ]
+    stubs = views(HostVolumeStub, listed)
+    present = [(stub.name, stub.node_id) for stub in stubs if stub.name in volume_set.names]
+    nodes = [present[0][1] if present else ""]
     if volume_set.everywhere:
-        nodes = [
-            stub["ID"]
-            for stub in client.get("/v1/nodes", doing="listing nodes")
-            if stub["Status"] == "ready"
-        ]
-    else:
-        nodes = [present[0][1] if present else ""]
-    for volume in listed:
-        if volume["Name"] in volume_set.names and volume["NodeID"] in nodes:
+        cluster = views(NodeListStub, client.get("/v1/nodes", doing="listing nodes"))
+        nodes = [stub.id for stub in cluster if stub.status == "ready"]
+    for stub, volume in zip(stubs, listed, strict=True):
+        if stub.name in volume_set.names and stub.node_id in nodes:
             finish_creation(client, volume)
     for node in nodes:
         # A second volume with the same name would let a task start without its data.
@@ -277,7 +295,9 @@ def _create_volumes(client: Client, volume_set: VolumeSet, report: Report) -> No
         }
         for name in sorted(volume_set.names - existing):
             location = (
-                {"NodeID": node} if node else {"NodePool": _pool_of(client, volume_set.namespace)}
+                {"NodeID": node}
+                if node
+                else {"NodePool": default_pool(client, volume_set.namespace)}
             )
             body = {"Volume": {**volume_set.request(name), **location}}
             created = client.put(
@@ -285,7 +305,7 @@ def _create_volumes(client: Client, volume_set: VolumeSet, report: Report) -> No
             )
             node = created["Volume"]["NodeID"]
             wait_until_offered(client, created["Volume"])
-            report(f'Created volume "{name}" on node {node[:8]}')
+            report(ProgressEvent(f'Created volume "{name}" on node {node[:8]}', "volume", name))
 
 
 def _create_csi_volume(client: Client, needed: NeededVolume, report: Report) -> None:
@@ -297,13 +317,7 @@ def _create_csi_volume(client: Client, needed: NeededVolume, report: Report) -> 
             {"namespace": needed.namespace},
             doing=f'creating volume "{needed.id}"',
         )
-        report(f'Created CSI volume "{needed.id}"')
-
-
-def _pool_of(client: Client, namespace: str) -> str:
-    """Return the node pool for imported jobs, which do not specify one."""
-    namespace_row = find(client, f"/v1/namespace/{escaped(namespace)}", namespace) or {}
-    return str((namespace_row.get("NodePoolConfiguration") or {}).get("Default") or "default")
+        report(ProgressEvent(f'Created CSI volume "{needed.id}"', "volume", needed.id))
 
 
 def _register(client: Client, job: JobText, report: Report) -> Row:
@@ -312,13 +326,13 @@ def _register(client: Client, job: JobText, report: Report) -> Row:
     response = client.put(
         "/v1/jobs", body, {"namespace": job.namespace}, doing=f'registering job "{job.id}"'
     )
-    report(f'Registered job "{job.id}"')
+    report(ProgressEvent(f'Registered job "{job.id}"', "job", job.id))
     return dict(response)
 
 
 def deployment_after(client: Client, job: JobText, response: Row) -> str:
     """Return the deployment that a job with dependencies gained after its first evaluation, which only waits, or ""."""
-    if any(group.get("DependsOn") for group in job.job["TaskGroups"]):
+    if any(group.depends_on for group in view(Job, job.job).task_groups or ()):
         latest = find(client, f"/v1/job/{job.id}/deployment", job.namespace)
         if latest and latest["CreateIndex"] > response["EvalCreateIndex"]:
             return str(latest["ID"])

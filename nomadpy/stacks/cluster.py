@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Collection
-from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.views import view, views
 from nomadpy.importers.docker_needs import (
     ALLOW_LISTS,
     ALLOWED_PATHS,
@@ -21,12 +21,11 @@ from nomadpy.importers.host_paths import why_not_data
 from nomadpy.importers.jobs.stack import Stack
 from nomadpy.importers.target import Cluster
 from nomadpy.models.images import PREFIX
+from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.network.overlay import NO_TUNNEL
-from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE
+from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE, DriverInfo, NodeListStub
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.requests import readable
-
-Row = dict[str, Any]
 
 
 def has_network(client: Client) -> bool | None:
@@ -56,8 +55,8 @@ def describe(client: Client, namespace: str, report: Callable[[str], None]) -> C
         )
     namespace_row = readable(client, f"/v1/namespace/{escaped(namespace)}")
     nodes = _docker_nodes(client) or []
-    sizes = [node["NodeResources"]["Memory"]["MemoryMB"] for node in nodes]
-    drivers = [node["Drivers"]["docker"]["Attributes"] or {} for node in nodes]
+    sizes = [node.node_resources.memory.memory_mb for node in nodes if node.node_resources]
+    drivers = [_docker(node).attributes or {} for node in nodes]
     paths = frozenset(
         path for row in drivers for path in row.get(ALLOWED_PATHS, "").split(",") if path
     )
@@ -113,13 +112,13 @@ def may_mount(client: Client, namespace: str, volumes: Collection[str]) -> bool:
 def node_architecture(client: Client) -> str:
     """Return the CPU architecture of a node that runs Docker, or amd64 if the token cannot tell."""
     nodes = _docker_nodes(client)
-    node = readable(client, f"/v1/node/{nodes[0]['ID']}") if nodes else None
+    node = readable(client, f"/v1/node/{nodes[0].id}") if nodes else None
     return str(((node or {}).get("Attributes") or {}).get("cpu.arch", "amd64"))
 
 
 def all_nodes_have(client: Client, feature: str) -> bool:
     """Return whether no node that runs Docker is known to lack an agent feature."""
-    nodes = (readable(client, f"/v1/node/{stub['ID']}") for stub in _docker_nodes(client) or ())
+    nodes = (readable(client, f"/v1/node/{stub.id}") for stub in _docker_nodes(client) or ())
     return all(
         feature in node["Attributes"].get(FEATURES_ATTRIBUTE, "").split(",")
         for node in nodes
@@ -127,12 +126,12 @@ def all_nodes_have(client: Client, feature: str) -> bool:
     )
 
 
-def check_nodes(client: Client, stack: Stack, report: Callable[[str], None]) -> None:
+def check_nodes(client: Client, stack: Stack, report: Callable[[str], object]) -> None:
     """Raise CliError, with the settings that would help, if no node allows what a group's containers need."""
     wanted = [
         (job.id, needs)
         for job in stack.jobs
-        for group in job.job.get("TaskGroups") or ()
+        for group in view(Job, job.job).task_groups or ()
         if (needs := _needs(group))
     ]
     if not wanted:
@@ -140,7 +139,7 @@ def check_nodes(client: Client, stack: Stack, report: Callable[[str], None]) -> 
     nodes = _docker_nodes(client)
     if nodes is None:
         report("This token cannot list nodes, so their Docker settings were not checked.")
-    elif text := unmet(wanted, [node["Drivers"]["docker"]["Attributes"] or {} for node in nodes]):
+    elif text := unmet(wanted, [_docker(node).attributes or {} for node in nodes]):
         raise CliError(text)
 
 
@@ -194,18 +193,18 @@ def _settings(needs: list[Need], node: dict[str, str]) -> list[str]:
     return settings
 
 
-def _needs(group: Row) -> list[Need]:
-    tasks = (task for task in group.get("Tasks") or () if task.get("Driver") == "docker")
-    return [need for task in tasks for need in needs_of(task.get("Config") or {})]
+def _needs(group: TaskGroup) -> list[Need]:
+    tasks = (task for task in group.tasks or () if task.driver == "docker")
+    return [need for task in tasks for need in needs_of(task.config or {})]
 
 
-def _docker_nodes(client: Client) -> list[Row] | None:
+def _docker_nodes(client: Client) -> list[NodeListStub] | None:
     nodes = readable(client, "/v1/nodes", resources=True)
     if nodes is None:
         return None
-    return [
-        node
-        for node in nodes
-        if node["Status"] == "ready"
-        and ((node["Drivers"] or {}).get("docker") or {}).get("Healthy")
-    ]
+    ready = (node for node in views(NodeListStub, nodes) if node.status == "ready")
+    return [node for node in ready if _docker(node).healthy]
+
+
+def _docker(node: NodeListStub) -> DriverInfo:
+    return (node.drivers or {}).get("docker") or DriverInfo()

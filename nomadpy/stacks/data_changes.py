@@ -10,14 +10,16 @@ from typing import NamedTuple
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JOB_FILE_KEY
 from nomadpy.importers.model import identifier
 from nomadpy.importers.stack_storage import Backing, StackStorage
+from nomadpy.models.allocations.allocation import AllocationListStub
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.replies import JobPlanResponse
 from nomadpy.stacks.deployed import StackState, mounts_of
 from nomadpy.stacks.release_files import imported_paths
 from nomadpy.stacks.requests import Row, find, live_allocations
-
-__all__: list[str] = []
 
 _EXEC_TIMEOUT_S = 20
 
@@ -46,13 +48,13 @@ class Discarded(NamedTuple):
         return f"deletes what allocation {self.alloc_id[:8]} wrote to {self.target}, which is not in a volume"
 
 
-def detached(old: Row, new: Row | None) -> list[Detached]:
+def detached(old: Job | Row, new: Job | Row | None) -> list[Detached]:
     """Return what `old` mounts and `new` does not. new: None if the job is removed."""
     kept = {
         backing.source for mounts in mounts_of(new or {}).values() for backing in mounts.values()
     }
     return [
-        Detached(old["ID"], target, backing)
+        Detached(view(Job, old).id, target, backing)
         for mounts in mounts_of(old).values()
         for target, backing in mounts.items()
         if backing.source not in kept
@@ -60,29 +62,31 @@ def detached(old: Row, new: Row | None) -> list[Detached]:
     ]
 
 
-def replaces_allocations(plan: Row) -> bool:
+def replaces_allocations(plan: JobPlanResponse | Row) -> bool:
     """Whether a job's plan replaces running tasks, now or after its dependencies are ready."""
-    updates = ((plan.get("Annotations") or {}).get("DesiredTGUpdates") or {}).values()
-    groups = (plan.get("Diff") or {}).get("TaskGroups") or ()
-    tasks = (task for group in groups for task in group.get("Tasks") or ())
-    return any(
-        update.get("DestructiveUpdate") or update.get("Canary") for update in updates
-    ) or any("destroy" in note for task in tasks for note in task.get("Annotations") or ())
+    plan = view(JobPlanResponse, plan)
+    updates = ((plan.annotations and plan.annotations.desired_tg_updates) or {}).values()
+    groups = (plan.diff and plan.diff.task_groups) or ()
+    tasks = (task for group in groups for task in group.tasks or ())
+    return any(update.destructive_update or update.canary for update in updates) or any(
+        "destroy" in note for task in tasks for note in task.annotations or ()
+    )
 
 
 def discarded(
-    client: Client, state: StackState, old: Row, storage: StackStorage | None
+    client: Client, state: StackState, old: Job | Row, storage: StackStorage | None
 ) -> list[Discarded]:
     """Return the data that replacing a job's allocations deletes. What cannot be inspected counts as data.
 
     storage: that of the next release, which knows where the images have volumes.
     """
+    old = view(Job, old)
     exposed = list(_outside_volumes(state, old, storage))
-    allocs = live_allocations(client, state.namespace, old["ID"]) if exposed else []
+    allocs = live_allocations(client, state.namespace, old.id) if exposed else []
     losses = []
-    for alloc in allocs:
+    for alloc in views(AllocationListStub, allocs):
         for task, target, copy in exposed:
-            loss = Discarded(old["ID"], task, target, alloc["ID"])
+            loss = Discarded(old.id, task, target, alloc.id)
             with contextlib.suppress(CliError, OSError):
                 if _is_unchanged(client, old, loss, copy) if copy else _is_empty(client, old, loss):
                     continue
@@ -91,10 +95,10 @@ def discarded(
 
 
 def _outside_volumes(
-    state: StackState, old: Row, storage: StackStorage | None
+    state: StackState, old: Job, storage: StackStorage | None
 ) -> Iterator[tuple[str, str, str]]:
     """Yield each task and container path, with its directory in the allocation if it has one."""
-    if JOB_FILE_KEY in (old.get("Meta") or {}):
+    if JOB_FILE_KEY in (old.meta or {}):
         return
     for task, mounts in mounts_of(old).items():
         yield from (
@@ -107,14 +111,14 @@ def _outside_volumes(
             yield from ((task, path, "") for path in sorted(paths - mounts.keys()))
 
 
-def _is_unchanged(client: Client, job: Row, loss: Discarded, directory: str) -> bool:
+def _is_unchanged(client: Client, job: Job, loss: Discarded, directory: str) -> bool:
     """Whether every file in a copied directory is as it was uploaded."""
     uploaded: dict[str, str] = {}
     for path in imported_paths(job):
-        uploaded |= (find(client, f"/v1/var/{path}", job["Namespace"]) or {}).get("Items", {})
+        uploaded |= (find(client, f"/v1/var/{path}", job.namespace) or {}).get("Items", {})
 
     def query(relative: str) -> dict[str, str]:
-        return {"namespace": job["Namespace"], "path": f"{loss.task}/{directory}/{relative}"}
+        return {"namespace": job.namespace, "path": f"{loss.task}/{directory}/{relative}"}
 
     pending = [""]
     while pending:
@@ -133,11 +137,11 @@ def _is_unchanged(client: Client, job: Row, loss: Discarded, directory: str) -> 
     return True
 
 
-def _is_empty(client: Client, job: Row, loss: Discarded) -> bool:
+def _is_empty(client: Client, job: Job, loss: Discarded) -> bool:
     from nomadpy.api_client.websocket import WebSocket
 
     command = json.dumps(["ls", "-A", f"{loss.target}/"])
-    query = {"namespace": job["Namespace"], "task": loss.task, "command": command, "tty": False}
+    query = {"namespace": job.namespace, "task": loss.task, "command": command, "tty": False}
     target = client.target(f"/v1/client/allocation/{loss.alloc_id}/exec", query)
     with client.open_socket() as connection:
         session = WebSocket(connection, client.host, target, client.settings.token)

@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 import posixpath
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError
+from nomadpy.api_client.views import view, views
 from nomadpy.importers.stack_storage import INCOMPLETE, Backing, Deployed, base_name
-from nomadpy.stacks.apply import listed_jobs, stack_name
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.nodes.host_volume import HostVolumeStub
+from nomadpy.stacks.jobs import job_tasks, stack_jobs
 from nomadpy.stacks.record import Record, load_record
-from nomadpy.stacks.requests import Row, host_volumes, readable, tasks_of
-
-__all__: list[str] = []
+from nomadpy.stacks.requests import Row, host_volumes, readable
 
 
 class StackState(NamedTuple):
-    """jobs: by ID. volumes: all in the namespace. can_record: whether the token can read the record."""
+    """jobs: the stored documents, by ID. volumes: all in the namespace. can_record: whether the token can read the record."""
 
     name: str
     namespace: str
@@ -25,10 +27,22 @@ class StackState(NamedTuple):
     record: Record
     can_record: bool = True
 
+    @property
+    def specs(self) -> list[Job]:
+        """The jobs, as structs, in the order in which they were submitted."""
+        return sorted(views(Job, self.jobs.values()), key=lambda job: job.submit_time)
+
+    @property
+    def revision(self) -> object:
+        """A value that differs after any change to the stack's jobs or record."""
+        return {job.id: job.job_modify_index for job in self.specs}, self.record
+
     def deployed(self) -> Deployed:
         """Return what an import needs to keep the stack's mounts. The jobs overrule the record."""
-        names = frozenset(volume["Name"].partition("[")[0] for volume in self.volumes)
-        attached = attached_volumes(sorted(self.jobs.values(), key=lambda job: job["SubmitTime"]))
+        names = frozenset(
+            volume.name.partition("[")[0] for volume in views(HostVolumeStub, self.volumes)
+        )
+        attached = attached_volumes(self.specs)
         origins = {
             name: origin
             for name, origin in self.record.origins.items()
@@ -39,15 +53,11 @@ class StackState(NamedTuple):
             attached=self.record.attached | attached,
             origins=origins,
             paths=self.record.paths,
-            mounts={
-                task: mounts
-                for job in self.jobs.values()
-                for task, mounts in mounts_of(job).items()
-            },
+            mounts={task: mounts for job in self.specs for task, mounts in mounts_of(job).items()},
             reserved_mb={
-                task["Name"]: (task.get("Resources") or {}).get("MemoryMB", 0)
-                for job in self.jobs.values()
-                for _, task in tasks_of(job)
+                task.name: task.resources.memory_mb if task.resources else 0
+                for job in self.specs
+                for _, task in job_tasks(job)
             },
             has_record=bool(self.record.paths),
         )
@@ -56,11 +66,10 @@ class StackState(NamedTuple):
 def read_stack(client: Client, namespace: str, name: str) -> StackState:
     """Return a stack, which need not exist. Raises CliError."""
     jobs = {}
-    for stub in listed_jobs(client, namespace):
-        is_member = stack_name(stub) == name and not stub.get("ParentID")
-        path = f"/v1/job/{escaped(stub['ID'])}"
-        if is_member and (job := readable(client, path, namespace=namespace)):
-            jobs[stub["ID"]] = job
+    for stub in stack_jobs(client, name, namespace):
+        path = f"/v1/job/{escaped(stub.id)}"
+        if not stub.parent_id and (job := readable(client, path, namespace=namespace)):
+            jobs[stub.id] = job
     volumes = host_volumes(client, namespace)
     try:
         record = load_record(client, namespace, name) or Record()
@@ -71,32 +80,28 @@ def read_stack(client: Client, namespace: str, name: str) -> StackState:
     return StackState(name, namespace, jobs, volumes, record)
 
 
-def volume_sources(job: Row) -> set[str]:
+def volume_sources(job: Job | Row) -> set[str]:
     """Return the names of the volumes that a job requests, without instance indexes."""
-    groups = job.get("TaskGroups") or ()
-    return {
-        request.get("Source", "")
-        for group in groups
-        for request in (group.get("Volumes") or {}).values()
-    }
+    groups = view(Job, job).task_groups or ()
+    return {request.source for group in groups for request in (group.volumes or {}).values()}
 
 
-def attached_volumes(jobs: list[Row]) -> dict[str, str]:
+def attached_volumes(jobs: Sequence[Job | Row]) -> dict[str, str]:
     """Return the generation of each volume that the jobs use. Later jobs win."""
     return {base_name(source): source for job in jobs for source in sorted(volume_sources(job))}
 
 
-def mounts_of(job: Row) -> dict[str, dict[str, Backing]]:
+def mounts_of(job: Job | Row) -> dict[str, dict[str, Backing]]:
     """Return a job's mounts, by task and container path."""
     by_task: dict[str, dict[str, Backing]] = {}
-    for group, task in tasks_of(job):
-        mounts = _docker_mounts(task.get("Config") or {}) if task.get("Driver") == "docker" else {}
-        for mount in task.get("VolumeMounts") or ():
-            if request := (group.get("Volumes") or {}).get(mount.get("Volume")):
-                backing = Backing("volume", request.get("Source", ""), bool(mount.get("ReadOnly")))
-                mounts[mount.get("Destination", "")] = backing
+    for group, task in job_tasks(job):
+        mounts = _docker_mounts(task.config or {}) if task.driver == "docker" else {}
+        for mount in task.volume_mounts or ():
+            if request := (group.volumes or {}).get(mount.volume or ""):
+                backing = Backing("volume", request.source, bool(mount.read_only))
+                mounts[mount.destination or ""] = backing
         normalized = {posixpath.normpath(target): backing for target, backing in mounts.items()}
-        by_task.setdefault(task["Name"], {}).update(normalized)
+        by_task.setdefault(task.name, {}).update(normalized)
     return by_task
 
 

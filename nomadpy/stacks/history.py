@@ -6,6 +6,8 @@ import hashlib
 import json
 from typing import Any
 
+from nomadpy.api_client.views import view
+from nomadpy.models.jobs.job import Job
 from nomadpy.stacks.record import (
     DEPLOYED,
     FAILED,
@@ -18,8 +20,6 @@ from nomadpy.stacks.record import (
     drop_oldest_release,
 )
 from nomadpy.stacks.requests import Row
-
-__all__: list[str] = []
 
 MAX_RELEASES = 10
 _NOT_SPECIFICATION = frozenset(
@@ -40,37 +40,39 @@ class History:
         self.unfinished = unfinished or Intent()
         self.releases = releases
         self.versions = versions
-        self._digests = {
-            (job_id, job["Version"]): digest(job)
+        self._specs = {
+            job_id: [(view(Job, job), digest(job)) for job in jobs]
             for job_id, jobs in versions.items()
-            for job in jobs
         }
 
-    def versions_in(self, release: Release, job_id: str) -> list[Row]:
-        """Return the retained versions of a job that belong to a release, newest first."""
-        entry, versions = release.jobs.get(job_id), self.versions.get(job_id, [])
+    def latest(self, job_id: str) -> Job:
+        """Return a job's latest version."""
+        return self._specs[job_id][0][0]
+
+    def specs_in(self, release: Release, job_id: str) -> dict[int, Job]:
+        """Return the retained versions of a job that belong to a release, by number and newest first."""
+        entry, specs = release.jobs.get(job_id), self._specs.get(job_id, [])
         if entry is None:
-            return []
+            return {}
         # An upgrade can add fields to stored jobs, so the recorded version's present digest counts too.
-        digests = {entry.digest} | {
-            self._digests[job_id, job["Version"]]
-            for job in versions
-            if job["JobModifyIndex"] == entry.job_modify_index
+        present = {
+            hashed for job, hashed in specs if job.job_modify_index == entry.job_modify_index
         }
-        return [job for job in versions if self._digests[job_id, job["Version"]] in digests]
+        return {job.version: job for job, hashed in specs if hashed in {entry.digest, *present}}
+
+    def versions_in(self, release: Release, job_id: str) -> list[Row]:
+        """Like `specs_in`, but return the stored documents."""
+        numbers = self.specs_in(release, job_id)
+        return [job for job in self.versions.get(job_id, ()) if job["Version"] in numbers]
 
     def releases_of(self, job_id: str, version: int) -> list[Release]:
         """Return the releases that a job version belongs to, oldest first."""
-        return [
-            release
-            for release in self.releases
-            if any(job["Version"] == version for job in self.versions_in(release, job_id))
-        ]
+        return [release for release in self.releases if version in self.specs_in(release, job_id)]
 
     def has_current(self, release: Release, job_id: str) -> bool:
         """Whether a job's latest version belongs to a release."""
-        matching = self.versions_in(release, job_id)
-        return bool(matching) and matching[0] is self.versions[job_id][0]
+        matching = self.specs_in(release, job_id)
+        return bool(matching) and self.latest(job_id).version in matching
 
     def is_current(self, release: Release) -> bool:
         """Whether all of a release's jobs are at its versions."""
@@ -80,13 +82,8 @@ class History:
         """Return a release's status. One that nobody followed is deployed once its services are stable."""
         if release.status != SUBMITTED:
             return release.status
-        is_stable = all(
-            any(
-                job["Stable"] or job["Type"] != "service"
-                for job in self.versions_in(release, job_id)
-            )
-            for job_id in release.jobs
-        )
+        jobs = (self.specs_in(release, job_id).values() for job_id in release.jobs)
+        is_stable = all(any(job.stable or job.type != "service" for job in specs) for specs in jobs)
         return DEPLOYED if is_stable else SUBMITTED
 
     def rollback_target(self) -> Release | None:

@@ -10,10 +10,11 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.stack_storage import PrivateValues
+from nomadpy.models.jobs.job import Job
 from nomadpy.models.nodes.node import RESTORED_SECRETS
 from nomadpy.stacks.cluster import all_nodes_have
+from nomadpy.stacks.jobs import job_tasks
 from nomadpy.stacks.release_files import values_path
-from nomadpy.stacks.requests import Row, tasks_of
 
 _ANY_RELEASE = f"/~{'0' * 12}"
 _UNREACHABLE_INDEX = 2**53
@@ -25,7 +26,7 @@ class ValueHider:
     """deployed: the stack's jobs by ID. build: converts the files. is_replaced: whether deploying a job replaces its tasks."""
 
     client: Client
-    deployed: dict[str, Row]
+    deployed: dict[str, Job]
     build: Callable[[PrivateValues], Stack]
     is_replaced: Callable[[JobText], bool]
     supports_releases: Callable[[], bool]
@@ -63,18 +64,18 @@ class ValueHider:
             return _NO_ACCESS
         if not self.supports_releases():
             return "hiding them requires a finalized upgrade; run `nomadpy cluster finalize`"
-        is_running = self._was_plain(job) and self.deployed[job.id]["Status"] != "dead"
+        is_running = self._was_plain(job) and self.deployed[job.id].status != "dead"
         if is_running and not self.is_replaced(job):
             return "hiding them would restart the service; its next update does that"
         return ""
 
     def _was_plain(self, job: JobText) -> bool:
         old = self.deployed.get(job.id)
-        return old is not None and not any(values_path(old, *pair) for pair in tasks_of(old))
+        return old is not None and not any(values_path(old, *pair) for pair in job_tasks(old))
 
     def _may_use(self, job: JobText, *, write: bool) -> bool:
         """Check the token's access with a request that cannot succeed."""
-        path = f"/v1/var/nomad/jobs/{job.id}/{job.job['TaskGroups'][0]['Name']}{_ANY_RELEASE}"
+        path = f"/v1/var/nomad/jobs/{job.id}/{job_tasks(job.job)[0][0].name}{_ANY_RELEASE}"
         scope = {"namespace": job.namespace}
         try:
             if write:

@@ -13,8 +13,6 @@ from nomadpy.importers.jobs.stack import MAX_VARIABLE_BYTES
 from nomadpy.importers.stack_storage import Backing
 from nomadpy.stacks.requests import Row, find
 
-__all__: list[str] = []
-
 SUBMITTED, DEPLOYED, FAILED, ROLLED_BACK = "submitted", "deployed", "failed", "rolled back"
 _ITEM = "record"
 _ATTEMPTS = 5

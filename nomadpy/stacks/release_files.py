@@ -13,14 +13,20 @@ import re
 from collections.abc import Callable
 from typing import NamedTuple
 
+import msgspec
+
 from nomadpy.acl.workload import RELEASE_SUFFIX
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError
+from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JOB_FILE_KEY, JobText, Stack
 from nomadpy.importers.jobs.tasks import Variables
+from nomadpy.models.access.variable import Variable
+from nomadpy.models.allocations.allocation import AllocationListStub
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.task import Task
+from nomadpy.stacks.jobs import job_tasks
 from nomadpy.stacks.requests import Row, find, job_versions, live_allocations, readable, tasks_of
-
-__all__: list[str] = []
 
 _TEMPLATE = re.compile(r"\{\{ with nomadVar `([^`]+)` \}\}\{\{ \(index \. `([^`]+)`\)")
 _VALUE = re.compile(r"\$\{secret\.imported\.((env|entrypoint|command|healthcheck)_\w+)\}")
@@ -68,16 +74,17 @@ def with_release_variables(
     return stack._replace(jobs=list(jobs.values()), variables=variables)
 
 
-def imported_paths(job: Row) -> list[str]:
+def imported_paths(job: Job | Row) -> list[str]:
     """Return the variables that hold a job's uploaded files, but not those that the user supplies."""
+    job = view(Job, job)
     paths = [path for path, _ in _imported_files(job).values()]
-    paths += filter(None, (values_path(job, group, task) for group, task in tasks_of(job)))
+    paths += filter(None, (values_path(job, group, task) for group, task in job_tasks(job)))
     return list(dict.fromkeys(paths))
 
 
-def values_path(job: Row, group: Row, task: Row) -> str:
+def values_path(job: Job, group: TaskGroup, task: Task) -> str:
     """Return the release variable with a task's values from `.env`, or ""."""
-    paths = (secret["Path"] for secret in task.get("Secrets") or ())
+    paths = (secret.path for secret in task.secrets or ())
     return next((path for path in paths if path.startswith(f"{_group_path(job, group)}/~")), "")
 
 
@@ -85,7 +92,7 @@ def with_revealed_values(client: Client, job: Row) -> Row:
     """Return a copy of a job with its values from `.env` in plain text, if the token can read them. Raises CliError."""
     job, items = copy.deepcopy(job), dict[str, str]()
     for group, task in tasks_of(job):
-        path = values_path(job, group, task)
+        path = values_path(view(Job, job), view(TaskGroup, group), view(Task, task))
         if path and (variable := readable(client, f"/v1/var/{path}", namespace=job["Namespace"])):
             items |= variable["Items"]
             task["Secrets"] = [block for block in task["Secrets"] if block["Path"] != path] or None
@@ -99,14 +106,15 @@ def with_revealed_values(client: Client, job: Row) -> Row:
 
 
 def changed_files(
-    client: Client, old: Row, new: Row, unsaved: dict[str, dict[str, str]] | None = None
+    client: Client, old: Job | Row, new: Job | Row, unsaved: dict[str, dict[str, str]] | None = None
 ) -> list[FileChange]:
     """Compare the uploaded files of two versions of a job. unsaved: the items of variables that `new` will get."""
+    old, new = view(Job, old), view(Job, new)
     before, after = _imported_files(old), _imported_files(new)
     stored: dict[str, dict[str, str]] = {}
     for path in dict.fromkeys([*imported_paths(old), *imported_paths(new)]):
-        variable = readable(client, f"/v1/var/{path}", namespace=old["Namespace"])
-        stored[path] = variable["Items"] if variable else {}
+        variable = readable(client, f"/v1/var/{path}", namespace=old.namespace)
+        stored[path] = view(Variable, variable or {}).items or {}
     planned = stored | (unsaved or {})
     changes = []
     for mount in sorted(before | after):
@@ -130,70 +138,61 @@ def changed_files(
 
 
 def _hidden_values(
-    job: Row, variables: dict[str, dict[str, str]]
+    job: Job, variables: dict[str, dict[str, str]]
 ) -> dict[tuple[str, str], list[str]]:
     """Return the hidden parts of each task's environment variables and commands, if the token can read them."""
     values: dict[tuple[str, str], list[str]] = {}
-    for group, task in tasks_of(job):
+    for group, task in job_tasks(job):
         if not (items := variables.get(values_path(job, group, task))):
             continue
         checks = [
             check
-            for service in group.get("Services") or ()
-            for check in service.get("Checks") or ()
-            if check.get("TaskName") == task["Name"]
+            for service in group.services or ()
+            for check in service.checks or ()
+            if check.task_name == task.name
         ]
-        for name, text in {
-            **(task.get("Env") or {}),
-            "": json.dumps([task["Config"], checks]),
-        }.items():
+        commands = msgspec.json.encode([task.config, checks]).decode()
+        for name, text in {**(task.env or {}), "": commands}.items():
             for item, kind in sorted(set(_VALUE.findall(text))):
-                values.setdefault((task["Name"], name or kind), []).append(items.get(item, ""))
+                values.setdefault((task.name, name or kind), []).append(items.get(item, ""))
     return values
 
 
-def edited_variables(client: Client, old: Row, new: Row) -> list[str]:
+def edited_variables(client: Client, old: Job | Row, new: Job | Row) -> list[str]:
     """Return the release variables that someone has rewritten, and that `new` would stop using."""
     dropped = [path for path in imported_paths(old) if path not in imported_paths(new)]
-    variables = (
-        readable(client, f"/v1/var/{path}", namespace=old["Namespace"]) for path in dropped
-    )
-    return [
-        variable["Path"]
-        for variable in variables
-        if variable and variable["ModifyIndex"] != variable["CreateIndex"]
-    ]
+    namespace = view(Job, old).namespace
+    documents = (readable(client, f"/v1/var/{path}", namespace=namespace) for path in dropped)
+    variables = views(Variable, filter(None, documents))
+    return [stored.path for stored in variables if stored.modify_index != stored.create_index]
 
 
-def release_variables(client: Client, job: Row) -> list[Row]:
+def release_variables(client: Client, job: Job | Row) -> list[Row]:
     """List the variables of all of a job's releases."""
-    owners = {_group_path(job, group) for group, _ in tasks_of(job)}
-    prefix = f"nomad/jobs/{job['ID']}/"
-    listed = readable(client, "/v1/vars", namespace=job["Namespace"], prefix=prefix) or ()
+    job = view(Job, job)
+    owners = {_group_path(job, group) for group, _ in job_tasks(job)}
+    prefix = f"nomad/jobs/{job.id}/"
+    listed = readable(client, "/v1/vars", namespace=job.namespace, prefix=prefix) or ()
     suffixed = (row for row in listed if RELEASE_SUFFIX.search(row["Path"]))
     return [variable for variable in suffixed if RELEASE_SUFFIX.sub("", variable["Path"]) in owners]
 
 
-def delete_unused_variables(client: Client, job: Row, now_ns: int) -> None:
+def delete_unused_variables(client: Client, job: Job | Row, now_ns: int) -> None:
     """Delete the variables of releases that have left a job's history. Raises CliError."""
-    old = [
-        variable
-        for variable in release_variables(client, job)
-        if variable["ModifyTime"] < now_ns - _UNUSED_NS
-    ]
-    versions = job_versions(client, job["Namespace"], job["ID"]) if old else []
+    job = view(Job, job)
+    listed = views(Variable, release_variables(client, job))
+    old = [variable for variable in listed if variable.modify_time < now_ns - _UNUSED_NS]
+    versions = job_versions(client, job.namespace, job.id) if old else []
     if not versions:
         return
-    running = {
-        alloc["JobVersion"] for alloc in live_allocations(client, job["Namespace"], job["ID"])
-    }
-    if running - {version["Version"] for version in versions}:
+    allocs = views(AllocationListStub, live_allocations(client, job.namespace, job.id))
+    if {alloc.job_version for alloc in allocs} - {kept.version for kept in views(Job, versions)}:
         return
     text = json.dumps(versions)
     for variable in old:
-        if variable["Path"] not in text:
-            query = {"namespace": job["Namespace"]}
-            client.delete(f"/v1/var/{variable['Path']}", query, doing="removing old secrets")
+        if variable.path not in text:
+            query = {"namespace": job.namespace}
+            client.delete(f"/v1/var/{variable.path}", query, doing="removing old secrets")
 
 
 def _choose(client: Client, requested: Variables, new_id: Callable[[], str]) -> Variables:
@@ -204,7 +203,7 @@ def _choose(client: Client, requested: Variables, new_id: Callable[[], str]) -> 
     for path in dict.fromkeys(paths):
         if RELEASE_SUFFIX.sub("", path) == requested.imported_path:
             variable = find(client, f"/v1/var/{path}", requested.namespace)
-            if variable and variable["Items"] == requested.imported:
+            if variable and view(Variable, variable).items == requested.imported:
                 suffix = path.removeprefix(requested.imported_path)
                 return dataclasses.replace(requested, suffix=suffix, imported={})
     return fresh
@@ -221,26 +220,24 @@ def _renamed(job: JobText, old: str, new: str) -> JobText:
     return job._replace(text=text.replace(before, after), job=renamed)
 
 
-def _group_path(job: Row, group: Row) -> str:
-    return Variables("", job["ID"], group["Name"]).imported_path
+def _group_path(job: Job, group: TaskGroup) -> str:
+    return Variables("", job.id, group.name).imported_path
 
 
-def _imported_files(job: Row) -> dict[tuple[str, str], tuple[str, str]]:
+def _imported_files(job: Job) -> dict[tuple[str, str], tuple[str, str]]:
     """Return the variable and item of each uploaded file, by task and container path."""
     files = {}
-    for group, task in () if JOB_FILE_KEY in (job.get("Meta") or {}) else tasks_of(job):
-        for template in task.get("Templates") or ():
-            match = _TEMPLATE.match(template.get("EmbeddedTmpl") or "")
+    for group, task in () if JOB_FILE_KEY in (job.meta or {}) else job_tasks(job):
+        for template in task.templates or ():
+            match = _TEMPLATE.match(template.embedded_tmpl or "")
             if match and RELEASE_SUFFIX.sub("", match[1]) == _group_path(job, group):
-                files[task["Name"], _container_path(task, template["DestPath"])] = (
-                    match[1],
-                    match[2],
-                )
+                target = _container_path(task, template.dest_path or "")
+                files[task.name, target] = match[1], match[2]
     return files
 
 
-def _container_path(task: Row, destination: str) -> str:
-    for bind in (task.get("Config") or {}).get("volumes") or ():
+def _container_path(task: Task, destination: str) -> str:
+    for bind in (task.config or {}).get("volumes") or ():
         source, _, rest = str(bind).partition(":")
         if f"{destination}/".startswith(f"{source}/"):
             return rest.partition(":")[0].rstrip("/") + destination.removeprefix(source)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError
 
-__all__: list[str] = []
+if TYPE_CHECKING:
+    from nomadpy.models.nodes.host_volume import HostVolumeStub
 
 Row = dict[str, Any]
 
@@ -50,10 +51,15 @@ def host_volumes(client: Client, namespace: str) -> list[Row]:
     return readable(client, "/v1/volumes", namespace=namespace, type="host") or []
 
 
-def delete_volume(client: Client, volume: Row) -> None:
+def delete_volume(client: Client, volume: HostVolumeStub | Row) -> None:
     """Delete a listed host volume and its data."""
-    path, query = f"/v1/volume/host/{volume['ID']}/delete", {"namespace": volume["Namespace"]}
-    client.delete(path, query, doing=f'deleting volume "{volume["Name"]}"')
+    # `job status` imports this module, and starts faster without the models.
+    from nomadpy.api_client.views import view
+    from nomadpy.models.nodes.host_volume import HostVolumeStub
+
+    volume = view(HostVolumeStub, volume)
+    path, query = f"/v1/volume/host/{volume.id}/delete", {"namespace": volume.namespace}
+    client.delete(path, query, doing=f'deleting volume "{volume.name}"')
 
 
 def create_namespace(client: Client, name: str) -> bool:

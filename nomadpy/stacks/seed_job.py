@@ -6,45 +6,50 @@ import contextlib
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.retrying_reads import SteadyReader
+from nomadpy.api_client.views import view
 from nomadpy.models.images import DATA_DIRECTORY
+from nomadpy.models.jobs.health import JobHealth
+from nomadpy.models.nodes.host_volume import HostVolumeStub
 from nomadpy.stacks.requests import Row
-
-__all__: list[str] = []
 
 _BLOCKED_POLLS = 15
 
 
-def fill_volume(client: Client, volume: Row, image: str) -> None:
+def fill_volume(client: Client, volume: HostVolumeStub | Row, image: str) -> None:
     """Copy the image's data into an empty volume, and wait for that to finish. Raises CliError."""
-    job, query = _job(volume, image), {"namespace": volume["Namespace"]}
-    path, operation = f"/v1/job/{job['ID']}", f'seeding volume "{volume["Name"]}"'
+    volume = view(HostVolumeStub, volume)
+    job, query = _job(volume, image), {"namespace": volume.namespace}
+    path, operation = f"/v1/job/{job['ID']}", f'seeding volume "{volume.name}"'
     try:
         client.put("/v1/jobs", {"Job": job}, query, doing=operation)
-        index = blocked = 0
+        reader, index, blocked = SteadyReader(client, client.warn), 0, 0
         while True:
             waiting = {**query, "index": index or None, "wait": "2s"}
-            health, index = client.get_indexed(f"{path}/health", waiting, doing=operation)
-            if health["State"] == "succeeded":
+            document, index = reader.get_indexed(f"{path}/health", waiting, doing=operation)
+            health = view(JobHealth, document)
+            if health.state == "succeeded":
                 return
-            blocked += health["State"] == "blocked"
-            if health["State"] in ("failed", "stopped") or blocked == _BLOCKED_POLLS:
-                raise CliError(f"Error {operation}: {health['Reason'] or 'its job was stopped'}")
+            blocked += health.state == "blocked"
+            if health.state in ("failed", "stopped") or blocked == _BLOCKED_POLLS:
+                raise CliError(f"Error {operation}: {health.reason or 'its job was stopped'}")
     finally:
         purge_job(client, volume)
 
 
-def purge_job(client: Client, volume: Row) -> None:
+def purge_job(client: Client, volume: HostVolumeStub | Row) -> None:
     """Remove the job that fills a volume. If that fails, garbage collection does it once the job has finished."""
-    query = {"namespace": volume["Namespace"], "purge": True}
+    volume = view(HostVolumeStub, volume)
+    query = {"namespace": volume.namespace, "purge": True}
     with contextlib.suppress(CliError):
         client.delete(f"/v1/job/{_job_id(volume)}", query)
 
 
-def _job_id(volume: Row) -> str:
-    return f"seed-volume-{volume['ID'][:8]}"
+def _job_id(volume: HostVolumeStub) -> str:
+    return f"seed-volume-{volume.id[:8]}"
 
 
-def _job(volume: Row, image: str) -> Row:
+def _job(volume: HostVolumeStub, image: str) -> Row:
     # The driver copies the files before the task starts. The image has no program, so the task runs Docker's init.
     config = {
         "image": image,
@@ -63,7 +68,7 @@ def _job(volume: Row, image: str) -> Row:
     }
     group = {
         "Name": "seed",
-        "Volumes": {"data": {"Name": "data", "Type": "host", "Source": volume["Name"]}},
+        "Volumes": {"data": {"Name": "data", "Type": "host", "Source": volume.name}},
         # A second attempt would mistake a partial copy for a finished one.
         "RestartPolicy": {"Attempts": 0, "Mode": "fail"},
         "ReschedulePolicy": {"Attempts": 0, "Unlimited": False},
@@ -71,10 +76,10 @@ def _job(volume: Row, image: str) -> Row:
     }
     return {
         "ID": _job_id(volume),
-        "Namespace": volume["Namespace"],
+        "Namespace": volume.namespace,
         "Type": "batch",
         "Constraints": [
-            {"LTarget": "${node.unique.id}", "Operand": "=", "RTarget": volume["NodeID"]}
+            {"LTarget": "${node.unique.id}", "Operand": "=", "RTarget": volume.node_id}
         ],
         "TaskGroups": [group],
     }

@@ -2,31 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JOB_FILE_KEY, Stack
 from nomadpy.importers.model import slug
+from nomadpy.models.jobs.job import Dependency, Job
 from nomadpy.stacks.deployed import volume_sources
-from nomadpy.stacks.requests import Row, tasks_of
+from nomadpy.stacks.jobs import task_names
+from nomadpy.stacks.requests import Row
 
-__all__: list[str] = []
 
-
-def job_of_service(jobs: list[Row], name: str) -> str:
+def job_of_service(jobs: Sequence[Job | Row], name: str) -> str:
     """Return the ID of the job that runs a service, or that has this ID. Raises CliError."""
-    services = {service: str(job["ID"]) for job in jobs for service in _services(job)}
+    services = {service: job.id for job in views(Job, jobs) for service in _services(job)}
     job_id = services.get(slug(name), name)
     if job_id not in services.values():
         raise CliError(f'No service "{name}". The services are: {", ".join(sorted(services))}.')
     return job_id
 
 
-def dependencies(job: Row) -> list[str]:
+def dependencies(job: Job | Row) -> list[str]:
     """Return the IDs of the other jobs that a job waits for."""
-    holders = (job, *(job.get("TaskGroups") or ()))
-    waits = (wait.get("Job") for holder in holders for wait in holder.get("DependsOn") or ())
-    return [job_id for job_id in waits if job_id and job_id != job["ID"]]
+    job = view(Job, job)
+    return [wait.job for wait in waits_of(job) if wait.job and wait.job != job.id]
+
+
+def waits_of(job: Job) -> list[Dependency]:
+    """Return what a job and its groups wait for."""
+    lists = (job.depends_on, *(group.depends_on for group in job.task_groups or ()))
+    return [wait for waits in lists for wait in waits or ()]
 
 
 def selected_jobs(stack: Stack, services: list[str], *, with_dependencies: bool) -> set[str]:
@@ -57,7 +63,5 @@ def only(stack: Stack, job_ids: Collection[str]) -> Stack:
     return stack._replace(jobs=jobs, variables=variables, volumes=volumes)
 
 
-def _services(job: Row) -> list[str]:
-    if JOB_FILE_KEY in (job.get("Meta") or {}):
-        return [job["ID"]]
-    return [task["Name"] for _, task in tasks_of(job)]
+def _services(job: Job) -> set[str]:
+    return {job.id} if JOB_FILE_KEY in (job.meta or {}) else task_names(job)

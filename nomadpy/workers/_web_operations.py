@@ -1,4 +1,4 @@
-"""The messages between an agent (api/_web_operations.py) and its worker (cli/_web/)."""
+"""The messages between an agent (api/_web_operations.py) and its worker (ui_worker/)."""
 
 from __future__ import annotations
 

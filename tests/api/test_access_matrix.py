@@ -19,13 +19,13 @@ from nomadpy.api import ui
 from nomadpy.api.app import _MODULES
 from nomadpy.api.routes import jobs as job_routes
 from nomadpy.api.routing import Router
-from nomadpy.cli._web.operations import OPERATIONS
 from nomadpy.config.load import load_text
 from nomadpy.daemon.process import Node
 from nomadpy.models.jobs._stack_meta import STACK_KEY
 from nomadpy.rpc.acl_guard import LOOK_AGAIN_S
 from nomadpy.stacks.history import add_release
 from nomadpy.stacks.record import _ITEM, Record, _encode, record_path
+from nomadpy.ui_worker.operations import OPERATIONS
 from tests.support.api.access_table import (
     ANY,
     OPEN,

@@ -13,8 +13,8 @@ import tarfile
 import pytest
 
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.files import image_archive
-from nomadpy.cli.files.image_archive import read_archive
+from nomadpy.local import image_archive
+from nomadpy.local.image_archive import read_archive
 
 LAYER = b"layer" * 100
 DIGEST = f"sha256:{hashlib.sha256(LAYER).hexdigest()}"

@@ -2,16 +2,17 @@
 
 from types import SimpleNamespace
 
-from nomadpy.cli import local_images
+from nomadpy.api_client.client import Client, Settings
 from nomadpy.importers.target import ImageSource
+from nomadpy.local import builds
 
 
 def test_a_service_gets_the_image_that_a_later_service_builds(monkeypatch):
     pushed = SimpleNamespace(reference="uploaded", summary="", warning="")
-    monkeypatch.setattr(local_images, "push", lambda *_, **__: pushed)
-    monkeypatch.setattr(local_images, "_is_only_local", lambda _: False)
-    monkeypatch.setattr(local_images.LocalImages, "_build", lambda *_: None)
+    monkeypatch.setattr(builds, "push_image", lambda *_, **__: pushed)
+    monkeypatch.setattr(builds, "_is_only_local", lambda _: False)
+    monkeypatch.setattr(builds.ImageBuilder, "_build", lambda *_: None)
     sources = [ImageSource("worker", "app"), ImageSource("web", "app", build=(".",))]
-    images = local_images.LocalImages(None, "default")
+    images = builds.ImageBuilder(Client(Settings()), "default")
     images.build_all(sources)
     assert [images.provide(source) for source in sources] == ["uploaded", "uploaded"]

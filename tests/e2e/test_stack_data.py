@@ -157,6 +157,21 @@ def test_a_registry_images_volume_is_kept_even_when_the_local_docker_is_unavaila
 
 
 @pytest.mark.long
+def test_the_sdk_builds_silently_and_needs_consent_to_detach_a_volume(app):
+    def deploy(dockerfile, consent=False, status=0):
+        app.write("Dockerfile", f"FROM {IMAGE}\n{dockerfile}\n")
+        script = f"from nomadpy import sdk; c = sdk.Client(); print(c.deploy_stack(c.plan_stack(), allow_data_loss={consent}).release)"
+        return app.run(sys.executable, "-Wignore", "-c", script, status=status)
+
+    app.define({"a": service(build=".")})
+    assert "missing-file" in deploy("COPY missing-file /", status=1)
+    assert deploy("VOLUME /db/data") == "1\n"
+    assert f"{app.name}-a: unchanged" in app.cli("up")
+    assert "ValidationError: No changes were made" in deploy("VOLUME /db", status=1)
+    assert deploy("VOLUME /db", consent=True) == "2\n"
+
+
+@pytest.mark.long
 def test_a_moved_image_volume_is_not_detached_without_the_flag(app):
     app.define({"a": service(build=".")})
     app.write("Dockerfile", f"FROM {IMAGE}\nVOLUME /db/data\n")

@@ -6,6 +6,7 @@ import json
 
 import pytest
 
+from nomadpy._postgres.changes import restore_time
 from nomadpy._provisioning.ssh import parse_destination
 from nomadpy.agent.artifact import s3_prefix
 from nomadpy.agent.drivers.podman import translation
@@ -22,10 +23,8 @@ from nomadpy.api_client import contexts
 from nomadpy.api_client.errors import CliError
 from nomadpy.backups import s3
 from nomadpy.cli.commands import _context_sharing
-from nomadpy.cli.commands._postgres.options import restore_time
 from nomadpy.cli.commands.ingress._definitions import read_definitions
 from nomadpy.cli.core.flags import UsageError
-from nomadpy.cli.files.job_lines import JobLines
 from nomadpy.cli.files.spec_values import size_in_bytes
 from nomadpy.cli.files.volume_spec import read_spec
 from nomadpy.config.integrations._cluster_settings import SETTINGS, value_errors
@@ -36,6 +35,7 @@ from nomadpy.jobspec.template.functions import yaml_text
 from nomadpy.jobspec.template.functions.scratch import in_parentheses
 from nomadpy.jobspec.template.inputs import TemplateError
 from nomadpy.jobspec.vault_paths import builtin_path
+from nomadpy.local.job_lines import JobLines
 from nomadpy.models.images import parse_reference
 from nomadpy.models.nodes.host_ports import port_range
 from nomadpy.pki.certificate_ids import parse_serial

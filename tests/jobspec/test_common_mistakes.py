@@ -3,8 +3,8 @@
 import pytest
 
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.files import hcl_job
-from nomadpy.cli.files.job_check import check_job
+from nomadpy.local import hcl_job
+from nomadpy.local.job_check import check_job
 
 
 def warnings(task="", config="", group=""):

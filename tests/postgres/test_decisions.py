@@ -9,15 +9,19 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from nomadpy._postgres import job, members, record, volumes
+from nomadpy._postgres import job, members, record, status, volumes
+from nomadpy._postgres.changes import Changes, restore_time, with_changes
 from nomadpy._postgres.image.member import backups, configuration, monitor, rebuild, seed
 from nomadpy._postgres.image.member.local import MemberError
+from nomadpy._postgres.lifecycle import plan_start
+from nomadpy._postgres.operations import plan_scale
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.cli.commands._postgres import options, status
+from nomadpy.api_client.views import view
+from nomadpy.cli.commands.postgres import _changes
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import Options
-from nomadpy.cli.files import hcl_job
-from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.local import hcl_job
+from nomadpy.models.allocations.allocation import Allocation, AllocationListStub
 from nomadpy.server.drains.drain_order import _healthy_at_ns
 
 
@@ -111,7 +115,7 @@ def test_the_primary_reports_lost_and_lagging_replicas():
 
 def test_s3_settings_reach_pgbackrest(environment):
     environment["AWS_ENDPOINT_URL"] = "https://s3.example:9000/"
-    options.apply(Options({"backup": "s3://bucket/a/b/"}), stored := database())
+    stored = with_changes(database(), Changes(backup="s3://bucket/a/b/"))
     config = configparser.ConfigParser()
     config.read_string(configuration.pgbackrest(settings(stored)))
     values = [config["global"][f"repo1-{key}"] for key in ("s3-endpoint", "s3-bucket", "path")]
@@ -137,15 +141,15 @@ def test_invalid_settings_are_rejected_without_showing_secrets(
 ):
     environment.update(variables)
     with pytest.raises(CliError, match=error) as raised:
-        options.apply(Options({"backup": "s3://bucket"} | flags), database())
+        with_changes(database(), _changes(Options({"backup": "s3://bucket"} | flags)))
     assert "hidden" not in str(raised.value)
 
 
 def test_a_restore_time_needs_a_zone_and_must_be_in_the_past():
-    assert options.restore_time("2020-03-01 14:05:00.25+02") == "2020-03-01 12:05:00.250000+00"
+    assert restore_time("2020-03-01 14:05:00.25+02") == "2020-03-01 12:05:00.250000+00"
     for value in ("2020-03-01 14:05", "9000-01-01T00:00Z", "0001-01-01T00:00+05", "", "today"):
         with pytest.raises(CliError, match="-to"):
-            options.restore_time(value)
+            restore_time(value)
 
 
 def test_any_image_name_stays_text_in_the_job():
@@ -214,7 +218,10 @@ def test_a_member_on_a_lost_host_is_not_shown_as_starting(monkeypatch, message, 
     )
     alloc = {"ID": "a", "NodeID": "n", "NodeName": "db1", "ClientStatus": "running"}
     alloc["TaskStates"] = {job.TASK: {"State": "running"}}
-    assert members._member(SimpleNamespace(settings=None), alloc).state == state
+    assert (
+        members._member(SimpleNamespace(settings=None), view(AllocationListStub, alloc)).state
+        == state
+    )
 
 
 @pytest.mark.parametrize(
@@ -228,5 +235,16 @@ def test_a_member_on_a_lost_host_is_not_shown_as_starting(monkeypatch, message, 
 )
 def test_status_suggests_a_failover_only_if_the_other_members_are_lost(states, is_stuck):
     current = [members.Member(alloc_id=state, node_id="", node="", state=state) for state in states]
-    advice = status._failover_advice(Call(Options({}), []), current)
+    advice = status._failover_advice(Call(Options({}), []).client, current)
     assert any("patronictl failover" in line for line in advice) == is_stuck
+
+
+def test_members_are_added_together_and_removed_one_at_a_time():
+    assert [plan_scale(4, target) for target in (7, 4, 3, 1)] == [[7], [4], [3], [3, 2, 1]]
+
+
+def test_starting_a_database_again_never_changes_its_settings():
+    stored = database()
+    assert plan_start(stored, Changes(cpu=7), is_deployed=False).database.cpu == 7 != stored.cpu
+    with pytest.raises(CliError, match="other settings"):
+        plan_start(stored, Changes(cpu=7), is_deployed=True)

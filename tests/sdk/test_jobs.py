@@ -11,9 +11,9 @@ import pytest
 from nomadpy import sdk
 from nomadpy.api_client.contexts import Context, save_context
 from nomadpy.cli.files import job_file
-from nomadpy.cli.files.job_check import check_job
 from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.parsing.decode import decode
+from nomadpy.local.job_check import check_job
 from nomadpy.server.job_admission.admission import with_consul_provider
 from tests.support.docs.doc_blocks import ROOT
 

@@ -6,8 +6,10 @@ import pytest
 
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import Options
-from nomadpy.cli.progress import stack_rollout
+from nomadpy.cli.progress.stacks import _PrintedRollout
 from nomadpy.importers.jobs.stack import JobText
+from nomadpy.models.replies import JobRegisterResponse
+from nomadpy.stacks import rollout
 from tests.support.cli.faking import fake_agent, sequence
 
 
@@ -31,7 +33,7 @@ def listed(status="running", **task):
 def test_a_task_is_up_only_if_its_node_agrees(
     monkeypatch, evaluation_index, reports, on_node, status
 ):
-    monkeypatch.setattr(stack_rollout, "SETTLE_S", 0)
+    monkeypatch.setattr(rollout, "SETTLE_S", 0)
     lists = ([alloc | {"ModifyTime": time.time_ns()}] for alloc in reports)
     routes = {
         "GET /v1/job/j/allocations": sequence(*lists),
@@ -39,6 +41,6 @@ def test_a_task_is_up_only_if_its_node_agrees(
     }
     with fake_agent(routes, monkeypatch):
         call, job = Call(Options({}), []), JobText("j", "default", "", {})
-        response = {"EvalCreateIndex": evaluation_index}
-        assert stack_rollout._started(call, job, response, to_end=False) == status
+        response = JobRegisterResponse(eval_create_index=evaluation_index)
+        assert rollout._started(_PrintedRollout(call), job, response, to_end=False) == status
         call.client.close()

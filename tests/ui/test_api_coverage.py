@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from nomadpy.cli._web.operations import OPERATIONS
+from nomadpy.ui_worker.operations import OPERATIONS
 from tests.support.wire.route_table import read_routes
 
 SOURCE = Path(__file__).parents[2] / "nomadpy/ui/src"

@@ -15,11 +15,11 @@ import pytest
 from playwright.sync_api import expect
 
 from nomadpy.api_client.client import Client, Settings
-from nomadpy.cli.images import push_archive
 from nomadpy.demo.client import ApiClient
 from nomadpy.demo.cluster import LocalCluster, free_ports
 from nomadpy.demo.leftovers import end_processes_of, remove_folder
 from nomadpy.demo.temporary import stop_jobs
+from nomadpy.local.images import push_archive
 from tests.support.real_cluster import contained, group, job, on_node, shell
 from tests.support.ui.accessibility import check_appearance
 from tests.support.ui.ui_stage import WEB_SERVER, Stage, deploy_stack

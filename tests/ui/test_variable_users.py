@@ -2,7 +2,9 @@
 
 import pytest
 
-from nomadpy.cli._web.variable_users import change_modes
+from nomadpy.api_client.views import view
+from nomadpy.models.jobs.job import Job
+from nomadpy.ui_worker.variable_users import change_modes
 from tests.support.real_cluster import group, job, shell
 
 
@@ -30,4 +32,4 @@ def template(call, **fields):
 )
 def test_a_task_that_names_the_variable_reports_how_it_reacts(task, modes):
     spec = job("app", group(shell("true", **task)), Namespace="default")
-    assert change_modes(spec, "vault/kv/app") == modes
+    assert change_modes(view(Job, spec), "vault/kv/app") == modes

@@ -19,10 +19,10 @@ _REMOVAL = Path("/var/lib/nomadpy-removal.json")
 """Describes the agent while it is being uninstalled, when its own files no longer can."""
 
 # Arguments arrive on stdin, because they can include a token. So can stdout, which is discarded.
-_CLI = """import json, os, sys
-from nomadpy.cli.main import main
+_CLI = """import json, os, runpy, sys
 sys.stdout = open(os.devnull, "w")
-sys.exit(main(json.load(sys.stdin)))"""
+sys.argv[1:] = json.load(sys.stdin)
+runpy.run_module("nomadpy", run_name="__main__")"""
 
 
 class Service(NamedTuple):

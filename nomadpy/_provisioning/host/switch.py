@@ -23,13 +23,13 @@ _TRIAL = Path("/run/systemd/system/nomadpy.service.d/zz-upgrade.conf")
 _STABLE_S = 3.0
 _POLL_S = 0.25
 # Importing the daemon finds a broken installation before the agent stops, and warms the page cache for the restart.
-_CHECK = """import sys
+_CHECK = """import runpy, sys
 import nomadpy.daemon.process
-from nomadpy.cli.main import main
 from nomadpy.fsm.formats import HIGHEST
 if HIGHEST < int(sys.argv[1]):
     sys.exit(f"it supports log formats up to {HIGHEST}, but the cluster was finalized at {sys.argv[1]}")
-sys.exit(main(["config", "validate", *sys.argv[2:]]))"""
+sys.argv[1:2] = ["config", "validate"]
+runpy.run_module("nomadpy", run_name="__main__")"""
 
 
 def validate(report: Report, environment: str, log_format: int) -> None:

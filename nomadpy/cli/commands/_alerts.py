@@ -13,7 +13,7 @@ from nomadpy.cli.core.connection import settings_from
 from nomadpy.cli.core.flags import Flag, UsageError, text
 from nomadpy.cli.core.hints import target_flags
 from nomadpy.cli.core.output import age, each_line, parse_duration, say, stamp, table, warn
-from nomadpy.cli.files.text_input import read_file
+from nomadpy.local.text_input import read_file
 from nomadpy.runtime.printable import one_line
 
 Json = dict[str, Any]

@@ -10,7 +10,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError
 from nomadpy.cli.core.output import pairs, say, warn
-from nomadpy.cli.files.text_input import read_file
+from nomadpy.local.text_input import read_file
 
 _PATH = "/v1/cluster/settings"
 _WAIT_S = 60

@@ -17,7 +17,7 @@ from nomadpy.cli.core.command import GENERAL, JSON, Call, command
 from nomadpy.cli.core.connection import settings_from
 from nomadpy.cli.core.flags import Flag, Options, UsageError, many, text
 from nomadpy.cli.core.output import say, table, warn
-from nomadpy.cli.files.text_input import read_file
+from nomadpy.local.text_input import read_file
 
 USE = Flag("use", "Also make it the default context.")
 REPLACE = Flag("replace", "Replace a different context with the same name.")

@@ -7,45 +7,23 @@ import json
 from urllib.parse import urlsplit
 
 from nomadpy.api_client import contexts, known_servers
-from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.client import Client
 from nomadpy.api_client.contexts import Context
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.failover import Failover
 from nomadpy.api_client.known_servers import KnownServers
+from nomadpy.api_client.roles import ROLE_POLICIES, ensure_policy
 from nomadpy.api_client.server_routes import with_public_host
 from nomadpy.cli.commands._context import REPLACE, SSH_FLAGS, USE, from_settings, verify_and_save
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import UsageError, text
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import parse_duration, say, stamp_text, warn
-from nomadpy.cli.files.text_input import read_file
+from nomadpy.local.text_input import read_file
 
 _PREFIX = "nomadpy-context-v1:"
 # SSH options can run commands, and file paths belong to one machine, so neither is exported or imported.
 _SHARED = ("name", "address", "token", "ca_pem", "namespace", "region", "server_name", "ssh")
-_POLICIES = {
-    "viewer": """\
-namespace NAME {
-  policy       = "read"
-  capabilities = ["read-logs"]
-}
-
-node { policy = "read" }
-""",
-    "deployer": """\
-namespace NAME {
-  policy = "write"
-
-  variables {
-    path "*" { capabilities = ["list", "read", "write", "destroy"] }
-  }
-}
-
-host_volume "*" { policy = "write" }
-node { policy = "read" }
-plugin { policy = "read" }
-""",
-}
 
 
 @command(
@@ -72,7 +50,7 @@ plugin { policy = "read" }
 def share(call: Call) -> int:
     """Create a token, and print a context that has it."""
     client, role = call.client, call.options.text("role", "viewer")
-    if role not in (*_POLICIES, "admin"):
+    if role not in (*ROLE_POLICIES, "admin"):
         raise UsageError(f'-role must be viewer, deployer or admin, not "{role}"')
     request: dict[str, object] = {"Name": f"{call.operand()} ({role})", "Type": "management"}
     if "ttl" in call.options.given:
@@ -82,7 +60,7 @@ def share(call: Call) -> int:
     context, scope = _recipient_context(call), "the whole cluster"
     if role != "admin":
         namespace = context.namespace or "default"
-        request |= {"Type": "client", "Policies": [_ensure_policy(client, role, namespace)]}
+        request |= {"Type": "client", "Policies": [ensure_policy(client, role, namespace)]}
         scope = f'namespace "{namespace}"'
     known = _servers_to_share(client)
     token = client.put("/v1/acl/token", request, doing="creating the token")
@@ -173,20 +151,3 @@ def _recipient_context(call: Call) -> Context:
         context = context._replace(address=address, ssh="", server_name=context.server_name or host)
     contexts.validate(context)
     return context
-
-
-def _ensure_policy(client: Client, role: str, namespace: str) -> str:
-    """Create the role's policy unless it exists, and return its name."""
-    client.get(f"/v1/namespace/{escaped(namespace)}", doing=f'reading namespace "{namespace}"')
-    name = f"nomadpy-{role}-{namespace}"
-    path = f"/v1/acl/policy/{escaped(name)}"
-    rules = _POLICIES[role].replace("NAME", json.dumps(namespace))
-    try:
-        if client.get(path, doing="reading the role's policy")["Rules"] != rules:
-            warn(f'Warning: Policy "{name}" has been customized. The token gets its current rules.')
-    except ApiError as error:
-        if error.code != 404:
-            raise
-        policy = {"Name": name, "Description": f"The ready-made {role} role", "Rules": rules}
-        client.put(path, policy, doing="creating the role's policy")
-    return name

@@ -8,21 +8,18 @@ import queue
 import threading
 from collections.abc import Iterator
 
-from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.alloc.exec import _TERMINAL_FLAGS, _connect
-from nomadpy.cli.commands.importing import single_namespace
 from nomadpy.cli.commands.job import logs as job_logs
 from nomadpy.cli.commands.job.logs import _Reading
-from nomadpy.cli.commands.stack import _jobs_of
 from nomadpy.cli.core import task_output
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Options, UsageError, number
 from nomadpy.cli.core.hints import proposed
-from nomadpy.importers.model import slug
 from nomadpy.models.nodes.host_volume import index_of
 from nomadpy.stacks._one_off import Service, exclusive_mounts
-from nomadpy.stacks.requests import find, live_allocations, tasks_of
+from nomadpy.stacks.requests import live_allocations
+from nomadpy.stacks.services import find_service, list_services, matching_services
 
 _BUFFERED_CHUNKS = 64
 
@@ -39,8 +36,8 @@ def logs(call: Call) -> int:
     """Show a stack's logs."""
     if call.options.on("f") and call.options.text("until"):
         raise UsageError("-f and -until are mutually exclusive")
-    services = _services(call)
-    chosen = [match for name in call.operands[1:] for match in _matching(services, name)]
+    services = list_services(call.client, call.operand())
+    chosen = [match for name in call.operands[1:] for match in matching_services(services, name)]
     width = max(len(service.task["Name"]) for service in chosen or services)
     readings = []
     for job_id in dict.fromkeys(service.job["ID"] for service in chosen or services):
@@ -71,7 +68,7 @@ def logs(call: Call) -> int:
 )
 def exec_(call: Call) -> int:
     """Run a command in a service's task."""
-    job, group, task = find_service(call)
+    job, group, task = find_service(call.client, *call.operands[:2])
     index = call.options.given.get("index")
     running = [
         alloc
@@ -95,41 +92,6 @@ def exec_(call: Call) -> int:
     )
     query = {"task": task["Name"], "command": json.dumps(call.operands[2:])}
     return _connect(call, f"/v1/client/allocation/{alloc['ID']}/exec", query)
-
-
-def find_service(call: Call) -> Service:
-    """Return the service that the first two operands name. Raises CliError."""
-    matches = _matching(_services(call), call.operand(1))
-    matches = [service for service in matches if not service.task["Lifecycle"]] or matches
-    if len(matches) > 1:
-        raise CliError(
-            f'"{call.operand(1)}" matches several tasks. Use one of: {", ".join(map(_path, matches))}'
-        )
-    return matches[0]
-
-
-def _services(call: Call) -> list[Service]:
-    single_namespace(call)
-    stubs = (stub for stub in _jobs_of(call, call.operand()) if not stub["ParentID"])
-    jobs = [find(call.client, f"/v1/job/{escaped(row['ID'])}", row["Namespace"]) for row in stubs]
-    if not any(jobs):
-        raise CliError(f'Stack "{call.operand()}" has no services. Deploy it again.')
-    return [Service(job, group, task) for job in jobs if job for group, task in tasks_of(job)]
-
-
-def _matching(services: list[Service], name: str) -> list[Service]:
-    """Match a task name, which is the service's name in Compose, or else a job ID or JOB/GROUP/TASK."""
-    matches = [service for service in services if service.task["Name"] in (name, slug(name))] or [
-        service for service in services if name in (service.job["ID"], _path(service))
-    ]
-    if not matches:
-        names = sorted({service.task["Name"] for service in services})
-        raise CliError(f'No service "{name}" is deployed. The services are: {", ".join(names)}.')
-    return matches
-
-
-def _path(service: Service) -> str:
-    return f"{service.job['ID']}/{service.group['Name']}/{service.task['Name']}"
 
 
 def _by_time(streams: list[Iterator[bytes]]) -> Iterator[bytes]:

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.output import say, warn
-from nomadpy.cli.files.text_input import read_file
+from nomadpy.local.text_input import read_file
 
 
 class Kind(NamedTuple):

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.placement import failures
 from nomadpy.cli.commands.job.status import allocs_table, evaluations_table
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.id_lookup import find_eval, say_none
 from nomadpy.cli.core.open_ui import UI, open_page
-from nomadpy.cli.core.output import each_line, pairs, say, section, short, stamp, warn
-from nomadpy.cli.files.text_input import agreed
+from nomadpy.cli.core.output import agreed, each_line, pairs, say, section, short, stamp, warn
 from nomadpy.cli.progress.follow import Follower
-from nomadpy.cli.progress.placement import failures
 
 
 @command(

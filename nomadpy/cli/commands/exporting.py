@@ -12,7 +12,7 @@ from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.id_lookup import find_job, in_namespace
 from nomadpy.cli.core.output import say
 from nomadpy.cli.files import job_file
-from nomadpy.cli.files.hcl_job import VARIABLES, variables
+from nomadpy.cli.files.variable_flags import VARIABLES, variables
 from nomadpy.importers.export.registry import TARGETS, export
 from nomadpy.runtime.errors import NomadError
 from nomadpy.stacks.release_files import with_revealed_values

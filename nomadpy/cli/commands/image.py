@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli import images
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError
 from nomadpy.cli.core.output import age, say, size, table, warn
+from nomadpy.local import images
 from nomadpy.models.images import PREFIX
 
 _ID_LENGTH = len("sha256:") + 12
@@ -29,7 +29,7 @@ def push(call: Call) -> int:
         raise UsageError(f"Invalid image name {name!r}. Try {images.valid_name(name)!r}.")
     if not call.options.on("archive"):
         repository = source.partition("@")[0].rpartition("/")[2].partition(":")[0]
-        pushed = images.push(call, source, name or repository)
+        pushed = images.push_image(call.client, source, name or repository)
     elif name:
         pushed = images.push_archive(call.client, Path(source), name)
     else:

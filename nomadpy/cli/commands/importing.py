@@ -6,34 +6,45 @@ import functools
 import json
 import os
 import shlex
-import sys
+from collections.abc import Sequence
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.connection import settings_from
 from nomadpy.cli.core.flags import Flag, UsageError, text
 from nomadpy.cli.core.hints import proposed
-from nomadpy.cli.core.output import each_line, now_ns, say, warn
+from nomadpy.cli.core.output import each_line, say, warn
+from nomadpy.cli.files.variable_flags import variables
 from nomadpy.cli.progress.follow import Follower
-from nomadpy.cli.stacks.conversion import Conversion
-from nomadpy.cli.stacks.networking import CLUSTER_NETWORK, joins_network
-from nomadpy.cli.stacks.plan import ALLOW_DATA_LOSS, Plan
-from nomadpy.cli.stacks.release import StackRelease
-from nomadpy.importers.inputs import MAX_FILE_BYTES, Inputs
+from nomadpy.cli.progress.stacks import conclude
+from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.model import slug
 from nomadpy.importers.registry import ALIASES, FORMATS, convert
-from nomadpy.importers.report import NOT_TAKEN, Finding, condensed
-from nomadpy.importers.stack_storage import StackStorage
+from nomadpy.importers.report import Finding
 from nomadpy.importers.target import Cluster
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import one_line
-from nomadpy.stacks.apply import Applied, Row, apply_stack, deployment_after, supply_command
+from nomadpy.stacks.apply import Applied, apply_stack, deployment_after, supply_command
 from nomadpy.stacks.cluster import describe, has_network
+from nomadpy.stacks.conversion import ComposeConversion
 from nomadpy.stacks.deployed import read_stack
+from nomadpy.stacks.networking import use_host_ports, uses_network
+from nomadpy.stacks.plan import Scope, plan_stack
+from nomadpy.stacks.release import Deployer
+from nomadpy.stacks.requests import Row
+from nomadpy.stacks.sources import Sources, report_findings
 
-MAX_COPIED_ENTRIES = 100
 STRICT = Flag("strict", "Exit with code 1 and make no changes if any field cannot be converted.")
+CLUSTER_NETWORK = Flag(
+    "cluster-network",
+    "Move an existing Kubernetes or Swarm stack to the cluster network, which replaces its "
+    "allocations, or generate job files for that network. New stacks use it if it is enabled.",
+)
+ALLOW_DATA_LOSS = Flag(
+    "allow-data-loss",
+    "Proceed even if the plan detaches or deletes data that you did not ask it to.",
+)
 APPLYING = (
     Flag("detach", "Exit after registering the jobs instead of monitoring them."),
     Flag("prune", "Remove jobs in the stack that are no longer defined in the files."),
@@ -132,7 +143,7 @@ def converted(
         raise UsageError("-cluster-network applies only to the compose and kubernetes formats")
     inputs.joins_network = functools.cache(functools.partial(joins_network, call, live=live))
     if live and is_compose:
-        conversion = Conversion(call, inputs)
+        conversion = ComposeConversion(call.client, sources_of(call, paths, name), inputs)
         draft, report = conversion.draft()
         show_report(call, report)
         return conversion.finish(draft)
@@ -146,20 +157,41 @@ def converted(
 
 def import_inputs(call: Call, paths: list[str], name: str) -> Inputs:
     """Return the inputs for importing local files. Raises UsageError."""
-    return Inputs(
-        paths,
-        # The files may be converted several times, and a pipe can be read only once.
-        functools.cache(_load),
-        now_ns(),
-        name,
-        single_namespace(call),
-        os.environ,
-        list_files=_list_files,
-        is_file=lambda path: os.path.exists(path) and not os.path.isdir(path),
-        storage=lambda _: StackStorage(map_host_dirs=call.options.on("map-host-dirs")),
-        env_files=call.options.many("env-file"),
-        profiles=call.options.many("profile"),
+    return sources_of(call, paths, name).inputs()
+
+
+def sources_of(call: Call, paths: list[str], name: str, services: Sequence[str] = ()) -> Sources:
+    """Translate the flags. Raises CliError."""
+    options = call.options
+    return Sources(
+        paths=paths,
+        name=name,
+        namespace=settings_from(options).namespace,
+        services=services,
+        with_dependencies=not options.on("no-deps"),
+        env_files=options.many("env-file"),
+        profiles=options.many("profile"),
+        variables=variables(options),
+        reseed=options.many("reseed"),
+        copy_volumes=options.on("copy-volumes"),
+        map_host_dirs=options.on("map-host-dirs"),
+        strict=options.on("strict"),
+        prune=options.on("prune"),
+        attach_builds=True,
     )
+
+
+def joins_network(call: Call, name: str, namespaces: tuple[str, ...], *, live: bool) -> bool:
+    """Return whether a Kubernetes or Swarm stack uses the cluster network. Raises CliError."""
+    is_requested = call.options.on("cluster-network")
+    if live:
+        return uses_network(call.client, name, namespaces, is_requested=is_requested)
+    return is_requested or use_host_ports(warn, "To avoid that, add -cluster-network.")
+
+
+def show_report(call: Call, report: list[Finding]) -> None:
+    """Print the report. With -strict, raise CliError if any field was not converted."""
+    report_findings(report, warn, strict=call.options.on("strict"))
 
 
 def single_namespace(call: Call) -> str:
@@ -168,41 +200,6 @@ def single_namespace(call: Call) -> str:
     if namespace == "*":
         raise UsageError("Specify a single namespace instead of *")
     return namespace
-
-
-def show_report(call: Call, report: list[Finding]) -> None:
-    """Print the report. With -strict, raise CliError if any field was not converted."""
-    if report:
-        warn(each_line(map(str, condensed(report))))
-    if call.options.on("strict") and any(entry.kind == NOT_TAKEN for entry in report):
-        raise CliError(
-            "No changes were made because some fields cannot be converted. Remove them or omit -strict."
-        )
-
-
-def _load(path: str) -> bytes:
-    if path == "-":
-        return sys.stdin.buffer.read(MAX_FILE_BYTES + 1)
-    with open(path, "rb") as file:
-        return file.read(MAX_FILE_BYTES + 1)
-
-
-def _list_files(directory: str) -> list[str] | None:
-    """See Inputs.list_files. Links, special files and large trees are not copied."""
-    paths: list[str] = []
-    pending = [directory] if os.path.lexists(directory) else []
-    budget = MAX_COPIED_ENTRIES
-    try:
-        while pending:
-            with os.scandir(pending.pop()) as entries:
-                for entry in entries:
-                    budget -= 1
-                    if budget < 0 or entry.is_symlink() or not (entry.is_dir() or entry.is_file()):
-                        return None
-                    (pending if entry.is_dir() else paths).append(entry.path)
-    except OSError:
-        return None
-    return sorted(os.path.relpath(path, directory) for path in paths)
 
 
 def _files(stack: Stack) -> dict[str, tuple[str, str]]:
@@ -264,8 +261,13 @@ def apply(call: Call, stack: Stack) -> int:
     """Apply a stack and monitor its jobs. Returns the exit code of `job run`."""
     namespaces, release = sorted({job.namespace for job in stack.jobs}), None
     if len(namespaces) == 1:
-        release = StackRelease(call, read_stack(call.client, namespaces[0], stack.name), stack)
-        applied = release.apply(_review)
+        state = read_stack(call.client, namespaces[0], stack.name)
+        plan = plan_stack(call.client, state, stack, Scope(call.options.on("prune")))
+        plan.verify(call.client.settings, allow_data_loss=call.options.on("allow-data-loss"))
+        for loss in plan.losses:
+            say(one_line(f"{loss.job}: {loss}"))
+        release = Deployer(call.client, plan)
+        applied = release.submit(allow_data_loss=call.options.on("allow-data-loss"))
     else:
         applied = apply_stack(call.client, stack, prune=call.options.on("prune"), report=say)
     warn_about(applied)
@@ -275,27 +277,16 @@ def apply(call: Call, stack: Stack) -> int:
     }
     status = 1 if 1 in statuses else max(statuses, default=0)
     if release is not None:
-        status = release.conclude(status)
+        status = conclude(call, release, status)
     for namespace in namespaces:
         hint = proposed(call.client.settings, "stack ps", [stack.name], namespace=namespace)
         say(f"To list the stack's allocations, run: {hint}")
     return status
 
 
-def _review(plan: Plan) -> None:
-    plan.check()
-    plan.show_losses()
-
-
 def warn_about(applied: Applied) -> None:
     """Print the servers' warnings, and the jobs that the files no longer define."""
-    for _, response in applied.registered:
-        if response.get("Warnings"):
-            warn(response["Warnings"])
-    for job_id in applied.obsolete:
-        warn(
-            f'Job "{one_line(job_id)}" is no longer defined in the files. Use -prune to remove it.'
-        )
+    applied.report_warnings(warn)
 
 
 def _follow(call: Call, job: JobText, response: Row) -> int:

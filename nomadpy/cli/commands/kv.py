@@ -16,7 +16,7 @@ from nomadpy.cli.core.flags import Flag, UsageError, number, text
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.id_lookup import note_hidden, say_none
 from nomadpy.cli.core.output import say
-from nomadpy.cli.files.text_input import read_bytes, read_file
+from nomadpy.local.text_input import read_bytes, read_file
 from nomadpy.runtime.printable import one_line, printable
 
 Entry = dict[str, Any]

@@ -11,7 +11,7 @@ from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag
 from nomadpy.cli.core.output import pairs, say, say_json, section, table
 from nomadpy.cli.files.spec_file import Field, Part, Schema, mebibytes, number, read_spec, text
-from nomadpy.cli.files.text_input import write_new
+from nomadpy.local.text_input import write_new
 
 Row = dict[str, Any]
 

@@ -6,7 +6,7 @@ from nomadpy.api_client.client import escaped
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.output import pairs, say, section, table
-from nomadpy.cli.files.text_input import read_file
+from nomadpy.local.text_input import read_file
 
 _COLUMNS = {
     "Name": "Name",

@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Any
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
-from nomadpy.cli.core.output import say, section, table
-from nomadpy.cli.files.text_input import agreed
+from nomadpy.cli.core.output import agreed, say, section, table
 from nomadpy.runtime.errors import NomadError
 
 if TYPE_CHECKING:

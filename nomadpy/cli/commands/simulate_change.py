@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from nomadpy.api_client.client import Client
+from nomadpy.api_client.placement import failures
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import UsageError, many, number, text
 from nomadpy.cli.core.output import each_line, say, section, table
 from nomadpy.cli.files import job_file
-from nomadpy.cli.progress.placement import failures
 
 Row = dict[str, Any]
 

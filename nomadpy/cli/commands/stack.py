@@ -5,20 +5,20 @@ from __future__ import annotations
 import os
 
 from nomadpy.api_client.client import escaped
-from nomadpy.api_client.errors import CliError
-from nomadpy.cli.commands.importing import APPLYING, apply, converted
+from nomadpy.api_client.views import views
+from nomadpy.cli.commands.importing import APPLYING, CLUSTER_NETWORK, apply, converted
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import UsageError, many
 from nomadpy.cli.core.output import age, say, section, short, table
-from nomadpy.cli.files.application import COMPOSE_FILES
-from nomadpy.cli.stacks.networking import CLUSTER_NETWORK
-from nomadpy.cli.stacks.release import read_history, services_table
-from nomadpy.cli.stacks.removal import close_record
-from nomadpy.importers.model import slug
-from nomadpy.stacks.apply import Row, listed_jobs, remove, stack_name
+from nomadpy.cli.progress.stacks import services_table
+from nomadpy.local.application import COMPOSE_FILES
+from nomadpy.models.jobs.job import JobListStub
+from nomadpy.stacks.apply import remove
 from nomadpy.stacks.deployed import StackState, read_stack
-
-_WORST_FIRST = ("failed", "failing", "blocked", "degraded", "deploying", "stopped")
+from nomadpy.stacks.jobs import listed_jobs, stack_name
+from nomadpy.stacks.removal import close_record
+from nomadpy.stacks.requests import Row
+from nomadpy.stacks.status import read_history, require_jobs, stack_health
 
 
 @command(
@@ -53,12 +53,12 @@ def deploy(call: Call) -> int:
 @command("stack ls [options]", "List stacks with their jobs and health.", flags=(JSON,))
 def list_(call: Call) -> int:
     """List stacks."""
-    stacks: dict[tuple[str, str], list[Row]] = {}
-    for job in listed_jobs(call.client):
-        if stack_name(job) and not job.get("ParentID"):
-            stacks.setdefault((stack_name(job), job["Namespace"]), []).append(job)
+    stacks: dict[tuple[str, str], list[JobListStub]] = {}
+    for job in views(JobListStub, listed_jobs(call.client)):
+        if stack_name(job) and not job.parent_id:
+            stacks.setdefault((stack_name(job), job.namespace), []).append(job)
     rows = [
-        (*key, [job["ID"] for job in jobs], _health(jobs)) for key, jobs in sorted(stacks.items())
+        (*key, [job.id for job in jobs], stack_health(jobs)) for key, jobs in sorted(stacks.items())
     ]
     columns = ("Name", "Namespace", "Jobs", "Health")
     if not call.formatted([dict(zip(columns, row, strict=True)) for row in rows]):
@@ -79,12 +79,11 @@ def ps(call: Call) -> int:
     """List a stack's allocations, including a row for each job that has none."""
     all_allocs: list[Row] = []
     rows: list[tuple[object, ...]] = []
-    jobs = _jobs_of(call, call.operand())
+    jobs = require_jobs(call.client, call.operand())
     for job in jobs:
-        path = f"/v1/job/{escaped(job['ID'])}/allocations"
+        path = f"/v1/job/{escaped(job.id)}/allocations"
         allocs = (
-            call.client.get(path, {"namespace": job["Namespace"]}, doing="listing allocations")
-            or []
+            call.client.get(path, {"namespace": job.namespace}, doing="listing allocations") or []
         )
         all_allocs += allocs
         for alloc in sorted(allocs, key=lambda alloc: (alloc["Name"], -alloc["CreateIndex"])):
@@ -94,8 +93,8 @@ def ps(call: Call) -> int:
             ]
             rows.append((short(alloc["ID"], call.id_length), *cells, age(alloc["CreateTime"])))
         if not allocs:
-            status = "periodic" if job["Periodic"] else "not placed"
-            rows.append(("-", job["ID"], "-", "-", "-", status, age(job["SubmitTime"])))
+            status = "periodic" if job.periodic else "not placed"
+            rows.append(("-", job.id, "-", "-", "-", status, age(job.submit_time)))
     if not call.formatted(all_allocs):
         say(table("ID|Name|Node|Version|Desired|Status|Created", rows))
         for state in _states(call, jobs):
@@ -113,7 +112,7 @@ def ps(call: Call) -> int:
 )
 def rm(call: Call) -> int:
     """Remove stacks, looking them all up before removing any."""
-    jobs = [job for name in dict.fromkeys(call.operands) for job in _jobs_of(call, name)]
+    jobs = [job for name in dict.fromkeys(call.operands) for job in require_jobs(call.client, name)]
     states = _states(call, jobs)
     remove(call.client, jobs, say)
     for state in states:
@@ -122,31 +121,6 @@ def rm(call: Call) -> int:
     return 0
 
 
-def _health(jobs: list[Row]) -> str:
-    """Return the worst health among the jobs. A job that is scaled to zero has a reason, and is not a problem."""
-    healths = [job.get("Health") or {"State": "unknown"} for job in jobs]
-    states = {
-        health["State"]
-        for health in healths
-        if not (health["State"] == "stopped" and health["Reason"])
-    }
-    if "stopped" in states and len(states) > 1:
-        states.add("degraded")
-    return next(
-        (state for state in _WORST_FIRST if state in states), min(states, default="stopped")
-    )
-
-
-def _states(call: Call, jobs: list[Row]) -> list[StackState]:
-    stacks = sorted({(job["Namespace"], stack_name(job)) for job in jobs})
+def _states(call: Call, jobs: list[JobListStub]) -> list[StackState]:
+    stacks = sorted({(job.namespace, stack_name(job)) for job in jobs})
     return [read_stack(call.client, namespace, name) for namespace, name in stacks]
-
-
-def _jobs_of(call: Call, name: str) -> list[Row]:
-    jobs = [job for job in listed_jobs(call.client) if stack_name(job) == slug(name)]
-    if not jobs:
-        raise CliError(
-            f'Stack "{name}" not found in this namespace. To list all stacks, run: '
-            "nomadpy stack ls -namespace='*'"
-        )
-    return jobs

@@ -15,9 +15,9 @@ from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.id_lookup import say_no_variables
 from nomadpy.cli.core.open_ui import UI, open_page
 from nomadpy.cli.core.output import say, stamp, table, warn
-from nomadpy.cli.files.text_input import read_file, write_new
 from nomadpy.cli.files.variable_spec import EXAMPLE, as_hcl, as_json, as_table, form_of, read_spec
 from nomadpy.hcl.text_files import read_text
+from nomadpy.local.text_input import read_file, write_new
 from nomadpy.runtime.printable import one_line, printable
 
 _MAX_ITEM_READ_BYTES = 1 << 20

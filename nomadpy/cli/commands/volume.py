@@ -24,8 +24,8 @@ from nomadpy.cli.core.id_lookup import (
 )
 from nomadpy.cli.core.output import pairs, say, section, short, size, stamp, table, warn
 from nomadpy.cli.files import csi_spec
-from nomadpy.cli.files.text_input import read_file, write_new
 from nomadpy.cli.files.volume_spec import EXAMPLE_HCL, EXAMPLE_JSON, read_spec
+from nomadpy.local.text_input import read_file, write_new
 
 _TYPE = text("type", "The volume type: host or csi.", "type")
 _COLUMNS = "ID|Name|Namespace|Plugin ID|Node ID|Node Pool|State"

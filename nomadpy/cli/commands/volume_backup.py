@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.retrying_reads import SteadyReader
 from nomadpy.cli.commands.volume import find_volume, read_volume
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, number, text
 from nomadpy.cli.core.id_lookup import Row, full_node_id, in_namespace
 from nomadpy.cli.core.output import say, short, stamp, table, warn
-from nomadpy.cli.progress.retrying_reads import SteadyReader
 
 _DETACH = Flag("detach", "Exit once the operation has started. `volume status` shows its progress.")
 _STEPS = {

@@ -12,8 +12,7 @@ from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.id_lookup import Row, full_node_id, in_namespace
-from nomadpy.cli.core.output import age, pairs, say, short, stamp, table, warn
-from nomadpy.cli.files.text_input import agreed
+from nomadpy.cli.core.output import age, agreed, pairs, say, short, stamp, table, warn
 
 _YES = Flag("yes", "Skip the confirmation prompt.")
 

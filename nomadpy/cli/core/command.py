@@ -17,7 +17,7 @@ from nomadpy.cli.core.flags import (
     text,
     wrapped,
 )
-from nomadpy.cli.core.output import say, say_json
+from nomadpy.cli.core.output import say, say_json, show_event
 
 if TYPE_CHECKING:
     from nomadpy.api_client.client import Client
@@ -93,9 +93,9 @@ class Call:
     def client(self) -> Client:
         """The HTTP client, created on first use."""
         from nomadpy.api_client.client import Client
-        from nomadpy.cli.core.connection import settings_from
+        from nomadpy.api_client.settings import resolve_settings
 
-        return Client(settings_from(self.options))
+        return Client(resolve_settings(self.options.given), listener=show_event)
 
     def operand(self, place: int = 0) -> str:
         """Return the operand at an index, or "" if there is none."""

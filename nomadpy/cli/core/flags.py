@@ -11,15 +11,11 @@ import re
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import UsageError as UsageError
 
 _NUMBER = re.compile(r"-\d+(\.\d+)?")
 _TRUE = frozenset({"1", "t", "T", "TRUE", "true", "True"})
 _FALSE = frozenset({"0", "f", "F", "FALSE", "false", "False"})
-
-
-class UsageError(CliError):
-    """The command line is invalid."""
 
 
 class UnknownFlagError(UsageError):

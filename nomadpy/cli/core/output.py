@@ -12,8 +12,11 @@ from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from typing import Any, TextIO
 
+from nomadpy.api_client.progress import ProgressEvent
 from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.printable import each_line as each_line
 from nomadpy.runtime.printable import one_line, printable
+from nomadpy.runtime.printable import size as size
 
 _UNITS = (
     (86_400_000_000_000, "d"),
@@ -39,9 +42,18 @@ def warn(text: str) -> None:
     print(_encodable(text, sys.stderr), file=sys.stderr, flush=True)
 
 
-def each_line(texts: Iterable[str]) -> str:
-    """Join strings one per line, even if they contain line breaks."""
-    return "\n".join(map(one_line, texts))
+def show_event(event: ProgressEvent) -> None:
+    """Print a library's progress."""
+    (warn if event.kind == "warning" else say)(event)
+
+
+def agreed(question: str) -> bool:
+    """Prompt for confirmation. EOF counts as no."""
+    try:
+        reply = input(f"{one_line(question)} [y/N] ")
+    except EOFError:
+        return False
+    return reply.strip() in ("y", "Y", "yes")
 
 
 def say_json(value: Any) -> None:
@@ -107,10 +119,10 @@ def until(ns: int) -> str:
 def _span(ns: int) -> str:
     seconds = max(0, ns // 1_000_000_000)
     words: list[str] = []
-    for size, unit in _AGES:
+    for unit_s, unit in _AGES:
         if len(words) == 2:
             break
-        count, rest = divmod(seconds, size)
+        count, rest = divmod(seconds, unit_s)
         if count:
             words.append(f"{count}{unit}")
         elif words:
@@ -143,15 +155,6 @@ def parse_duration(text: str) -> int | None:
         float(n) * sizes[unit] for n, _, unit in re.findall(r"(\d+(\.\d+)?)(h|ms|m|s)", text)
     )
     return int(total * 1e9) * (-1 if text.startswith("-") else 1)
-
-
-def size(count: float) -> str:
-    """Format a byte count in binary units."""
-    for unit in ("B", "KiB", "MiB", "GiB", "TiB"):
-        if abs(count) < 1024 or unit == "TiB":
-            return f"{count:.0f} {unit}" if unit == "B" else f"{count:.1f} {unit}"
-        count /= 1024
-    raise AssertionError("unreachable")
 
 
 def short(identity: str | None, length: int = 8) -> str:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.output import warn
 from nomadpy.cli.files.spec_values import size_in_bytes
-from nomadpy.cli.files.text_input import read_file, read_json, with_numbers
+from nomadpy.local.text_input import read_file, read_json, with_numbers
 from nomadpy.runtime.printable import one_line
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ import re
 from typing import Any
 
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.files.text_input import Number
+from nomadpy.local.text_input import Number
 
 Spec = dict[str, Any]
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.output import pairs, stamp
-from nomadpy.cli.files.text_input import read_json, with_numbers
+from nomadpy.local.text_input import read_json, with_numbers
 from nomadpy.runtime.printable import one_line
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.files.csi_spec import csi_volume
 from nomadpy.cli.files.spec_values import Spec, as_blocks, as_bytes, as_map, as_text, named
-from nomadpy.cli.files.text_input import Number, read_json, with_numbers
+from nomadpy.local.text_input import Number, read_json, with_numbers
 
 if TYPE_CHECKING:
     from nomadpy.hcl.config_parser import Document, Entry

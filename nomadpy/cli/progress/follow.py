@@ -9,26 +9,26 @@ from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.placement import advice, failures, waits
+from nomadpy.api_client.retrying_reads import SteadyReader
+from nomadpy.api_client.task_failure import health_notes, task_failures
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import each_line, say, short, stamp
 from nomadpy.cli.core.terminal import is_terminal, wants_color
 from nomadpy.cli.progress.deployment_rows import deployed_table
 from nomadpy.cli.progress.live_view import LiveView
-from nomadpy.cli.progress.placement import advice, failures, waits
-from nomadpy.cli.progress.retrying_reads import SteadyReader
 from nomadpy.cli.progress.stderr_tail import stderr_tail
-from nomadpy.cli.progress.task_failure import health_notes, task_failures
-from nomadpy.models.statuses import EVAL_TERMINAL
+from nomadpy.models.statuses import AUTO_REVERTED, EVAL_TERMINAL
+from nomadpy.models.statuses import NOT_PLACED as NOT_PLACED
 from nomadpy.runtime.printable import one_line
 
 DEPLOYED = ("successful", "failed", "cancelled")
-NOT_PLACED = 2
 INTERRUPTED = 130
 _WAIT = "2s"  # what a deployment is waiting for can change while its index does not
 _WAIT_LIVE = "1s"
 _NODE_TIMEOUT_S = 2.0
-ROLLED_BACK = " - rolling back to job version "
+ROLLED_BACK = AUTO_REVERTED
 _ROLLBACK_TRIES = 10  # rounds of _WAIT for the scheduler to process the rollback version
 _ATTEMPTS = 3  # the read may reach a server that does not have the evaluation yet
 

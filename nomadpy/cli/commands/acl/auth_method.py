@@ -8,7 +8,7 @@ from nomadpy.api_client.client import escaped
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
 from nomadpy.cli.core.output import pairs, parse_duration, say, section, table
-from nomadpy.cli.files.text_input import read_file, read_json, with_numbers
+from nomadpy.local.text_input import read_file, read_json, with_numbers
 
 TYPES = ("OIDC", "JWT")
 

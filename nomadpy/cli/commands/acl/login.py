@@ -9,7 +9,7 @@ from nomadpy.cli.commands.acl.token import show
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import UsageError, text
 from nomadpy.cli.core.output import say, warn
-from nomadpy.cli.files.text_input import read_file
+from nomadpy.local.text_input import read_file
 
 CALLBACK = "localhost:4649"
 

@@ -10,7 +10,7 @@ from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import text
 from nomadpy.cli.core.id_lookup import note_hidden
 from nomadpy.cli.core.output import pairs, say, section, table, warn
-from nomadpy.cli.files.text_input import read_file
+from nomadpy.local.text_input import read_file
 
 
 @command(

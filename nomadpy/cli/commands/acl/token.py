@@ -10,7 +10,7 @@ from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, Options, UsageError, many, text
 from nomadpy.cli.core.id_lookup import exact_id, find_by_prefix, rows_named
 from nomadpy.cli.core.output import pairs, parse_duration, say, stamp, stamp_text, table, warn
-from nomadpy.cli.files.text_input import read_file
+from nomadpy.local.text_input import read_file
 
 _FULL_ID_LENGTH = 36
 _NAME = text("name", "A human-readable name for the token.", "name")

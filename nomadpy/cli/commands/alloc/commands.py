@@ -6,6 +6,8 @@ from typing import Any
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.placement import failure_lines
+from nomadpy.api_client.task_failure import task_failures
 from nomadpy.cli.commands import devices
 from nomadpy.cli.commands.alloc._task_name import task_name
 from nomadpy.cli.core.command import DETACH, JSON, VERBOSE, Call, command
@@ -25,9 +27,7 @@ from nomadpy.cli.core.output import (
     table,
 )
 from nomadpy.cli.progress.follow import Follower
-from nomadpy.cli.progress.placement import failure_lines
 from nomadpy.cli.progress.stderr_tail import stderr_tail
-from nomadpy.cli.progress.task_failure import task_failures
 from nomadpy.runtime.printable import one_line
 
 Row = dict[str, Any]

@@ -9,6 +9,7 @@ from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.task_failure import reason
 from nomadpy.cli.commands.alloc._task_name import task_name
 from nomadpy.cli.commands.alloc.commands import TASK, one_task
 from nomadpy.cli.core import task_output
@@ -16,7 +17,6 @@ from nomadpy.cli.core.command import VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
 from nomadpy.cli.core.id_lookup import current_allocs, find_alloc, find_job, in_namespace
 from nomadpy.cli.core.output import say, short, size, stamp_text, table, warn
-from nomadpy.cli.progress.task_failure import reason
 from nomadpy.runtime.printable import one_line
 
 _BYTES_PER_LINE = 120  # estimated line length, used to seek back for -n

@@ -7,8 +7,7 @@ from collections.abc import Iterable
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.core.output import say, warn
-from nomadpy.cli.files.text_input import agreed
+from nomadpy.cli.core.output import agreed, say, warn
 from nomadpy.doctor.exposure import CLOSE_COMMAND, PATH
 from nomadpy.models.network.addresses import destination_of
 from nomadpy.models.network.perimeter import DYNAMIC_PORTS_SETTING, NONE

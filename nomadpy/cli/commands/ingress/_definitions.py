@@ -11,8 +11,6 @@ from typing import Any
 import msgspec
 
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.files.file_functions import file_functions
-from nomadpy.cli.files.text_input import read_file
 from nomadpy.hcl.body_parser import parse_body
 from nomadpy.hcl.diagnostics import DiagnosticError, HclError, NamedText
 from nomadpy.hcl.evaluate import Evaluator
@@ -21,6 +19,8 @@ from nomadpy.jobspec.hcl.block_errors import label_errors, unsupported_argument,
 from nomadpy.jobspec.hcl.blocks import BlockReader
 from nomadpy.jobspec.parsing.document import Fields, Items, Node, read_yaml_documents
 from nomadpy.jobspec.validation._middleware import MAX_BYTES, middleware_errors
+from nomadpy.local.file_functions import file_functions
+from nomadpy.local.text_input import read_file
 from nomadpy.models.network._middleware import NAME, Middleware
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import InvalidRequestError

@@ -13,9 +13,9 @@ from nomadpy.cli.commands.ingress._middleware import define
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, Options, UsageError, many, text
 from nomadpy.cli.core.output import say, warn
-from nomadpy.cli.files.text_input import read_file
 from nomadpy.importers.jobs.hcl_text import Block, Verbatim
 from nomadpy.importers.model import reference
+from nomadpy.local.text_input import read_file
 from nomadpy.models.network._middleware import DEFINITIONS, ForwardAuth, Middleware
 from nomadpy.models.network.ingress import is_valid_host
 from nomadpy.runtime.entropy import SystemEntropy

@@ -14,8 +14,8 @@ from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.id_lookup import find_job, in_namespace
 from nomadpy.cli.core.open_ui import UI, job_page, open_page
 from nomadpy.cli.core.output import pairs, say
-from nomadpy.cli.files.text_input import read_bytes
 from nomadpy.cli.progress.follow import Follower
+from nomadpy.local.text_input import read_bytes
 
 MAX_PAYLOAD = 16 * 1024
 

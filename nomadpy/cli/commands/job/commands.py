@@ -19,10 +19,9 @@ from nomadpy.cli.core.flags import Flag, UsageError, number
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.id_lookup import find_job, in_namespace
 from nomadpy.cli.core.open_ui import UI, job_page, open_page
-from nomadpy.cli.core.output import say, warn
+from nomadpy.cli.core.output import agreed, say, warn
 from nomadpy.cli.files import job_file
-from nomadpy.cli.files.hcl_job import VARIABLES, as_given, variables
-from nomadpy.cli.files.text_input import agreed
+from nomadpy.cli.files.variable_flags import VARIABLES, as_given, variables
 from nomadpy.cli.progress.follow import INTERRUPTED, Follower
 from nomadpy.runtime.printable import one_line
 
@@ -163,7 +162,7 @@ def stop(call: Call) -> int:
 
 def _stop_one(call: Call, name: str) -> int:
     """Deregister one job and monitor the evaluation."""
-    from nomadpy.cli.commands.job._stack_hints import warn_if_stack
+    from nomadpy.stacks.job_hints import warn_if_stack
 
     try:
         stub = find_job(call.client, name)
@@ -268,7 +267,7 @@ def _add_instance_volumes(call: Call, stub: dict[str, Any], group: str, count: i
 )
 def revert(call: Call) -> int:
     """Revert a job to an earlier version."""
-    from nomadpy.cli.commands.job._stack_hints import warn_of_split_stack
+    from nomadpy.stacks.job_hints import warn_of_split_stack
 
     stub = find_job(call.client, call.operand())
     version = call.operand(1)
@@ -302,7 +301,7 @@ def revert(call: Call) -> int:
     else:
         body["TaggedVersion"] = version
     path = f"/v1/job/{escaped(stub['ID'])}/revert"
-    warn_of_split_stack(call.client, stub)
+    warn_of_split_stack(call.client, stub["ID"], stub["Namespace"])
     try:
         response = call.client.put(path, body, in_namespace(stub), doing="reverting job")
     except ApiError as error:

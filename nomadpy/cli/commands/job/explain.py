@@ -7,13 +7,13 @@ from typing import Any
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError
+from nomadpy.api_client.placement import waits
+from nomadpy.api_client.task_failure import troubles
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import number
 from nomadpy.cli.core.id_lookup import find_eval, find_job, in_namespace
 from nomadpy.cli.core.output import each_line, say, short, table, warn
 from nomadpy.cli.files import job_file
-from nomadpy.cli.progress.placement import waits
-from nomadpy.cli.progress.task_failure import troubles
 
 Row = dict[str, Any]
 

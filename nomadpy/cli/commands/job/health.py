@@ -6,10 +6,10 @@ from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.retrying_reads import SteadyReader
 from nomadpy.cli.commands.job.rows import running_of
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import age, each_line, pairs, say, section, stamp
-from nomadpy.cli.progress.retrying_reads import SteadyReader
 from nomadpy.cli.progress.stderr_tail import stderr_tail
 from nomadpy.runtime.printable import one_line
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.cli.commands.job.diff import diff_lines
+from nomadpy.api_client.placement import advice, failures, waits
 from nomadpy.cli.commands.job.preserved import PRESERVE, preserved, repeated
 from nomadpy.cli.commands.job.regions import regions_of
 from nomadpy.cli.core.command import TEMPLATE, VERBOSE, Call, by_template, command
@@ -15,8 +15,8 @@ from nomadpy.cli.core.flags import Flag
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import each_line, say, say_json, short, warn
 from nomadpy.cli.files import job_file
-from nomadpy.cli.files.hcl_job import VARIABLES, as_given, variables
-from nomadpy.cli.progress.placement import advice, failures, waits
+from nomadpy.cli.files.variable_flags import VARIABLES, as_given, variables
+from nomadpy.jobspec.diff_text import diff_lines
 from nomadpy.runtime.printable import one_line
 
 CHANGES = 1
@@ -161,8 +161,8 @@ def validate(call: Call) -> int:
 
 def _validate_locally(job: dict[str, Any], namespace: str) -> dict[str, str]:
     """Validate without an agent, returning a result in the API's response format."""
-    from nomadpy.cli.files.job_check import check_job
     from nomadpy.jobspec.validation.error_list import format_errors, format_warnings
+    from nomadpy.local.job_check import check_job
 
     errors, notes = check_job(job, namespace)
     return {"Error": format_errors(errors) if errors else "", "Warnings": format_warnings(notes)}

@@ -9,13 +9,12 @@ from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.retrying_reads import SteadyReader
 from nomadpy.cli.core.command import VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.id_lookup import find_job, in_namespace
-from nomadpy.cli.core.output import duration, parse_duration, say, short, stamp, warn
-from nomadpy.cli.files.text_input import agreed
-from nomadpy.cli.progress.retrying_reads import SteadyReader
+from nomadpy.cli.core.output import agreed, duration, parse_duration, say, short, stamp, warn
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.printable import one_line
 

@@ -17,7 +17,7 @@ from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.hints import proposed, target_flags
 from nomadpy.cli.core.id_lookup import say_no_variables
 from nomadpy.cli.core.output import say, warn
-from nomadpy.cli.files.text_input import read_file, write_new
+from nomadpy.local.text_input import read_file, write_new
 
 _TEMPLATES = "nomad/job-templates/"
 _QUERY_TIMEOUT_S = 3.0

@@ -6,6 +6,7 @@ from typing import Any
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.placement import failures, waits
 from nomadpy.cli.commands.job._urls import show_urls
 from nomadpy.cli.commands.job.health import health_pairs, show_last_run, show_stderr
 from nomadpy.cli.commands.job.parent import (
@@ -35,7 +36,6 @@ from nomadpy.cli.core.output import (
     warn,
 )
 from nomadpy.cli.progress.deployment_rows import deployed_table, waiting_lines
-from nomadpy.cli.progress.placement import failures, waits
 from nomadpy.runtime.printable import one_line
 
 Row = dict[str, Any]
@@ -254,7 +254,7 @@ def _source(call: Call, stub: Row, version: str) -> str:
             "Source is stored only for jobs submitted with `nomadpy job run`."
         ) from error
     source = str(submission["Source"]).removesuffix("\n")
-    from nomadpy.cli.files.hcl_job import run_with
+    from nomadpy.local.hcl_job import run_with
 
     arguments = run_with(submission)
     if arguments and not call.options.on("with-vars"):

@@ -11,8 +11,7 @@ from nomadpy.cli.commands.node.status import self_node
 from nomadpy.cli.core.command import VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.cli.core.id_lookup import find_node
-from nomadpy.cli.core.output import parse_duration, say, short, warn
-from nomadpy.cli.files.text_input import agreed
+from nomadpy.cli.core.output import agreed, parse_duration, say, short, warn
 
 _HOUR_NS = 3_600_000_000_000
 _SELF = Flag("self", "Use the node of the agent at -address.")

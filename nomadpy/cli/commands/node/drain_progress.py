@@ -7,13 +7,13 @@ from typing import Any
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.retrying_reads import SteadyReader
 from nomadpy.cli.commands.node.status import drain_progress, why_it_stays
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import say, short, stamp
 from nomadpy.cli.core.terminal import Line, LiveBlock, Span, is_terminal, wants_color
 from nomadpy.cli.progress.follow import INTERRUPTED
-from nomadpy.cli.progress.retrying_reads import SteadyReader
 from nomadpy.cli.progress.rollout import clock_text
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.clock import SystemClock

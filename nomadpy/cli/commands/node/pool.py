@@ -16,7 +16,7 @@ from nomadpy.cli.core.output import duration, pairs, say, section, stamp, table
 from nomadpy.cli.files.spec_file import Field, Part, Schema, read_spec, truth
 from nomadpy.cli.files.spec_file import pairs as map_of_texts
 from nomadpy.cli.files.spec_file import text as text_field
-from nomadpy.cli.files.text_input import write_new
+from nomadpy.local.text_input import write_new
 
 Row = dict[str, Any]
 

@@ -1,4 +1,4 @@
-/** The agent's routes that run the CLI's code for the UI. nomadpy/cli/_web/operations.py lists them. */
+/** The agent's routes that run multistep operations for the UI. nomadpy/ui_worker/operations.py lists them. */
 import { path, withQuery } from "./client.ts";
 
 /** Every response includes what the operation printed. */

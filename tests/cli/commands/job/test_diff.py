@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from nomadpy.cli.commands.job.diff import MAX_COMPARED_LINES, text_diff
+from nomadpy.jobspec.diff_text import MAX_COMPARED_LINES, text_diff
 
 
 @pytest.mark.parametrize("seed", range(20))

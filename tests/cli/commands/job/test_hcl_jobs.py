@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from nomadpy.cli.files.hcl_job import is_hcl
+from nomadpy.local.hcl_job import is_hcl
 from tests.support.cli.faking import fake_agent, recorded, run
 
 TEXT = """

@@ -10,11 +10,12 @@ from typing import Any
 import pytest
 
 from nomadpy.cli.core.flags import Options
-from nomadpy.cli.files.hcl_job import Variables, as_given, parse
+from nomadpy.cli.files.variable_flags import as_given
 from nomadpy.hcl.format import format_text
 from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.parsing.decode import decode
 from nomadpy.jobspec.validation.job import validate, warnings
+from nomadpy.local.hcl_job import Variables, parse
 from nomadpy.models.jobs.job import Job
 from tests.support.cli.faking import fake_agent, recorded, run
 

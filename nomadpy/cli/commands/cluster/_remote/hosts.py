@@ -20,8 +20,7 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core._ssh_options import ssh_arguments
 from nomadpy.cli.core.command import Call
-from nomadpy.cli.core.output import say, warn
-from nomadpy.cli.files.text_input import agreed
+from nomadpy.cli.core.output import agreed, say, warn
 
 Json = dict[str, Any]
 

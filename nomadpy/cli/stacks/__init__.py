@@ -1,1 +1,0 @@
-"""The steps of deploying a stack that need the user's machine or terminal."""

@@ -1,0 +1,245 @@
+"""Convert a Compose project for a live cluster, so that it keeps the data that its stack already has."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import os
+from collections.abc import Callable, Collection, Sequence
+from functools import cached_property
+
+from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.importers.inputs import Inputs
+from nomadpy.importers.jobs.stack import JobText, Stack
+from nomadpy.importers.model import slug
+from nomadpy.importers.registry import convert
+from nomadpy.importers.report import Finding
+from nomadpy.importers.stack_storage import PrivateValues, StackStorage, base_name
+from nomadpy.importers.target import ImageSource
+from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.printable import one_line
+from nomadpy.stacks import local_docker
+from nomadpy.stacks.cluster import may_mount, node_architecture, supports_release_files
+from nomadpy.stacks.data_changes import replaces_allocations
+from nomadpy.stacks.data_images import DataImages
+from nomadpy.stacks.deployed import StackState, read_stack
+from nomadpy.stacks.jobs import job_tasks, task_names
+from nomadpy.stacks.private_values import ValueHider
+from nomadpy.stacks.record import record_path
+from nomadpy.stacks.release_files import with_release_variables
+from nomadpy.stacks.selection import only
+from nomadpy.stacks.sources import Sources
+
+Provide = Callable[[ImageSource], str] | None
+
+
+class ComposeConversion:
+    """Call `draft`, which changes nothing, then build the images, then call `finish`. Both raise CliError."""
+
+    def __init__(self, client: Client, sources: Sources, inputs: Inputs) -> None:
+        self.inputs = inputs
+        self._client, self._sources = client, sources
+        self._namespace = inputs.namespace or "default"
+        self._images = DataImages(self._client, self._namespace)
+        self._project = ""
+        self._image_volumes: dict[str, Sequence[str] | None] = {}
+        self._replaced_tasks: set[str] = set()
+        self._creates_volumes = True
+        self._warned: set[str] = set()
+
+    @cached_property
+    def state(self) -> StackState:
+        """The deployed stack. Available after the first draft."""
+        return read_stack(self._client, self._namespace, slug(self._project))
+
+    def draft(self, provide: Provide = None) -> tuple[Stack, list[Finding]]:
+        """Return the stack with placeholders for uploads, and the report."""
+        self._images.dry_run = True
+        return self._convert(provide)
+
+    def finish(self, draft: Stack, provide: Provide = None) -> Stack:
+        """Upload the mounted files, and return the final form of the draft's jobs."""
+        if not self.inputs.compose_semantics:
+            return draft
+        self._images.dry_run = False
+        self._inspect_images(draft)
+        job_ids = {job.id for job in draft.jobs}
+        stack = self._release(provide, job_ids)
+        # A task that is replaced anyway gets its missing volumes now. The plan names what it loses.
+        unprotected = {task for task, _ in _storage_of(stack).unprotected}
+        for job in stack.jobs:
+            if task_names(job.job) & unprotected and self._is_replaced(job):
+                self._replaced_tasks |= task_names(job.job)
+        if self._replaced_tasks:
+            stack = self._release(provide, job_ids)
+        self._check_requests(stack)
+        self._warn_about(stack)
+        return stack
+
+    def _release(self, provide: Provide, job_ids: Collection[str]) -> Stack:
+        return ValueHider(
+            self._client,
+            {job.id: job for job in self.state.specs},
+            build=lambda values: self._with_variables(
+                only(self._convert(provide, values)[0], job_ids)
+            ),
+            is_replaced=self._is_replaced,
+            supports_releases=lambda: self._supports_release_files,
+            warn=self._warn,
+        ).stack()
+
+    def _with_variables(self, stack: Stack) -> Stack:
+        if not any(variable.imported for variable in stack.variables):
+            return stack
+        if not self._supports_release_files:
+            self._warn(
+                "Mounted files and secrets change in place and cannot be rolled back until every "
+                "server is upgraded and you run `nomadpy cluster finalize`."
+            )
+            return stack
+        return with_release_variables(
+            self._client, stack, lambda: SystemEntropy().token_bytes(6).hex(), self._warn
+        )
+
+    def _convert(
+        self, provide: Provide, values: PrivateValues | None = None
+    ) -> tuple[Stack, list[Finding]]:
+        created: list[StackStorage] = []
+
+        def new_storage(project: str) -> StackStorage:
+            self._project = project
+            created.append(dataclasses.replace(self._new_storage(), private_values=values))
+            return created[0]
+
+        inputs = dataclasses.replace(
+            self.inputs, reported=[], provide_image=provide, storage=new_storage
+        )
+        try:
+            stack, report = convert("compose", inputs)
+        except NomadError as error:
+            raise CliError(f"Error{'' if provide else ' importing'}: {error.message}") from error
+        [storage] = created
+        implied = {*storage.seeds, *storage.anonymous} - storage.deployed.volumes
+        if (
+            self._creates_volumes
+            and implied
+            and not may_mount(self._client, self._namespace, implied)
+        ):
+            self._warn(
+                f"This token cannot mount the host volumes {', '.join(sorted(implied))}. "
+                "It needs mount-readwrite in a host_volume rule."
+            )
+            self._creates_volumes = False
+            return self._convert(provide, values)
+        return stack._replace(storage=storage), report
+
+    def _new_storage(self) -> StackStorage:
+        options, state = self._sources, self.state
+        storage = StackStorage(state.deployed(), map_host_dirs=options.map_host_dirs)
+        if not self.inputs.compose_semantics:
+            return storage
+        if not state.can_record and (options.reseed or options.copy_volumes):
+            raise CliError(f'Seeding needs access to the variable "{record_path(state.name)}".')
+        running = (job for job in state.specs if job.status != "dead")
+        tasks = frozenset(task.name for job in running for _, task in job_tasks(job))
+        return dataclasses.replace(
+            storage,
+            reseed=frozenset(
+                meaning for name in options.reseed for meaning in _interpretations(name)
+            ),
+            uploader=self._images if state.can_record else None,
+            mounts_images=self._supports_release_files,
+            creates_volumes=self._creates_volumes,
+            image_volumes=self._image_volumes.get,
+            frozen_tasks=tasks - state.record.protected_tasks - self._replaced_tasks,
+            docker_volumes=self._docker_volumes,
+            copy_docker_volumes=options.copy_volumes,
+        )
+
+    @cached_property
+    def _supports_release_files(self) -> bool:
+        return supports_release_files(self._client, self._namespace)
+
+    @cached_property
+    def _docker_volumes(self) -> dict[str, list[str]]:
+        try:
+            return local_docker.compose_volumes(self._project)
+        except CliError:
+            if self._sources.copy_volumes:
+                raise
+            return {}
+
+    def _inspect_images(self, draft: Stack) -> None:
+        by_image: dict[str, list[str] | None] = {}
+        platform = f"linux/{node_architecture(self._client)}"
+        for _, task in (pair for job in draft.jobs for pair in job_tasks(job.job)):
+            image = (task.config or {})["image"]
+            if image not in by_image:
+                try:
+                    by_image[image] = local_docker.image_volumes(
+                        image, platform, self._client.listener
+                    )
+                except CliError as error:
+                    by_image[image] = None
+                    self._warn(
+                        f"Cannot check whether {image} declares a VOLUME ({error}). Data at such a "
+                        "path is lost on every restart unless the service's `volumes` list the path."
+                    )
+            self._image_volumes[task.name] = by_image[image]
+
+    def _is_replaced(self, job: JobText) -> bool:
+        # Applying the stack plans the job again, and reports any error.
+        with contextlib.suppress(ApiError):
+            path, body = f"/v1/job/{escaped(job.id)}/plan", {"Job": job.job, "Diff": True}
+            return replaces_allocations(self._client.put(path, body, {"namespace": job.namespace}))
+        return True
+
+    def _check_requests(self, stack: Stack) -> None:
+        storage, options = _storage_of(stack), self._sources
+        for name in options.reseed:
+            if not _interpretations(name) & storage.replaced:
+                raise CliError(
+                    f'No changes were made: -reseed "{name}" is neither a mounted directory nor one of '
+                    f"the stack's volumes ({', '.join(sorted(storage.chosen)) or 'none'})."
+                )
+        if options.copy_volumes and not storage.docker_volumes:
+            raise CliError(
+                "No changes were made: this machine's Docker has no volumes of a Compose project "
+                f'named "{self._project}".'
+            )
+        if options.copy_volumes and not any(s.docker_volumes for s in storage.seeds.values()):
+            self._warn("No Docker volume is left to copy. To copy one again, add -reseed VOLUME.")
+
+    def _warn_about(self, stack: Stack) -> None:
+        storage = _storage_of(stack)
+        tasks = {task for job in stack.jobs for task in task_names(job.job)}
+        for task, path in storage.unprotected:
+            if task in tasks:
+                self._warn(
+                    f'Service "{task}" has no volume at {path}, so it loses the data there when it '
+                    "restarts. Copy the data into a project directory, and mount that."
+                )
+        if names := [name for names in storage.uncopied.values() for name in names]:
+            self._warn(
+                f'The Compose project "{self._project}" has Docker volumes on this machine: '
+                f"{', '.join(name[:12] if len(name) == 64 else name for name in names)}. The stack "
+                "starts without their data. To copy it in, run `docker compose stop`, then "
+                "`nomadpy up -copy-volumes` with the same options."
+            )
+
+    def _warn(self, message: str) -> None:
+        if message not in self._warned:
+            self._warned.add(message)
+            self._client.warn(one_line(message))
+
+
+def _interpretations(name: str) -> set[str]:
+    """An argument of -reseed is a path or a volume name."""
+    return {os.path.abspath(os.path.expanduser(name)), base_name(name)}
+
+
+def _storage_of(stack: Stack) -> StackStorage:
+    assert stack.storage is not None
+    return stack.storage

@@ -1,0 +1,157 @@
+"""Upload local directories to the cluster's image store, as images with one layer. Docker is not needed."""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import json
+import os
+import stat
+import tarfile
+import tempfile
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import IO
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError
+from nomadpy.importers.compose.binds import PLACEHOLDERS
+from nomadpy.importers.stack_storage import Tree
+from nomadpy.local.images import push_archive
+from nomadpy.models.images import DATA_DIRECTORY, MAX_IMAGE_BYTES
+from nomadpy.runtime.printable import one_line, size
+from nomadpy.stacks.cluster import node_architecture
+from nomadpy.stacks.requests import create_namespace, readable
+
+MAX_ENTRIES = 500_000
+WHITEOUT = ".wh."
+"""In an image layer, a name with this prefix deletes a file instead of creating one."""
+_MAX_HASHED_BYTES = 64 << 20
+"""A larger file is compared by its size and modification time."""
+_ROOT = DATA_DIRECTORY.lstrip("/")
+
+
+class DataImages:
+    """See `Uploader`. While `dry_run` is set, nothing is sent."""
+
+    def __init__(self, client: Client, namespace: str) -> None:
+        self.dry_run = False
+        self._client, self._namespace = client, namespace
+        self._trees: dict[str, Tree] = {}
+
+    def scan(self, path: str) -> Tree:
+        """See `Uploader`."""
+        if path not in self._trees:
+            self._trees[path] = scan(path)
+        return self._trees[path]
+
+    def upload(self, path: str) -> str:
+        """See `Uploader`. Raises CliError.
+
+        The image is named after the contents, so that a new checkout with other timestamps reuses it.
+        """
+        name = f"files-{self.scan(path).digest}"
+        if self.dry_run:
+            return name
+        listed = readable(self._client, "/v1/images", namespace=self._namespace, prefix=name) or ()
+        ready = [image for image in listed if image["Status"] == "ready"]
+        if ready:
+            return str(max(ready, key=lambda image: len(image["Jobs"]))["Reference"])
+        return self.upload_layer(name, path, lambda layer: write_layer(path, layer))
+
+    def upload_layer(self, name: str, source: str, write: Callable[[IO[bytes]], None]) -> str:
+        """Upload the tar archive that `write` produces, and return the image's reference. Raises CliError."""
+        if create_namespace(self._client, self._namespace):
+            self._client.report(
+                f'Created namespace "{self._namespace}"', "namespace", self._namespace
+            )
+        with tempfile.TemporaryDirectory(prefix="nomadpy-data-") as directory:
+            archive = Path(directory, "image.tar")
+            try:
+                with tempfile.TemporaryFile(dir=directory) as layer:
+                    write(layer)
+                    _write_image(archive, layer, node_architecture(self._client))
+            except OSError as error:
+                raise CliError(
+                    f"Cannot pack {source}: {error}. Stop whatever writes to it, and check that "
+                    "TMPDIR has space for twice its size."
+                ) from error
+            pushed = push_archive(self._client, archive, name, namespace=self._namespace)
+        self._client.report(
+            one_line(f"Uploaded {source} ({size(pushed.sent_bytes)})"), "image", name
+        )
+        return pushed.reference
+
+
+def scan(path: str) -> Tree:
+    """Describe a directory or file by its names, owners, modes and contents."""
+    entries, total_bytes, digest = [], 0, hashlib.sha256()
+    try:
+        for name, file, status in _walk(path) if os.path.exists(path) else ():
+            entries.append((name, file, status))
+            total_bytes += status.st_size
+            if total_bytes > MAX_IMAGE_BYTES or len(entries) > MAX_ENTRIES:
+                return Tree(problem=f"it exceeds {size(MAX_IMAGE_BYTES)} or {MAX_ENTRIES} files")
+            if os.path.basename(name).startswith(WHITEOUT):
+                return Tree(problem=f"Docker reserves names that start with {WHITEOUT}: {file}")
+        if PLACEHOLDERS.issuperset(name for name, _, _ in entries if name):
+            return Tree()
+        for name, file, status in entries:
+            entry = name, status.st_mode, status.st_uid, status.st_gid, _content(file, status)
+            digest.update(ascii(entry).encode())
+    except OSError as error:
+        return Tree(problem=f"{error.filename}: {error.strerror}")
+    return Tree(digest.hexdigest()[:20], total_bytes)
+
+
+def write_layer(path: str, layer: IO[bytes]) -> None:
+    """Write a tar archive that keeps owners, modes, times and links, as a bind mount shows them."""
+    with tarfile.open(fileobj=layer, mode="w") as archive:
+        for name, file, _ in _walk(path):
+            archive.add(file, f"{_ROOT}/{name}".rstrip("/"), recursive=False)
+
+
+def _walk(path: str) -> Iterator[tuple[str, str, os.stat_result]]:
+    """Yield relative names, paths and metadata. Sockets, pipes and devices hold no data, and are skipped."""
+    pending = [("" if os.path.isdir(path) else os.path.basename(path), os.path.realpath(path))]
+    while pending:
+        name, file = pending.pop()
+        status = os.lstat(file)
+        if stat.S_IFMT(status.st_mode) in (stat.S_IFDIR, stat.S_IFREG, stat.S_IFLNK):
+            yield name, file, status
+        if stat.S_ISDIR(status.st_mode):
+            children = sorted(os.listdir(file), reverse=True)
+            pending += [
+                (os.path.join(name, child), os.path.join(file, child)) for child in children
+            ]
+
+
+def _content(file: str, status: os.stat_result) -> object:
+    if not stat.S_ISREG(status.st_mode):
+        return os.readlink(file) if stat.S_ISLNK(status.st_mode) else None
+    with open(file, "rb") as opened:
+        if status.st_size > _MAX_HASHED_BYTES:
+            return status.st_size, status.st_mtime_ns
+        return hashlib.file_digest(opened, "sha256").hexdigest()
+
+
+def _write_image(path: Path, layer: IO[bytes], architecture: str) -> None:
+    """Write what `docker save` would."""
+    digest = hashlib.sha256()
+    layer.seek(0)
+    while chunk := layer.read(1 << 20):
+        digest.update(chunk)
+    rootfs = {"type": "layers", "diff_ids": [f"sha256:{digest.hexdigest()}"]}
+    config = {"architecture": architecture, "os": "linux", "config": {}, "rootfs": rootfs}
+    manifest = [{"Config": "config.json", "Layers": ["layer.tar"]}]
+    members: dict[str, IO[bytes]] = {
+        "manifest.json": io.BytesIO(json.dumps(manifest).encode()),
+        "config.json": io.BytesIO(json.dumps(config).encode()),
+        "layer.tar": layer,
+    }
+    with tarfile.open(path, "w") as archive:
+        for name, file in members.items():
+            info = tarfile.TarInfo(name)
+            info.size = file.seek(0, io.SEEK_END)
+            file.seek(0)
+            archive.addfile(info, file)

@@ -1,0 +1,39 @@
+"""Find a stack's jobs, and read their structure."""
+
+from __future__ import annotations
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.views import view, views
+from nomadpy.models.jobs._stack_meta import STACK_KEY
+from nomadpy.models.jobs.job import Job, JobListStub, TaskGroup
+from nomadpy.models.jobs.task import Task
+from nomadpy.stacks.requests import Row
+
+
+def job_tasks(job: Job | Row) -> list[tuple[TaskGroup, Task]]:
+    """Return each task of a job with its group."""
+    groups = view(Job, job).task_groups or ()
+    return [(group, task) for group in groups for task in group.tasks or ()]
+
+
+def listed_jobs(client: Client, namespace: str = "") -> list[Row]:
+    """Return the jobs in a namespace, including their metadata."""
+    query = {"meta": True, **({"namespace": namespace} if namespace else {})}
+    return client.get("/v1/jobs", query, doing="listing jobs") or []
+
+
+def stack_name(job: Job | JobListStub | Row) -> str:
+    """Return a job's stack name, or ""."""
+    meta = job.get("Meta") if isinstance(job, dict) else job.meta
+    return str((meta or {}).get(STACK_KEY, ""))
+
+
+def task_names(job: Job | Row) -> set[str]:
+    """Return the names of a job's tasks, which in Compose are its services."""
+    return {task.name for _, task in job_tasks(job)}
+
+
+def stack_jobs(client: Client, name: str, namespace: str = "") -> list[JobListStub]:
+    """Return a stack's jobs, including their children."""
+    jobs = listed_jobs(client, namespace)
+    return views(JobListStub, (job for job in jobs if stack_name(job) == name))

@@ -1,0 +1,287 @@
+"""Work out what deploying a stack changes, and reject a plan that would lose data without the user's consent."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Literal, NamedTuple
+
+import msgspec
+
+from nomadpy.api_client.client import Client, Settings
+from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.views import view, views
+from nomadpy.importers.jobs.stack import JobText, Stack
+from nomadpy.importers.stack_storage import StackStorage, base_name
+from nomadpy.jobspec.diff_text import diff_lines
+from nomadpy.models.images import PREFIX
+from nomadpy.models.jobs.diff import JobDiff
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeStub
+from nomadpy.models.replies import JobPlanResponse
+from nomadpy.runtime.printable import each_line
+from nomadpy.stacks.apply import CheckedStack, check_stack
+from nomadpy.stacks.data_changes import (
+    Detached,
+    Discarded,
+    detached,
+    discarded,
+    replaces_allocations,
+)
+from nomadpy.stacks.deployed import StackState, mounts_of, volume_sources
+from nomadpy.stacks.release_files import FileChange, changed_files
+from nomadpy.stacks.requests import readable
+
+_RELEASE = re.compile(r"/~[0-9a-f]{12}(`|$)")
+_HIDDEN = ("env[", "args", "command", "entrypoint", "labels", "embeddedtmpl")
+
+
+Action = Literal["create", "update", "restart", "run again", "unchanged", "remove"]
+Loss = Detached | Discarded
+
+
+class Scope(NamedTuple):
+    """keep: deployed jobs that are neither in the stack nor obsolete. reruns: whether exited jobs run again."""
+
+    prune: bool = False
+    keep: Collection[str] = ()
+    reruns: bool = False
+    rollback_to: int = 0
+
+    def removed(self, state: StackState, stack: Stack) -> list[str]:
+        """Return the IDs of the jobs to remove."""
+        obsolete = state.jobs.keys() - {job.id for job in stack.jobs} - set(self.keep)
+        return sorted(obsolete) if self.prune else []
+
+
+class StoredData(NamedTuple):
+    """What a plan needs to know beyond the jobs. files: by job. backed_up: the replaced volumes that have backups."""
+
+    discarded: list[Discarded]
+    files: dict[str, list[FileChange]]
+    backed_up: set[str]
+
+
+class JobChange(NamedTuple):
+    """What happens to one job. notes: its changed files and new volumes. `diff` hides values that may be secret."""
+
+    job: str
+    action: Action
+    losses: Sequence[Loss]
+    notes: Sequence[str] = ()
+    diff: JobDiff | None = None
+
+
+@dataclass(frozen=True)
+class StackPlan:
+    """The changes to a stack in one namespace. The fields that hold secrets stay out of its repr."""
+
+    changes: list[JobChange]
+    scope: Scope
+    state: StackState = field(repr=False)
+    checked: CheckedStack = field(repr=False)
+
+    @property
+    def changed(self) -> bool:
+        """Whether any job changes or runs again."""
+        return any(change.action != "unchanged" for change in self.changes)
+
+    @property
+    def losses(self) -> list[Loss]:
+        """The data that is detached or deleted."""
+        return [loss for change in self.changes for loss in change.losses]
+
+    def exited_jobs(self) -> list[JobText]:
+        """Return the unchanged jobs that have exited, which `up` runs again."""
+        exited = {change.job for change in self.changes if change.action == "run again"}
+        return [job for job in self.checked.stack.jobs if job.id in exited]
+
+    def describe(self, *, verbose: bool = False) -> str:
+        """Format every job's changes."""
+        lines = [f'Plan for stack "{self.checked.stack.name}":']
+        for change in self.changes:
+            details = [*change.notes, *map(str, change.losses)]
+            if change.diff is not None:
+                details += diff_lines(msgspec.to_builtins(change.diff), whole=verbose)
+            lines.append(f"  {change.job}: {change.action}")
+            lines += [f"    {line}" for line in details if line.strip()]
+        return each_line(lines)
+
+    def verify(self, settings: Settings, *, allow_data_loss: bool) -> None:
+        """Raise CliError if the plan must not be applied. settings: for the commands that the error suggests."""
+        if not allow_data_loss:
+            self.check_losses(settings, from_files=not self.scope.rollback_to)
+        if self.scope.rollback_to:
+            self.check_volumes_exist()
+
+    def check_losses(self, settings: Settings, *, from_files: bool) -> None:
+        """Raise CliError unless the user asked for every loss."""
+        losses = [loss for job in self.changes if job.action != "remove" for loss in job.losses]
+        losses = [loss for loss in losses if not (from_files and self._was_requested(loss))]
+        if not losses:
+            return
+        lines = ["No changes were made, because services would lose data or access to it:"]
+        for loss in losses:
+            lines.append(f"  {loss.job}: {loss}")
+            if isinstance(loss, Discarded):
+                words = ["-t=false", "-task", loss.task, loss.alloc_id[:8]]
+                words += ["tar", "-cC", loss.target, "."]
+                save = proposed(settings, "alloc exec", words, namespace=self.state.namespace)
+                lines.append(f"    To keep it, pause writes and run: {save} | tar -xC ./DIRECTORY")
+                lines.append(
+                    f"    Then mount ./DIRECTORY at {loss.target}, and add -reseed ./DIRECTORY."
+                )
+        if from_files and any(isinstance(loss, Detached) for loss in losses):
+            lines.append(
+                "The mounts in the files have not changed. Check for a missing variable, -env-file "
+                "or -f, and for an image whose VOLUME has moved."
+            )
+        raise CliError(each_line([*lines, "To proceed anyway, add -allow-data-loss."]))
+
+    def check_volumes_exist(self) -> None:
+        """Raise CliError if a job would be stopped in favor of a version whose volume has been deleted."""
+        existing = self.state.deployed().volumes
+        for job, plan in self.checked.plans:
+            missing = volume_sources(job.job) - volume_sources(self.state.jobs[job.id]) - existing
+            # Static and CSI volumes are not listed, but the scheduler finds them.
+            if missing and view(JobPlanResponse, plan).failed_tg_allocs:
+                raise CliError(
+                    f"No changes were made: {job.id} needs the deleted volume {', '.join(sorted(missing))}. "
+                    f"Restore the volume, or add -skip {job.id}."
+                )
+
+    def _was_requested(self, loss: Loss) -> bool:
+        storage = self.checked.stack.storage
+        if storage is None:
+            return True
+        if isinstance(loss, Discarded):
+            [job] = (job for job, _ in self.checked.plans if job.id == loss.job)
+            new = mounts_of(job.job).get(loss.task, {}).get(loss.target)
+            return new is None or new.read_only or base_name(new.source) in storage.replaced
+        edited = set(storage.definitions) - set(self.state.record.definitions.get(loss.job, ()))
+        return bool(edited) or base_name(loss.backing.source) in storage.replaced
+
+
+def plan_stack(client: Client, state: StackState, stack: Stack, scope: Scope) -> StackPlan:
+    """Query the cluster for the effects of a deployment, and change nothing. Raises CliError."""
+    checked = check_stack(
+        client,
+        stack,
+        client.listener,
+        prune=scope.prune,
+        keep=scope.keep,
+        namespace=state.namespace,
+    )
+    return make_plan(state, checked, scope, inspect_data(client, state, checked, scope))
+
+
+def inspect_data(
+    client: Client, state: StackState, checked: CheckedStack, scope: Scope
+) -> StoredData:
+    """Read the allocations, variables and volumes that a deployment replaces. Raises CliError."""
+    data, stack = StoredData([], {}, set()), checked.stack
+    unsaved = {new.imported_path: new.imported for new in stack.variables if new.imported}
+    for job, plan in checked.plans:
+        if old := state.jobs.get(job.id):
+            data.files[job.id] = changed_files(client, old, job.job, unsaved)
+            if not plan or replaces_allocations(plan):
+                data.discarded.extend(discarded(client, state, old, stack.storage))
+    for job_id in scope.removed(state, stack):
+        data.discarded.extend(discarded(client, state, state.jobs[job_id], None))
+    if storage := stack.storage:
+        created = set(storage.chosen.values()) - storage.deployed.volumes
+        replaced = {storage.deployed.generation(base_name(name)) for name in created}
+        for stub in views(HostVolumeStub, state.volumes):
+            if (name := stub.name.partition("[")[0]) in replaced:
+                volume = readable(client, f"/v1/volume/host/{stub.id}", namespace=stub.namespace)
+                if volume and view(HostVolume, volume).backup:
+                    data.backed_up.add(name)
+    return data
+
+
+def make_plan(
+    state: StackState, checked: CheckedStack, scope: Scope, data: StoredData
+) -> StackPlan:
+    """Decide what happens to each job and its data. Pure."""
+    deployed, changes = {job.id: job for job in state.specs}, []
+
+    def losses(old: Job, new: Job | None) -> list[Loss]:
+        return [*detached(old, new), *(loss for loss in data.discarded if loss.job == old.id)]
+
+    for job, plan in checked.plans:
+        old, new = deployed.get(job.id, Job()), view(Job, job.job)
+        files, diff = data.files.get(job.id, []), view(JobPlanResponse, plan).diff
+        action = _action(old, diff, files)
+        notes = [*map(str, files), *_changed_uploads(old, new)]
+        notes += _new_volumes(new, checked.stack.storage, data.backed_up)
+        diff = view(JobDiff, _masked(plan["Diff"])) if action == "update" else None
+        changes.append(JobChange(job.id, action, losses(old, new), notes, diff))
+    removed = (deployed[job_id] for job_id in scope.removed(state, checked.stack))
+    changes += [JobChange(old.id, "remove", losses(old, None)) for old in removed]
+    return StackPlan(changes, scope, state, checked)
+
+
+def _action(old: Job, diff: JobDiff | None, files: list[FileChange]) -> Action:
+    if diff is None or diff.type == "Added":
+        return "create"
+    if diff.type != "None":
+        return "update"
+    if old.status == "dead" and not old.stop:
+        return "run again"
+    return "restart" if files else "unchanged"
+
+
+def _new_volumes(job: Job, storage: StackStorage | None, backed_up: set[str]) -> Iterator[str]:
+    if storage is None:
+        return
+    for mounts in mounts_of(job).values():
+        for target, (_, name, _) in mounts.items():
+            if name not in storage.chosen.values() or name in storage.deployed.volumes:
+                continue
+            line = f'creates the volume "{name}" for {target}'
+            if seed := storage.seeds.get(name):
+                line += f", from {seed.path or 'the Docker volume on this machine'}"
+            if previous := storage.deployed.generation(base_name(name)):
+                line += f', in place of "{previous}"'
+                line += ", WITHOUT its backup schedule" * (previous in backed_up)
+            elif name in storage.anonymous:
+                line += ", so updates stop the old instance first; if the data is disposable, use `tmpfs`"
+            yield line
+
+
+def _changed_uploads(old: Job, new: Job) -> list[str]:
+    before = mounts_of(old)
+    return [
+        f"files at {target}: changed"
+        for task, mounts in mounts_of(new).items()
+        for target, backing in mounts.items()
+        if backing.source.startswith(PREFIX)
+        and before.get(task, {}).get(target, backing) != backing
+    ]
+
+
+def _masked(part: Any) -> Any:
+    """Return a diff without the values that often come from a file of secrets, such as `.env`."""
+    if isinstance(part, list):
+        return [_masked(item) for item in part if not _only_changes_variable(item)]
+    if not isinstance(part, dict):
+        return part
+    if str(part.get("Name")).lower().startswith(_HIDDEN):
+        return part | {key: "(hidden)" for key in ("Old", "New") if part.get(key)}
+    return {key: _masked(value) for key, value in part.items()}
+
+
+def _only_changes_variable(part: Any) -> bool:
+    """Every template names the release's variable, so its diff does not show which file changed."""
+    if (
+        not isinstance(part, dict)
+        or part.get("Name") not in ("Template", "Secret")
+        or part["Type"] != "Edited"
+    ):
+        return False
+    fields = [field for field in part.get("Fields") or () if field["Type"] != "None"]
+    return bool(fields) and all(
+        _RELEASE.sub("`", field["Old"]) == _RELEASE.sub("`", field["New"]) for field in fields
+    )

@@ -1,0 +1,176 @@
+"""Turn a Compose project or job files into a plan, building their images on the way."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Callable
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.views import view
+from nomadpy.importers.compose.project import Project
+from nomadpy.importers.compose.storage import named_volumes
+from nomadpy.importers.jobs.stack import Stack
+from nomadpy.importers.model import slug
+from nomadpy.importers.target import ImageSource
+from nomadpy.local.application import is_compose
+from nomadpy.local.builds import ImageBuilder
+from nomadpy.local.job_file import read_job
+from nomadpy.models.jobs.job import Job
+from nomadpy.runtime.errors import NomadError
+from nomadpy.stacks.cluster import check_nodes, describe
+from nomadpy.stacks.conversion import ComposeConversion
+from nomadpy.stacks.deployed import read_stack
+from nomadpy.stacks.job_files import stack_job
+from nomadpy.stacks.jobs import job_tasks, stack_jobs
+from nomadpy.stacks.plan import Scope, StackPlan, plan_stack
+from nomadpy.stacks.removal import ActiveServices
+from nomadpy.stacks.selection import only, selected_jobs
+from nomadpy.stacks.sources import Sources, report_findings
+
+_Provide = Callable[[ImageSource], str]
+
+
+def plan_project(client: Client, sources: Sources, preview: str = "") -> StackPlan:
+    """Build and upload the images and files, and return the plan. No job or volume changes. Raises CliError."""
+    if is_compose(sources.paths):
+        stack, defined = _build_compose(client, sources, preview)
+    else:
+        stack, defined = _build_jobs(client, sources)
+    state = read_stack(client, stack.jobs[0].namespace, stack.name)
+    return plan_stack(client, state, stack, Scope(sources.prune, defined, reruns=True))
+
+
+def identify(
+    client: Client, sources: Sources, *, with_volumes: bool
+) -> tuple[str, set[str], ActiveServices | None]:
+    """Return the stack's name, its namespaces, and the services whose volumes `down -v` deletes."""
+    if not sources.paths:
+        return slug(sources.name), {""}, None
+    if not is_compose(sources.paths):
+        stack = _job_stack(client, sources, lambda source: source.tag)
+        return stack.name, {job.namespace for job in stack.jobs}, ActiveServices(set(), set())
+    try:
+        project = Project(sources.inputs())
+        volumes = named_volumes(project) if with_volumes else set()
+        active = ActiveServices(set(map(slug, project.services)), volumes)
+        return slug(project.inputs.name), {""}, active
+    except NomadError as error:
+        raise CliError(f"{error.message}\nTo skip the files, use -name STACK.") from error
+
+
+def _build_compose(client: Client, sources: Sources, preview: str) -> tuple[Stack, set[str]]:
+    """Return the jobs to deploy, and the IDs of all jobs that the files define."""
+    if sources.variables and (sources.variables.flags or sources.variables.files):
+        raise UsageError("-var and -var-file are for job files. Compose files use the environment.")
+    inputs = sources.inputs()
+    if preview:
+        inputs.name = preview
+        inputs.environment = {**inputs.environment, "NOMADPY_PREVIEW": preview}
+    inputs.compose_semantics, inputs.services = True, sources.services
+    inputs.cluster = describe(client, inputs.namespace or "default", client.warn)
+    conversion, images = ComposeConversion(client, sources, inputs), _ImageSources()
+    full_stack, report = conversion.draft(images.collect)
+    draft = _selected(sources, full_stack)
+    if not sources.prune and conversion.state.jobs.keys() - {job.id for job in full_stack.jobs}:
+        # Running services of other profiles are left alone, but must stay in their peers' network policies.
+        inputs.services = [*sources.services, *conversion.state.deployed().mounts]
+        try:
+            full_stack, _ = conversion.draft(images.collect)
+        except CliError as error:
+            inputs.services = sources.services
+            client.warn(
+                f"{error}\nRunning services of other profiles may be cut off from the rest."
+            )
+    report_findings(report, client.warn, strict=sources.strict)
+    return conversion.finish(draft, images.build(client, sources, draft)), {
+        job.id for job in full_stack.jobs
+    }
+
+
+def _build_jobs(client: Client, sources: Sources) -> tuple[Stack, set[str]]:
+    """Like `_build_compose`, for job files."""
+    options = {
+        "env-file": sources.env_files,
+        "profile": sources.profiles,
+        "reseed": sources.reseed,
+        "copy-volumes": sources.copy_volumes,
+        "map-host-dirs": sources.map_host_dirs,
+    }
+    if present := [name for name, value in options.items() if value]:
+        raise UsageError(f"-{present[0]} applies only to Compose files.")
+    images = _ImageSources()
+    full_stack = _job_stack(client, sources, images.collect)
+    provide = images.build(client, sources, _selected(sources, full_stack))
+    return _selected(sources, _job_stack(client, sources, provide)), {
+        job.id for job in full_stack.jobs
+    }
+
+
+def _selected(sources: Sources, stack: Stack) -> Stack:
+    if not sources.services:
+        return stack
+    names, follow = list(sources.services), sources.with_dependencies
+    return only(stack, selected_jobs(stack, names, with_dependencies=follow))
+
+
+class _ImageSources:
+    """Defers builds, so that every problem in the files is found before minutes are spent on one."""
+
+    def __init__(self) -> None:
+        self._sources: list[ImageSource] = []
+
+    def collect(self, source: ImageSource) -> str:
+        self._sources.append(source)
+        return source.tag
+
+    def build(self, client: Client, sources: Sources, draft: Stack) -> _Provide:
+        """Check the draft, and build the images that its jobs use."""
+        check_nodes(client, draft, lambda _: None)
+        namespaces = sorted({job.namespace for job in draft.jobs})
+        if len(namespaces) > 1:
+            raise CliError(
+                f"The jobs are in several namespaces ({', '.join(namespaces)}). Deploy each one with -f."
+            )
+        _check_types(client, draft)
+        tasks = (task for job in draft.jobs for _, task in job_tasks(job.job))
+        tags = {str((task.config or {}).get("image")) for task in tasks}
+        images = ImageBuilder(client, namespaces[0], attached=sources.attach_builds)
+        images.build_all(source for source in self._sources if source.tag in tags)
+        return lambda source: images.provide(source) if source.tag in tags else source.tag
+
+
+def _job_stack(client: Client, sources: Sources, provide: _Provide) -> Stack:
+    directory = os.path.dirname(os.path.abspath(sources.paths[0]))
+    stack = Stack(slug(sources.name or os.path.basename(directory)), [], [], [])
+    for path in sources.paths:
+        job = stack_job(
+            *read_job(path, sources.variables, client.warn),
+            stack=stack.name,
+            namespace=client.settings.namespace,
+            folder=os.path.dirname(path),
+            provide=provide,
+        )
+        if any((other.namespace, other.id) == (job.namespace, job.id) for other in stack.jobs):
+            raise CliError(
+                f'Two files define the job "{job.id}". Choose one with -f {shlex.quote(path)}.'
+            )
+        stack.jobs.append(job)
+    return stack
+
+
+def _check_types(client: Client, stack: Stack) -> None:
+    """In a Compose file, a small edit such as adding `restart` can change a job's type."""
+    present = {job.id: job for job in stack_jobs(client, stack.name, stack.jobs[0].namespace)}
+    for job in stack.jobs:
+        old, new = present.get(job.id), view(Job, job.job).type or "service"
+        if old and old.type != new:
+            hint = proposed(
+                client.settings, "job stop", ["-purge", job.id], namespace=job.namespace
+            )
+            raise CliError(
+                f'No changes were made: job "{job.id}" would change from {old.type} to {new}, '
+                f"which a rolling update cannot do. Remove it first (its volumes are kept): {hint}"
+            )

@@ -1,0 +1,226 @@
+"""Deploy a stack as one release: apply its plan, and record it and its result."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.retrying_reads import SteadyReader
+from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.views import view, views
+from nomadpy.importers.stack_storage import base_name
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.scheduling.deployment import Deployment
+from nomadpy.models.statuses import AUTO_REVERTED, NOT_PLACED
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.stacks.apply import Applied, write_stack
+from nomadpy.stacks.data_changes import detached
+from nomadpy.stacks.deployed import attached_volumes, volume_sources
+from nomadpy.stacks.history import History, abandon_after, add_release, digest, same_jobs
+from nomadpy.stacks.jobs import task_names
+from nomadpy.stacks.plan import StackPlan
+from nomadpy.stacks.record import (
+    DEPLOYED,
+    FAILED,
+    SUBMITTED,
+    Intent,
+    Record,
+    record_path,
+    update_record,
+)
+from nomadpy.stacks.release_files import delete_unused_variables
+from nomadpy.stacks.requests import Row, find, job_versions
+from nomadpy.stacks.seeding import Seeding
+
+
+class Deployer:
+    """Applies one plan. Call `submit`, follow the rollout (rollout.py), then call `finish`. Methods raise CliError."""
+
+    def __init__(self, client: Client, plan: StackPlan) -> None:
+        self.plan = plan
+        self._client, self._state, self._stack = client, plan.state, plan.checked.stack
+        self._removed = plan.scope.removed(self._state, self._stack)
+        self._can_record = plan.state.can_record
+        self._registered: list[Row] = []
+        self._is_overtaken = False
+        self.number = 0
+        """0 until the release is recorded."""
+
+    def submit(self, *, allow_data_loss: bool = False) -> Applied:
+        """Verify the plan, create and seed its volumes, register its jobs, and record the release."""
+        self.plan.verify(self._client.settings, allow_data_loss=allow_data_loss)
+        if self.plan.scope.reruns:
+            rerun_exited(self._client, self.plan)
+        rollback_to = self.plan.scope.rollback_to
+        seeding = Seeding(self._client, self._state.namespace, self._stack)
+        seeding.upload()
+
+        def begin(record: Record) -> None:
+            self._record_storage(record)
+            abandon_after(record, rollback_to)
+            if rollback_to:
+                record.unfinished = Intent(rollback_to, tuple(job.id for job in self._stack.jobs))
+            else:
+                record.unfinished = None if record.releases else Intent()
+
+        def before_register() -> None:
+            seeding.fill()
+            self.save(begin)
+
+        applied = write_stack(
+            self._client, self.plan.checked, self._client.listener, before_register
+        )
+        self._record_release(applied, f"rollback to {rollback_to}" if rollback_to else "")
+        return applied
+
+    def finish(self, status: int, *, is_detached: bool = False) -> int:
+        """Record the rollout's result. Returns `status`, or 1 if another deployment has overtaken this one."""
+        replaced = [] if is_detached else self._replaced_jobs()
+        if status:
+            replaced = [job for job in replaced if not self._was_reverted(job)]
+        if replaced:
+            names = ", ".join(job.id for job in replaced)
+            self._client.warn(f"Another command changed {names} during this deployment.")
+            status, self._is_overtaken = 1, True
+        # The scheduler keeps trying, and services show by becoming stable that it has succeeded.
+        is_waiting = status == NOT_PLACED and all(
+            (view(Job, job.job).type or "service") == "service" for job in self._stack.jobs
+        )
+
+        def record_result(record: Record) -> None:
+            record.unfinished = None
+            for release in record.releases:
+                # A release that once worked stays a rollback target.
+                if release.number == self.number and release.status != DEPLOYED:
+                    followed = FAILED if status else DEPLOYED
+                    release.status = SUBMITTED if is_detached or is_waiting else followed
+            if not status:
+                self._record_definitions(record)
+
+        self.save(record_result)
+        return status
+
+    def _replaced_jobs(self) -> list[Job]:
+        """Return the jobs whose specification is no longer the one that this command registered."""
+        reader, replaced = SteadyReader(self._client, self._client.warn), []
+        for document in self._registered:
+            job = view(Job, document)
+            read = partial(job_versions, self._client, job.namespace, job.id)
+            versions = reader.retry(read)
+            # An upgrade can add fields to stored jobs, so compare versions from the same response.
+            submitted = next((row for row in versions if row["Version"] == job.version), document)
+            if versions and digest(versions[0]) != digest(submitted):
+                replaced.append(job)
+        return replaced
+
+    def _was_reverted(self, job: Job) -> bool:
+        path = f"/v1/job/{escaped(job.id)}/deployments"
+        return any(
+            row.job_version >= job.version and AUTO_REVERTED in row.status_description
+            for row in views(Deployment, find(self._client, path, job.namespace))
+        )
+
+    def save(self, change: Callable[[Record], object]) -> Record:
+        """Update the record. A failure is a warning, because the deployment itself can continue."""
+        if self._can_record:
+            try:
+                return update_record(self._client, self._state.namespace, self._state.name, change)
+            except CliError as error:
+                self._can_record = False
+                self._client.warn(f"{error}\nThe stack's history will be incomplete.")
+        return Record()
+
+    def _record_storage(self, record: Record) -> None:
+        if not record.releases and self._state.jobs and record.unfinished is None:
+            time_ns = max(job.submit_time for job in self._state.specs)
+            add_release(record, list(self._state.jobs.values()), time_ns, "already deployed")
+        if storage := self._stack.storage:
+            record.paths |= storage.paths
+            record.anonymous |= {base_name(name): task for name, task in storage.anonymous.items()}
+            record.origins = {
+                name: origin
+                for name, origin in record.origins.items()
+                if name in storage.deployed.origins or name in storage.seeds
+            }
+            for job in self._stack.jobs:
+                record.volumes.pop(job.id, None)
+                if names := set(map(base_name, volume_sources(job.job))) & storage.chosen.keys():
+                    record.volumes[job.id] = sorted(names)
+
+    def _record_release(self, applied: Applied, description: str) -> None:
+        state = self._state
+        if not state.can_record:
+            self._client.warn(
+                f'This token cannot read "{record_path(state.name)}", so the release is not recorded.'
+            )
+            return
+        jobs = {job_id: job for job_id, job in state.jobs.items() if job_id not in self._removed}
+        for job, response in applied.registered:
+            # The job may already have been reverted.
+            for version in reversed(job_versions(self._client, job.namespace, job.id)):
+                if version["JobModifyIndex"] <= response["JobModifyIndex"]:
+                    jobs[job.id] = version
+        self._registered = [jobs[job.id] for job, _ in applied.registered if job.id in jobs]
+
+        def change(record: Record) -> None:
+            add_release(record, list(jobs.values()), SystemClock.now_ns(), description)
+            remember_generations(record, [job.job for job in self._stack.jobs])
+            for job_id in self._removed:
+                record.volumes.pop(job_id, None)
+                record.definitions.pop(job_id, None)
+            self._record_definitions(record, only_new=True)
+
+        releases = self.save(change).releases
+        self.number = releases[-1].number if releases else 0
+        try:
+            for stored in jobs.values():
+                delete_unused_variables(self._client, stored, SystemClock.now_ns())
+        except CliError as error:
+            self._client.warn(f"{error}\nThe next deployment tries again.")
+
+    def _record_definitions(self, record: Record, *, only_new: bool = False) -> None:
+        storage = self._stack.storage
+        for job in self._stack.jobs:
+            if only_new and job.id in self._state.jobs:
+                continue
+            record.definitions.pop(job.id, None)
+            tasks = task_names(job.job)
+            record.protected_tasks -= tasks
+            if storage is not None:
+                if detached(job.job, None):
+                    record.definitions[job.id] = storage.definitions
+                inspected = {task for task in tasks if storage.image_volumes(task) is not None}
+                record.protected_tasks |= inspected - {task for task, _ in storage.unprotected}
+
+    def recovery_advice(self, history: History) -> str:
+        """Return the way back to a good release after a failure, or "". history: as read after `finish`."""
+        state, target = self._state, history.rollback_target()
+        if (
+            target is None
+            or self._is_overtaken  # A rollback would undo the other command's work.
+            or (self.number and same_jobs(target.jobs, history.releases[-1].jobs))
+            or history.status(history.releases[-1]) == DEPLOYED
+        ):
+            return ""
+        if history.is_current(target):
+            return f"Every service of release {target.number} is back on that release."
+        settings = self._client.settings
+        hint = proposed(settings, "stack rollback", [state.name], namespace=state.namespace)
+        return f"To return every service to release {target.number}, run: {hint}"
+
+
+def rerun_exited(client: Client, plan: StackPlan) -> None:
+    """Stop the unchanged jobs that have exited, so that registering them runs them again."""
+    for job in plan.exited_jobs():
+        query = {"namespace": job.namespace}
+        client.delete(f"/v1/job/{escaped(job.id)}", query, doing=f'resetting job "{job.id}"')
+
+
+def remember_generations(record: Record, jobs: Sequence[Job | Row]) -> None:
+    """Record the generation that each reseeded volume is mounted at, for when the jobs are gone."""
+    reseeded = {base_name(name) for name in record.origins} | record.attached.keys()
+    for name, generation in attached_volumes(jobs).items():
+        if name != generation or name in reseeded:
+            record.attached[name] = generation

@@ -1,0 +1,113 @@
+"""Remove a stack: its jobs, then its volumes and its record."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.views import views
+from nomadpy.importers.compose.storage import anonymous_volume
+from nomadpy.importers.stack_storage import base_name
+from nomadpy.models.jobs.job import JobListStub
+from nomadpy.models.nodes.host_volume import HostVolumeStub
+from nomadpy.runtime.printable import one_line
+from nomadpy.stacks.apply import remove
+from nomadpy.stacks.data_changes import discarded
+from nomadpy.stacks.deployed import StackState, attached_volumes, read_stack
+from nomadpy.stacks.record import Record, update_record
+from nomadpy.stacks.release import remember_generations
+from nomadpy.stacks.requests import delete_volume, host_volumes
+from nomadpy.stacks.rollout import stop_and_wait
+
+
+class ActiveServices(NamedTuple):
+    """The tasks and named volumes of the services whose profiles are active."""
+
+    tasks: set[str]
+    volumes: set[str]
+
+
+def take_down(
+    client: Client,
+    name: str,
+    jobs: list[JobListStub],
+    active: ActiveServices | None,
+    *,
+    volumes: bool,
+) -> list[str]:
+    """Stop and remove a stack's jobs, and optionally its volumes. Returns those that are kept. Raises CliError."""
+    namespaces = {job.namespace for job in jobs} or {client.settings.namespace or "default"}
+    states = [read_stack(client, namespace, name) for namespace in sorted(namespaces)]
+    for state in states:
+        for job in state.jobs.values():
+            for loss in discarded(client, state, job, None):
+                client.warn(one_line(f"{loss.job}: {loss}"))
+    # A new instance must not start on a volume that an old one still writes to.
+    stop_and_wait(client, jobs)
+    remove(client, jobs, client.listener)
+    kept = []
+    for state in states:
+        try:
+            if volumes:
+                delete_volumes(client, state, active)
+        finally:
+            kept += close_record(client, state)
+    return kept
+
+
+def delete_volumes(client: Client, state: StackState, active: ActiveServices | None) -> None:
+    """Delete every generation of a stack's named and anonymous volumes. Raises CliError if any is left.
+
+    active: None to go by the record. As in Compose, bind mounts and inactive services keep their data.
+    """
+    record, mounts = state.record, state.deployed().mounts
+    anonymous = record.anonymous | {
+        anonymous_volume(state.name, task, path): task for task in mounts for path in mounts[task]
+    }
+    if active is None:
+        doomed = set(anonymous).union(*record.volumes.values())
+    else:
+        doomed = active.volumes | {name for name, task in anonymous.items() if task in active.tasks}
+    doomed -= {backing.source for backing in record.paths.values()}
+    errors = []
+    for volume in sorted(views(HostVolumeStub, state.volumes), key=lambda volume: volume.name):
+        if base_name(volume.name) in doomed:
+            try:
+                delete_volume(client, volume)
+                client.report(f'Deleted volume "{volume.name}"', "volume", volume.name)
+            except CliError as error:
+                errors.append(str(error))
+    if errors:
+        raise CliError("\n".join([*errors, "The stack is down. Run the command again to retry."]))
+
+
+def close_record(client: Client, state: StackState) -> list[str]:
+    """Forget a removed stack's releases, and return the names of its remaining volumes."""
+    names = {stub.name for stub in views(HostVolumeStub, host_volumes(client, state.namespace))}
+    remaining = set(map(base_name, names))
+
+    def change(record: Record) -> None:
+        remember_generations(record, state.specs)
+        record.releases, record.definitions, record.protected_tasks = [], {}, set()
+        record.unfinished = None
+        record.anonymous = {k: v for k, v in record.anonymous.items() if k in remaining}
+        record.attached = {k: v for k, v in record.attached.items() if k in remaining}
+        record.origins = {k: v for k, v in record.origins.items() if base_name(k) in remaining}
+        record.volumes = {k: v for k, v in record.volumes.items() if remaining.intersection(v)}
+        if not any(
+            backing.kind == "host" or backing.source in remaining
+            for backing in record.paths.values()
+        ):
+            record.paths = {}
+
+    if state.can_record:
+        try:
+            update_record(client, state.namespace, state.name, change)
+        except CliError as error:
+            client.warn(str(error))
+    stack_volumes = {*attached_volumes(state.specs), *state.record.anonymous}
+    stack_volumes.update(
+        *state.record.volumes.values(), (backing.source for backing in state.record.paths.values())
+    )
+    return sorted(name for name in names if base_name(name) in stack_volumes)

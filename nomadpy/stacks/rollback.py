@@ -1,0 +1,116 @@
+"""Plan a stack's return to an earlier release."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Sequence
+from graphlib import TopologicalSorter
+
+from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.views import view
+from nomadpy.importers.jobs.stack import JobText, Stack
+from nomadpy.models.jobs.job import Job
+from nomadpy.runtime.printable import each_line
+from nomadpy.stacks.deployed import StackState
+from nomadpy.stacks.history import History
+from nomadpy.stacks.plan import Scope, StackPlan, plan_stack
+from nomadpy.stacks.record import Release
+from nomadpy.stacks.release_files import edited_variables, imported_paths
+from nomadpy.stacks.requests import Row, find
+from nomadpy.stacks.selection import dependencies, job_of_service
+from nomadpy.stacks.status import require_history
+
+
+def plan_rollback(
+    client: Client,
+    name: str,
+    number: int | None = None,
+    *,
+    skip: Sequence[str] = (),
+    prune: bool = False,
+) -> StackPlan | None:
+    """Return the plan, or None if the stack is already there. number: defaults to the previous good release."""
+    state, known = require_history(client, name)
+    if number is None:
+        target, description = known.rollback_target(), "earlier good release"
+    else:
+        target = next((entry for entry in known.releases if entry.number == number), None)
+        description = f"release {number}"
+    if target is None:
+        raise CliError(
+            f'Stack "{state.name}" has no {description}. To list its releases, run: {_history_hint(client, state)}'
+        )
+    skipped = {job if job in target.jobs else job_of_service(state.specs, job) for job in skip}
+    jobs = _jobs_to_restore(client, state, known, target, skipped)
+    added = sorted(state.jobs.keys() - target.jobs.keys() - skipped)
+    if added and not prune:
+        client.warn(
+            f"Release {target.number} does not have {', '.join(added)}. To remove them, add -prune."
+        )
+    if not (jobs or known.unfinished.rollback_to or (added and prune)):
+        client.report(
+            f'Stack "{state.name}" is already on release {target.number}. To choose an earlier one, '
+            f"run: {_history_hint(client, state)}"
+        )
+        return None
+    if known.unfinished.rollback_to and target is known.rollback_target():
+        client.report("Resuming an interrupted rollback.")
+    client.report(f'Rolling back stack "{state.name}" to release {target.number}.')
+    scope = Scope(prune, state.jobs.keys() - set(added), rollback_to=target.number)
+    return plan_stack(client, state, Stack(state.name, jobs, [], []), scope)
+
+
+def _jobs_to_restore(
+    client: Client, state: StackState, known: History, target: Release, skipped: set[str]
+) -> list[JobText]:
+    """Return the jobs that differ from the target, in dependency order. Raises CliError if any cannot be restored."""
+    jobs, problems = {}, []
+    for job_id in sorted(target.jobs.keys() - skipped):
+        if not (versions := known.versions_in(target, job_id)):
+            problems.append(f"{job_id}: that version has been purged")
+        # Registering a job again changes nothing, but lets a rerun follow its deployment.
+        elif job_id in known.unfinished.jobs or not known.has_current(target, job_id):
+            jobs[job_id] = versions[0]
+            problems += [
+                f"{job_id}: {obstacle}" for obstacle in _obstacles(client, state, versions[0])
+            ]
+    if problems:
+        head = f"No changes were made, because release {target.number} cannot be restored:"
+        tail = "Deploy that release's files again, or leave these jobs as they are with -skip JOB."
+        raise CliError(each_line([head, *(f"  {problem}" for problem in problems), tail]))
+    order = TopologicalSorter({job_id: dependencies(job) for job_id, job in jobs.items()})
+    return [
+        _restored(client, state, jobs[job_id]) for job_id in order.static_order() if job_id in jobs
+    ]
+
+
+def _obstacles(client: Client, state: StackState, job: Row) -> list[str]:
+    current = state.jobs[view(Job, job).id]
+    problems = [
+        f'the rollback would revert what was written to the variable "{path}" after it was deployed'
+        for path in edited_variables(client, current, job)
+    ]
+    problems += [
+        f'its files in the variable "{path}" have been deleted'
+        for path in imported_paths(job)
+        if find(client, f"/v1/var/{path}", state.namespace) is None
+    ]
+    return problems
+
+
+def _restored(client: Client, state: StackState, version: Row) -> JobText:
+    """Edit the stored document, so that fields that this version does not know are kept."""
+    job, current = copy.deepcopy(version), state.jobs[version["ID"]]
+    counts = {group["Name"]: group["Count"] for group in current["TaskGroups"]}
+    for group in job["TaskGroups"]:
+        group["Count"] = counts.get(group["Name"], group["Count"])
+    job |= {"Stop": False, "Stable": False, "VersionTag": None}
+    path = f"/v1/job/{escaped(job['ID'])}/submission"
+    submission = find(client, path, state.namespace, version=str(job["Version"]))
+    return JobText(job["ID"], state.namespace, "", job, submission)
+
+
+def _history_hint(client: Client, state: StackState) -> str:
+    return proposed(client.settings, "stack history", [state.name], namespace=state.namespace)

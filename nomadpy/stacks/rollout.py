@@ -1,0 +1,181 @@
+"""Follow a stack's jobs as they come up in dependency order, and as they stop."""
+
+from __future__ import annotations
+
+import contextlib
+from abc import ABC, abstractmethod
+from collections.abc import Iterator
+
+import msgspec
+
+from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.placement import waits
+from nomadpy.api_client.retrying_reads import SteadyReader
+from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.views import View, view, views
+from nomadpy.importers.jobs.stack import JobText
+from nomadpy.models.allocations.allocation import AllocationListStub, TaskState
+from nomadpy.models.jobs.job import Job, JobListStub
+from nomadpy.models.replies import JobRegisterResponse
+from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.statuses import EVAL_TERMINAL
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.printable import each_line, one_line
+from nomadpy.stacks.requests import Row
+from nomadpy.stacks.selection import waits_of
+
+STOP_TIMEOUT_S = 60
+SETTLE_S = 3
+"""How long a new task without a deployment is watched, so that one that crashes on startup is reported."""
+_MAX_QUERIED = 5
+_MAX_RESTARTS = 5
+_REPORT_TIMEOUT_S = 30
+"""How long the servers get to learn about an exit that the task's node already knows about."""
+
+
+class Rollout(ABC):
+    """Decides whether a stack came up. A front end supplies `monitor`. Methods raise CliError."""
+
+    def __init__(self, client: Client) -> None:
+        self.client = client
+
+    @abstractmethod
+    def monitor(self, evaluation: Evaluation, response: JobRegisterResponse, /) -> int | None:
+        """Follow an evaluation and its deployment. Returns 0, 1 or NOT_PLACED, or None if it placed tasks without one."""
+
+    def watch(self, kind: type[View], job: JobText, part: str) -> Iterator[list[View]]:
+        """See `watch_job`. A front end can override this to limit the wait."""
+        return watch_job(self.client, kind, job, part)
+
+    def follow(self, registered: list[tuple[JobText, Row]]) -> int:
+        """Return 0, or the result of the first job that does not come up, because later ones may wait for it."""
+        conditions = (wait for job, _ in registered for wait in waits_of(view(Job, job.job)))
+        awaited = {wait.job for wait in conditions if wait.condition == "complete"}
+        for job, document in registered:
+            if not (response := view(JobRegisterResponse, document)).eval_id:
+                continue
+            status = self.monitor(_deciding_evaluation(self, job, response), response)
+            if status is None:
+                status = _started(self, job, response, to_end=job.id in awaited)
+            if status:
+                return status
+        return 0
+
+
+def stop_and_wait(client: Client, jobs: list[JobListStub]) -> None:
+    """Stop listed jobs, and wait up to STOP_TIMEOUT_S for their tasks to exit."""
+    for job in jobs:
+        scope = {"namespace": job.namespace}
+        client.delete(f"/v1/job/{escaped(job.id)}", scope, doing="stopping job")
+    deadline_ns = SystemClock.now_ns() + STOP_TIMEOUT_S * 10**9
+    for job in jobs:
+        for rows in watch_job(client, AllocationListStub, job, "allocations"):
+            if not any(alloc.client_status in ("pending", "running") for alloc in rows):
+                break
+            if SystemClock.now_ns() > deadline_ns:
+                client.warn(one_line(f'The tasks of job "{job.id}" are still stopping.'))
+                break
+
+
+def watch_job(
+    client: Client, kind: type[View], job: Job | JobText | JobListStub, part: str
+) -> Iterator[list[View]]:
+    """Yield a job's evaluations or allocations at least once a second."""
+    reader, index = SteadyReader(client, client.warn), 0
+    while True:
+        query = {"namespace": job.namespace, "index": index, "wait": "1s"}
+        rows, index = reader.get_indexed(
+            f"/v1/job/{escaped(job.id)}/{part}", query, doing=f"listing {part}"
+        )
+        yield views(kind, rows)
+
+
+def _deciding_evaluation(
+    rollout: Rollout, job: JobText, response: JobRegisterResponse
+) -> Evaluation:
+    """Return the first evaluation since the registration that did not just wait for dependencies."""
+    lines: list[str] = []
+    for rows in rollout.watch(Evaluation, job, "evaluations"):
+        for evaluation in sorted(rows, key=lambda row: row.create_index):
+            if (
+                evaluation.create_index < response.eval_create_index
+                and evaluation.id != response.eval_id
+            ):
+                continue
+            if evaluation.status not in EVAL_TERMINAL or evaluation.status == "canceled":
+                continue
+            if not evaluation.waits_for:
+                return evaluation
+            if not lines:
+                lines = waits(msgspec.to_builtins(evaluation.waits_for), "  ")
+                text = each_line([f"{job.id} is waiting for:", *lines])
+                rollout.client.report(text, "job", job.id)
+    raise AssertionError
+
+
+def _started(rollout: Rollout, job: JobText, response: JobRegisterResponse, *, to_end: bool) -> int:
+    """Wait for a job without a new deployment to start or, with `to_end`, to finish."""
+    unfinished = ("pending", "running") if to_end else ("pending",)
+    client, settled_ns, restart_counts = rollout.client, 0, set[int]()
+    for rows in rollout.watch(AllocationListStub, job, "allocations"):
+        current = [
+            alloc for alloc in rows if alloc.desired_status == "run" and not alloc.next_allocation
+        ]
+        newest = max((alloc.job_version for alloc in current), default=0)
+        current = [alloc for alloc in current if alloc.job_version == newest]
+        restarts = max((task.restarts for a in current for task in _tasks(a).values()), default=0)
+        if restarts not in restart_counts:
+            restart_counts.add(restarts)
+            settled_ns = 0
+        is_crash_looping = not to_end and len(restart_counts) > _MAX_RESTARTS
+        if is_crash_looping or any(_has_failed(alloc) or _is_unhealthy(alloc) for alloc in current):
+            hint = proposed(client.settings, "job status", [job.id], namespace=job.namespace)
+            client.warn(
+                one_line(f'Job "{job.id}" has failed or is unhealthy. For details, run: {hint}')
+            )
+            return 1
+        if any(alloc.client_status in unfinished for alloc in current):
+            settled_ns = 0
+            continue
+        settled_ns = settled_ns or SystemClock.now_ns() + SETTLE_S * 10**9
+        new = [a for a in current if a.client_status == "running" and _is_new(a, response)]
+        if not new or SystemClock.now_ns() >= settled_ns + _REPORT_TIMEOUT_S * 10**9:
+            break
+        if SystemClock.now_ns() >= settled_ns and not any(
+            _is_outdated(client, a) for a in new[:_MAX_QUERIED]
+        ):
+            break
+    return 0
+
+
+def _is_new(alloc: AllocationListStub, response: JobRegisterResponse) -> bool:
+    """Whether this command started the allocation, or perhaps an interrupted one just before it."""
+    is_recent = alloc.modify_time > SystemClock.now_ns() - _REPORT_TIMEOUT_S * 10**9
+    is_healthy = alloc.deployment_status and alloc.deployment_status.healthy
+    return alloc.create_index >= response.eval_create_index or (is_recent and not is_healthy)
+
+
+def _is_outdated(client: Client, alloc: AllocationListStub) -> bool:
+    """Whether a task that the servers list as running has exited. A busy node reports that seconds later."""
+    try:
+        with contextlib.closing(Client(client.settings, answer_s=_REPORT_TIMEOUT_S)) as impatient:
+            path = f"/v1/client/allocation/{alloc.id}/stats"
+            running = impatient.get(path, {"namespace": alloc.namespace})["Tasks"] or {}
+    except CliError:
+        return False
+    states = _tasks(alloc).items()
+    return any(state.state == "running" and name not in running for name, state in states)
+
+
+def _tasks(alloc: AllocationListStub) -> dict[str, TaskState]:
+    return alloc.task_states or {}
+
+
+def _has_failed(alloc: AllocationListStub) -> bool:
+    states = _tasks(alloc).values()
+    return alloc.client_status == "failed" or any(state.failed for state in states)
+
+
+def _is_unhealthy(alloc: AllocationListStub) -> bool:
+    return alloc.deployment_status is not None and alloc.deployment_status.healthy is False

@@ -1,0 +1,99 @@
+"""The user's files, and the options for turning them into a stack."""
+
+from __future__ import annotations
+
+import functools
+import os
+import sys
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.importers.inputs import MAX_FILE_BYTES, Inputs
+from nomadpy.importers.report import NOT_TAKEN, Finding, condensed
+from nomadpy.importers.stack_storage import StackStorage
+from nomadpy.local.hcl_job import Variables
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.printable import each_line
+
+MAX_COPIED_ENTRIES = 100
+
+
+@dataclass(frozen=True, kw_only=True)
+class Sources:
+    """The fields are the options of `nomadpy up`. attach_builds: see `ImageBuilder`."""
+
+    paths: list[str]
+    name: str = ""
+    namespace: str = ""
+    services: Sequence[str] = ()
+    with_dependencies: bool = True
+    env_files: Sequence[str] = ()
+    profiles: Sequence[str] = ()
+    variables: Variables | None = None
+    reseed: Sequence[str] = ()
+    copy_volumes: bool = False
+    map_host_dirs: bool = False
+    strict: bool = False
+    prune: bool = False
+    attach_builds: bool = False
+
+    def __post_init__(self) -> None:
+        if self.services and (self.reseed or self.copy_volumes):
+            raise UsageError(
+                "-reseed and -copy-volumes take no service names, because services can share a volume."
+            )
+
+    def inputs(self) -> Inputs:
+        """Return what an importer needs to read the files."""
+        if self.namespace == "*":
+            raise UsageError("Specify a single namespace instead of *")
+        return Inputs(
+            self.paths,
+            # The files may be converted several times, and a pipe can be read only once.
+            functools.cache(_load),
+            SystemClock.now_ns(),
+            self.name,
+            self.namespace,
+            os.environ,
+            list_files=_list_files,
+            is_file=lambda path: os.path.exists(path) and not os.path.isdir(path),
+            storage=lambda _: StackStorage(map_host_dirs=self.map_host_dirs),
+            env_files=list(self.env_files),
+            profiles=list(self.profiles),
+        )
+
+
+def report_findings(report: list[Finding], warn: Callable[[str], None], *, strict: bool) -> None:
+    """Pass on an import's report. If `strict`, raise CliError if any field was not converted."""
+    if report:
+        warn(each_line(map(str, condensed(report))))
+    if strict and any(entry.kind == NOT_TAKEN for entry in report):
+        raise CliError(
+            "No changes were made because some fields cannot be converted. Remove them or omit -strict."
+        )
+
+
+def _load(path: str) -> bytes:
+    if path == "-":
+        return sys.stdin.buffer.read(MAX_FILE_BYTES + 1)
+    with open(path, "rb") as file:
+        return file.read(MAX_FILE_BYTES + 1)
+
+
+def _list_files(directory: str) -> list[str] | None:
+    """See Inputs.list_files. Links, special files and large trees are not copied."""
+    paths: list[str] = []
+    pending = [directory] if os.path.lexists(directory) else []
+    budget = MAX_COPIED_ENTRIES
+    try:
+        while pending:
+            with os.scandir(pending.pop()) as entries:
+                for entry in entries:
+                    budget -= 1
+                    if budget < 0 or entry.is_symlink() or not (entry.is_dir() or entry.is_file()):
+                        return None
+                    (pending if entry.is_dir() else paths).append(entry.path)
+    except OSError:
+        return None
+    return sorted(os.path.relpath(path, directory) for path in paths)

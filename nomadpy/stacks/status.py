@@ -1,0 +1,122 @@
+"""Describe a deployed stack: its health, its releases, and which one each service runs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from nomadpy.acl.policy import FAILED
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.api_client.views import views
+from nomadpy.importers.model import slug
+from nomadpy.models.allocations.allocation import AllocationListStub
+from nomadpy.models.base import Wire
+from nomadpy.models.jobs.health import JobHealth
+from nomadpy.models.jobs.job import JobListStub
+from nomadpy.stacks.deployed import StackState, read_stack
+from nomadpy.stacks.history import History
+from nomadpy.stacks.jobs import stack_jobs
+from nomadpy.stacks.record import record_path
+from nomadpy.stacks.requests import job_versions, live_allocations
+
+_WORST_FIRST = ("failed", "failing", "blocked", "degraded", "deploying", "stopped")
+
+
+class ReleaseSummary(Wire, frozen=True):
+    """A release. submit_time: in Unix nanoseconds. job_versions: those that are retained, by job."""
+
+    release: int
+    status: str
+    submit_time: int
+    description: str
+    job_versions: dict[str, list[int]]
+
+
+class StackNotFoundError(CliError):
+    """The namespace has no job of this stack."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(
+            f'Stack "{name}" not found in this namespace. To list all stacks, run: '
+            "nomadpy stack ls -namespace='*'"
+        )
+
+
+def require_jobs(client: Client, name: str) -> list[JobListStub]:
+    """Return a stack's jobs. Raises StackNotFoundError."""
+    if not (jobs := stack_jobs(client, slug(name))):
+        raise StackNotFoundError(name)
+    return jobs
+
+
+def require_history(client: Client, name: str) -> tuple[StackState, History]:
+    """Return a stack in the client's namespace. Raises CliError unless it exists and its record is readable."""
+    if client.settings.namespace == "*":
+        raise UsageError("Specify a single namespace instead of *")
+    state = read_stack(client, client.settings.namespace or "default", slug(name))
+    if not state.jobs:
+        raise StackNotFoundError(name)
+    if not state.can_record:
+        raise CliError(
+            f'This token cannot read the stack\'s history in "{record_path(state.name)}".'
+        )
+    return state, read_history(client, state)
+
+
+def read_history(client: Client, state: StackState) -> History:
+    """Return a stack's releases with its jobs' versions."""
+    versions = {job_id: job_versions(client, state.namespace, job_id) for job_id in state.jobs}
+    return History(
+        state.record.releases,
+        {job_id: retained for job_id, retained in versions.items() if retained},
+        state.record.unfinished,
+    )
+
+
+def list_releases(history: History) -> list[ReleaseSummary]:
+    """Return the releases, newest first."""
+    return [
+        ReleaseSummary(
+            release.number,
+            history.status(release),
+            release.time_ns,
+            release.description,
+            {job_id: list(history.specs_in(release, job_id)) for job_id in release.jobs},
+        )
+        for release in reversed(history.releases)
+    ]
+
+
+def running_releases(
+    client: Client, state: StackState, history: History
+) -> Iterator[tuple[JobListStub, str]]:
+    """Yield each job with a label for the releases that its instances run."""
+    for job in stack_jobs(client, state.name, state.namespace):
+        if job.id not in history.versions:
+            continue
+        allocs = views(AllocationListStub, live_allocations(client, state.namespace, job.id))
+        running = sorted({alloc.job_version for alloc in allocs if alloc.desired_status == "run"})
+        target = _release_label(history, job.id, history.latest(job.id).version)
+        labels = dict.fromkeys(_release_label(history, job.id, version) for version in running)
+        note = f" ({target} is not running)" if labels and target not in labels else ""
+        yield job, (", ".join(labels) or target) + note
+
+
+def stack_health(jobs: list[JobListStub]) -> str:
+    """Return the worst health among the jobs. A job that is scaled to zero has a reason, and is not a problem."""
+    healths = [job.health or JobHealth(state="unknown") for job in jobs]
+    states = {
+        health.state for health in healths if not (health.state == "stopped" and health.reason)
+    }
+    if "stopped" in states and len(states) > 1:
+        states.add("degraded")
+    return next(
+        (state for state in _WORST_FIRST if state in states), min(states, default="stopped")
+    )
+
+
+def _release_label(history: History, job_id: str, version: int) -> str:
+    """An unchanged job belongs to several releases. Prefer the newest one that has not failed."""
+    releases = history.releases_of(job_id, version)
+    releases = [release for release in releases if release.status != FAILED] or releases
+    return str(releases[-1].number) if releases else f"job version {version}"

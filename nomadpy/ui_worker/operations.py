@@ -1,0 +1,123 @@
+"""The web UI's operations. Each imports its own code, so that a new worker responds quickly.
+
+They run as the agent's user, so none may read or write local files.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.roles import ROLE_POLICIES, ensure_policy
+from nomadpy.models.jobs.job import Job
+from nomadpy.stacks.requests import Row
+from nomadpy.ui_worker.variable_users import variable_users
+from nomadpy.workers._web_operations import OperationRequest
+
+
+def _stack(client: Client, request: OperationRequest) -> Row:
+    from nomadpy.importers.jobs.stack import JOB_FILE_KEY, JobText, Stack
+    from nomadpy.stacks.addresses import addresses_of
+    from nomadpy.stacks.deployed import read_stack
+    from nomadpy.stacks.status import list_releases, read_history, running_releases
+
+    state = read_stack(client, client.settings.namespace, request.subject)
+    if not state.jobs:
+        raise ApiError(404, f'Stack "{state.name}" not found', "reading the stack")
+    history = read_history(client, state)
+    jobs = [
+        JobText(job_id, state.namespace, "", job, {} if JOB_FILE_KEY in job["Meta"] else None)
+        for job_id, job in state.jobs.items()
+        if not job["Stop"]
+    ]
+    urls = addresses_of(_as_seen_by_browser(client, request), Stack(state.name, jobs, [], []))
+    target = history.rollback_target()
+    return {
+        "Services": [
+            {"Job": job.id, "Release": label, "URLs": [url for of, url in urls if of == job.id]}
+            for job, label in running_releases(client, state, history)
+        ],
+        "Releases": list_releases(history) if state.can_record else None,
+        "Current": [release.number for release in history.releases if history.is_current(release)],
+        "RollbackTarget": target.number if target else None,
+    }
+
+
+def _stack_rollback(client: Client, request: OperationRequest) -> Row:
+    from nomadpy.stacks.release import Deployer
+    from nomadpy.stacks.rollback import plan_rollback
+
+    # The release is required, so repeating the request cannot go further back.
+    if not (release := request.query.get("release", "")).isdecimal() or len(release) > 18:
+        raise CliError(f'The release must be a number, not "{release}"')
+    if (plan := plan_rollback(client, request.subject, int(release))) is None:
+        return {}
+    client.report(plan.describe())
+    if request.method == "GET":
+        plan.verify(client.settings, allow_data_loss=False)
+        client.report("This was a dry run, so no changes were made.")
+    else:
+        deployer = Deployer(client, plan)
+        deployer.submit()
+        deployer.finish(0, is_detached=True)
+        client.report(f'\nStack "{plan.state.name}" is rolling back to release {release}.')
+    return {}
+
+
+def _job_rollback_plan(client: Client, request: OperationRequest) -> Row:
+    from nomadpy.stacks.job_rollback import describe_job_rollback, plan_job_rollback
+
+    plan = plan_job_rollback(client, request.subject, client.settings.namespace)
+    return {"Output": describe_job_rollback(plan)}
+
+
+def _job_releases(client: Client, request: OperationRequest) -> Row:
+    from nomadpy.jobspec._releases import releases
+
+    response = client.get(f"/v1/job/{escaped(request.subject)}/versions")
+    grouped = releases(msgspec.convert(response["Versions"], list[Job]))
+    return {"Releases": [[job.version for job in release] for release in grouped]}
+
+
+def _job_urls(client: Client, request: OperationRequest) -> Row:
+    from nomadpy.stacks.addresses import job_urls
+
+    job = client.get(f"/v1/job/{escaped(request.subject)}")
+    return {"URLs": job_urls(_as_seen_by_browser(client, request), job, job["Namespace"])}
+
+
+def _database(client: Client, request: OperationRequest) -> Row:
+    from nomadpy._postgres.record import load
+    from nomadpy._postgres.status import read_status
+
+    if (database := load(client, request.subject)) is None:
+        raise ApiError(404, f'Database "{request.subject}" not found', "reading the database")
+    return dict(msgspec.to_builtins(read_status(client, database)))
+
+
+def _role_policy(client: Client, request: OperationRequest) -> Row:
+    if request.subject not in ROLE_POLICIES:
+        raise CliError(f'The role must be {" or ".join(ROLE_POLICIES)}, not "{request.subject}"')
+    return {"Policy": ensure_policy(client, request.subject, client.settings.namespace)}
+
+
+def _as_seen_by_browser(client: Client, request: OperationRequest) -> Client:
+    """Make URLs prefer the host that the browser reaches. The client still connects to the address that it was created with."""
+    client.settings = client.settings._replace(address=f"//{request.host}")
+    return client
+
+
+OPERATIONS: dict[tuple[str, str], Callable[[Client, OperationRequest], Row]] = {
+    ("GET", "stack"): _stack,
+    ("GET", "stack-rollback"): _stack_rollback,
+    ("PUT", "stack-rollback"): _stack_rollback,
+    ("GET", "job-rollback"): _job_rollback_plan,
+    ("GET", "job-releases"): _job_releases,
+    ("GET", "job-urls"): _job_urls,
+    ("GET", "database"): _database,
+    ("GET", "variable-users"): lambda client, request: variable_users(client, request.subject),
+    ("PUT", "role-policy"): _role_policy,
+}
