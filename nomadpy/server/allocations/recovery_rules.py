@@ -21,7 +21,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 AFTERMATH_NS = 300 * SECOND
 """How long an interruption explains failures. It exceeds Linux's TCP connect timeout of 127 seconds."""
 DETECTION_NS = 120 * SECOND
-"""How long after an interruption the servers may first hear of it."""
+"""How long after an interruption the servers may first detect it."""
 _ESTABLISHED_NS = 10 * SECOND
 """A first run that fails sooner than this never worked, so only an interruption while it was starting explains it."""
 _DELAY_STEP_NS = 5 * SECOND
