@@ -54,6 +54,7 @@ class Cutter:
             finally:
                 interrupt_cli()
         moment = "after the command" if has_ended else output.strip().rpartition("\n")[2]
+        print(output)
         print(f"{time.strftime('%X')} Cut during {phase} (seed {SEED}): {moment}", flush=True)
         self.host.power_on()
 
@@ -90,7 +91,7 @@ class Cutter:
         self.site.change_code()
 
     def has_intact_layers(self):
-        check = "docker exec -i $(docker ps -qf name=^web-) sha256sum -c <sums"
+        check = "docker exec -i $(docker ps -qf 'name=^web-[0-9a-f-]+$') sha256sum -c <sums"
         return self.host.attempt(check).stdout.count(": OK") == LAYERS * 100
 
 
@@ -161,7 +162,8 @@ def test_updates_and_image_transfers_survive_power_cuts(tmp_path):
         site.deploy()
         before, docker = identity(site), "/var/lib/docker/image/overlay2"
         upload = ("an image upload", cutter.created, ("/var/lib/nomadpy/client/images", "*/*"), 0.5)
-        layer = ("an image load", cutter.created, (f"{docker}/layerdb/sha256",), 0.3)
+        # Docker gives a layer a longer name while it deletes it.
+        layer = ("an image load", cutter.created, (f"{docker}/layerdb/sha256", "?" * 64), 0.3)
         image = ("an image load", cutter.created, (f"{docker}/imagedb/content/sha256",), 0.05)
         rollout = ("up", cutter.printed, ("Registered job",), 3)
         container = ("up", cutter.created, ("/var/lib/docker/containers",), 0.5)
