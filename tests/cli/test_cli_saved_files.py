@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import threading
 from pathlib import Path
 
 import pytest
@@ -65,7 +66,7 @@ def test_two_commands_can_replace_a_file_at_the_same_time(tmp_path, monkeypatch)
     def overtake(_descriptor):
         monkeypatch.setattr(os, "fsync", fsync)
         with monkeypatch.context() as other_process:
-            other_process.setattr(os, "getpid", lambda: 0)
+            other_process.setattr(threading, "get_native_id", lambda: 0)
             files.write(path, "theirs")
 
     monkeypatch.setattr(os, "fsync", overtake)

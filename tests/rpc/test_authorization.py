@@ -139,7 +139,7 @@ def test_denial_names_the_missing_capability() -> None:
     rules = 'namespace "shop" { policy = "read" }'
     dispatch = calls.JobDispatch(job_id="j", options=WriteOptions(namespace="shop"))
     assert reason(jobs.DISPATCH, rules, dispatch) == "lacks dispatch-job in namespace shop"
-    assert reason(quotas.LIST, rules, read_in("shop")) == 'lacks quota { policy = "read" }'
+    assert reason(quotas.DELETE, rules, read_in("shop")) == 'lacks quota { policy = "write" }'
     assert reason(variables.GET, rules, read_in("shop", "app/db")) == (
         "lacks read for variable app/db in namespace shop"
     )
