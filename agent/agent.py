@@ -11,11 +11,6 @@ from pathlib import Path
 import msgspec
 
 from nomadpy import __version__
-from nomadpy.agent._fencing.base import Watchdogs
-from nomadpy.agent._fencing.host import HostWatchdogs
-from nomadpy.agent._orphans.sweep import OrphanSweep
-from nomadpy.agent._orphans.volume_guard import wait_for_stale_writers
-from nomadpy.agent._rpc_registry import AfterRestore
 from nomadpy.agent.access import TokenCheck
 from nomadpy.agent.alloc_dir.disk_migration import DiskMigration
 from nomadpy.agent.alloc_dir.task_dir import HostDirectories, TaskDirectories
@@ -27,17 +22,22 @@ from nomadpy.agent.csi.node import NodeCSI
 from nomadpy.agent.devices.manager import Devices
 from nomadpy.agent.drivers.base import Driver
 from nomadpy.agent.endpoints import RESTORE_WAIT_S, Endpoints, Registry, TaskLogs
+from nomadpy.agent.fencing.base import Watchdogs
+from nomadpy.agent.fencing.host import HostWatchdogs
 from nomadpy.agent.garbage_collector import GarbageCollector
 from nomadpy.agent.hooks.disk_limit import FULL_PERCENT
 from nomadpy.agent.hooks.order import HookOrder, standard_hooks
 from nomadpy.agent.hooks.services import NodeServices
 from nomadpy.agent.images.node import NodeImages
-from nomadpy.agent.node._events import NodeEvents
 from nomadpy.agent.node.capacity import with_compute_for
+from nomadpy.agent.node.events import NodeEvents
 from nomadpy.agent.node.metadata import Metadata
 from nomadpy.agent.node.pressure import Pressure
 from nomadpy.agent.node.registration import Fingerprint, Registration, load_identity
+from nomadpy.agent.orphans.sweep import OrphanSweep
+from nomadpy.agent.orphans.volume_guard import wait_for_stale_writers
 from nomadpy.agent.proxy.listen_addresses import peer_attribute
+from nomadpy.agent.rpc_registry import AfterRestore
 from nomadpy.agent.runner.context import RunnerContext
 from nomadpy.agent.runner.observers import TaskObserver
 from nomadpy.agent.servers.home_cluster import HomeCluster
@@ -53,10 +53,10 @@ from nomadpy.agent.state.local_state import LocalState, NodeIdentity, SQLiteStat
 from nomadpy.agent.template.task_templates import TemplateParts
 from nomadpy.agent.template.watches import Watches
 from nomadpy.agent.template.worker_client import ProcessRenderer, Renderer
-from nomadpy.agent.vault._api_hook import VaultApiHook, VaultListeners
+from nomadpy.agent.vault.api_hook import VaultApiHook, VaultListeners
 from nomadpy.agent.vault.session import SessionParts
 from nomadpy.agent.vault.task_vaults import Connect, TaskVaults
-from nomadpy.agent.volumes.backups._cluster_settings import BackupSettings
+from nomadpy.agent.volumes.backups.cluster_settings import BackupSettings
 from nomadpy.agent.volumes.backups.repository_lock import RepositoryLock
 from nomadpy.agent.volumes.backups.tasks import BackupTasks
 from nomadpy.agent.volumes.host_volumes import HostVolumes
@@ -66,7 +66,7 @@ from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import NodeReply
-from nomadpy.models.cluster._settings import APPLIED_ATTRIBUTE, LOCAL
+from nomadpy.models.cluster.settings import APPLIED_ATTRIBUTE, LOCAL
 from nomadpy.models.nodes.node import (
     FEATURES,
     FEATURES_ATTRIBUTE,

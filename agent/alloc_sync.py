@@ -22,9 +22,9 @@ from nomadpy.agent.state.orphaned_tasks import end_strays
 from nomadpy.agent.task_env import group_of
 from nomadpy.agent.volumes.volume_mounts import source_of
 from nomadpy.models import gotime
-from nomadpy.models.allocations._lease import stop_after_s as stop_after_s
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.exclusive_resources import clash, followed
+from nomadpy.models.allocations.lease import stop_after_s as stop_after_s
 from nomadpy.models.calls import (
     AllocsGetReply,
     AllocsGetRequest,

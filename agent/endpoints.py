@@ -13,8 +13,6 @@ import msgspec
 
 from nomadpy.acl.permissions import EVERYTHING, NOTHING, Rights
 from nomadpy.agent import exec_session, task_env
-from nomadpy.agent._rpc_registry import AfterRestore
-from nomadpy.agent._rpc_registry import Registry as Registry
 from nomadpy.agent.access import TokenCheck
 from nomadpy.agent.alloc_dir import disk_migration
 from nomadpy.agent.alloc_dir.files import AllocFiles
@@ -22,6 +20,8 @@ from nomadpy.agent.alloc_sync import AllocSync
 from nomadpy.agent.devices.manager import Devices
 from nomadpy.agent.drivers.base import ExecInput, ExecOutput
 from nomadpy.agent.garbage_collector import GarbageCollector
+from nomadpy.agent.rpc_registry import AfterRestore
+from nomadpy.agent.rpc_registry import Registry as Registry
 from nomadpy.agent.runner.task_runner import TaskRunner
 from nomadpy.agent.services.alloc_services import place_of
 from nomadpy.agent.services.node_identity import NodeIdentityToken
@@ -323,17 +323,17 @@ class Endpoints:
     async def _port_forward(
         self, _context: object, request: PortForwardStart, stream: Stream
     ) -> None:
-        from nomadpy.agent import _port_forward
+        from nomadpy.agent import port_forward
 
         if not self._remote_exec:
             raise PermissionDeniedError("the node's configuration sets disable_remote_exec")
 
-        def resolve() -> _port_forward.Target:
+        def resolve() -> port_forward.Target:
             tasks = self._sync.runner(request.alloc_id).tasks.values()
             networks = [place_of(task.hooked, "") for task in tasks if task.is_running]
-            return _port_forward.target_of(networks, request.port)
+            return port_forward.target_of(networks, request.port)
 
-        await _port_forward.serve(stream, resolve)
+        await port_forward.serve(stream, resolve)
 
     # -- files ------------------------------------------------------------------------------------
 

@@ -12,9 +12,9 @@ from collections.abc import Sequence
 
 import msgspec
 
-from nomadpy.agent._orphans.sweep import OrphanSweep
 from nomadpy.agent.alloc_dir.task_dir import DirectoryError, TaskDirectories
 from nomadpy.agent.alloc_sync import AllocSync
+from nomadpy.agent.orphans.sweep import OrphanSweep
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.units import SECOND

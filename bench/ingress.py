@@ -29,9 +29,9 @@ from nomadpy.agent.ingress.settings import IngressSettings
 from nomadpy.demo.client import until
 from nomadpy.demo.cluster import free_ports, is_free
 from nomadpy.demo.leftovers import end_processes_of
-from nomadpy.models.network._middleware import ForwardAuth, Middleware
 from nomadpy.models.network.certificates import Bundle, Bundles
 from nomadpy.models.network.ingress import Route
+from nomadpy.models.network.middleware import ForwardAuth, Middleware
 from nomadpy.models.nodes.proxy import ProxiedInstance
 from nomadpy.pki.issuing import create_ca
 from nomadpy.pki.web import issue_from_ca

@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
-from nomadpy.agent.alloc_dir._mount_table import MountTable
+from nomadpy.agent.alloc_dir.mount_table import MountTable
 from nomadpy.runtime import libc
 
 # No distribution assigns this ID, and it is mapped in the usual user namespaces.

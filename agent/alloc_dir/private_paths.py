@@ -7,7 +7,7 @@ import os
 
 import msgspec
 
-from nomadpy.agent.alloc_dir._mount_table import MountTable
+from nomadpy.agent.alloc_dir.mount_table import MountTable
 
 _HOST_SECRETS = (
     "/etc/shadow",

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Protocol
 
 from nomadpy.agent.alloc_dir import mounts
-from nomadpy.agent.alloc_dir._host_layout import is_noexec, noexec_fix
+from nomadpy.agent.alloc_dir.host_layout import is_noexec, noexec_fix
 from nomadpy.agent.alloc_dir.mount_stage import release_stages
 from nomadpy.agent.alloc_dir.safe_directories import open_below, remove_tree
 from nomadpy.agent.drivers.base import TaskPaths

@@ -23,8 +23,8 @@ from nomadpy.agent.drivers.raw_exec import RawExecDriver, RawExecPolicy
 from nomadpy.agent.drivers.supervisor.fork_client import ForkServer
 from nomadpy.config import client_options
 from nomadpy.runtime import logs
-from nomadpy.runtime._error_text import without_errno
 from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.errors import ConfigError
 
 log = logs.get(__name__)

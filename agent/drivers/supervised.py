@@ -20,7 +20,7 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from nomadpy.agent.alloc_dir.mount_stage import MountStage
-from nomadpy.agent.drivers import _attempts, shutdown, terminal
+from nomadpy.agent.drivers import attempts, shutdown, terminal
 from nomadpy.agent.drivers.base import (
     DriverError,
     ExecInput,
@@ -186,7 +186,7 @@ class SupervisedDriver:
         """Remove the record. The supervisor exits on its own when it is idle."""
         task = self._tasks.pop(task_id, None)
         if task is not None:
-            await _attempts.clear(task.client, task.key)
+            await attempts.clear(task.client, task.key)
             await self._cpu.remove(task_id)
             await asyncio.to_thread(notes_of(task.config).remove)
 
@@ -196,15 +196,15 @@ class SupervisedDriver:
         self._tasks.pop(task_id, None)
         await self._cpu.remove(task_id)
         client = self._client_of(os.path.join(os.path.dirname(paths.task), STATE_DIR))
-        for attempt in await asyncio.to_thread(_attempts.recorded_attempts, alloc_id, client):
+        for attempt in await asyncio.to_thread(attempts.recorded_attempts, alloc_id, client):
             if attempt.task == name:
-                await _attempts.clear(client, attempt.key)
+                await attempts.clear(client, attempt.key)
         scopes = await asyncio.to_thread(
-            _attempts.attempt_cgroups, self._hierarchies, self._cgroup_parent, f"{alloc_id}."
+            attempts.attempt_cgroups, self._hierarchies, self._cgroup_parent, f"{alloc_id}."
         )
         for attempt, cgroup_dirs in scopes.items():
             if attempt.task == name:
-                await _attempts.destroy_cgroups(cgroup_dirs)
+                await attempts.destroy_cgroups(cgroup_dirs)
         await asyncio.to_thread(MountStage(paths.task).release)
 
     async def stats(self, task_id: str) -> ResourceUsage:
@@ -237,7 +237,7 @@ class SupervisedDriver:
         client = self._client_of(os.path.join(root, STATE_DIR))
         stopped = 0
         for key, running in await asyncio.to_thread(client.records):
-            await _attempts.clear(client, key)
+            await attempts.clear(client, key)
             stopped += running
         return stopped
 
@@ -246,7 +246,7 @@ class SupervisedDriver:
     async def _launch(self, task: TaskConfig, request: dict[str, Any]) -> Started:
         """Start the task through its supervisor. Raises DriverError."""
         client, key = self._client(task), request["key"]
-        await _attempts.clear(client, key)
+        await attempts.clear(client, key)
         try:
             async with asyncio.timeout(_START_TIMEOUT_S):
                 reply = await self._start(client, request)
@@ -300,7 +300,7 @@ class SupervisedDriver:
                 log.info(
                     "supervisor exited while starting a task", key=request["key"], attempt=attempt
                 )
-                await _attempts.clear(client, request["key"])
+                await attempts.clear(client, request["key"])
         raise DriverError("the supervisor keeps exiting", recoverable=True)
 
     async def _leave_service(self, client: SupervisorClient, key: str) -> None:

@@ -22,7 +22,7 @@ from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.hooks.base import AllocHook, HookedAlloc, HookState
 from nomadpy.agent.node.pressure import used_percent
 from nomadpy.agent.task_env import group_of
-from nomadpy.agent.volumes._usage import VolumeMeter, VolumeUsage
+from nomadpy.agent.volumes.usage import VolumeMeter, VolumeUsage
 from nomadpy.agent.volumes.volume_mounts import writes_to
 from nomadpy.jobspec.canonical.defaults import EPHEMERAL_DISK
 from nomadpy.models.nodes.stats import HostStats

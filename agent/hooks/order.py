@@ -33,7 +33,7 @@ from nomadpy.agent.hooks.volumes import VolumesHook
 from nomadpy.agent.services.certificates import Credentials
 from nomadpy.agent.template.task_templates import TemplateParts
 from nomadpy.agent.vault.task_vaults import TaskVaults
-from nomadpy.agent.volumes._usage import VolumeMeter
+from nomadpy.agent.volumes.usage import VolumeMeter
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.nodes.stats import HostStats
 from nomadpy.runtime.clock import Clock

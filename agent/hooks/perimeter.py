@@ -12,7 +12,7 @@ from nomadpy.agent.network.settings import NetworkSettings
 from nomadpy.agent.perimeter.guard import PerimeterGuard
 from nomadpy.agent.perimeter.rules import host_block
 from nomadpy.models.allocations.exclusive_resources import ports_of
-from nomadpy.models.jobs._stack_meta import STACK_KEY
+from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.network import perimeter
 from nomadpy.models.network.addresses import is_within
 from nomadpy.models.network.perimeter import ClosedPort

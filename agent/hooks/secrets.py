@@ -58,7 +58,7 @@ class SecretsHook(TaskHook):
             if secret.change_mode == MODE:
                 watched[secret.name] = items
         if subject.task.secrets:
-            from nomadpy.agent.hooks._secret_changes import remember
+            from nomadpy.agent.hooks.secret_changes import remember
             from nomadpy.agent.state import saved_secrets
 
             await remember(self._parts, subject, state, watched)
@@ -89,7 +89,7 @@ class SecretsHook(TaskHook):
     async def run(self, subject: HookedTask, state: HookState) -> None:
         """See Hook."""
         if state.saved and any(secret.change_mode == MODE for secret in subject.task.secrets or ()):
-            from nomadpy.agent.hooks._secret_changes import report_changes
+            from nomadpy.agent.hooks.secret_changes import report_changes
 
             await report_changes(self._parts, subject, state)
 

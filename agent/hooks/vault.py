@@ -31,7 +31,7 @@ class AllocVaultHook(AllocHook):
 
 
 class VaultHook(TaskHook):
-    """Its state is the key of the saved session. The built-in mode has no session; see agent/vault/_api_hook.py."""
+    """Its state is the key of the saved session. The built-in mode has no session; see agent/vault/api_hook.py."""
 
     name = "vault"
 

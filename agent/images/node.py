@@ -39,7 +39,7 @@ from nomadpy.runtime.errors import (
 )
 
 if TYPE_CHECKING:
-    from nomadpy.agent.images._backups import ImageBackups
+    from nomadpy.agent.images.backups import ImageBackups
 
 log = logs.get(__name__)
 

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from nomadpy.agent.ingress import body_limits
-from nomadpy.agent.ingress._rules import DENY_DOT_SEGMENTS, UNAVAILABLE, body_limit
 from nomadpy.agent.ingress.backends import (
     BUILTIN,
     FILES,
@@ -31,6 +30,7 @@ from nomadpy.agent.ingress.backends import (
     route_backend,
     servers_of,
 )
+from nomadpy.agent.ingress.rules import DENY_DOT_SEGMENTS, UNAVAILABLE, body_limit
 from nomadpy.agent.ingress.settings import IngressSettings
 from nomadpy.agent.proxy.table import HOSTS_SOCKET, waiting_socket
 from nomadpy.models.network.certificates import Bundles
@@ -46,7 +46,7 @@ from nomadpy.models.network.ingress import (
 from nomadpy.models.nodes.proxy import ProxiedService
 
 if TYPE_CHECKING:
-    from nomadpy.agent.ingress._middleware import MiddlewareRules
+    from nomadpy.agent.ingress.middleware import MiddlewareRules
 
 STATS_SOCKET = "stats.sock"
 
@@ -198,11 +198,11 @@ class _Writer:
             self.scripts.append(f"lua-load-per-thread {self._file([body_limits.script()])}")
         self._middleware: MiddlewareRules | None = None
         if any(route.middleware or route.is_closed for route in site.routes):
-            from nomadpy.agent.ingress import _middleware
+            from nomadpy.agent.ingress import middleware
 
-            self.scripts.append(f"lua-load {self._file([_middleware.SCRIPT])}")
+            self.scripts.append(f"lua-load {self._file([middleware.SCRIPT])}")
             to_https = self._redirect.replace("pathq", "var(txn.uri)")
-            self._middleware = _middleware.MiddlewareRules(
+            self._middleware = middleware.MiddlewareRules(
                 site.routes, self._file, settings.trusted_proxies, to_https
             )
 

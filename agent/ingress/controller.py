@@ -31,10 +31,10 @@ from nomadpy.models.network.ingress import (
 from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.pki.pem import plain_pem
 from nomadpy.runtime import logs
-from nomadpy.runtime._error_text import without_errno
+from nomadpy.runtime.error_text import without_errno
 
 if TYPE_CHECKING:
-    from nomadpy.agent.ingress._floating_ip import FloatingIp
+    from nomadpy.agent.ingress.floating_ip import FloatingIp
 
 log = logs.get(__name__)
 
@@ -89,9 +89,9 @@ class IngressController:
         self._is_drained = False
         self._floating: FloatingIp | None = None
         if settings.floating_ip or (haproxy.directory / KEEPALIVED_CONFIG).exists():
-            from nomadpy.agent.ingress import _floating_ip
+            from nomadpy.agent.ingress import floating_ip
 
-            self._floating = _floating_ip.FloatingIp(
+            self._floating = floating_ip.FloatingIp(
                 haproxy, settings, node_address, self._changed.set
             )
 

@@ -1,4 +1,4 @@
--- The middleware that HAProxy's own rules cannot express. See _middleware.py for the callers.
+-- The middleware that HAProxy's own rules cannot express. See middleware.py for the callers.
 -- HAProxy goes on to the next rule after a Lua error, so each action only grants access, by setting txn.verdict.
 
 local AUTH_TIMEOUT_S = 35

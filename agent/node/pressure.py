@@ -13,7 +13,7 @@ import msgspec
 
 from nomadpy.models.nodes.stats import HostStats
 from nomadpy.runtime import logs
-from nomadpy.runtime._error_text import without_errno
+from nomadpy.runtime.error_text import without_errno
 
 log = logs.get(__name__)
 

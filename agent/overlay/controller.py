@@ -23,10 +23,10 @@ from nomadpy.models.network.overlay import BACKEND_ATTRIBUTE, NO_TUNNEL, PROBLEM
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import overlay
 from nomadpy.runtime import logs
-from nomadpy.runtime._error_text import without_errno
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.errors import ConflictError, NomadError
 
 log = logs.get(__name__)

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 
 from nomadpy.agent import task_env
-from nomadpy.agent._fencing.lease import AllocLease, Renew
+from nomadpy.agent.fencing.lease import AllocLease, Renew
 from nomadpy.agent.hooks.base import HookedAlloc, HookState, SetupError
 from nomadpy.agent.hooks.executor import HookWalk
 from nomadpy.agent.runner import events, lifecycle

@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from nomadpy.agent._fencing.base import Watchdogs
 from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.drivers.base import Driver
+from nomadpy.agent.fencing.base import Watchdogs
 from nomadpy.agent.hooks.order import HookOrder
 from nomadpy.agent.runner.observers import TaskObserver
 from nomadpy.agent.services.cluster_reads import ClusterReads

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from nomadpy.agent.drivers.base import ExitResult
 from nomadpy.jobspec.parsing.durations import format_duration
 from nomadpy.models.allocations.allocation import TaskEvent
-from nomadpy.runtime._error_text import without_errno
+from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.units import SECOND
 
 MAX_EVENTS = 10

@@ -14,10 +14,10 @@ import msgspec
 
 from nomadpy.agent.runner import lifecycle
 from nomadpy.jobspec.parsing.durations import format_duration
-from nomadpy.models.allocations._health_events import OUT_OF_RETRIES
 from nomadpy.models.allocations.allocation import Allocation, AllocDeploymentStatus, TaskState
-from nomadpy.models.jobs._stack_meta import JOB_FILE_KEY, STACK_KEY
+from nomadpy.models.allocations.health_events import OUT_OF_RETRIES
 from nomadpy.models.jobs.job import TaskGroup
+from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY, STACK_KEY
 from nomadpy.models.jobs.task import Task
 from nomadpy.runtime.units import SECOND
 

@@ -13,8 +13,6 @@ from functools import partial
 from typing import Any
 
 from nomadpy.agent import task_env
-from nomadpy.agent._fencing.base import StartGate
-from nomadpy.agent.drivers._cleanup import MountsVolumes, PurgesTasks
 from nomadpy.agent.drivers.base import (
     ChecksHealth,
     DriverError,
@@ -29,19 +27,21 @@ from nomadpy.agent.drivers.base import (
     TaskNotFoundError,
     UsesCgroups,
 )
+from nomadpy.agent.drivers.cleanup import MountsVolumes, PurgesTasks
+from nomadpy.agent.fencing.base import StartGate
 from nomadpy.agent.hooks.base import HookedAlloc, HookedTask, SetupError
 from nomadpy.agent.hooks.executor import HookWalk
 from nomadpy.agent.runner import events, restarts
 from nomadpy.agent.runner import task_messages as messages
-from nomadpy.agent.runner._task_removal import abort_start, purge_task, remove_task
 from nomadpy.agent.runner.context import RunnerContext
 from nomadpy.agent.runner.observers import TaskChange
 from nomadpy.agent.runner.task_machine import LIVE, Phase, TaskMachine, TaskRecord, TaskSpec
+from nomadpy.agent.runner.task_removal import abort_start, purge_task, remove_task
 from nomadpy.agent.runner.task_setup import TaskSetup
 from nomadpy.agent.services.certificates import CredentialsError
 from nomadpy.models.allocations import interruptions
-from nomadpy.models.allocations._health_events import repeats_image_result
 from nomadpy.models.allocations.allocation import Allocation, TaskState
+from nomadpy.models.allocations.health_events import repeats_image_result
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.jobs.task_blocks import RestartPolicy
 from nomadpy.models.nodes.stats import TaskResourceUsage

@@ -16,10 +16,10 @@ import msgspec
 from nomadpy.agent import task_env
 from nomadpy.agent.drivers.base import BuiltInHealth
 from nomadpy.agent.hooks.base import HookedAlloc, HookedTask
-from nomadpy.agent.services._image_checks import image_outcome, image_spec, uses_image_checks
 from nomadpy.agent.services.addresses import AddressError, Place
 from nomadpy.agent.services.check_rules import CheckSpec, Outcome, Record, consul_state, spec_of
 from nomadpy.agent.services.checks import Check, Checks
+from nomadpy.agent.services.image_checks import image_outcome, image_spec, uses_image_checks
 from nomadpy.agent.services.mirror import MirroredService, ServiceMirror
 from nomadpy.agent.services.probes import RunScript
 from nomadpy.agent.services.registrations import (
@@ -348,7 +348,7 @@ class AllocServices:
 
     async def _describe_listeners(self, check: Check) -> str:
         """Return "" unless the sockets of every task that may serve the check are known."""
-        from nomadpy.agent.services._listeners import describe_listeners, listeners_of
+        from nomadpy.agent.services.listeners import describe_listeners, listeners_of
 
         # Any task in the group's network may serve it, including a sidecar.
         named = None if check.place.inside else self._tasks.get(check.spec.task)

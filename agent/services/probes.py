@@ -24,7 +24,7 @@ from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.agent.services.check_rules import CheckSpec, Outcome, Status
 from nomadpy.agent.urls import request_url
 from nomadpy.pki.pem import verifying_context
-from nomadpy.runtime._error_text import without_errno
+from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.errors import NomadError
 
 MAX_OUTPUT = 1024

@@ -22,10 +22,10 @@ from nomadpy.agent.task_logs.sources import Source, Stream, streams_of
 from nomadpy.agent.task_logs.store import FileEnds, LogStore
 from nomadpy.models.calls.job_logs import LogPosition
 from nomadpy.runtime import logs
-from nomadpy.runtime._error_text import without_errno
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.error_text import without_errno
 
 log = logs.get(__name__)
 

@@ -17,12 +17,11 @@ from pathlib import Path
 
 import msgspec
 
-from nomadpy.agent.alloc_dir._host_layout import create_traversable
+from nomadpy.agent.alloc_dir.host_layout import create_traversable
 from nomadpy.agent.alloc_dir.private_paths import is_within
 from nomadpy.agent.endpoints import Registry
 from nomadpy.agent.state.local_state import LocalState, VolumeRecord
-from nomadpy.agent.volumes._copies import VolumeCopies
-from nomadpy.agent.volumes._usage import VolumeMeter, declared_size
+from nomadpy.agent.volumes.copies import VolumeCopies
 from nomadpy.agent.volumes.host_volume_plugins import (
     MKDIR,
     Made,
@@ -32,6 +31,7 @@ from nomadpy.agent.volumes.host_volume_plugins import (
     leftovers,
     remove_leftovers,
 )
+from nomadpy.agent.volumes.usage import VolumeMeter, declared_size
 from nomadpy.models.calls import (
     ClientHostVolumeCreateReply,
     ClientHostVolumeCreateRequest,
@@ -41,7 +41,7 @@ from nomadpy.models.calls import (
     Empty,
 )
 from nomadpy.models.calls.volume_backups import VolumeCopyRequest
-from nomadpy.models.nodes import _volume_usage
+from nomadpy.models.nodes import volume_usage
 from nomadpy.models.nodes.node import HostVolumeInfo
 from nomadpy.models.nodes.volume_backup import UNAVAILABLE_ATTRIBUTE
 from nomadpy.models.nodes.volume_names import can_share_name, volume_keys
@@ -162,11 +162,11 @@ class HostVolumes:
         }
         for record in self._ready_records():
             if used_mb := self.meter.reported.get(record.id):
-                attributes[_volume_usage.USED_MB_ATTRIBUTE.format(record.id)] = str(used_mb)
+                attributes[volume_usage.USED_MB_ATTRIBUTE.format(record.id)] = str(used_mb)
             if self._enforce_sizes and declared_size(record):
                 has_quota = record.id in self._has_project_quota
-                attributes[_volume_usage.ENFORCEMENT_ATTRIBUTE.format(record.id)] = (
-                    _volume_usage.PROJECT_QUOTA if has_quota else _volume_usage.PRESSURE
+                attributes[volume_usage.ENFORCEMENT_ATTRIBUTE.format(record.id)] = (
+                    volume_usage.PROJECT_QUOTA if has_quota else volume_usage.PRESSURE
                 )
         if unavailable := sorted(self._records.keys() - self._ready):
             attributes[UNAVAILABLE_ATTRIBUTE] = " ".join(unavailable)
@@ -468,7 +468,7 @@ class HostVolumes:
         """Update a volume's project quota. If that fails, the volume stays usable and is reported as having none."""
         if record.plugin_id != MKDIR:
             return
-        from nomadpy.agent.volumes._project_quota import set_limit
+        from nomadpy.agent.volumes.project_quota import set_limit
 
         limit_bytes = limit_bytes if self._enforce_sizes else 0
         try:

@@ -11,9 +11,9 @@ from typing import NoReturn
 
 from jepsen_style.fixtures.registry import all_missing
 from jepsen_style.mutations import MUTATIONS
-from jepsen_style.nemesis._pairs import FIRST_PAIRS, PAIRS
-from jepsen_style.nemesis._procedures import PROCEDURES
 from jepsen_style.nemesis.combined import COMBINED
+from jepsen_style.nemesis.pairs import FIRST_PAIRS, PAIRS
+from jepsen_style.nemesis.procedures import PROCEDURES
 from jepsen_style.nemesis.registry import NEMESES
 from jepsen_style.workload.registry import WORKLOADS
 

@@ -17,10 +17,10 @@ import msgspec
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
-from nomadpy.agent._fencing import host as watchdog_host
 from nomadpy.agent.alloc_dir.task_dir import HostDirectories
 from nomadpy.agent.drivers.base import Driver, Started, TaskConfig, TaskHandle, TaskNotFoundError
 from nomadpy.agent.drivers.isolation import cgroups
+from nomadpy.agent.fencing import host as watchdog_host
 from nomadpy.agent.network.alloc_networks import AllocNetworks, Record
 from nomadpy.agent.network.firewall import Firewall
 from nomadpy.agent.network.plugins import Plugins

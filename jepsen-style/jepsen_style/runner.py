@@ -18,9 +18,9 @@ from jepsen_style.fixtures.lab_hosts import LabHosts
 from jepsen_style.fixtures.managed_cluster import ManagedCa, ManagedCluster
 from jepsen_style.fixtures.postgres import MMDEBSTRAP, base_image_archive
 from jepsen_style.fixtures.registry import AGENTS, fixtures_for, missing
-from jepsen_style.nemesis._pairs import FIRST_PAIRS, PAIRS
 from jepsen_style.nemesis.base import Nemesis
 from jepsen_style.nemesis.combined import Strikes
+from jepsen_style.nemesis.pairs import FIRST_PAIRS, PAIRS
 from jepsen_style.nemesis.registry import NEMESES, family_of
 from jepsen_style.undo import UndoList
 from jepsen_style.workload.on_agents import OnAgents

@@ -7,7 +7,6 @@ from collections.abc import Awaitable, Callable, Iterable
 from aiohttp import web
 
 from nomadpy.api import ui
-from nomadpy.api._web_operations import WebOperations
 from nomadpy.api.context import AnyRoute, Api, ApiConfig, Around
 from nomadpy.api.cross_site import CORS_HEADERS, pages_may_use
 from nomadpy.api.dispatch import ENTRY_KEY, Entry
@@ -15,14 +14,14 @@ from nomadpy.api.local import LocalNode
 from nomadpy.api.messages import Request, UntypedResponse
 from nomadpy.api.process_metrics import process_gauges
 from nomadpy.api.routes import (
-    _alerts,
-    _cluster_settings,
     acl,
     agent,
     agent_control,
+    alerts,
     allocations,
     client,
     cluster_network,
+    cluster_settings,
     csi,
     deployments,
     evaluations,
@@ -57,6 +56,7 @@ from nomadpy.api.routes import (
     web_certificates,
 )
 from nomadpy.api.routing import ANY_PATH
+from nomadpy.api.web_operations import WebOperations
 from nomadpy.rpc.acl_guard import Guard
 from nomadpy.rpc.caller import Caller
 
@@ -91,8 +91,8 @@ _MODULES = (
     usage,
     kv,
     images,
-    _alerts,
-    _cluster_settings,
+    alerts,
+    cluster_settings,
     web_certificates,
     variables,
     volumes,

@@ -25,8 +25,8 @@ from nomadpy.api.request import IDEMPOTENCY
 from nomadpy.api.response import compressed
 from nomadpy.api.routing import Found, Router
 from nomadpy.runtime import logs
-from nomadpy.runtime._response_budget import LARGE_BYTES, RESPONSES
 from nomadpy.runtime.errors import ERROR_HEADER, DefiniteError, NomadError
+from nomadpy.runtime.response_budget import LARGE_BYTES, RESPONSES
 
 log = logs.get(__name__)
 

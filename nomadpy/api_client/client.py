@@ -24,8 +24,8 @@ from nomadpy.api_client.progress import Kind, Listener, ProgressEvent, log_event
 if TYPE_CHECKING:
     import ssl
 
-    from nomadpy.api_client._ssh_tunnel import Tunnel
     from nomadpy.api_client.failover import Failover
+    from nomadpy.api_client.ssh_tunnel import Tunnel
 
 ANSWER_S = 330.0  # the longest blocking query plus jitter
 _DEAD_HOST_S = 12
@@ -321,7 +321,7 @@ class Client:
                 host, port, timeout_s, self._tls_context(route), route.server_name or host
             )
         if route.ssh:
-            from nomadpy.api_client._ssh_tunnel import Tunnel
+            from nomadpy.api_client.ssh_tunnel import Tunnel
 
             connection.open_tunnel = lambda: Tunnel(route.ssh, route.ssh_options, host, port)
         return connection

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-from nomadpy.api_client._config_directory import config_directory
+from nomadpy.api_client.config_directory import config_directory
 from nomadpy.api_client.connection_settings import Settings
 from nomadpy.api_client.errors import CliError
 

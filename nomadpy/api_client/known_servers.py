@@ -13,7 +13,7 @@ import re
 import socket
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
-from nomadpy.api_client._config_directory import config_directory
+from nomadpy.api_client.config_directory import config_directory
 
 if TYPE_CHECKING:
     import ssl

@@ -91,7 +91,7 @@ def _dispatch(line: list[str]) -> int:
     if len(words) == len(group.split()):
         say(overview(group))
         return 0 if line else 127
-    from nomadpy.cli.core._unknown_command import unknown_command
+    from nomadpy.cli.core.unknown_command import unknown_command
 
     raise CliError(unknown_command(group, words[len(group.split())]), status=127)
 

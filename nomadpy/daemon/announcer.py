@@ -22,7 +22,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import doubled
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import ConfigError
-from nomadpy.runtime.event_loop._ticks import next_tick
+from nomadpy.runtime.event_loop.ticks import next_tick
 
 if TYPE_CHECKING:
     from nomadpy.daemon.setup.server_process import ServerProcess

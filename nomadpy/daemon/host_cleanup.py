@@ -11,10 +11,9 @@ import socket
 from collections.abc import Callable
 from pathlib import Path
 
-from nomadpy.agent._orphans.sweep import OrphanSweep
 from nomadpy.agent.alloc_dir import mounts
-from nomadpy.agent.alloc_dir._mount_table import MountTable
 from nomadpy.agent.alloc_dir.mount_stage import release_stages
+from nomadpy.agent.alloc_dir.mount_table import MountTable
 from nomadpy.agent.alloc_dir.task_dir import HostDirectories
 from nomadpy.agent.drivers import shutdown
 from nomadpy.agent.drivers.isolation import cgroups
@@ -23,12 +22,13 @@ from nomadpy.agent.drivers.supervisor import process
 from nomadpy.agent.drivers.supervisor.client import SupervisorClient, SupervisorGoneError
 from nomadpy.agent.drivers.supervisor.fork_client import ForkServer
 from nomadpy.agent.host_firewall.ruleset import remove_exceptions
-from nomadpy.agent.ingress._keepalived import Keepalived
 from nomadpy.agent.ingress.haproxy import Haproxy
+from nomadpy.agent.ingress.keepalived import Keepalived
 from nomadpy.agent.network.alloc_networks import AllocNetworks
 from nomadpy.agent.network.firewall import VARIANTS, Firewall
 from nomadpy.agent.network.plugins import Plugins, search_path
 from nomadpy.agent.network.settings import NetworkSettings
+from nomadpy.agent.orphans.sweep import OrphanSweep
 from nomadpy.agent.overlay import kernel
 from nomadpy.agent.overlay.membership import STATE_DIR_NAME
 from nomadpy.agent.perimeter.guard import STATE_FILE as PERIMETER_FILE

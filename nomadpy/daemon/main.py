@@ -20,8 +20,8 @@ from nomadpy.daemon.announcer import Announcer
 from nomadpy.daemon.diagnostics.log_file import open_log_file
 from nomadpy.daemon.process import Node, describe, discard_temporary, import_roles, serve
 from nomadpy.runtime import logs
-from nomadpy.runtime._error_text import without_errno
 from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.errors import DefiniteError
 from nomadpy.runtime.event_loop.fair_selector import new_loop
 from nomadpy.runtime.event_loop.timeouts import repair_timeouts
@@ -54,7 +54,7 @@ def main(flags: Mapping[str, Any], build: Callable[[Config], Node] = Node) -> in
         _warn_of_missing_safeguards(config)
         if config.client.enabled:
             with without_collections():
-                from nomadpy.daemon.setup._network_probe import start_probe
+                from nomadpy.daemon.setup.network_probe import start_probe
 
             start_probe(config)
         import_roles(server=config.server.enabled, client=config.client.enabled)

@@ -31,7 +31,7 @@ from nomadpy.config.validation import check_tls
 from nomadpy.daemon import settings
 from nomadpy.daemon.certificates.agent_tls import AgentTls
 from nomadpy.daemon.certificates.expiry_report import report_expiry
-from nomadpy.daemon.diagnostics._alerts import HostChecks, WorkerSender
+from nomadpy.daemon.diagnostics.alerts import HostChecks, WorkerSender
 from nomadpy.daemon.diagnostics.debug_endpoints import Inspection
 from nomadpy.daemon.diagnostics.doctor_endpoint import DoctorEndpoint, agent_checks
 from nomadpy.daemon.diagnostics.log_export import LogExporter
@@ -60,7 +60,7 @@ from nomadpy.pki.tls import https_server_context, renew_https
 from nomadpy.raft.storage.file_operations import RealFiles
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.dispatch import Dispatcher
-from nomadpy.rpc.methods._alerts import CHECK_NODE, CHECK_SERVER
+from nomadpy.rpc.methods.alerts import CHECK_NODE, CHECK_SERVER
 from nomadpy.rpc.methods.network_policy import NODE_PORTS, SERVER_PORTS
 from nomadpy.rpc.pool import Pool
 from nomadpy.rpc.revocation_gate import GatedNetwork
@@ -74,10 +74,10 @@ from nomadpy.runtime.gc_tuning import collect_steadily, without_collections
 from nomadpy.runtime.metrics import Registry
 
 if TYPE_CHECKING:
-    from nomadpy.daemon.setup._vault_listeners import TaskVaultListeners
     from nomadpy.daemon.setup.client_setup import ClientParts
     from nomadpy.daemon.setup.consul_api import BuiltinConsul
     from nomadpy.daemon.setup.server_process import ServerProcess
+    from nomadpy.daemon.setup.vault_listeners import TaskVaultListeners
 
 log = logs.get(__name__)
 
@@ -225,7 +225,7 @@ class Node:
         return client
 
     def _vault_listeners(self, client: ClientParts) -> TaskVaultListeners:
-        from nomadpy.daemon.setup._vault_listeners import TaskVaultListeners
+        from nomadpy.daemon.setup.vault_listeners import TaskVaultListeners
 
         if self._vault is None:
             self._vault = TaskVaultListeners(

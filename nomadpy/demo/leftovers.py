@@ -11,7 +11,7 @@ import subprocess
 from collections.abc import Collection
 from pathlib import Path
 
-from nomadpy.agent.alloc_dir._mount_table import MountTable
+from nomadpy.agent.alloc_dir.mount_table import MountTable
 from nomadpy.agent.drivers.isolation.cgroups import DEFAULT_PARENT
 from nomadpy.agent.drivers.supervisor.process import remove_cgroups
 from nomadpy.agent.network.alloc_networks import AllocNetworks

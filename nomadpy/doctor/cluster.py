@@ -12,7 +12,7 @@ import msgspec
 
 from nomadpy.doctor import exposure
 from nomadpy.doctor.findings import NO_BACKUPS, Finding
-from nomadpy.models.cluster._alerts import MAX_CLOCK_SKEW_S
+from nomadpy.models.cluster.alerts import MAX_CLOCK_SKEW_S
 from nomadpy.models.network.exposure import Exposure
 from nomadpy.models.network.overlay import NO_TUNNEL
 

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import sys
 
-from nomadpy.agent.alloc_dir._host_layout import is_noexec, noexec_fix
+from nomadpy.agent.alloc_dir.host_layout import is_noexec, noexec_fix
 from nomadpy.config.interfaces import HostNetwork
 from nomadpy.config.model import Config
-from nomadpy.doctor import _disks, firewall, network, runtimes
+from nomadpy.doctor import disks, firewall, network, runtimes
 from nomadpy.doctor.findings import Finding
 from nomadpy.runtime import libc
 from nomadpy.runtime.python_versions import SUPPORTED
 
-MIN_FREE_BYTES = _disks.MIN_FREE_BYTES
-LOW_FREE_BYTES = _disks.LOW_FREE_BYTES
-check_disk = _disks.check_disk
+MIN_FREE_BYTES = disks.MIN_FREE_BYTES
+LOW_FREE_BYTES = disks.LOW_FREE_BYTES
+check_disk = disks.check_disk
 _TIME_ERROR = 5
 """What adjtimex(2) returns while no time daemon disciplines the clock."""
 
@@ -64,4 +64,4 @@ def check_clock(state: int) -> Finding:
 
 def check_disks(config: Config) -> list[Finding]:
     """Check each file system that holds the agent's data."""
-    return [disk.finding for disk in _disks.measure_disks(config)]
+    return [disk.finding for disk in disks.measure_disks(config)]

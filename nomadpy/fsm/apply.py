@@ -54,7 +54,7 @@ from nomadpy.state.schema import (
     REGION_SERVERS,
     RESTORED,
 )
-from nomadpy.state.tables import _leases, _restored_locks, _unchecked_plugins, node_subnets, trust
+from nomadpy.state.tables import leases, node_subnets, restored_locks, trust, unchecked_plugins
 from nomadpy.state.tables.csi import restored_tables as restored_attachments
 
 log = logs.get(__name__)
@@ -223,7 +223,7 @@ class StateMachine:
         if before.log_format() < 2:
             indexes[RESTORED] = before.table_index(RESTORED)
         restored = Snapshot(index, _restored_tables(before, snapshot), indexes)
-        self.store.replace(_restored_locks.keep_holders(before, restored), type(command).__name__)
+        self.store.replace(restored_locks.keep_holders(before, restored), type(command).__name__)
         return Applied(index=index)
 
     def _checkpoint(self, index: int, _: commands.Checkpoint) -> Applied:
@@ -252,8 +252,8 @@ def _restored_tables(before: Snapshot, restored: Snapshot) -> dict[str, Table[An
         for spec in (NODE_AUTHORITY, JOIN_TOKENS, REGION_SERVERS)
     }
     kept |= node_subnets.restored_tables(before, restored)
-    kept |= _unchecked_plugins.restored_tables(before, restored)
-    kept |= _leases.restored_tables(before, restored)
+    kept |= unchecked_plugins.restored_tables(before, restored)
+    kept |= leases.restored_tables(before, restored)
     kept |= restored_attachments(before, restored)
     return {**_keep_log_format(before, restored), **kept, **trust.restored_tables(before, restored)}
 

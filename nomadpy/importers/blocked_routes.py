@@ -8,7 +8,7 @@ from typing import NamedTuple
 from nomadpy.importers.model import Endpoint, Ingress
 from nomadpy.importers.source import Field
 from nomadpy.models.network import ingress
-from nomadpy.models.network._middleware import REFUSE_ALL
+from nomadpy.models.network.middleware import REFUSE_ALL
 from nomadpy.server.ingress.blocked import BlockedPrefix, ServedPrefixes, on_hosts
 
 

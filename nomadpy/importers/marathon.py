@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from nomadpy.importers import mesos
-from nomadpy.importers._check_delay import capped_delay_s
+from nomadpy.importers.check_delay import capped_delay_s
 from nomadpy.importers.docker import SHELL, grace_period, privileged
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.model import (

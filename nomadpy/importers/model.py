@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 
 from nomadpy.importers.source import Field
-from nomadpy.models.network._middleware import REFUSE_ALL, Middleware
 from nomadpy.models.network.addresses import destination_of
+from nomadpy.models.network.middleware import REFUSE_ALL, Middleware
 
 MARK = "\0"
 """Delimits a reference. Inputs never contain this character."""

@@ -35,7 +35,7 @@ def read_job(path: str, variables: Variables | None, warn: Callable[[str], None]
 def add_locations(text: str, path: str, submission: dict[str, Any]) -> str:
     """Add the file name and line number to each item in a list of warnings or errors."""
     from nomadpy.local.job_lines import JobLines
-    from nomadpy.runtime._error_text import flatten_errors
+    from nomadpy.runtime.error_text import flatten_errors
 
     text = flatten_errors(text, keep_bullets=True)
     name = "standard input" if path == "-" else path

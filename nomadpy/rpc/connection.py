@@ -38,7 +38,6 @@ from nomadpy.rpc.method import Method, Q, R, StreamMethod
 from nomadpy.rpc.network import ByteStream
 from nomadpy.rpc.streams import Inbox, stream_is_over
 from nomadpy.runtime import logs
-from nomadpy.runtime._response_budget import LARGE_BYTES, RESPONSES
 from nomadpy.runtime.errors import (
     ConnectionLostError,
     DeadlineError,
@@ -47,6 +46,7 @@ from nomadpy.runtime.errors import (
     UnreachableError,
     UnsupportedError,
 )
+from nomadpy.runtime.response_budget import LARGE_BYTES, RESPONSES
 
 log = logs.get(__name__)
 

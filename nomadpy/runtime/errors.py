@@ -24,7 +24,7 @@ class NomadError(Exception):
 
     def __init__(self, message: str, *, status: int | None = None, **details: Any) -> None:
         if "[Errno " in message:
-            from nomadpy.runtime._error_text import without_errno
+            from nomadpy.runtime.error_text import without_errno
 
             message = without_errno(message)
         super().__init__(message)

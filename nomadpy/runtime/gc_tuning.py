@@ -24,7 +24,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 
 from nomadpy.runtime.clock import Clock
-from nomadpy.runtime.event_loop._idleness import WINDOW_S, Idleness
+from nomadpy.runtime.event_loop.idleness import WINDOW_S, Idleness
 
 NEW_OBJECTS = 5_000
 """The allocation count that triggers a collection. With Python's default of 700, it runs constantly

@@ -16,10 +16,10 @@ from nomadpy.models import replies
 from nomadpy.models.access.variable import Variable, VariableMetadata
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.event import Event
-from nomadpy.models.jobs._stack_meta import STACK_KEY
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import Job, JobListStub
 from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.nodes.node import NodeListStub
 from nomadpy.runtime.errors import ConflictError, NotFoundError, ValidationError
 from nomadpy.sdk import _lock, _storage, _streams, _task_output, _waiting

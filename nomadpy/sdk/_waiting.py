@@ -105,7 +105,7 @@ def _submitted_version(transport: Transport, change: Submission, current: Job) -
     """Return `current` if the job has at most been scaled since the change, or else the submitted version."""
     if current.job_modify_index <= change.index:
         return current
-    from nomadpy.jobspec._releases import copies_of
+    from nomadpy.jobspec.releases import copies_of
 
     versions = (
         transport.read(JobVersionsResponse, f"{job_path(current.id)}/versions").versions or []

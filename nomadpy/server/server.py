@@ -28,16 +28,13 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.metrics import Registry
-from nomadpy.server._alerts.endpoints import AlertEndpoints
-from nomadpy.server._alerts.monitor import AlertMonitor
-from nomadpy.server._alerts.notifier import Notifier
-from nomadpy.server._cluster_settings.endpoints import SettingsEndpoints
-from nomadpy.server._cluster_settings.store import SettingsRekey
-from nomadpy.server._previews.expiry import PreviewExpiry
 from nomadpy.server.access_control.identify import Access
 from nomadpy.server.access_control.policies import Policies
 from nomadpy.server.access_control.roles import Roles
 from nomadpy.server.access_control.tokens import Tokens
+from nomadpy.server.alerts.endpoints import AlertEndpoints
+from nomadpy.server.alerts.monitor import AlertMonitor
+from nomadpy.server.alerts.notifier import Notifier
 from nomadpy.server.allocations.endpoints import Allocs
 from nomadpy.server.allocations.reports import AllocReports
 from nomadpy.server.allocations.task_schedules import TaskSchedules
@@ -50,6 +47,8 @@ from nomadpy.server.catalog.dns_names import ConsulDnsNames
 from nomadpy.server.catalog.probes import CatalogProbes
 from nomadpy.server.catalog.reads import CatalogReads
 from nomadpy.server.catalog.writes import CatalogWrites
+from nomadpy.server.cluster_settings.endpoints import SettingsEndpoints
+from nomadpy.server.cluster_settings.store import SettingsRekey
 from nomadpy.server.core import Core, Replication
 from nomadpy.server.csi.attacher import Attacher
 from nomadpy.server.csi.claims import Claims
@@ -115,6 +114,7 @@ from nomadpy.server.peers.members import Members
 from nomadpy.server.peers.quorum import Quorum
 from nomadpy.server.peers.state_check import StateCheck
 from nomadpy.server.peers.upgrade_timer import UpgradeTimer
+from nomadpy.server.previews.expiry import PreviewExpiry
 from nomadpy.server.reads.query import Queries
 from nomadpy.server.regions.federation import Federation
 from nomadpy.server.scheduling.explain import Explain
@@ -135,7 +135,7 @@ from nomadpy.server.trust.revocation import Revocations
 from nomadpy.server.trust.rotation import CaRotation
 from nomadpy.server.usage.endpoints import Usage
 from nomadpy.server.variables.endpoints import Variables
-from nomadpy.server.volume_operations._copies import VolumeCopyEndpoints, VolumeReconciler
+from nomadpy.server.volume_operations.copies import VolumeCopyEndpoints, VolumeReconciler
 from nomadpy.server.volume_operations.endpoints import VolumeOperationEndpoints
 from nomadpy.server.volume_operations.repository_locks import RepositoryLocks
 from nomadpy.server.volume_operations.runner import VolumeOperations

@@ -16,7 +16,7 @@ import msgspec
 
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import SystemClock
-from nomadpy.simulator.csi._fencing import run_fencing_seed
+from nomadpy.simulator.csi.fencing import run_fencing_seed
 from nomadpy.simulator.csi.scenario import run_csi_seed
 from nomadpy.simulator.loop import START_NS
 from nomadpy.simulator.scenario import Verdict, run_seed

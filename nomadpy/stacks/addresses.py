@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError
-from nomadpy.models.network._middleware import REFUSE_ALL
+from nomadpy.models.network.middleware import REFUSE_ALL
 from nomadpy.stacks.requests import Row, readable
 
 if TYPE_CHECKING:

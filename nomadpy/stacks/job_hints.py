@@ -5,7 +5,7 @@ from __future__ import annotations
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import proposed
-from nomadpy.models.jobs._stack_meta import STACK_KEY
+from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.runtime.printable import one_line
 
 

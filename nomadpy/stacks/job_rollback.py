@@ -9,8 +9,8 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
 from nomadpy.jobspec.diff_text import diff_lines
-from nomadpy.models.jobs._stack_meta import STACK_KEY
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.replies import JobRollbackPlan
 from nomadpy.runtime.printable import each_line
 from nomadpy.stacks.job_hints import warn_of_split_stack

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.views import view, views
-from nomadpy.models.jobs._stack_meta import STACK_KEY
 from nomadpy.models.jobs.job import Job, JobListStub, TaskGroup
+from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.jobs.task import Task
 from nomadpy.stacks.requests import Row
 

@@ -11,7 +11,7 @@ from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.model import slug
 from nomadpy.local.application import is_compose
-from nomadpy.models.jobs._preview import EXPIRES, MARKER_PREFIX, preview_name
+from nomadpy.models.jobs.preview import EXPIRES, MARKER_PREFIX, preview_name
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import NomadError
 from nomadpy.stacks.apply import remove

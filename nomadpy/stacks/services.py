@@ -19,8 +19,8 @@ from nomadpy.models.jobs.job import Job, JobListStub, TaskGroup
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.printable import one_line
-from nomadpy.stacks._one_off import Overrides, Service, exclusive_mounts, one_off_job
 from nomadpy.stacks.jobs import job_tasks, listed_jobs
+from nomadpy.stacks.one_off import Overrides, Service, exclusive_mounts, one_off_job
 from nomadpy.stacks.requests import Row, find, tasks_of
 from nomadpy.stacks.rollout import watch_job
 from nomadpy.stacks.status import require_jobs

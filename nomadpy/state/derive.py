@@ -24,7 +24,7 @@ from nomadpy.state.engine.changes import Change
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.kv import sessions
 from nomadpy.state.schema import JobKey
-from nomadpy.state.tables import _suspicion, alloc_endpoints, child_queue, framework_tasks, services
+from nomadpy.state.tables import alloc_endpoints, child_queue, framework_tasks, services, suspicion
 
 _BINS = {
     "pending": "starting",
@@ -47,7 +47,7 @@ def settle(tx: Transaction) -> None:
         return
     allocs = [c for c in changes if c.table == "allocs"]
     finished = services.follow(tx, changes)
-    catalog_upkeep.follow(tx, changes + _suspicion.follow(tx, changes, finished), finished)
+    catalog_upkeep.follow(tx, changes + suspicion.follow(tx, changes, finished), finished)
     alloc_endpoints.follow(tx)
     framework_tasks.follow(tx, allocs)
     sessions.follow(tx, changes)

@@ -17,14 +17,14 @@ from nomadpy.models.access.job_policy import SentinelPolicy
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.access.variable import StoredVariable
-from nomadpy.models.allocations._lease import Lease
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.lease import Lease
 from nomadpy.models.allocations.template_inputs import deploys_inputs
 from nomadpy.models.allocations.terminal_status import server_terminal, terminal
 from nomadpy.models.autoscaling.pool_scaling import PoolScaling
 from nomadpy.models.autoscaling.recommendation import Recommendation, Target, Usage, sizing_policies
 from nomadpy.models.autoscaling.scaling import ScalingEvent
-from nomadpy.models.cluster._alerts import (
+from nomadpy.models.cluster.alerts import (
     Alert,
     AlertSilence,
     Notice,
@@ -32,10 +32,10 @@ from nomadpy.models.cluster._alerts import (
     ScopedName,
     StoredChannel,
 )
-from nomadpy.models.cluster._settings import StoredSetting
 from nomadpy.models.cluster.joining import JoinToken
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.cluster.regions import RegionServer, RowKey
+from nomadpy.models.cluster.settings import StoredSetting
 from nomadpy.models.cluster.trust import AgentCertificate, Revocation, TrustState
 from nomadpy.models.consul.catalog import NameClaim, NodeEntry, Share, StoredDetails
 from nomadpy.models.consul.kv import StoredEntry, Tombstone, stored_bytes

@@ -15,7 +15,7 @@ from nomadpy.api_client.roles import ROLE_POLICIES, ensure_policy
 from nomadpy.models.jobs.job import Job
 from nomadpy.stacks.requests import Row
 from nomadpy.ui_worker.variable_users import variable_users
-from nomadpy.workers._web_operations import OperationRequest
+from nomadpy.workers.web_operations import OperationRequest
 
 
 def _stack(client: Client, request: OperationRequest) -> Row:
@@ -75,7 +75,7 @@ def _job_rollback_plan(client: Client, request: OperationRequest) -> Row:
 
 
 def _job_releases(client: Client, request: OperationRequest) -> Row:
-    from nomadpy.jobspec._releases import releases
+    from nomadpy.jobspec.releases import releases
 
     response = client.get(f"/v1/job/{escaped(request.subject)}/versions")
     grouped = releases(msgspec.convert(response["Versions"], list[Job]))
@@ -90,8 +90,8 @@ def _job_urls(client: Client, request: OperationRequest) -> Row:
 
 
 def _database(client: Client, request: OperationRequest) -> Row:
-    from nomadpy._postgres.record import load
-    from nomadpy._postgres.status import read_status
+    from nomadpy.postgres.record import load
+    from nomadpy.postgres.status import read_status
 
     if (database := load(client, request.subject)) is None:
         raise ApiError(404, f'Database "{request.subject}" not found', "reading the database")

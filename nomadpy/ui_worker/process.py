@@ -1,4 +1,4 @@
-"""The worker process behind /ui/api (api/_web_operations.py)."""
+"""The worker process behind /ui/api (api/web_operations.py)."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.progress import ProgressEvent
 from nomadpy.runtime.printable import printable
 from nomadpy.ui_worker.operations import OPERATIONS
-from nomadpy.workers._web_operations import OperationRequest, OperationResult
 from nomadpy.workers.serving import serve
+from nomadpy.workers.web_operations import OperationRequest, OperationResult
 
 
 class _BrowserClient(Client):

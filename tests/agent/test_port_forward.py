@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from nomadpy.agent._port_forward import Target, serve, target_of
+from nomadpy.agent.port_forward import Target, serve, target_of
 from nomadpy.agent.services.addresses import Place
 from nomadpy.models.allocations.allocation import AllocNetworkStatus
 from nomadpy.models.jobs.resources import PortMapping

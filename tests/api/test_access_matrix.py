@@ -21,7 +21,7 @@ from nomadpy.api.routes import jobs as job_routes
 from nomadpy.api.routing import Router
 from nomadpy.config.load import load_text
 from nomadpy.daemon.process import Node
-from nomadpy.models.jobs._stack_meta import STACK_KEY
+from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.rpc.acl_guard import LOOK_AGAIN_S
 from nomadpy.stacks.history import add_release
 from nomadpy.stacks.record import _ITEM, Record, _encode, record_path

@@ -49,3 +49,8 @@ def test_large_packages_are_grouped_by_subject(import_graph):
     packages = {name.rpartition(".")[0] for name in modules}
     sizes = Counter(name.rpartition(".")[0] for name in modules if name not in packages)
     assert {name for name, size in sizes.items() if size > MAX_MODULES} == FLAT_PACKAGES
+
+
+def test_modules_have_plain_names_outside_of_the_sdk_and_compat(import_graph):
+    marked = re.compile(r"nomadpy(?!\.sdk|\._compat).*\._[a-z]")
+    assert list(filter(marked.match, import_graph.modules)) == []

@@ -15,14 +15,14 @@ def test_only_the_entry_points_name_the_cli():
     found = files_matching(r"""nomadpy(\.| import )cli\b|["']\.*cli\.\w""", "nomadpy", "agent")
     # _compat lists the CLI's former names, and the bundle declares the `nomadpy` script.
     others = [name for name in found if not name.startswith(("nomadpy/cli/", "nomadpy/_compat/"))]
-    assert sorted(others) == ["nomadpy/__main__.py", "nomadpy/_provisioning/bundle.py"]
+    assert sorted(others) == ["nomadpy/__main__.py", "nomadpy/provisioning/bundle.py"]
 
 
 def test_the_libraries_never_print_or_prompt():
     terminal = r"\b(print|input|getpass)\(|sys\.std(out|err)|redirect_std"
     assert files_matching(terminal, "nomadpy/cli")
     found = files_matching(
-        terminal, "nomadpy/stacks", "nomadpy/_postgres", "nomadpy/local", "nomadpy/ui_worker"
+        terminal, "nomadpy/stacks", "nomadpy/postgres", "nomadpy/local", "nomadpy/ui_worker"
     )
     # The image's programs run in the database's container.
     assert [name for name in found if "/image/" not in name] == []

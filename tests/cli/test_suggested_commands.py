@@ -20,7 +20,7 @@ DESTROYS_DATA = re.compile(
 )
 REVIEWED = {
     ("agent/drivers/isolation/dynamic_users.py", "system gc"),
-    ("cli/commands/_variable_items.py", "var purge"),
+    ("cli/commands/variable_items.py", "var purge"),
     ("cli/commands/acl/policy.py", "acl role update"),
     ("cli/commands/cluster/init_steps.py", "volume recover"),
     ("stacks/private_values.py", "job stop"),
@@ -28,9 +28,9 @@ REVIEWED = {
     ("cli/commands/up.py", "volume delete"),
     ("stacks/seeding.py", "volume delete"),
     ("daemon/main.py", "node cleanup"),
-    ("doctor/_disks.py", "system gc"),
+    ("doctor/disks.py", "system gc"),
     ("scheduler/explain/obstacles.py", "volume claim delete"),
-    ("server/_cluster_settings/store.py", "cluster set"),
+    ("server/cluster_settings/store.py", "cluster set"),
     ("server/csi/decide.py", "volume detach"),
     ("server/csi/views.py", "volume delete"),
     ("server/csi/volumes.py", "volume delete"),

@@ -9,7 +9,7 @@ import json
 
 import pytest
 
-from nomadpy.models.cluster._alerts import KINDS
+from nomadpy.models.cluster.alerts import KINDS
 from tests.support.drill import alert_problems as problems
 from tests.support.waiting import wait_for_none
 

@@ -55,7 +55,7 @@ def task_pids(host):
 
 
 def watchdogs(host):
-    return host.attempt("pgrep -f '_fencing/[w]atchdog'").stdout.split()
+    return host.attempt("pgrep -f 'fencing/[w]atchdog'").stdout.split()
 
 
 def deploy(site):

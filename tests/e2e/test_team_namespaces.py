@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from nomadpy._postgres import job, record
+from nomadpy.postgres import job, record
 from tests.support.compose_site import App, compose_site, service
 from tests.support.lan_hosts import wait
 

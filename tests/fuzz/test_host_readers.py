@@ -15,13 +15,13 @@ import threading
 
 import pytest
 
-from nomadpy.agent._fencing import lease_file
+from nomadpy.agent.fencing import lease_file
 from nomadpy.agent.host_firewall import nftables
 from nomadpy.agent.host_firewall.access import Access
 from nomadpy.agent.overlay.host import OverlayError, routes, run
-from nomadpy.agent.services._listeners import listeners_of
+from nomadpy.agent.services.listeners import listeners_of
 from nomadpy.doctor.connectivity import _default_gateway
-from nomadpy.faults.chaos import _ledger
+from nomadpy.faults.chaos import ledger as chaos_ledger
 from tests.support.mutations import mutations
 from tests.support.network_namespaces import own_network
 
@@ -56,7 +56,7 @@ VERDICTS = [
 COMMENTS = [b"a", b"\\", b"\t{", "é".encode(), b"caf\xe9"]
 MOUNTS = r"""
 import os, random, subprocess, sys
-from nomadpy.agent.alloc_dir._mount_table import MountTable
+from nomadpy.agent.alloc_dir.mount_table import MountTable
 
 rng, points = random.Random(1), []
 for number in range(20):
@@ -159,15 +159,15 @@ def test_a_damaged_or_torn_lease_file_never_yields_another_deadline(tmp_path):
 
 
 def test_the_output_of_verify_is_read_in_full_or_rejected(monkeypatch):
-    ledger = _ledger.CommandLedger("", "", first_id=1, timeout_s=1, verify_timeout_s=1)
+    ledger = chaos_ledger.CommandLedger("", "", first_id=1, timeout_s=1, verify_timeout_s=1)
 
     def read(output):
-        monkeypatch.setattr(_ledger, "_run", lambda *_, **__: asyncio.sleep(0, output))
+        monkeypatch.setattr(chaos_ledger, "_run", lambda *_, **__: asyncio.sleep(0, output))
         return asyncio.run(ledger._read(quiet=True))
 
     sample = " 17\r\n\r\n18 \n17"
     assert read(sample.encode("utf-8-sig")) == [17, 18, 17]
     for text in mutations(sample):
         for encoding in ("utf-8-sig", "latin-1", "utf-16"):
-            with contextlib.suppress(_ledger._CommandError):
+            with contextlib.suppress(chaos_ledger._CommandError):
                 assert read(text.encode(encoding)) == [int(word) for word in text.split()]

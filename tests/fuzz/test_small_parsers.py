@@ -6,8 +6,6 @@ import json
 
 import pytest
 
-from nomadpy._postgres.changes import restore_time
-from nomadpy._provisioning.ssh import parse_destination
 from nomadpy.agent.artifact import s3_prefix
 from nomadpy.agent.drivers.podman import translation
 from nomadpy.agent.drivers.qemu import command_line
@@ -22,12 +20,12 @@ from nomadpy.agent.template.rendering import render
 from nomadpy.api_client import contexts
 from nomadpy.api_client.errors import CliError
 from nomadpy.backups import s3
-from nomadpy.cli.commands import _context_sharing
-from nomadpy.cli.commands.ingress._definitions import read_definitions
+from nomadpy.cli.commands import context_sharing
+from nomadpy.cli.commands.ingress.definitions import read_definitions
 from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.files.spec_values import size_in_bytes
 from nomadpy.cli.files.volume_spec import read_spec
-from nomadpy.config.integrations._cluster_settings import SETTINGS, value_errors
+from nomadpy.config.integrations.cluster_settings import SETTINGS, value_errors
 from nomadpy.jobspec.config_expressions import evaluated
 from nomadpy.jobspec.parsing.document import read_yaml
 from nomadpy.jobspec.template.check import check_template
@@ -39,6 +37,8 @@ from nomadpy.local.job_lines import JobLines
 from nomadpy.models.images import parse_reference
 from nomadpy.models.nodes.host_ports import port_range
 from nomadpy.pki.certificate_ids import parse_serial
+from nomadpy.postgres.changes import restore_time
+from nomadpy.provisioning.ssh import parse_destination
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.job_logs.filters import moment_ns
 from nomadpy.server.usage.parameters import history_window
@@ -79,8 +79,8 @@ def qemu_errors(text):
 
 
 def shared_context(text):
-    return _context_sharing._decode(
-        _context_sharing._PREFIX + base64.b64encode(text.encode()).decode()
+    return context_sharing._decode(
+        context_sharing._PREFIX + base64.b64encode(text.encode()).decode()
     )
 
 

@@ -12,7 +12,7 @@ import sys
 import zipfile
 from pathlib import Path
 
-from nomadpy._provisioning.bundle import Bundle
+from nomadpy.provisioning.bundle import Bundle
 from tests.host import jobs
 from tests.host.checks import submit, unit, until_served, until_status
 from tests.host.guest import Guest

@@ -7,7 +7,7 @@ from nomadpy.importers.docker_needs import CAPS, VOLUMES, needs_of
 from nomadpy.importers.report import condensed
 from nomadpy.importers.stack_storage import Deployed, StackStorage
 from nomadpy.importers.target import Cluster
-from nomadpy.models.jobs._preview import preview_name
+from nomadpy.models.jobs.preview import preview_name
 from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.stacks.cluster import unmet

@@ -5,11 +5,11 @@ from unittest import mock
 
 import pytest
 from jepsen_style.fixtures.managed_cluster import ManagedCluster
-from jepsen_style.nemesis._pairs import FIRST_PAIRS, PAIRS, Pair
-from jepsen_style.nemesis._procedures import Backup, Move
 from jepsen_style.nemesis.combined import Strikes
+from jepsen_style.nemesis.pairs import FIRST_PAIRS, PAIRS, Pair
+from jepsen_style.nemesis.procedures import Backup, Move
 from jepsen_style.runner import Options, steps_of
-from jepsen_style.workload._stack import StackLedger
+from jepsen_style.workload.stack import StackLedger
 
 from nomadpy.faults.schedule import Step
 

@@ -5,7 +5,7 @@ import subprocess
 import pytest
 from jepsen_style.fixtures.postgres import base_image_archive
 
-from nomadpy._postgres.job import IMAGE_CONTEXT
+from nomadpy.postgres.job import IMAGE_CONTEXT
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

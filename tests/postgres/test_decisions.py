@@ -9,12 +9,6 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from nomadpy._postgres import job, members, record, status, volumes
-from nomadpy._postgres.changes import Changes, restore_time, with_changes
-from nomadpy._postgres.image.member import backups, configuration, monitor, rebuild, seed
-from nomadpy._postgres.image.member.local import MemberError
-from nomadpy._postgres.lifecycle import plan_start
-from nomadpy._postgres.operations import plan_scale
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.views import view
 from nomadpy.cli.commands.postgres import _changes
@@ -22,6 +16,12 @@ from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import Options
 from nomadpy.local import hcl_job
 from nomadpy.models.allocations.allocation import Allocation, AllocationListStub
+from nomadpy.postgres import job, members, record, status, volumes
+from nomadpy.postgres.changes import Changes, restore_time, with_changes
+from nomadpy.postgres.image.member import backups, configuration, monitor, rebuild, seed
+from nomadpy.postgres.image.member.local import MemberError
+from nomadpy.postgres.lifecycle import plan_start
+from nomadpy.postgres.operations import plan_scale
 from nomadpy.server.drains.drain_order import _healthy_at_ns
 
 

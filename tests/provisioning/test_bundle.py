@@ -6,8 +6,8 @@ import subprocess
 import pytest
 from packaging.requirements import Requirement
 
-from nomadpy._provisioning.bundle import Bundle
 from nomadpy.api_client.errors import CliError
+from nomadpy.provisioning.bundle import Bundle
 from tests.support import locked_requirements
 from tests.support.locked_requirements import ROOT
 

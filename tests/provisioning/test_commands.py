@@ -11,10 +11,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nomadpy._provisioning.ssh import _OPTIONS, Session, parse_destination
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.commands.cluster._remote import remove
+from nomadpy.cli.commands.cluster.remote import remove
+from nomadpy.provisioning.ssh import _OPTIONS, Session, parse_destination
 from tests.support.cli.faking import fake_agent, run
 from tests.support.partners import debian_program
 
@@ -108,7 +108,7 @@ import sys
 for name in ("fcntl", "nomadpy.runtime.libc", "nomadpy.agent.agent", "nomadpy.daemon"):
     sys.modules[name] = None
 import nomadpy.cli.commands.cluster.commands, nomadpy.cli.commands.up
-from nomadpy.cli.commands.cluster._remote import remove, setup, upgrade
+from nomadpy.cli.commands.cluster.remote import remove, setup, upgrade
 """
     subprocess.run([sys.executable, "-c", script], check=True)
 

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from nomadpy._provisioning.host import agent, packages, switch, versions
-from nomadpy._provisioning.host.process import HostError
+from nomadpy.provisioning.host import agent, packages, switch, versions
+from nomadpy.provisioning.host.process import HostError
 
 
 @pytest.fixture

@@ -4,12 +4,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from nomadpy._provisioning import inventory
 from nomadpy.api_client import contexts
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.commands.cluster._remote.upgrade import upgrade_hosts
-from nomadpy.cli.core._ssh_options import ssh_arguments
+from nomadpy.cli.commands.cluster.remote.upgrade import upgrade_hosts
 from nomadpy.cli.core.flags import Options, UsageError
+from nomadpy.cli.core.ssh_options import ssh_arguments
+from nomadpy.provisioning import inventory
 
 
 def test_ssh_options_are_limited_in_number_and_length():

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nomadpy.jobspec.validation.error_list import format_errors, format_warnings, nested
-from nomadpy.runtime._error_text import flatten_errors, without_errno
+from nomadpy.runtime.error_text import flatten_errors, without_errno
 from nomadpy.runtime.errors import DefiniteError
 
 

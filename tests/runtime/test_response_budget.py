@@ -4,13 +4,13 @@ import contextlib
 
 import pytest
 
-from nomadpy.runtime import _response_budget
+from nomadpy.runtime import response_budget
 from nomadpy.runtime.errors import DefiniteError
 
 
 def test_equal_responses_count_once_and_only_busy_receivers_are_rejected(monkeypatch):
-    monkeypatch.setattr(_response_budget, "MAX_BYTES", 150)
-    hold = _response_budget.ResponseBudget().hold
+    monkeypatch.setattr(response_budget, "MAX_BYTES", 150)
+    hold = response_budget.ResponseBudget().hold
     with contextlib.ExitStack() as stack:
         copies = [stack.enter_context(hold(bytes(100), "slow")) for _ in range(300)]
         assert len(set(map(id, copies))) == 1

@@ -5,13 +5,13 @@ import pytest
 
 from nomadpy.config.integrations.acme import AcmeBlock
 from nomadpy.models import calls
-from nomadpy.models.cluster._settings import (
+from nomadpy.models.cluster.settings import (
     APPLIED_ATTRIBUTE,
     ClientSettingsRequest,
     ClusterSettingsChange,
     SettingsWrite,
 )
-from nomadpy.rpc.methods import _cluster_settings as methods
+from nomadpy.rpc.methods import cluster_settings as methods
 from nomadpy.rpc.methods import keyring
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NomadError
 from nomadpy.server.web_certificates import orders

@@ -4,9 +4,9 @@ import asyncio
 
 from nomadpy.cli.core.output import stamp
 from nomadpy.models.calls.variables import VariableApply
-from nomadpy.models.jobs._preview import MARKER_PREFIX, preview_name
+from nomadpy.models.jobs.preview import MARKER_PREFIX, preview_name
 from nomadpy.rpc.methods import variables
-from nomadpy.server._previews.expiry import INTERVAL_S
+from nomadpy.server.previews.expiry import INTERVAL_S
 from tests.support.server.server_world import job, running
 
 PREVIEW = preview_name("shop", "login")

@@ -3,8 +3,8 @@
 import pytest
 
 from nomadpy.server.fencing import rules
-from nomadpy.simulator.csi._fencing import run_fencing_seed
-from nomadpy.simulator.real_agents._watchdogs import SimWatchdogs
+from nomadpy.simulator.csi.fencing import run_fencing_seed
+from nomadpy.simulator.real_agents.watchdogs import SimWatchdogs
 from tests.support import selection
 
 pytestmark = pytest.mark.slow

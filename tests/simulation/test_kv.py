@@ -8,7 +8,7 @@ import pytest
 from nomadpy.server.kv import session_timers
 from nomadpy.simulator.scenario import run_seed
 from nomadpy.state.kv import operations
-from nomadpy.state.tables import _restored_locks
+from nomadpy.state.tables import restored_locks
 from tests.support import selection
 
 
@@ -32,7 +32,7 @@ def test_transactions_are_atomic_and_locks_are_exclusive(seed):
         (session_timers, "TTL_MULTIPLIER", 0.1, "expired during its lease"),
         (session_timers, "MAX_LOCK_DELAY_NS", 0, "during its lock delay"),
         (operations, "apply", apply_without_check_and_set, "was not atomic"),
-        (_restored_locks, "keep_holders", lambda _, restored: restored, "a restore moved the lock"),
+        (restored_locks, "keep_holders", lambda _, restored: restored, "a restore moved the lock"),
     ],
 )
 def test_control_a_broken_server_is_caught(monkeypatch, module, name, broken, violation):

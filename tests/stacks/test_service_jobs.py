@@ -5,7 +5,7 @@ import pytest
 
 from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.validation.job import check
-from nomadpy.stacks._one_off import Overrides, Service, exclusive_mounts, one_off_job
+from nomadpy.stacks.one_off import Overrides, Service, exclusive_mounts, one_off_job
 from tests.support.import_samples import imported
 
 COMPOSE = """

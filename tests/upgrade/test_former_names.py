@@ -108,3 +108,12 @@ def test_a_driver_can_check_its_config_with_the_former_function_name():
         seconds: int
 
     assert config_schema.faults({}, Config) == ["seconds is required"]
+
+
+@pytest.mark.parametrize(
+    "former", ["_provisioning.host.files", "agent._fencing.lease_file", "workers._notifications"]
+)
+def test_a_path_that_had_an_underscore_is_the_same_module_as_its_plain_name(former):
+    old, new = f"nomadpy.{former}", f"nomadpy.{former}".replace("._", ".")
+    done = python("-c", f"import {old}, {new}; assert {old} is {new}; print({old}.__name__)")
+    assert done.stdout == f"{new}\n", done.stderr

@@ -10,8 +10,8 @@ import os
 from collections.abc import Callable
 from typing import Any
 
-from nomadpy.agent.drivers._cleanup import ContainerOwner
 from nomadpy.agent.drivers.base import DriverError
+from nomadpy.agent.drivers.cleanup import ContainerOwner
 from nomadpy.agent.drivers.config_schema import seconds
 from nomadpy.agent.drivers.docker.container_config.mounts import SEEN
 from nomadpy.agent.drivers.docker.engine import DockerEngine

@@ -11,7 +11,6 @@ import msgspec
 
 from nomadpy.agent.alloc_dir.mount_stage import NETWORK_HELPER, MountStage
 from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
-from nomadpy.agent.drivers._cleanup import ContainerOwner
 from nomadpy.agent.drivers.base import (
     PROBE_TIMED_OUT,
     BuiltInHealth,
@@ -27,11 +26,12 @@ from nomadpy.agent.drivers.base import (
     TaskNotFoundError,
     TaskPaths,
 )
+from nomadpy.agent.drivers.cleanup import ContainerOwner
 from nomadpy.agent.drivers.config_schema import decode
 from nomadpy.agent.drivers.docker import host as docker_host
 from nomadpy.agent.drivers.docker import join as docker_join
 from nomadpy.agent.drivers.docker import stats as docker_stats
-from nomadpy.agent.drivers.docker._attachment import Attachment
+from nomadpy.agent.drivers.docker.attachment import Attachment
 from nomadpy.agent.drivers.docker.container_config.bind_sources import BindSources, release_sources
 from nomadpy.agent.drivers.docker.container_config.group_dns import with_group_names
 from nomadpy.agent.drivers.docker.container_config.labels import container_name, is_of, is_ours
@@ -70,7 +70,7 @@ from nomadpy.agent.drivers.session import Put, merge
 from nomadpy.agent.drivers.supervised import note_process, notes_of
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.agent.fingerprint.parts import parse_ids
-from nomadpy.models.allocations._attach import ATTACH_COMMAND
+from nomadpy.models.allocations.attach import ATTACH_COMMAND
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.models.nodes.stats import ResourceUsage
 from nomadpy.runtime import logs

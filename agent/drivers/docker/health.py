@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.models.allocations._health_events import IMAGE_CHECK, IMAGE_CHECK_FAILED
+from nomadpy.models.allocations.health_events import IMAGE_CHECK, IMAGE_CHECK_FAILED
 
 _MAX_OUTPUT = 200
 

@@ -20,7 +20,7 @@ import struct
 from pathlib import Path
 from typing import Any
 
-from nomadpy.agent.alloc_dir._host_layout import is_noexec
+from nomadpy.agent.alloc_dir.host_layout import is_noexec
 from nomadpy.agent.alloc_dir.mount_stage import NETWORK_HELPER, MountStage
 from nomadpy.agent.drivers.base import DriverError, TaskConfig
 from nomadpy.agent.drivers.docker.container_config.labels import (

@@ -19,7 +19,7 @@ from nomadpy.agent.drivers.isolation.container_spec import (
     chroot_binds,
 )
 from nomadpy.runtime import programs
-from nomadpy.runtime._error_text import without_errno
+from nomadpy.runtime.error_text import without_errno
 
 RUNTIMES = ("runc", "crun")
 PROBE_TIMEOUT_S = 25.0

@@ -11,7 +11,6 @@ import re
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any
 
-from nomadpy.agent.drivers._cleanup import ContainerOwner
 from nomadpy.agent.drivers.base import (
     DriverError,
     DriverFingerprint,
@@ -25,6 +24,7 @@ from nomadpy.agent.drivers.base import (
     TaskNotFoundError,
     TaskPaths,
 )
+from nomadpy.agent.drivers.cleanup import ContainerOwner
 from nomadpy.agent.drivers.config_schema import decode, seconds
 from nomadpy.agent.drivers.docker.container_config.mounts import SEEN, writable_sources
 from nomadpy.agent.drivers.docker.network import port_map

@@ -15,7 +15,7 @@ import msgspec
 
 from nomadpy.agent import task_env
 from nomadpy.agent.proxy.table import ExposedPath, Resident, Upstream
-from nomadpy.jobspec._connect_variables import resolved_service
+from nomadpy.jobspec.connect_variables import resolved_service
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.service import Service
 from nomadpy.models.jobs.task import Task

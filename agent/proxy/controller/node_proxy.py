@@ -38,10 +38,10 @@ from nomadpy.pki.workload import job_identity
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import proxies
 from nomadpy.runtime import logs
-from nomadpy.runtime._interface_scan import InterfaceScan
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.event_loop.notifier import ChangeNotifier
+from nomadpy.runtime.interface_scan import InterfaceScan
 
 log = logs.get(__name__)
 

@@ -36,7 +36,7 @@ from nomadpy.runtime.errors import NomadError, NotFoundError
 from nomadpy.runtime.fair_slots import FairSlots
 
 if TYPE_CHECKING:
-    from nomadpy.agent.images._backups import ImageBackups
+    from nomadpy.agent.images.backups import ImageBackups
     from nomadpy.agent.images.blobs import BlobStore
 
 log = logs.get(__name__)
@@ -138,7 +138,7 @@ class BackupTasks:
         if not (self._ready.is_set() and self._block.repository):
             return None
         if self._images is None:
-            from nomadpy.agent.images._backups import ImageBackups
+            from nomadpy.agent.images.backups import ImageBackups
 
             # A namespace's name has no dot, so this is never a repository of volumes.
             self._images = ImageBackups(

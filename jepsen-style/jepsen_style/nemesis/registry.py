@@ -9,8 +9,6 @@ from typing import Literal
 import msgspec
 
 from jepsen_style.cluster import OwnCluster
-from jepsen_style.nemesis._pairs import PAIRS, Pair
-from jepsen_style.nemesis._procedures import StaleRestore
 from jepsen_style.nemesis.agents import (
     DrainAgent,
     FreezeHost,
@@ -35,8 +33,10 @@ from jepsen_style.nemesis.docker import (
 from jepsen_style.nemesis.lifecycle import ChangeAddress, UpgradeDowngrade
 from jepsen_style.nemesis.membership import GrowShrink, RecoverPeers, Remove, Replace, Transfer
 from jepsen_style.nemesis.packet import PACKETS, WHERE, Packets
+from jepsen_style.nemesis.pairs import PAIRS, Pair
 from jepsen_style.nemesis.partition import GRUDGES, Partition
 from jepsen_style.nemesis.power import LyingDisks, PowerCut
+from jepsen_style.nemesis.procedures import StaleRestore
 from jepsen_style.nemesis.process import Kill, Pause, RestartAll, RollingRestart
 from jepsen_style.nemesis.resource import LittleCpu, NoMemoryYet, NoThreads, OutOfMemory
 from jepsen_style.nemesis.trust import RevokeClient, RevokeServer, RotateCa

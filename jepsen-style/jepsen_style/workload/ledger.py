@@ -11,7 +11,7 @@ from typing import ClassVar
 from jepsen_style.fixtures.postgres import POSTGRES, copy_postgres, postgres_programs
 from jepsen_style.workload.on_agents import QUICK_NODES, RESTART_SOON, OnAgents
 from nomadpy.demo.client import until
-from nomadpy.faults.checkers._ledger import check_ledger
+from nomadpy.faults.checkers.ledger import check_ledger
 from nomadpy.faults.checkers.result import Result, refuted
 from nomadpy.faults.history import Call, History
 from nomadpy.faults.workloads.base import CANARY, Outcome, Reads, Request

@@ -10,11 +10,11 @@ from jepsen_style.fixtures.docker import PrivateDaemon
 from jepsen_style.fixtures.postgres import MMDEBSTRAP, base_image_archive
 from jepsen_style.workload.addresses import _NETWORK
 from jepsen_style.workload.ledger import PostgresLedger
-from nomadpy._postgres import job, record, volumes
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.demo.client import until
 from nomadpy.faults.workloads.base import CANARY
 from nomadpy.faults.workloads.client import NodeClient
+from nomadpy.postgres import job, record, volumes
 
 _BASE, _IMAGE = "postgres-base:local", "postgres-member:local"
 

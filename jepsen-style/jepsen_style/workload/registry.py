@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from jepsen_style.workload._stack import StackLedger
 from jepsen_style.workload.addresses import Addresses
 from jepsen_style.workload.capacity import Capacity
 from jepsen_style.workload.csi import CSI
@@ -12,6 +11,7 @@ from jepsen_style.workload.ledger import FencedLedger
 from jepsen_style.workload.patroni import AsynchronousLedger, ReplicatedLedger
 from jepsen_style.workload.placement import Placement
 from jepsen_style.workload.soak import Soak
+from jepsen_style.workload.stack import StackLedger
 from jepsen_style.workload.subnets import Subnets
 from jepsen_style.workload.survive import Survive
 from nomadpy.faults.workloads.base import Workload

@@ -19,10 +19,10 @@ from nomadpy.api.listener.server import ApiServer
 from nomadpy.config.addresses import is_any, is_loopback, join_host_port
 from nomadpy.config.interfaces import network_interfaces
 from nomadpy.runtime import logs
-from nomadpy.runtime._interface_scan import InterfaceScan
 from nomadpy.runtime.errors import ConfigError
-from nomadpy.runtime.event_loop._ticks import next_tick
+from nomadpy.runtime.event_loop.ticks import next_tick
 from nomadpy.runtime.interface_filter import accept_only_from
+from nomadpy.runtime.interface_scan import InterfaceScan
 
 log = logs.get(__name__)
 

@@ -73,7 +73,7 @@ async def action(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def port_forward(api: Api, request: web.Request) -> web.StreamResponse:
-    """GET (websocket) /v1/client/allocation/:id/port-forward?port=. agent/_port_forward.py describes the messages."""
+    """GET (websocket) /v1/client/allocation/:id/port-forward?port=. agent/port_forward.py describes the messages."""
     query_options(api, request)
     port = request.query.get("port", "")
     if not 0 < len(port) <= 128:

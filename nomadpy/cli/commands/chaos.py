@@ -12,8 +12,8 @@ from nomadpy.cli.core.flags import Flag, UsageError, many, number, text
 from nomadpy.cli.core.output import each_line, parse_duration, say, table, warn
 
 if TYPE_CHECKING:
-    from nomadpy.faults.chaos._ledger import CommandLedger
     from nomadpy.faults.chaos.guardian import Fault
+    from nomadpy.faults.chaos.ledger import CommandLedger
     from nomadpy.faults.chaos.run import Outcome, Settings
     from nomadpy.faults.chaos.verdict import Row
     from nomadpy.faults.schedule import Step
@@ -138,7 +138,7 @@ def chaos(call: Call) -> int:
     import asyncio
 
     from nomadpy.cli.commands import chaos_cluster
-    from nomadpy.faults.chaos._ledger import WRITE
+    from nomadpy.faults.chaos.ledger import WRITE
     from nomadpy.faults.chaos.run import ChaosRun, not_answering
     from nomadpy.faults.chaos.verdict import rows
     from nomadpy.runtime.clock import SystemClock
@@ -348,7 +348,7 @@ def _settings(call: Call) -> Settings:
 
 
 def _ledger(call: Call, rate: float, timeout_s: float) -> CommandLedger | None:
-    from nomadpy.faults.chaos._ledger import MAX_RUNNING, CommandLedger
+    from nomadpy.faults.chaos.ledger import MAX_RUNNING, CommandLedger
     from nomadpy.runtime.clock import SystemClock
 
     write, verify = call.options.text("write"), call.options.text("verify")

@@ -6,7 +6,7 @@ from nomadpy.api_client import contexts
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.contexts import Context
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.commands._context import REPLACE, USE, report_saved
+from nomadpy.cli.commands.context import REPLACE, USE, report_saved
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.cli.core.output import say
@@ -70,15 +70,15 @@ def admin(call: Call) -> int:
 
 
 def _on_this_host(call: Call) -> tuple[Context, str]:
-    from nomadpy._provisioning.admin_token import admin_context
+    from nomadpy.provisioning.admin_token import admin_context
 
     return admin_context([call.options.text("config-dir", "/etc/nomadpy")])
 
 
 def _over_ssh(call: Call) -> tuple[Context, str]:
     from nomadpy.api_client.logins import Login
-    from nomadpy.cli.commands.cluster._remote.hosts import Connections
-    from nomadpy.cli.commands.cluster._remote.setup import routed_to
+    from nomadpy.cli.commands.cluster.remote.hosts import Connections
+    from nomadpy.cli.commands.cluster.remote.setup import routed_to
 
     with Connections(call) as connections:
         host = connections.open(Login(call.options.text("ssh")))

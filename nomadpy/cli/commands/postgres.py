@@ -7,17 +7,17 @@ import json
 
 import msgspec
 
-from nomadpy._postgres import control, job, lifecycle, operations, volumes
-from nomadpy._postgres.changes import Changes, restore_time
-from nomadpy._postgres.members import Member
-from nomadpy._postgres.record import MAX_MEMBERS, Database
-from nomadpy._postgres.status import Summary, list_databases, read_status
 from nomadpy.cli.commands.alloc.exec import _TERMINAL_FLAGS, _connect
 from nomadpy.cli.commands.volume_recovery import _confirm
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, Options, UsageError, number, text
 from nomadpy.cli.core.id_lookup import say_none
 from nomadpy.cli.core.output import age, pairs, say, section, short, table
+from nomadpy.postgres import control, job, lifecycle, operations, volumes
+from nomadpy.postgres.changes import Changes, restore_time
+from nomadpy.postgres.members import Member
+from nomadpy.postgres.record import MAX_MEMBERS, Database
+from nomadpy.postgres.status import Summary, list_databases, read_status
 from nomadpy.runtime.printable import each_line, size
 
 SETTINGS = (

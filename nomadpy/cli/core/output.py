@@ -36,7 +36,7 @@ def say(text: str = "") -> None:
 def warn(text: str) -> None:
     """Print to stderr, without Python's error numbers or the API's nested error lists."""
     if "[Errno " in text or " occurred:\n" in text:
-        from nomadpy.runtime._error_text import flatten_errors, without_errno
+        from nomadpy.runtime.error_text import flatten_errors, without_errno
 
         text = flatten_errors(without_errno(text))
     print(_encodable(text, sys.stderr), file=sys.stderr, flush=True)

@@ -119,7 +119,7 @@ class Follower:
         last = self._wait_for_evaluation(identity)
         self._stop_early_after = last.get("CreateIndex") if stop_early else None
         if last.get("FailedTGAllocs"):
-            from nomadpy.cli.progress._volume_wait import await_volumes
+            from nomadpy.cli.progress.volume_wait import await_volumes
 
             if later := await_volumes(self._reader, last, self._report_once):
                 identity, last = later, self._wait_for_evaluation(later)
@@ -188,7 +188,7 @@ class Follower:
         ]
         if not failed:
             return False
-        from nomadpy.cli.progress._permanent_errors import (
+        from nomadpy.cli.progress.permanent_errors import (
             cannot_succeed,
             permanent_error,
             suggested_fix,

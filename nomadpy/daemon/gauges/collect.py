@@ -12,7 +12,7 @@ import gc
 import sys
 from typing import TYPE_CHECKING, Any
 
-from nomadpy.daemon.gauges._alerts import AlertGauges
+from nomadpy.daemon.gauges.alerts import AlertGauges
 from nomadpy.daemon.gauges.blocked import BlockedGauges
 from nomadpy.daemon.gauges.broker import BrokerGauges
 from nomadpy.daemon.gauges.job_health import JobHealthGauges

@@ -16,8 +16,8 @@ from nomadpy.agent.policy.enforcer import PolicyEnforcer
 from nomadpy.agent.proxy.controller.local_allocations import Residents
 from nomadpy.config.integrations.consul import consul_of
 from nomadpy.config.model import Config
-from nomadpy.daemon.setup._network_probe import take_probe
 from nomadpy.daemon.setup.client_settings import network_settings
+from nomadpy.daemon.setup.network_probe import take_probe
 from nomadpy.models.nodes.node import Node
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.event_loop.notifier import ChangeNotifier

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from nomadpy.agent.agent import Agent, Extensions
-from nomadpy.agent.alloc_dir._host_layout import create_traversable
+from nomadpy.agent.alloc_dir.host_layout import create_traversable
 from nomadpy.agent.alloc_dir.task_dir import let_through
 from nomadpy.agent.dns.consul_feed import ConsulFeed
 from nomadpy.agent.dns.feed import NameFeed
@@ -18,7 +18,7 @@ from nomadpy.agent.drivers.registry import build
 from nomadpy.agent.fingerprint.consul import consul_attributes
 from nomadpy.agent.fingerprint.cpu import core_mhz
 from nomadpy.agent.fingerprint.run import HostFingerprint
-from nomadpy.agent.hooks import _read_only_logs
+from nomadpy.agent.hooks import read_only_logs
 from nomadpy.agent.hooks.consul_api import ConsulListeners
 from nomadpy.agent.hooks.container_dns import ContainerDnsHook
 from nomadpy.agent.hooks.order import HookOrder
@@ -32,9 +32,9 @@ from nomadpy.agent.network import task_interfaces
 from nomadpy.agent.overlay.controller import Overlay
 from nomadpy.agent.perimeter.guard import PerimeterGuard
 from nomadpy.agent.perimeter.kernel import PerimeterKernel
-from nomadpy.agent.policy._registry_hook import RegistryHook
 from nomadpy.agent.policy.enforcer import PolicyEnforcer
 from nomadpy.agent.policy.kernel import PolicyKernel
+from nomadpy.agent.policy.registry_hook import RegistryHook
 from nomadpy.agent.proxy.controller.client import ProxyClient
 from nomadpy.agent.proxy.controller.local_allocations import Residents
 from nomadpy.agent.proxy.controller.node_proxy import NodeProxy, attribute_of
@@ -54,7 +54,7 @@ from nomadpy.agent.task_logs.reader import RotatedLogs
 from nomadpy.agent.task_logs.receiver import NodeLabels
 from nomadpy.agent.task_logs.service import TaskLogService, live_logs
 from nomadpy.agent.usage.stats import HostSampler
-from nomadpy.agent.vault._api_hook import VaultListeners
+from nomadpy.agent.vault.api_hook import VaultListeners
 from nomadpy.api.listener.task_sockets import TaskSockets
 from nomadpy.config import client_options
 from nomadpy.config.integrations.consul import consul_of
@@ -79,10 +79,10 @@ from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.methods import job_logs
 from nomadpy.rpc.network import Network
 from nomadpy.rpc.pool import Pool
-from nomadpy.runtime._interface_scan import InterfaceScan
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.interface_scan import InterfaceScan
 from nomadpy.tracing.exporter import SpanExporter
 
 if TYPE_CHECKING:
@@ -253,7 +253,7 @@ class ClientParts:
                     tasks=(
                         TaskApiHook(self._task_sockets),
                         *containers,
-                        *([_read_only_logs.ReadOnlyLogsHook()] if protects_logs else []),
+                        *([read_only_logs.ReadOnlyLogsHook()] if protects_logs else []),
                         *(
                             [RegistryHook(self.policy.current)]
                             if settings.artifacts.confine

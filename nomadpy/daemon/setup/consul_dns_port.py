@@ -22,10 +22,10 @@ from nomadpy.config.addresses import is_any, join_host_port
 from nomadpy.config.integrations.consul import consul_of, is_builtin_required
 from nomadpy.config.model import Config
 from nomadpy.runtime import logs
-from nomadpy.runtime._interface_scan import InterfaceScan
 from nomadpy.runtime.errors import ConfigError
-from nomadpy.runtime.event_loop._ticks import next_tick
+from nomadpy.runtime.event_loop.ticks import next_tick
 from nomadpy.runtime.interface_filter import accept_only_from
+from nomadpy.runtime.interface_scan import InterfaceScan
 
 log = logs.get(__name__)
 

@@ -24,8 +24,8 @@ from nomadpy.daemon.setup.server_process import ServerProcess
 from nomadpy.daemon.setup.transit_keys import open_keyring
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.pki.keys import create_root_key
-from nomadpy.raft.storage._reserve import ReservingFiles
 from nomadpy.raft.storage.file_operations import RealFiles
+from nomadpy.raft.storage.reserve import ReservingFiles
 from nomadpy.rpc.revocation_gate import PeerGate
 from nomadpy.rpc.tls_network import TLSNetwork
 from nomadpy.runtime import logs

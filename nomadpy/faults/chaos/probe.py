@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 import aiohttp
 import msgspec
 
-from nomadpy.faults.chaos._ledger import WRITE, CommandLedger
+from nomadpy.faults.chaos.ledger import WRITE, CommandLedger
 from nomadpy.faults.history import Call, Op
 from nomadpy.pki.pem import system_context
 from nomadpy.runtime.clock import Clock

@@ -9,11 +9,11 @@ from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
-from nomadpy.faults.chaos._ledger import CommandLedger
 from nomadpy.faults.chaos.abort_conditions import Condition, Watch
 from nomadpy.faults.chaos.consistency import Consistency
 from nomadpy.faults.chaos.guardian import Fault, FaultEvent
 from nomadpy.faults.chaos.guardian_client import GuardianClient
+from nomadpy.faults.chaos.ledger import CommandLedger
 from nomadpy.faults.chaos.probe import Prober, Target, ask, session
 from nomadpy.faults.chaos.verdict import Strike
 from nomadpy.faults.checkers.result import Result

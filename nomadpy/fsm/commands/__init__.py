@@ -14,8 +14,8 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.fsm.commands._alerts import *
 from nomadpy.fsm.commands.access import *
+from nomadpy.fsm.commands.alerts import *
 from nomadpy.fsm.commands.catalog import *
 from nomadpy.fsm.commands.cluster import *
 from nomadpy.fsm.commands.csi import *

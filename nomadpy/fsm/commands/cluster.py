@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.models.cluster._settings import StoredSetting
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.cluster.regions import RegionServer, RowKey, SharedRows
+from nomadpy.models.cluster.settings import StoredSetting
 
 
 class SchedulerConfigSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=20):

@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.fsm.packing import PackedPlan
-from nomadpy.models.allocations._lease import Lease
 from nomadpy.models.allocations.allocation import Allocation, DesiredTransition
+from nomadpy.models.allocations.lease import Lease
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.plan import Plan
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nomadpy.fsm import commands
 from nomadpy.state.engine.transaction import Transaction
-from nomadpy.state.tables import _alerts, joining, operator, regions, trust
+from nomadpy.state.tables import alerts, joining, operator, regions, trust
 
 
 def apply_scheduler_config_set(tx: Transaction, c: commands.SchedulerConfigSet) -> object:
@@ -83,23 +83,23 @@ def apply_replicate(tx: Transaction, c: commands.Replicate) -> None:
 
 
 def apply_alerts_update(tx: Transaction, c: commands.AlertsUpdate) -> None:
-    _alerts.update(tx, c.changes)
+    alerts.update(tx, c.changes)
 
 
 def apply_alert_notices_update(tx: Transaction, c: commands.AlertNoticesUpdate) -> None:
-    _alerts.update_notices(tx, c.changes)
+    alerts.update_notices(tx, c.changes)
 
 
 def apply_alert_delivery(tx: Transaction, c: commands.AlertDelivery) -> None:
-    _alerts.record_delivery(tx, c.channel, c.revisions, c.error)
+    alerts.record_delivery(tx, c.channel, c.revisions, c.error)
 
 
 def apply_alert_channel_set(tx: Transaction, c: commands.AlertChannelSet) -> None:
     if c.channel is None:
-        _alerts.delete_channel(tx, c.key)
+        alerts.delete_channel(tx, c.key)
     else:
-        _alerts.set_channel(tx, c.channel, c.replaces)
+        alerts.set_channel(tx, c.channel, c.replaces)
 
 
 def apply_alert_silence_set(tx: Transaction, c: commands.AlertSilenceSet) -> None:
-    _alerts.set_silence(tx, c.key, c.silence)
+    alerts.set_silence(tx, c.key, c.silence)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from nomadpy.fsm import commands
 from nomadpy.fsm.packing import unpack
 from nomadpy.state.engine.transaction import Transaction
-from nomadpy.state.tables import _leases, allocs, deployments, evals, plan_results
+from nomadpy.state.tables import allocs, deployments, evals, leases, plan_results
 
 
 def apply_eval_upsert(tx: Transaction, c: commands.EvalUpsert) -> None:
@@ -60,4 +60,4 @@ def apply_deployment_delete(tx: Transaction, c: commands.DeploymentDelete) -> No
 
 
 def apply_lease_set(tx: Transaction, c: commands.LeaseSet) -> None:
-    _leases.write(tx, c.alloc_id, c.lease, c.cas)
+    leases.write(tx, c.alloc_id, c.lease, c.cas)

@@ -8,7 +8,7 @@ from nomadpy.fsm import commands
 from nomadpy.models.access.variable import HeldLock
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.tables import (
-    _cluster_settings,
+    cluster_settings,
     evals,
     host_volumes,
     images,
@@ -83,7 +83,7 @@ def apply_web_certificates_write(tx: Transaction, c: commands.WebCertificatesWri
 
 
 def apply_cluster_settings_write(tx: Transaction, c: commands.ClusterSettingsWrite) -> None:
-    _cluster_settings.write(tx, c.rows, c.deleted, c.cas)
+    cluster_settings.write(tx, c.rows, c.deleted, c.cas)
 
 
 def apply_image_push(tx: Transaction, c: commands.ImagePush) -> None:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import math
 
 from nomadpy.importers import mesos
-from nomadpy.importers._check_delay import capped_delay_s
 from nomadpy.importers.aurora.processes import MAX_BYTES, main_process, read_processes
 from nomadpy.importers.aurora.syntax import names_of
 from nomadpy.importers.aurora.templates import Filler
 from nomadpy.importers.aurora.values import Budget
+from nomadpy.importers.check_delay import capped_delay_s
 from nomadpy.importers.docker import SHELL
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.model import (

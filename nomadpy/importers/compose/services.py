@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from nomadpy.importers._check_delay import capped_delay_s
-from nomadpy.importers.compose import _preview, semantics
+from nomadpy.importers.check_delay import capped_delay_s
+from nomadpy.importers.compose import preview, semantics
 from nomadpy.importers.compose.deploy import add_deployment
 from nomadpy.importers.compose.images import image_of
 from nomadpy.importers.compose.merging import PLAIN_NAME
@@ -35,7 +35,7 @@ from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.model import Check, Container, Group, Secret, Wait, Workload, reference, slug
 from nomadpy.importers.report import NOT_TAKEN
 from nomadpy.importers.source import Field
-from nomadpy.models.jobs._preview import is_preview
+from nomadpy.models.jobs.preview import is_preview
 
 REASONS = {
     "build": "only `nomadpy up` builds images, so the image must be in a registry that the nodes can reach",
@@ -114,7 +114,7 @@ def _as_in_compose(project: Project, workloads: dict[str, Workload]) -> None:
     expose_services(project.services, workloads)
     refuse_unconverted(project.services, workloads, converted)
     for workload in workloads.values() if is_preview(project.inputs.name) else ():
-        _preview.isolate(project.inputs.name, workload)
+        preview.isolate(project.inputs.name, workload)
     semantics.set_lifecycle(workloads)
     semantics.limit_memory(project, workloads)
     for workload in workloads.values():

@@ -19,7 +19,7 @@ from nomadpy.importers.compose.project import Project
 from nomadpy.importers.model import Container, File, Mount, Secret, identifier, slug
 from nomadpy.importers.source import Field
 from nomadpy.importers.stack_storage import base_name
-from nomadpy.models.jobs._preview import is_preview
+from nomadpy.models.jobs.preview import is_preview
 from nomadpy.runtime.errors import InvalidRequestError
 
 __all__ = ["MAX_CARRIED_BYTES", "MAX_COPIED_BYTES", "add_storage", "size_bytes"]

@@ -6,7 +6,7 @@ import re
 from graphlib import CycleError, TopologicalSorter
 from typing import Any
 
-from nomadpy.importers._check_delay import capped_delay_s
+from nomadpy.importers.check_delay import capped_delay_s
 from nomadpy.importers.docker import (
     NEEDS_VOLUMES,
     grace_period,

@@ -20,8 +20,8 @@ from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.hcl.job import parse_job
 from nomadpy.jobspec.parsing.decode import decode
 from nomadpy.jobspec.validation.job import check
-from nomadpy.models.jobs._stack_meta import JOB_FILE_KEY, STACK_KEY
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY, STACK_KEY
 from nomadpy.runtime.errors import InvalidRequestError, NomadError
 
 __all__ = [

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from nomadpy.importers._check_delay import capped_delay_s
+from nomadpy.importers.check_delay import capped_delay_s
 from nomadpy.importers.docker import grace_period, privileged
 from nomadpy.importers.kubernetes.objects import quantity
 from nomadpy.importers.kubernetes.placement import add_placement

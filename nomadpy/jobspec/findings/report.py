@@ -6,13 +6,13 @@ import itertools
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from nomadpy.jobspec.findings import _ignored, _values, consul, nodes, variables
+from nomadpy.jobspec.findings import consul, ignored, nodes, values, variables
 from nomadpy.jobspec.findings.blocks import Block, Fields, blocks_of, maps
 from nomadpy.jobspec.findings.cluster import BlockCheck, Cluster
 from nomadpy.jobspec.findings.vault import VaultFindings
 
 if TYPE_CHECKING:
-    from nomadpy.jobspec.findings._ports import GroupPorts
+    from nomadpy.jobspec.findings.ports import GroupPorts
 
 MAX_FINDINGS = 100
 
@@ -56,7 +56,7 @@ class _PortsByGroup:
         self._ports: dict[str, GroupPorts] = {}
 
     def of(self, block: Block) -> GroupPorts:
-        from nomadpy.jobspec.findings._ports import GroupPorts
+        from nomadpy.jobspec.findings.ports import GroupPorts
 
         if block.group not in self._ports:
             self._ports[block.group] = GroupPorts(self._groups[block.group])
@@ -71,7 +71,7 @@ def _check_block(
         yield from map(block.finding, check(block))
     if block.kind == "task" and (config := block.fields.get("Config")):
         if "command" in config:
-            yield from map(block.finding, _values.command(block, config))
+            yield from map(block.finding, values.command(block, config))
         if "ports" in config:
             yield from map(block.finding, ports.of(block).in_config(block))
     reported: set[str] = set()
@@ -89,9 +89,9 @@ def _check_block(
                 reported.add(message)
                 yield block.finding(message, line)
     if has_references:
-        from nomadpy.jobspec.findings import _references
+        from nomadpy.jobspec.findings import references
 
-        yield from map(block.finding, _references.in_block(block))
+        yield from map(block.finding, references.in_block(block))
 
 
 def _check_fields(block: Block, cluster: Cluster) -> Iterator[str]:
@@ -107,8 +107,8 @@ def _check_fields(block: Block, cluster: Cluster) -> Iterator[str]:
         case "secret":
             yield from variables.in_secret(block, cluster)
     yield from consul.in_consul_block(block)
-    yield from _ignored.in_block(block)
-    yield from _values.durations(block.fields)
+    yield from ignored.in_block(block)
+    yield from values.durations(block.fields)
     for name, message in _UNSUPPORTED.items():
         if block.fields.get(name) is not None:
             yield message

@@ -10,7 +10,7 @@ from nomadpy.jobspec.validation.placement import affinity_errors, constraint_err
 from nomadpy.jobspec.validation.service import group_service_errors
 from nomadpy.jobspec.validation.task import task_errors
 from nomadpy.models.allocations import interruptions
-from nomadpy.models.allocations._lease import MIN_LEASE_S
+from nomadpy.models.allocations.lease import MIN_LEASE_S
 from nomadpy.models.autoscaling.scaling import ScalingPolicy
 from nomadpy.models.jobs.job import (
     DisconnectStrategy,

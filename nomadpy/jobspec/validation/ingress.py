@@ -29,7 +29,7 @@ def ingress_errors(service: Service) -> list[str]:
     problems = [*exposure_errors(service), *_match_errors(block), *_setting_errors(block)]
     problems += _backend_errors(block)
     if block.middleware:
-        from nomadpy.jobspec.validation._middleware import middleware_errors
+        from nomadpy.jobspec.validation.middleware import middleware_errors
 
         problems += middleware_errors(block.middleware)
     return [f"ingress: {problem}" for problem in problems]

@@ -9,8 +9,8 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from nomadpy.models.allocations._health_events import OUT_OF_RETRIES
 from nomadpy.models.allocations.allocation import TaskEvent, TaskState
+from nomadpy.models.allocations.health_events import OUT_OF_RETRIES
 
 _START_ERRORS = frozenset(
     ("Driver Failure", "Setup Failure", "Task hook failed", "Failed Validation")

@@ -7,7 +7,7 @@ import re
 import msgspec
 
 from nomadpy.models.base import Duration, Wire
-from nomadpy.models.network._middleware import Middleware
+from nomadpy.models.network.middleware import Middleware
 from nomadpy.models.nodes.proxy import ProxiedInstance, reachable_instances
 
 INGRESS_FORMAT = 10

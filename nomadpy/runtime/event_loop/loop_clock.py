@@ -14,7 +14,7 @@ import math
 from collections.abc import Callable
 
 from nomadpy.runtime.clock import Clock
-from nomadpy.runtime.event_loop._ticks import next_tick
+from nomadpy.runtime.event_loop.ticks import next_tick
 
 TICK_S = 0.1
 _TICK_WITHOUT_PEERS_S = 0.5

@@ -22,8 +22,8 @@ from types import FrameType
 
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock, SystemClock
-from nomadpy.runtime.event_loop._idleness import WINDOW_S, Idleness
 from nomadpy.runtime.event_loop.fair_selector import FairLoop
+from nomadpy.runtime.event_loop.idleness import WINDOW_S, Idleness
 from nomadpy.runtime.metrics import Registry
 
 log = logs.get(__name__)

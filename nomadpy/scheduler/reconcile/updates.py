@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.jobspec._connect_variables import connect_services
+from nomadpy.jobspec.connect_variables import connect_services
 from nomadpy.models.jobs.job import Job, TaskGroup, find_group
 from nomadpy.models.jobs.service import Service, ServiceCheck
 from nomadpy.models.jobs.task import Task

@@ -10,8 +10,8 @@ from collections.abc import Iterable
 
 from nomadpy.models.allocations import interruptions
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.jobs._stack_meta import STACK_KEY
 from nomadpy.models.jobs.job import Job, find_group
+from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.runtime.units import SECOND
 from nomadpy.scheduler.reconcile.descriptions import LOST, MIGRATING
 from nomadpy.scheduler.reconcile.reschedule import fail_time

@@ -10,7 +10,7 @@ import tempfile
 from collections.abc import Mapping, Sequence
 
 from nomadpy.runtime import logs
-from nomadpy.runtime._error_text import without_errno
+from nomadpy.runtime.error_text import without_errno
 
 log = logs.get(__name__)
 

@@ -36,8 +36,8 @@ from nomadpy.server.endpoint_base import Services, appears
 from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import CSI_ATTACHMENTS
-from nomadpy.state.tables._unchecked_plugins import is_unchecked
 from nomadpy.state.tables.csi import is_finished
+from nomadpy.state.tables.unchecked_plugins import is_unchecked
 
 log = logs.get(__name__)
 

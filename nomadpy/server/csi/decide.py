@@ -11,7 +11,7 @@ from typing import Literal
 import msgspec
 from msgspec.structs import replace
 
-from nomadpy.models.allocations._lease import lease_s
+from nomadpy.models.allocations.lease import lease_s
 from nomadpy.models.csi.attachment import Attachment, Claim, conflict
 from nomadpy.models.csi.plugin import (
     PluginRef,

@@ -34,8 +34,8 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import csi
 from nomadpy.runtime.errors import DefiniteError, InvalidRequestError
 from nomadpy.server.csi import controller, rules, views
-from nomadpy.server.csi._quota import QuotaLocks, check_quota
 from nomadpy.server.csi.decide import plugin_of
+from nomadpy.server.csi.quota import QuotaLocks, check_quota
 from nomadpy.server.csi.secrets import VolumeSecrets
 from nomadpy.server.csi.storage import check_snapshot_owner, unsupported
 from nomadpy.server.endpoint_base import Services, appears, commit, written

@@ -8,8 +8,8 @@ from collections.abc import Iterable
 
 import msgspec
 
-from nomadpy.models.allocations._health_events import is_out_of_retries
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.health_events import is_out_of_retries
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.jobs.job import find_group
 from nomadpy.models.scheduling.deployment import Deployment, DeploymentState

@@ -15,7 +15,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server.core import Core
 from nomadpy.server.drains.drain_order import decide
-from nomadpy.server.ingress._node_roles import handover_deadline_ns
+from nomadpy.server.ingress.node_roles import handover_deadline_ns
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.scheduling import new_evaluations

@@ -23,7 +23,7 @@ from nomadpy.models.nodes.drain_progress import DrainingAllocation
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.scheduler.availability import Budget, budget_of, is_moving, is_up, up_since_ns
-from nomadpy.server.health._service_roles import TAGS as HEALTH_TAGS
+from nomadpy.server.health.service_roles import TAGS as HEALTH_TAGS
 from nomadpy.server.scheduling import new_evaluations
 from nomadpy.state.engine.snapshot import Snapshot
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from nomadpy.acl.permissions import Rights
 from nomadpy.acl.workload import WorkloadRights
 from nomadpy.models.calls import EventsRead
-from nomadpy.models.cluster._alerts import capability_for
+from nomadpy.models.cluster.alerts import capability_for
 from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.models.event import ALL
 from nomadpy.rpc.authorization import EVENT_NEEDS, namespace_of, require

@@ -13,8 +13,8 @@ import math
 from msgspec.structs import replace
 
 from nomadpy.fsm.commands import LeaseSet
-from nomadpy.models.allocations._lease import LEASES_FORMAT, Lease, lease_s
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.lease import LEASES_FORMAT, Lease, lease_s
 from nomadpy.models.allocations.terminal_status import client_terminal, terminal
 from nomadpy.models.calls import LeaseReply, LeaseRequest
 from nomadpy.rpc.dispatch import CallContext

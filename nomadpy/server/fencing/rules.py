@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Literal, NamedTuple
 
-from nomadpy.models.allocations._lease import Lease, has_exited, lease_s
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
+from nomadpy.models.allocations.lease import Lease, has_exited, lease_s
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.jobs.job import find_group
 from nomadpy.models.nodes.host_volume import source_of

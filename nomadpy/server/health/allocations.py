@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Literal, NamedTuple
 
 from nomadpy.models import gotime
-from nomadpy.models.allocations._health_events import IMAGE_CHECK_FAILED, last_image_result
 from nomadpy.models.allocations.allocation import Allocation, TaskEvent, TaskState
+from nomadpy.models.allocations.health_events import IMAGE_CHECK_FAILED, last_image_result
 from nomadpy.models.allocations.task_failure import failing_check, last_failure, missing_input
 from nomadpy.models.jobs.health import DEGRADED, DEPLOYING, FAILING, HEALTHY
 from nomadpy.models.jobs.job import Job, TaskGroup
@@ -14,7 +14,7 @@ from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.nodes.node import is_suspect
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.scheduler.reconcile.updates import same_version
-from nomadpy.server.health import _service_roles
+from nomadpy.server.health import service_roles
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import NODES
 
@@ -60,7 +60,7 @@ class Inspector:
         self._services: dict[str, list[ServiceRegistration]] = {}
         self._tagged: list[ServiceRegistration] = []
         for row in snapshot.services_by_job(job.namespace, job.id):
-            if row.tags and not _service_roles.TAGS.isdisjoint(row.tags):
+            if row.tags and not service_roles.TAGS.isdisjoint(row.tags):
                 self._tagged.append(row)
             else:
                 self._services.setdefault(row.alloc_id, []).append(row)
@@ -70,11 +70,11 @@ class Inspector:
         if not self._tagged or state not in (HEALTHY, DEPLOYING, DEGRADED, FAILING):
             return state, cause
         has_started = any(map(self._is_established, self._tagged))
-        if has_started and (text := _service_roles.outage(self._snapshot, self._tagged)):
+        if has_started and (text := service_roles.outage(self._snapshot, self._tagged)):
             if state in (DEGRADED, FAILING):
                 return FAILING, cause._replace(text=f"{text}; {cause.text}")
             return FAILING, Cause(text)
-        if state == HEALTHY and (text := _service_roles.warning(self._snapshot, self._tagged)):
+        if state == HEALTHY and (text := service_roles.warning(self._snapshot, self._tagged)):
             return DEGRADED, Cause(text)
         return state, cause
 

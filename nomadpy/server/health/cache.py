@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from nomadpy.fsm.commands import JobHealthUpdate
 from nomadpy.models.jobs.health import DEGRADED, JobHealth
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.network._middleware import VARIABLES as INGRESS_VARIABLES
+from nomadpy.models.network.middleware import VARIABLES as INGRESS_VARIABLES
 from nomadpy.runtime import logs
 from nomadpy.server.core import Core
 from nomadpy.server.health.assess import Assessment, assess, record_of, size_of
@@ -15,7 +15,7 @@ from nomadpy.state import schema
 from nomadpy.state.engine.changes import Change, ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import JobKey
-from nomadpy.state.tables._suspicion import has_flipped
+from nomadpy.state.tables.suspicion import has_flipped
 
 log = logs.get(__name__)
 

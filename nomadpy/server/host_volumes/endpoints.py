@@ -17,7 +17,6 @@ import msgspec
 from nomadpy.fsm import commands
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
-from nomadpy.models.nodes._volume_usage import enforcement, used_bytes
 from nomadpy.models.nodes.host_volume import (
     PENDING,
     READY,
@@ -29,6 +28,7 @@ from nomadpy.models.nodes.host_volume import (
     size_of,
 )
 from nomadpy.models.nodes.volume_names import SHARED_NAMES_FORMAT
+from nomadpy.models.nodes.volume_usage import enforcement, used_bytes
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import client, host_volumes

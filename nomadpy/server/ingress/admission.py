@@ -8,20 +8,20 @@ from collections.abc import Sequence
 from nomadpy.acl.host_rules import host_rule_error
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.network._middleware import DEFINITIONS, plain_name
 from nomadpy.models.network.ingress import HAPROXY_ATTRIBUTE, PROBLEMS_ATTRIBUTE, Route
+from nomadpy.models.network.middleware import DEFINITIONS, plain_name
 from nomadpy.models.nodes.host_ports import host_names
 from nomadpy.server.deployments.canary_errors import unused_limits
-from nomadpy.server.ingress._named_middleware import missing_variable
 from nomadpy.server.ingress.job_routes import job_routes, routed_host_names, with_tags_version
+from nomadpy.server.ingress.named_middleware import missing_variable
 from nomadpy.server.ingress.route_table import claimed_routes
 from nomadpy.server.ingress.tags import NO_ACME, is_ignored
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import WEB_CERTIFICATES
-from nomadpy.state.tables._host_name_quota import host_name_quota_errors
-from nomadpy.state.tables._service_blocks import service_blocks
+from nomadpy.state.tables.host_name_quota import host_name_quota_errors
 from nomadpy.state.tables.ingress import HostOwners
 from nomadpy.state.tables.proxies import MayRead
+from nomadpy.state.tables.service_blocks import service_blocks
 
 MAX_LISTED = 3
 """The nodes whose problems are listed."""

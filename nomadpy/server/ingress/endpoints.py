@@ -8,9 +8,9 @@ from nomadpy.models.network.ingress import IngressRoute, RouteInstance
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import proxies
 from nomadpy.server.endpoint_base import Services
-from nomadpy.server.ingress._named_middleware import Resolved, Resolver
-from nomadpy.server.ingress._node_roles import floating_problems
 from nomadpy.server.ingress.admission import missing_haproxy, node_problems
+from nomadpy.server.ingress.named_middleware import Resolved, Resolver
+from nomadpy.server.ingress.node_roles import floating_problems
 from nomadpy.server.ingress.route_table import claimed_routes, with_instances
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import visible_to

@@ -22,11 +22,11 @@ from nomadpy.models.network.ingress import (
     has_routing_tags,
 )
 from nomadpy.models.nodes.host_ports import host_names
-from nomadpy.server.ingress._traefik_middleware import service_at
 from nomadpy.server.ingress.blocked import BlockedPrefix, tagged_prefixes
 from nomadpy.server.ingress.tags import TraefikContext, fabio_routes, traefik_routes
+from nomadpy.server.ingress.traefik_middleware import service_at
 from nomadpy.server.ingress.traefik_rules import MAX_LENGTH, TagError
-from nomadpy.state.tables._service_blocks import BlockKey
+from nomadpy.state.tables.service_blocks import BlockKey
 
 MAX_VALUE = 253
 """Longer values of variables are not interpolated, since no host name or path could hold them."""

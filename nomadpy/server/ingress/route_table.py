@@ -20,10 +20,10 @@ from nomadpy.models.nodes.proxy import ProxiedInstance
 from nomadpy.server.ingress.job_routes import declaring_blocks, job_routes
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables._service_blocks import BlockKey, is_declared_by, service_blocks
 from nomadpy.state.tables.alloc_endpoints import endpoint_of
 from nomadpy.state.tables.ingress import HostOwners
 from nomadpy.state.tables.proxies import direct_instances, no_other_namespace
+from nomadpy.state.tables.service_blocks import BlockKey, is_declared_by, service_blocks
 
 MAX_WATCHED = 100
 """The routes to watch individually. Beyond it, any registration or deployment wakes the readers."""

@@ -11,7 +11,6 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from nomadpy.models.network._middleware import Middleware
 from nomadpy.models.network.ingress import (
     FABIO_PREFIX,
     LONGEST_TIMEOUT_S,
@@ -19,7 +18,8 @@ from nomadpy.models.network.ingress import (
     TRAEFIK_PREFIX,
     Route,
 )
-from nomadpy.server.ingress._traefik_middleware import listed, service_at, translate
+from nomadpy.models.network.middleware import Middleware
+from nomadpy.server.ingress.traefik_middleware import listed, service_at, translate
 from nomadpy.server.ingress.traefik_rules import TagError, checked_prefix, prefixes_of
 
 NO_ACME = (

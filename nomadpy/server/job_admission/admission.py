@@ -32,8 +32,8 @@ from nomadpy.models.csi.plugin import plugin_blocks
 from nomadpy.models.csi.volume import SINCE_FORMAT as CSI_FORMAT
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.jobs.job import Job, Multiregion, proxied_services_of
-from nomadpy.models.network._middleware import MIDDLEWARE_FORMAT
 from nomadpy.models.network.ingress import BACKEND_CA_FORMAT, INGRESS_FORMAT
+from nomadpy.models.network.middleware import MIDDLEWARE_FORMAT
 from nomadpy.models.network.overlay import SINCE_FORMAT as NETWORK_FORMAT
 from nomadpy.runtime.errors import InvalidRequestError, ValidationError
 from nomadpy.server.csi.rules import plugin_errors
@@ -46,28 +46,28 @@ from nomadpy.server.ingress.admission import (
     with_translated_tags,
 )
 from nomadpy.server.ingress.job_routes import routed_host_names
-from nomadpy.server.job_admission._exposed_ports import undeclared_ports
-from nomadpy.server.job_admission._newer_settings import (
+from nomadpy.server.job_admission.connect import check_datacenters
+from nomadpy.server.job_admission.default_provider import with_consul_provider
+from nomadpy.server.job_admission.exposed_ports import undeclared_ports
+from nomadpy.server.job_admission.namespace_rules import rule_errors, with_default_pool
+from nomadpy.server.job_admission.newer_settings import (
     has_newer_routes,
     verifies_backends,
     without_interruption_policy,
     without_newer_routes,
     without_newer_settings,
 )
-from nomadpy.server.job_admission._parents import with_verified_parent
-from nomadpy.server.job_admission._similar_jobs import SimilarJobs
-from nomadpy.server.job_admission._task_networks import isolation_warnings, network_escapes
-from nomadpy.server.job_admission.connect import check_datacenters
-from nomadpy.server.job_admission.default_provider import with_consul_provider
-from nomadpy.server.job_admission.namespace_rules import rule_errors, with_default_pool
+from nomadpy.server.job_admission.parents import with_verified_parent
 from nomadpy.server.job_admission.scaling_policies import policy_notes
+from nomadpy.server.job_admission.similar_jobs import SimilarJobs
+from nomadpy.server.job_admission.task_networks import isolation_warnings, network_escapes
 from nomadpy.server.job_admission.teams import with_team_defaults
 from nomadpy.server.job_admission.unsupported import refused, without_effect
 from nomadpy.server.settings import ServerSettings
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import CLUSTER_SETTINGS
 from nomadpy.state.tables import port_claims, proxies
-from nomadpy.state.tables._host_name_quota import host_name_quota_errors
+from nomadpy.state.tables.host_name_quota import host_name_quota_errors
 from nomadpy.state.tables.node_subnets import cluster_network
 
 

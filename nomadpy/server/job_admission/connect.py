@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator
 
-from nomadpy.jobspec._connect_variables import connect_services
+from nomadpy.jobspec.connect_variables import connect_services
 from nomadpy.jobspec.findings.blocks import quoted
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.service import (

@@ -17,7 +17,7 @@ from nomadpy.models.nodes.node import Node
 from nomadpy.scheduler.placement.feasibility import has_driver, has_network
 from nomadpy.server.endpoint_base import Services
 from nomadpy.server.identity.workloads import bound_policies
-from nomadpy.server.job_admission._similar_jobs import JobShape
+from nomadpy.server.job_admission.similar_jobs import JobShape
 from nomadpy.server.settings import ServerSettings
 from nomadpy.state.catalog.claims import older_rival
 from nomadpy.state.engine.snapshot import Snapshot

@@ -13,8 +13,8 @@ from nomadpy.models.jobs.capabilities import DEFAULT_CAPS
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.models.jobs.task import Task
-from nomadpy.server.job_admission._task_networks import network_escapes
-from nomadpy.state.tables._service_blocks import service_blocks
+from nomadpy.server.job_admission.task_networks import network_escapes
+from nomadpy.state.tables.service_blocks import service_blocks
 
 _CONTAINERS = ("docker", "podman")
 _SANDBOXES = ("exec", "java")

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from nomadpy.hcl.durations import go_quote
-from nomadpy.jobspec import _releases
+from nomadpy.jobspec import releases
 from nomadpy.jobspec.diff import diff_jobs
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import terminal
@@ -239,9 +239,9 @@ class JobReads:
             versions = snapshot.job_versions(request.options.namespace, request.id)
             if not versions:
                 return Found(index=snapshot.table_index("job_versions"), missing="job not found")
-            history, current = _releases.releases(versions), versions[0]
-            target = _releases.rollback_target(history)
-            restored = _releases.with_current_counts(target, current)[0] if target else None
+            history, current = releases.releases(versions), versions[0]
+            target = releases.rollback_target(history)
+            restored = releases.with_current_counts(target, current)[0] if target else None
             plan = JobRollbackPlan(
                 current_version=current.version,
                 current_release_stable=any(job.stable for job in history[0]),

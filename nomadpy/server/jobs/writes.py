@@ -8,7 +8,7 @@ from collections.abc import Callable
 import msgspec
 
 from nomadpy.fsm import commands
-from nomadpy.jobspec import _releases
+from nomadpy.jobspec import releases
 from nomadpy.jobspec.findings.report import has_templates
 from nomadpy.jobspec.schedules.periodic import is_periodic
 from nomadpy.jobspec.validation.error_list import format_errors, format_warnings
@@ -29,16 +29,16 @@ from nomadpy.rpc.methods import jobs
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NomadError, NotFoundError, ValidationError
 from nomadpy.server.endpoint_base import Services, evaluation_of, written
-from nomadpy.server.job_admission._parents import stored_parent
-from nomadpy.server.job_admission._similar_jobs import SimilarJobs
 from nomadpy.server.job_admission.admission import Admitted, admit, check_registration_enabled
 from nomadpy.server.job_admission.findings import NODES_NOT_CHECKED, job_findings
 from nomadpy.server.job_admission.namespace_rules import rule_errors
+from nomadpy.server.job_admission.parents import stored_parent
 from nomadpy.server.job_admission.preserved_fields import (
     SCALED_COUNTS,
     reverted,
     with_preserved_fields,
 )
+from nomadpy.server.job_admission.similar_jobs import SimilarJobs
 from nomadpy.server.jobs.count_changes import scale_group
 from nomadpy.server.scheduling import new_evaluations
 from nomadpy.server.scheduling.worker import RunBlocking
@@ -339,12 +339,12 @@ class JobWrites:
         job, snapshot = self._job(request.options, request.job_id), self._core.snapshot()
         _require_version(job, request.enforce_prior_version)
         versions = snapshot.job_versions(job.namespace, job.id)
-        target = _releases.rollback_target(_releases.releases(versions))
+        target = releases.rollback_target(releases.releases(versions))
         if target is None:
             raise InvalidRequestError(
                 f'job "{job.id}" has no earlier release that deployed successfully; revert to a version instead'
             )
-        restored, warnings = _releases.with_current_counts(target, job)
+        restored, warnings = releases.with_current_counts(target, job)
         restored = self._revive(restored, snapshot)
         warnings += await self._enforcement.check(snapshot, restored, context.principal)
         response = await self._put(
@@ -356,7 +356,7 @@ class JobWrites:
         )
         # A retried request returns the index of its first attempt, and has not left this release.
         if response.index > snapshot.index:
-            await self._withdraw(_releases.copies_of(job, versions))
+            await self._withdraw(releases.copies_of(job, versions))
         return response
 
     async def _withdraw(self, release: list[Job]) -> None:

@@ -15,7 +15,7 @@ from nomadpy.models.envelope import Answer
 from nomadpy.rpc.authorization import namespace_of
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import kv
-from nomadpy.runtime._response_budget import LARGE_BYTES
+from nomadpy.runtime.response_budget import LARGE_BYTES
 from nomadpy.server.endpoint_base import Services
 from nomadpy.server.kv.database_keys import database_at
 from nomadpy.server.kv.validation import check_key

@@ -29,8 +29,8 @@ from nomadpy.server.keyring.key_rotation import KeyRotation, MakeKey
 from nomadpy.server.kv.session_timers import SessionTimers
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.new_cluster import NewCluster
-from nomadpy.server.liveness._stranded import StrandedAllocations
 from nomadpy.server.liveness.missed_heartbeats import SilentNodes
+from nomadpy.server.liveness.stranded import StrandedAllocations
 from nomadpy.server.peers.members import Outgoing
 from nomadpy.server.scheduling.plan_applier import PlanApplier
 from nomadpy.server.scheduling.worker import RunBlocking

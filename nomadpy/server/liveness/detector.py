@@ -28,7 +28,7 @@ from nomadpy.server.leader.duty import Duty
 from nomadpy.server.nodes.endpoints import node_event
 from nomadpy.server.reads.query import check_uuid
 from nomadpy.server.scheduling import new_evaluations
-from nomadpy.state.tables._suspicion import SINCE_FORMAT
+from nomadpy.state.tables.suspicion import SINCE_FORMAT
 
 __all__: list[str] = []
 

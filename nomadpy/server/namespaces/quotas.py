@@ -16,7 +16,7 @@ from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models import calls
 from nomadpy.models.cluster.regions import REGIONS_FORMAT
 from nomadpy.models.envelope import Answer
-from nomadpy.models.quotas._formats import NEWER_LIMITS_FORMAT, for_log_format
+from nomadpy.models.quotas.formats import NEWER_LIMITS_FORMAT, for_log_format
 from nomadpy.models.quotas.limits import for_region, usage
 from nomadpy.models.quotas.quota import (
     QuotaLimit,
@@ -37,7 +37,7 @@ from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.response_cache import encode
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.tables._host_name_quota import names_in_use
+from nomadpy.state.tables.host_name_quota import names_in_use
 
 MAX_DESCRIPTION = 256
 _NAME = re.compile(r"^[a-zA-Z0-9-]{1,128}$")

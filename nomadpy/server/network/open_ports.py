@@ -7,23 +7,23 @@ from collections.abc import Iterator, Sequence
 from msgspec.structs import replace
 
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.jobs._stack_meta import JOB_FILE_KEY, STACK_KEY
 from nomadpy.models.jobs.job import Job, find_group
 from nomadpy.models.jobs.service import Service
-from nomadpy.models.network._middleware import REFUSE_ALL
+from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY, STACK_KEY
 from nomadpy.models.network.addresses import is_host_local
 from nomadpy.models.network.exposure import DYNAMIC, EVERY_ADDRESS, HostPorts, HostSocket, OpenPort
 from nomadpy.models.network.ingress import EXACT, Route
+from nomadpy.models.network.middleware import REFUSE_ALL
 from nomadpy.models.network.service_tags import PRIVATE_PORTS_KEY, PUBLIC_PORTS_KEY
 from nomadpy.models.nodes import host_ports
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.pki.keyring import Keyring
-from nomadpy.server.ingress._named_middleware import Resolver
+from nomadpy.server.ingress.named_middleware import Resolver
 from nomadpy.server.ingress.route_table import claimed_routes
 from nomadpy.server.network.port_access import PortAccess, TaskPort
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables._service_blocks import has_own_network, service_blocks
+from nomadpy.state.tables.service_blocks import has_own_network, service_blocks
 
 _BYPASS = "It bypasses the access rules of a route"
 

@@ -14,7 +14,7 @@ from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import network_policy
 from nomadpy.server.endpoint_base import Services
-from nomadpy.server.network._closed_ports import node_addresses
+from nomadpy.server.network.closed_ports import node_addresses
 from nomadpy.server.network.port_access import PortAccess
 from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.server.reads.query import Found

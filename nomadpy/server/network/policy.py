@@ -17,7 +17,7 @@ from nomadpy.rpc.authorization import granted
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import network_policy
 from nomadpy.server.endpoint_base import Services
-from nomadpy.server.network._closed_ports import ISOLATED_ENDPOINTS, ClosedPortsCache
+from nomadpy.server.network.closed_ports import ISOLATED_ENDPOINTS, ClosedPortsCache
 from nomadpy.server.network.endpoint_views import Journal, watched
 from nomadpy.server.network.reachability import check
 from nomadpy.server.nodes.endpoints import known_node

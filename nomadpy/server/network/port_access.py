@@ -14,12 +14,12 @@ from nomadpy.models.network import perimeter
 from nomadpy.models.network.perimeter import ClosedPort
 from nomadpy.models.network.service_tags import PRIVATE_PORTS_KEY, PUBLIC_PORTS_KEY
 from nomadpy.pki.keyring import Keyring
-from nomadpy.server.ingress._named_middleware import Resolver
 from nomadpy.server.ingress.job_routes import _group_routes
+from nomadpy.server.ingress.named_middleware import Resolver
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import CLUSTER_SETTINGS
-from nomadpy.state.tables._service_blocks import has_own_network, service_blocks
+from nomadpy.state.tables.service_blocks import has_own_network, service_blocks
 
 
 class TaskPort(NamedTuple):

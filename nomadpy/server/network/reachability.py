@@ -18,7 +18,7 @@ from nomadpy.models.network.overlay import PROBLEM_ATTRIBUTE, gateway_of
 from nomadpy.models.network.policy import AllocEndpoint, CheckedPath, CheckStep, NetworkCheck
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, PermissionDeniedError
-from nomadpy.server.network._proxy_policy import ProxyPolicy
+from nomadpy.server.network.proxy_policy import ProxyPolicy
 from nomadpy.state.engine.table import prefixed, select
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import ALLOC_ENDPOINTS, ALLOCS, SERVICES, VIRTUAL_ADDRESSES

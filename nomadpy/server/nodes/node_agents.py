@@ -29,7 +29,7 @@ from nomadpy.server.scheduling import new_evaluations
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.schema import RESTORED
-from nomadpy.state.tables._cluster_settings import settings_index
+from nomadpy.state.tables.cluster_settings import settings_index
 from nomadpy.state.tables.node_subnets import cluster_network
 from nomadpy.state.tables.services import mark_of
 

@@ -15,7 +15,7 @@ from nomadpy.models.cluster.operator import AutopilotConfiguration
 from nomadpy.raft.config import PeerSpec
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
-from nomadpy.runtime.event_loop._ticks import next_tick
+from nomadpy.runtime.event_loop.ticks import next_tick
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted

@@ -17,7 +17,7 @@ from nomadpy.models.gotime import from_ns
 from nomadpy.raft.config import PeerSpec
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConflictError, NomadError
-from nomadpy.runtime.event_loop._ticks import next_tick
+from nomadpy.runtime.event_loop.ticks import next_tick
 from nomadpy.server.core import Core
 from nomadpy.server.peers.members import Members
 from nomadpy.server.peers.upgrade_timer import UpgradeTimer

@@ -26,8 +26,8 @@ from nomadpy.rpc.methods import servers
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import AddressError, NomadError
-from nomadpy.runtime.event_loop._ticks import next_tick
 from nomadpy.runtime.event_loop.task_owner import OneForEach
+from nomadpy.runtime.event_loop.ticks import next_tick
 from nomadpy.server.core import Core
 from nomadpy.server.peers.address_claims import AddressClaims
 from nomadpy.server.settings import ServerSettings

@@ -26,7 +26,7 @@ from nomadpy.fsm.formats import format_of
 from nomadpy.models.calls import StateSums
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
-from nomadpy.runtime.event_loop._ticks import next_tick
+from nomadpy.runtime.event_loop.ticks import next_tick
 from nomadpy.server.core import Core
 from nomadpy.server.peers.members import Members
 from nomadpy.server.scheduling.worker import RunBlocking

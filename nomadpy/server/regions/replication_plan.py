@@ -15,7 +15,7 @@ from nomadpy.fsm.commands import Replicate
 from nomadpy.models.access.namespace import TEAM_FORMAT, NamespaceCapabilities
 from nomadpy.models.cluster.regions import RowKey, Shared, SharedRows
 from nomadpy.models.nodes.host_ports import CLAIMS_FORMAT
-from nomadpy.models.quotas._formats import for_log_format
+from nomadpy.models.quotas.formats import for_log_format
 from nomadpy.models.quotas.limits import for_region
 from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot

@@ -17,18 +17,18 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import proxies
 from nomadpy.server.endpoint_base import Services
 from nomadpy.server.identity.lookup_grants import lookup_grants
-from nomadpy.server.ingress import _node_roles
-from nomadpy.server.ingress._named_middleware import Resolver
+from nomadpy.server.ingress import node_roles
 from nomadpy.server.ingress.blocked import refusing_routes
+from nomadpy.server.ingress.named_middleware import Resolver
 from nomadpy.server.ingress.route_table import Claimed, claimed_routes, watched_by, with_instances
-from nomadpy.server.network._closed_ports import ISOLATED_ENDPOINTS
-from nomadpy.server.network._proxy_policy import ProxyPolicy
+from nomadpy.server.network.closed_ports import ISOLATED_ENDPOINTS
+from nomadpy.server.network.proxy_policy import ProxyPolicy
 from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.server.reads.query import Found
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
-from nomadpy.state.tables._service_blocks import undeclared_host_port
 from nomadpy.state.tables.proxies import declared_services, named_by_nodes, table_of, upstreams_of
+from nomadpy.state.tables.service_blocks import undeclared_host_port
 
 MAX_WATCHED = 100
 """The maximum number of services to watch individually. Beyond it, any registration wakes the
@@ -75,7 +75,7 @@ class Proxies:
         current = self._table(snapshot)
         keys += self._middleware_inputs
         if current.routes or current.services:
-            keys += _node_roles.WATCHED
+            keys += node_roles.WATCHED
         keys += [("by", "allocs", "node", node_id) for node_id in self._contested]
         if self._strict:
             keys.append(ISOLATED_ENDPOINTS)
@@ -124,8 +124,8 @@ class Proxies:
             )
             contents += msgspec.msgpack.encode(routes) if routes else b""
             has_ingress = routes or any(row.host_names for row in rows)
-            drained = _node_roles.drained_nodes(snapshot) if has_ingress else []
-            peers = _node_roles.floating_peers(snapshot) if has_ingress else []
+            drained = node_roles.drained_nodes(snapshot) if has_ingress else []
+            peers = node_roles.floating_peers(snapshot) if has_ingress else []
             contents += msgspec.msgpack.encode((drained, peers)) if drained or peers else b""
             names = {(row.namespace, row.name) for row in rows if not row.meshed}
             names |= {(route.namespace, route.service) for route in routes}

@@ -28,7 +28,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.errors import CorruptionError, InvalidRequestError, NomadError
 from nomadpy.server.endpoint_base import Services, commit
 from nomadpy.server.scheduling.worker import RunBlocking
-from nomadpy.server.snapshots import _kept_locks
+from nomadpy.server.snapshots import kept_locks
 from nomadpy.server.snapshots.files import meta_of
 from nomadpy.state.persistence import archive, persist
 
@@ -104,7 +104,7 @@ class Snapshots:
         except NomadError as error:
             # The restore is committed, so losing the leader now must not fail it.
             log.warning("the list of kept locks may be outdated", error=error.message)
-        if warning := _kept_locks.warning(before, self._core.snapshot()):
+        if warning := kept_locks.warning(before, self._core.snapshot()):
             await stream.send(warning.encode())
         await stream.finish()
 

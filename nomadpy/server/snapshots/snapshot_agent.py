@@ -16,7 +16,7 @@ from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.cluster.cluster_status import BackupStatus
 from nomadpy.models.gotime import from_ns, to_ns
 from nomadpy.runtime import logs
-from nomadpy.runtime._error_text import without_errno
+from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty

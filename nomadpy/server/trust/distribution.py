@@ -28,7 +28,7 @@ from nomadpy.rpc.methods import trust as methods
 from nomadpy.rpc.revocation_gate import PeerGate
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NoLeaderError, NomadError, NotFoundError
-from nomadpy.runtime.event_loop._ticks import next_tick
+from nomadpy.runtime.event_loop.ticks import next_tick
 from nomadpy.server.endpoint_base import Services, done
 from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.state import schema

@@ -27,12 +27,12 @@ from nomadpy.models.access.variable import (
     Written,
 )
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer
-from nomadpy.models.network._middleware import VARIABLES as INGRESS_VARIABLES
+from nomadpy.models.network.middleware import VARIABLES as INGRESS_VARIABLES
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import variables
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, UnsupportedError
 from nomadpy.server.endpoint_base import Services, appears
-from nomadpy.server.ingress._named_middleware import definition_error
+from nomadpy.server.ingress.named_middleware import definition_error
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import visible_to

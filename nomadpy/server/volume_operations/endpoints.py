@@ -15,12 +15,12 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NomadError, NotFoundError
 from nomadpy.scheduler.placement.feasibility import failed_constraint
 from nomadpy.server.endpoint_base import Services, written
-from nomadpy.server.host_volumes._databases import database_of
+from nomadpy.server.host_volumes.databases import database_of
 from nomadpy.server.host_volumes.endpoints import NODE_TIMEOUT_S
 from nomadpy.server.host_volumes.rules import backup_problem, check_idle
 from nomadpy.server.jobs.reads import truth
-from nomadpy.server.volume_operations import _recovery, progress
-from nomadpy.server.volume_operations._targets import Obstacles, choose_target, consumers
+from nomadpy.server.volume_operations import progress, recovery
+from nomadpy.server.volume_operations.targets import Obstacles, choose_target, consumers
 from nomadpy.state.tables.host_volumes import is_reachable
 
 log = logs.get(__name__)
@@ -162,7 +162,7 @@ class VolumeOperationEndpoints:
         self, context: CallContext, request: calls.Read | calls.Write
     ) -> VolumePlan:
         volume = self._find(request)
-        _recovery.check_recoverable(self._core.snapshot(), volume)
+        recovery.check_recoverable(self._core.snapshot(), volume)
         database = database_of(self._keyring, self._core.snapshot(), volume)
         if database and database.has_backups and not (volume.backup or volume.last_backup_time):
             raise NotFoundError(
@@ -173,11 +173,11 @@ class VolumeOperationEndpoints:
         backups = await self._visible_backups(context, replace(volume, node_id=plan.node_id))
         # The node may have returned while the repository was read.
         snapshot, volume = self._core.snapshot(), self._find(request)
-        _recovery.check_recoverable(snapshot, volume)
+        recovery.check_recoverable(snapshot, volume)
         return replace(
             plan,
-            backup=_recovery.choose_backup(volume, backups, request.flags.get("backup", "")[:64]),
-            writer_risk=_recovery.writer_risk(snapshot, volume),
+            backup=recovery.choose_backup(volume, backups, request.flags.get("backup", "")[:64]),
+            writer_risk=recovery.writer_risk(snapshot, volume),
         )
 
     def _recovery_target(self, volume: HostVolume, request: calls.Read | calls.Write) -> VolumePlan:

@@ -26,7 +26,7 @@ from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.scheduling import new_evaluations
 from nomadpy.server.volume_operations import progress
-from nomadpy.server.volume_operations._targets import consumers
+from nomadpy.server.volume_operations.targets import consumers
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import HOST_VOLUMES, VolumeKey

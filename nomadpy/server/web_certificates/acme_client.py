@@ -23,8 +23,8 @@ from nomadpy.pki.pem import plain_path
 from nomadpy.pki.web import KeyPair, key_pair, new_key, signing_request
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError
-from nomadpy.server.web_certificates._renewal_info import certificate_id
 from nomadpy.server.web_certificates.order_error import OrderError
+from nomadpy.server.web_certificates.renewal_info import certificate_id
 
 log = logs.get(__name__)
 

@@ -32,7 +32,7 @@ from nomadpy.runtime.errors import (
     InvalidRequestError,
     NotFoundError,
 )
-from nomadpy.server._cluster_settings.store import SettingsStore
+from nomadpy.server.cluster_settings.store import SettingsStore
 from nomadpy.server.endpoint_base import Services, commit
 from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.server.reads.query import Found

@@ -23,11 +23,11 @@ from nomadpy.pki.web import KeyPair, issue_from_ca, new_key
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConfigError, CorruptionError, InvalidRequestError, NomadError
 from nomadpy.runtime.units import SECOND
-from nomadpy.server._cluster_settings.store import SettingsStore
+from nomadpy.server.cluster_settings.store import SettingsStore
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
-from nomadpy.server.web_certificates import _renewal_info, orders
+from nomadpy.server.web_certificates import orders, renewal_info
 from nomadpy.server.web_certificates.order_error import OrderError
 from nomadpy.server.web_certificates.plan import Issuers, attempting, plan
 from nomadpy.server.web_certificates.private_keys import PrivateKeys
@@ -188,7 +188,7 @@ class CertificateManager(Duty):
     async def _query_advice(self, settings: AcmeBlock, chains: list[str]) -> None:
         try:
             for chain in chains:
-                advice = await _renewal_info.fetch(settings, chain)
+                advice = await renewal_info.fetch(settings, chain)
                 self._recheck_ns[chain] = self._core.clock.now_ns() + advice.recheck_s * SECOND
                 if advice.renew_ns is not None:
                     self._advised_ns[chain] = advice.renew_ns

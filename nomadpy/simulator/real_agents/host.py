@@ -23,7 +23,6 @@ from nomadpy.rpc.pool import Pool
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.simulator.cluster import SimClient, SimCluster
 from nomadpy.simulator.loop import process_of
-from nomadpy.simulator.real_agents._watchdogs import SimWatchdogs
 from nomadpy.simulator.real_agents.scripted_tasks import Script, ScriptedDriver
 from nomadpy.simulator.real_agents.side_effects import AllocEffects, SideEffects, TaskEffects
 from nomadpy.simulator.real_agents.storage import (
@@ -31,6 +30,7 @@ from nomadpy.simulator.real_agents.storage import (
     HostDirectories,
     ProcessStorage,
 )
+from nomadpy.simulator.real_agents.watchdogs import SimWatchdogs
 
 GARBAGE = GarbageLimits(interval_s=5.0, max_allocs=12)
 

@@ -15,7 +15,6 @@ import msgspec
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.jobs.job import Job, VolumeRequest, find_group
-from nomadpy.models.nodes._volume_usage import USAGE_FORMAT, used_bytes
 from nomadpy.models.nodes.host_volume import (
     READY,
     UNAVAILABLE,
@@ -29,6 +28,7 @@ from nomadpy.models.nodes.host_volume import (
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.nodes.volume_backup import VolumeOperation
 from nomadpy.models.nodes.volume_names import find_volume
+from nomadpy.models.nodes.volume_usage import USAGE_FORMAT, used_bytes
 from nomadpy.models.quotas.limits import limits
 from nomadpy.models.quotas.usage import HOST_VOLUMES
 from nomadpy.models.statuses import CLIENT_TERMINAL

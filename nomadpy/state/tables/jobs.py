@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from nomadpy.jobspec import _releases
+from nomadpy.jobspec import releases
 from nomadpy.jobspec.dependencies import cycle_error
 from nomadpy.models.autoscaling.scaling import ScalingEvent
 from nomadpy.models.jobs.job import Job, JobSubmission, JobVersionTag
@@ -25,7 +25,7 @@ from nomadpy.state import schema
 from nomadpy.state.derive import recount
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.tables import evals, host_volumes, periodic, port_claims, recommendations
-from nomadpy.state.tables._host_name_quota import host_name_quota_errors
+from nomadpy.state.tables.host_name_quota import host_name_quota_errors
 
 TRACKED_VERSIONS = 6
 """How many of a job's newest untagged versions and source files are kept, in addition to its releases."""
@@ -90,7 +90,7 @@ def register(
 
 def same_spec(stored: Job, proposed: Job) -> bool:
     """Whether two jobs differ only in server-managed fields."""
-    return _releases.without_bookkeeping(stored) == _releases.without_bookkeeping(proposed)
+    return releases.without_bookkeeping(stored) == releases.without_bookkeeping(proposed)
 
 
 def deregister(
@@ -288,8 +288,8 @@ def _forget_old_versions(tx: Transaction, namespace: str, job_id: str) -> None:
     versions = tx.job_versions(namespace, job_id)
     if len(versions) <= TRACKED_VERSIONS:
         return
-    keeps_releases = tx.log_format() >= _releases.SINCE_FORMAT
-    released = _releases.retained_versions(versions) if keeps_releases else set()
+    keeps_releases = tx.log_format() >= releases.SINCE_FORMAT
+    released = releases.retained_versions(versions) if keeps_releases else set()
     untagged = [job for job in versions if job.version_tag is None]
     kept = untagged[:TRACKED_VERSIONS]
     old = untagged[TRACKED_VERSIONS:]

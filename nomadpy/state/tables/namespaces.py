@@ -13,7 +13,7 @@ from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, Validatio
 from nomadpy.state import schema
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables import _alerts, images, web_certificates
+from nomadpy.state.tables import alerts, images, web_certificates
 
 
 def upsert(tx: Transaction, namespaces: Iterable[Namespace]) -> None:
@@ -51,7 +51,7 @@ def delete(tx: Transaction, names: Iterable[str], *, region: str) -> None:
 def _delete_contents(tx: Transaction, name: str) -> None:
     """Delete the rows that a later namespace with the same name must not inherit."""
     web_certificates.delete_namespace(tx, name)
-    _alerts.delete_namespace(tx, name)
+    alerts.delete_namespace(tx, name)
     images.delete_namespace(tx, name)
 
 

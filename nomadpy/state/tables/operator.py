@@ -10,7 +10,7 @@ from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundE
 from nomadpy.state import schema
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.schema import ClusterMetadata
-from nomadpy.state.tables import _unchecked_plugins
+from nomadpy.state.tables import unchecked_plugins
 
 
 def set_scheduler_config(tx: Transaction, config: SchedulerConfiguration, cas: int | None) -> bool:
@@ -111,6 +111,6 @@ def raise_log_format(tx: Transaction, version: int) -> None:
         raise ConflictError(
             f"the log is of format {tx.log_format()} already, or the cluster has no id yet"
         )
-    if existing.log_format < _unchecked_plugins.MARK_FORMAT <= version:
-        _unchecked_plugins.mark(tx)
+    if existing.log_format < unchecked_plugins.MARK_FORMAT <= version:
+        unchecked_plugins.mark(tx)
     tx.put(schema.CLUSTER, schema.ONLY, msgspec.structs.replace(existing, log_format=version))

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 from msgspec.structs import replace
 
-from nomadpy.jobspec._connect_variables import connect_services
+from nomadpy.jobspec.connect_variables import connect_services
 from nomadpy.models.jobs.job import Job, find_group, proxied_services_of
 from nomadpy.models.jobs.service import WITHHELD, Service, ServiceProxy, ServiceRegistration
 from nomadpy.models.network.policy import FALLBACK_TAG
@@ -24,9 +24,9 @@ from nomadpy.models.nodes.proxy import (
 )
 from nomadpy.state.claim_index import HOST, keys, proxy_port_keys, service_keys
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables._service_blocks import at_own_port, is_declared_by, service_blocks
 from nomadpy.state.tables.alloc_endpoints import forbidden_cidr, is_borrowed
 from nomadpy.state.tables.instance_addresses import for_proxy, may_be_local
+from nomadpy.state.tables.service_blocks import at_own_port, is_declared_by, service_blocks
 
 SINCE_FORMAT = 7
 """The first log format that allows `proxy` blocks. Older servers would drop them."""

@@ -9,11 +9,11 @@ import time
 
 import pytest
 
-from nomadpy.agent._fencing import lease_file
-from nomadpy.agent._fencing.base import Deadline
-from nomadpy.agent._fencing.host import HostWatchdogs
 from nomadpy.agent.drivers.shutdown import TaskNotes
 from nomadpy.agent.drivers.supervisor.process import read_stat
+from nomadpy.agent.fencing import lease_file
+from nomadpy.agent.fencing.base import Deadline
+from nomadpy.agent.fencing.host import HostWatchdogs
 from nomadpy.demo.client import until
 
 pytestmark = pytest.mark.real_time

@@ -8,7 +8,7 @@ import aiohttp
 import pytest
 from msgspec.structs import replace
 
-from nomadpy.models.network._middleware import ForwardAuth, Middleware
+from nomadpy.models.network.middleware import ForwardAuth, Middleware
 from nomadpy.pki.issuing import create_ca
 from nomadpy.runtime.clock import SystemClock
 from tests.support.agent.ingress_world import HOST, ingress_node, route

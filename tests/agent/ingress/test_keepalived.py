@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from nomadpy.agent.ingress._floating_ip import FloatingIp, IngressSettings
+from nomadpy.agent.ingress.floating_ip import FloatingIp, IngressSettings
 from tests.support.network_namespaces import own_network
 
 pytestmark = pytest.mark.real_time
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.real_time
 ADDRESS = "192.0.2.100"
 NODE = f"""
 import asyncio, pathlib, socket, sys
-from nomadpy.agent.ingress._keepalived import Keepalived, configuration
+from nomadpy.agent.ingress.keepalived import Keepalived, configuration
 
 async def main(directory, source):
     keepalived = Keepalived(pathlib.Path(directory))
@@ -35,7 +35,7 @@ with socket.create_server(("0.0.0.0", 80)):
 SUPERVISED_NODE = f"""
 import asyncio, pathlib, socket, sys
 from types import SimpleNamespace
-from nomadpy.agent.ingress._floating_ip import FloatingIp, IngressSettings
+from nomadpy.agent.ingress.floating_ip import FloatingIp, IngressSettings
 
 async def main(directory, source):
     haproxy = SimpleNamespace(directory=pathlib.Path(directory), bound=lambda: [("0.0.0.0", 80)])

@@ -12,13 +12,13 @@ import time
 import bcrypt
 import pytest
 
-from nomadpy.agent.ingress._middleware import MiddlewareRules
 from nomadpy.agent.ingress.configuration import Site, configuration
 from nomadpy.agent.ingress.haproxy import Haproxy, find_program
+from nomadpy.agent.ingress.middleware import MiddlewareRules
 from nomadpy.agent.ingress.settings import IngressSettings
 from nomadpy.demo.cluster import free_ports
-from nomadpy.jobspec.validation._middleware import middleware_errors
-from nomadpy.models.network._middleware import (
+from nomadpy.jobspec.validation.middleware import middleware_errors
+from nomadpy.models.network.middleware import (
     BasicAuth,
     Cors,
     ErrorPage,

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from nomadpy.agent.drivers.base import BuiltInHealth, ExecOutput
-from nomadpy.models.allocations._health_events import is_out_of_retries
+from nomadpy.models.allocations.health_events import is_out_of_retries
 from nomadpy.models.jobs.job import UpdateStrategy
 from nomadpy.models.jobs.service import Service, ServiceCheck
 from nomadpy.simulator.real_agents.scripted_tasks import Script, ScriptedDriver

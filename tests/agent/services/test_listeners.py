@@ -7,8 +7,8 @@ import subprocess
 import pytest
 
 from nomadpy.agent.drivers.base import DriverNetwork
-from nomadpy.agent.services._listeners import Listener, describe_listeners, listeners_of
 from nomadpy.agent.services.addresses import Place
+from nomadpy.agent.services.listeners import Listener, describe_listeners, listeners_of
 from nomadpy.models.jobs.resources import PortMapping
 
 

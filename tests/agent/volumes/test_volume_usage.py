@@ -15,7 +15,7 @@ from nomadpy.agent.alloc_dir.task_dir import HostDirectories
 from nomadpy.agent.hooks import disk_limit
 from nomadpy.agent.hooks.base import HookState
 from nomadpy.agent.state.local_state import SQLiteState, VolumeRecord
-from nomadpy.agent.volumes._usage import VolumeMeter
+from nomadpy.agent.volumes.usage import VolumeMeter
 from nomadpy.models.jobs.job import EphemeralDisk, TaskGroup, VolumeRequest
 from nomadpy.models.jobs.task import Task, VolumeMount
 from tests.agent.hooks.test_disk_limit import MIB, Subject, nothing

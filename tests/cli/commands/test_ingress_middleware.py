@@ -3,8 +3,8 @@
 import pytest
 
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.commands.ingress._definitions import read_definitions
-from nomadpy.models.network._middleware import Middleware
+from nomadpy.cli.commands.ingress.definitions import read_definitions
+from nomadpy.models.network.middleware import Middleware
 
 
 def read(directory, suffix, text):

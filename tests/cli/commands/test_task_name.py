@@ -2,7 +2,7 @@
 
 import pytest
 
-from nomadpy.cli.commands.alloc._task_name import task_name
+from nomadpy.cli.commands.alloc.task_name import task_name
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import Options
 

@@ -25,8 +25,8 @@ from nomadpy.agent.template.settings import TemplateSettings
 from nomadpy.jobspec.dependencies import target_of
 from nomadpy.jobspec.multiregion import regional_copy
 from nomadpy.jobspec.schedules.periodic import launch_after
-from nomadpy.models.allocations._lease import stop_after_s
 from nomadpy.models.allocations.allocation import Allocation, AllocNetworkStatus
+from nomadpy.models.allocations.lease import stop_after_s
 from nomadpy.models.csi.volume import Credentials, CSIVolume, StoredVolume
 from nomadpy.models.jobs.constraint import Spread
 from nomadpy.models.jobs.job import (
@@ -49,7 +49,7 @@ from nomadpy.models.jobs.task_blocks import (
     Template,
     WorkloadIdentity,
 )
-from nomadpy.models.network import _middleware as blocks
+from nomadpy.models.network import middleware as blocks
 from nomadpy.models.network.ingress import Ingress
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import Node

@@ -8,9 +8,9 @@ import subprocess
 
 import pytest
 
-from nomadpy.raft.storage._reserve import ReservingFiles
 from nomadpy.raft.storage.file_operations import RealFiles
 from nomadpy.raft.storage.journal import Journal
+from nomadpy.raft.storage.reserve import ReservingFiles
 
 pytestmark = pytest.mark.real_time
 

@@ -5,8 +5,8 @@ from unittest import mock
 
 import pytest
 
-from nomadpy.runtime.event_loop._ticks import next_tick
 from nomadpy.runtime.event_loop.fair_selector import FairLoop
+from nomadpy.runtime.event_loop.ticks import next_tick
 
 
 @pytest.mark.parametrize(("now_s", "interval_s"), [(9.25, 1), (9.75, 0.5), (9, 1), (6.5, 5)])

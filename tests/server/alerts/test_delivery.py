@@ -18,14 +18,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from nomadpy.daemon.diagnostics._alerts import WorkerSender
+from nomadpy.daemon.diagnostics.alerts import WorkerSender
 from nomadpy.demo.client import until
-from nomadpy.models.cluster._alerts import AlertChannelSpec, Notice, Reach
+from nomadpy.models.cluster.alerts import AlertChannelSpec, Notice, Reach
 from nomadpy.runtime.errors import InvalidRequestError
-from nomadpy.server._alerts.channel_rules import TYPES, classify
-from nomadpy.server._alerts.messages import delivery_for
-from nomadpy.server._alerts.problems import Condition
-from nomadpy.workers._notifications import BLOCKED, inert, is_reachable
+from nomadpy.server.alerts.channel_rules import TYPES, classify
+from nomadpy.server.alerts.messages import delivery_for
+from nomadpy.server.alerts.problems import Condition
+from nomadpy.workers.notifications import BLOCKED, inert, is_reachable
 from tests.support.agent_process import free_port
 from tests.support.partners import debian_program
 

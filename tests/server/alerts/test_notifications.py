@@ -13,10 +13,10 @@ from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.envelope import QueryOptions, WriteOptions
 from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.models.nodes.node import DrainSpec
-from nomadpy.rpc.methods import _alerts as methods
+from nomadpy.rpc.methods import alerts as methods
 from nomadpy.rpc.methods import events, host_volumes, jobs, keyring, nodes, overlay
 from nomadpy.runtime.errors import InvalidRequestError, PermissionDeniedError
-from nomadpy.server._alerts.channel_rules import reach_of
+from nomadpy.server.alerts.channel_rules import reach_of
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import ALERT_CHANNELS, ALERT_NOTICES, ALERT_SILENCES
 from tests.support.server.acl_world import managed

@@ -11,25 +11,25 @@ from types import SimpleNamespace
 
 import pytest
 
-from nomadpy._postgres import record
 from nomadpy.cli.main import main
 from nomadpy.cli.registry import find
 from nomadpy.config.load import load_text
-from nomadpy.daemon.diagnostics._alerts import HostChecks
-from nomadpy.daemon.gauges._alerts import AlertGauges
+from nomadpy.daemon.diagnostics.alerts import HostChecks
+from nomadpy.daemon.gauges.alerts import AlertGauges
 from nomadpy.fsm.commands import ImagePush, ImageUpdate
 from nomadpy.models import calls
 from nomadpy.models.calls.services import IngressTraffic, ServiceTraffic
-from nomadpy.models.cluster._alerts import KINDS
+from nomadpy.models.cluster.alerts import KINDS
 from nomadpy.models.images import Blob, Image
 from nomadpy.models.network.overlay import PROBLEM_ATTRIBUTE, ClusterNetwork
-from nomadpy.models.nodes._volume_usage import USED_MB_ATTRIBUTE
 from nomadpy.models.nodes.volume_backup import BackupPolicy
-from nomadpy.rpc.methods import _alerts as methods
+from nomadpy.models.nodes.volume_usage import USED_MB_ATTRIBUTE
+from nomadpy.postgres import record
+from nomadpy.rpc.methods import alerts as methods
 from nomadpy.rpc.methods import host_volumes, images, overlay, scaling, variables
 from nomadpy.runtime.metrics import Registry
-from nomadpy.server._alerts import growth
-from nomadpy.server._alerts.problems import SECOND
+from nomadpy.server.alerts import growth
+from nomadpy.server.alerts.problems import SECOND
 from nomadpy.server.settings import SnapshotSettings
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import IMAGES

@@ -3,8 +3,8 @@
 import pytest
 
 from nomadpy.runtime.units import SECOND
-from nomadpy.server._alerts.problems import Condition
-from nomadpy.server._alerts.tracker import Tracker
+from nomadpy.server.alerts.problems import Condition
+from nomadpy.server.alerts.tracker import Tracker
 
 
 @pytest.mark.parametrize(("healthy_s", "incidents"), [(range(20, 60), 1), (range(0), 2)])

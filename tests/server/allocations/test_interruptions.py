@@ -10,12 +10,12 @@ from nomadpy.agent.runner import events
 from nomadpy.models.allocations import interruptions
 from nomadpy.models.allocations.allocation import TaskState
 from nomadpy.models.calls import NodeDrainWrite
-from nomadpy.models.jobs._stack_meta import STACK_KEY
+from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.nodes.node import DrainSpec
 from nomadpy.rpc.methods import nodes
 from nomadpy.runtime.errors import ValidationError
 from nomadpy.runtime.units import SECOND
-from nomadpy.server.job_admission._newer_settings import without_interruption_policy
+from nomadpy.server.job_admission.newer_settings import without_interruption_policy
 from tests.support.server.server_world import job, running
 
 

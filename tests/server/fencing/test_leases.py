@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from nomadpy.agent import agent
-from nomadpy.agent._fencing import lease
+from nomadpy.agent.fencing import lease
 from nomadpy.models import calls
 from nomadpy.rpc.methods import allocs, jobs, nodes
 from nomadpy.runtime.errors import PermissionDeniedError, UnsupportedError
@@ -13,7 +13,7 @@ from nomadpy.server.fencing.keeper import LeaseKeeper
 from nomadpy.server.fencing.rules import fence_of
 from nomadpy.simulator.csi.scenario import SECOND, database_job
 from nomadpy.simulator.csi.storage import BLOCK, SHARED
-from nomadpy.simulator.real_agents._watchdogs import SimWatchdogs
+from nomadpy.simulator.real_agents.watchdogs import SimWatchdogs
 from nomadpy.state.schema import LEASES
 from tests.support.server.csi_world import csi_world
 

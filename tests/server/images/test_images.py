@@ -16,7 +16,7 @@ import pytest
 
 from nomadpy.agent.images import blobs
 from nomadpy.agent.images import node as node_images
-from nomadpy.agent.images._backups import ImageBackups
+from nomadpy.agent.images.backups import ImageBackups
 from nomadpy.agent.images.node import NodeImages
 from nomadpy.models import calls
 from nomadpy.models.access.namespace import Namespace, Places

@@ -8,7 +8,7 @@ from nomadpy.models import calls
 from nomadpy.models.network.ingress import FLOATING_ATTRIBUTE
 from nomadpy.models.nodes.node import DrainSpec
 from nomadpy.rpc.methods import nodes
-from nomadpy.server.ingress import _node_roles as roles
+from nomadpy.server.ingress import node_roles as roles
 from tests.support.server.server_world import SECOND, running
 
 ADDRESS = "192.0.2.100"

@@ -11,7 +11,7 @@ from nomadpy.models import calls
 from nomadpy.models.allocations.allocation import AllocNetworkStatus
 from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.rpc.methods import service_registrations
-from nomadpy.state.tables._service_blocks import at_own_port
+from nomadpy.state.tables.service_blocks import at_own_port
 from tests.server.ingress.test_route_table import (
     BOTH,
     HOST,

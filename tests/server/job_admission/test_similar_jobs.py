@@ -8,7 +8,7 @@ from nomadpy.rpc.methods import jobs
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server.job_admission import admission
-from nomadpy.server.job_admission._similar_jobs import MAX_JOB_BYTES, MAX_SHAPES, SimilarJobs
+from nomadpy.server.job_admission.similar_jobs import MAX_JOB_BYTES, MAX_SHAPES, SimilarJobs
 from nomadpy.server.settings import ServerSettings
 from nomadpy.state.engine.store import StateStore
 from tests.support.server.acl_world import Operator, managed

@@ -2,7 +2,7 @@
 
 import pytest
 
-from nomadpy.jobspec import _releases
+from nomadpy.jobspec import releases
 from nomadpy.models import calls
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.rpc.methods import jobs
@@ -76,7 +76,7 @@ async def test_ten_releases_outlast_scaling_once_all_servers_agree(
     monkeypatch, finalized, expected
 ):
     if not finalized:
-        monkeypatch.setattr(_releases, "SINCE_FORMAT", 1000)
+        monkeypatch.setattr(releases, "SINCE_FORMAT", 1000)
     async with running() as world:
         for release in "abcdefghijkl":
             for count in range(1, 8):

@@ -14,12 +14,12 @@ from nomadpy.agent.network.task_interfaces import TaskInterfaces
 from nomadpy.agent.overlay.host import OverlayError
 from nomadpy.agent.perimeter.guard import STATE_FILE, PerimeterGuard
 from nomadpy.agent.services.certificates import NodeProof
-from nomadpy.config.integrations._cluster_settings import value_errors
-from nomadpy.models.cluster._settings import ClusterSettingsChange, SettingsWrite
+from nomadpy.config.integrations.cluster_settings import value_errors
+from nomadpy.models.cluster.settings import ClusterSettingsChange, SettingsWrite
 from nomadpy.models.network import perimeter
 from nomadpy.models.network.exposure import HostPorts, HostSocket
 from nomadpy.models.network.perimeter import ACCESS_RULES, BY_SETTING, UNPUBLISHED
-from nomadpy.rpc.methods import _cluster_settings, network_policy
+from nomadpy.rpc.methods import cluster_settings, network_policy
 from nomadpy.runtime.errors import UnreachableError
 from nomadpy.server.network.open_ports import OpenPorts
 from tests.support.server.server_world import job, running
@@ -153,7 +153,7 @@ async def test_running_tasks_follow_updates_settings_and_new_nodes(tmp_path):
             assert (await host.submit(Meta={"nomadpy_private_ports": "http"})).id == alloc.id
             await host.until(lambda: host.closed() == {"http": UNPUBLISHED})
             change = ClusterSettingsChange(set={perimeter.DYNAMIC_PORTS_SETTING: "10.1.0.0/16"})
-            await host.world.call(_cluster_settings.UPDATE, SettingsWrite(change=change))
+            await host.world.call(cluster_settings.UPDATE, SettingsWrite(change=change))
             await host.until(lambda: host.closed().get("metrics") == BY_SETTING)
             assert host.rules.tiers[1].sources == ("10.1.0.0/16",)
             await host.world.node("n1", http_addr="[fe80::1%x accept]:4646")

@@ -8,8 +8,8 @@ from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import VolumeBackup
 from nomadpy.rpc.methods import host_volumes, variables
 from nomadpy.runtime.errors import IndefiniteError, NomadError
-from nomadpy.server.volume_operations._recovery import choose_backup
-from nomadpy.server.volume_operations._targets import choose_target
+from nomadpy.server.volume_operations.recovery import choose_backup
+from nomadpy.server.volume_operations.targets import choose_target
 from nomadpy.state.tables import host_volumes as table
 from tests.support.server.alert_world import alerts
 from tests.support.server.server_world import job

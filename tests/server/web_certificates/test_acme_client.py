@@ -16,7 +16,7 @@ from josepy import JWKEC
 
 from nomadpy.config.integrations.acme import AcmeBlock
 from nomadpy.pki.web import new_key
-from nomadpy.server.web_certificates import _renewal_info
+from nomadpy.server.web_certificates import renewal_info
 from nomadpy.server.web_certificates.acme_client import _Network, order_certificate
 from nomadpy.server.web_certificates.order_error import OrderError
 from nomadpy.server.web_certificates.orders import thumbprint
@@ -132,7 +132,7 @@ def test_a_rate_limit_carries_its_retry_after_header(ca, port):
 
 async def test_a_failed_query_for_renewal_information_gives_no_advice(ca, port):
     chain = order(ca, "ours.example.org").chain_pem
-    advice = await _renewal_info.fetch(
+    advice = await renewal_info.fetch(
         AcmeBlock(directory=f"http://127.0.0.1:{port}/limited"), chain
     )
     assert advice == (None, 3600)
@@ -169,14 +169,14 @@ async def test_a_current_pebble_advises_renewing_a_revoked_certificate(port, mon
     with pebble(port) as ca:
         settings = AcmeBlock(directory=ca.directory, ca_file=ca.ca_file, accept_terms=True)
         pair = order(ca, "ours.example.org")
-        assert (await _renewal_info.fetch(settings, pair.chain_pem)).renew_ns > time.time_ns()
+        assert (await renewal_info.fetch(settings, pair.chain_pem)).renew_ns > time.time_ns()
         network = _Network(JWKEC.load(pair.key_pem), ca.ca_file, threading.Event())
         acme = client.ClientV2(client.ClientV2.get_directory(ca.directory, network), network)
         acme.revoke(x509.load_pem_x509_certificate(pair.chain_pem.encode()), 1)
-        assert (await _renewal_info.fetch(settings, pair.chain_pem)).renew_ns < time.time_ns()
+        assert (await renewal_info.fetch(settings, pair.chain_pem)).renew_ns < time.time_ns()
         # The CA rejects a second replacement, which then becomes a plain order.
         for _ in range(2):
             order_certificate(
                 settings, ACCOUNT, "ours.example.org", threading.Event(), pair.chain_pem
             )
-    assert replaced == [None, _renewal_info.certificate_id(pair.chain_pem), None]
+    assert replaced == [None, renewal_info.certificate_id(pair.chain_pem), None]

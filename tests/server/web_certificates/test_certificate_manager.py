@@ -26,7 +26,7 @@ from nomadpy.pki.web import issue_from_ca, key_pair
 from nomadpy.rpc.methods import jobs, keyring, namespaces, web_certificates
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.server.health.assess import assess
-from nomadpy.server.web_certificates import _renewal_info, orders
+from nomadpy.server.web_certificates import orders, renewal_info
 from nomadpy.server.web_certificates.order_error import OrderError
 from nomadpy.server.web_certificates.plan import Issuers, plan
 from nomadpy.state import schema
@@ -50,7 +50,7 @@ class FakeCA:
         self.revoked = set()
 
     async def advise(self, _settings, chain_pem):
-        return _renewal_info.Advice(1 if chain_pem in self.revoked else None, 5)
+        return renewal_info.Advice(1 if chain_pem in self.revoked else None, 5)
 
     def issue(self, host_name):
         at_ns = now_ns(self.world)
@@ -69,7 +69,7 @@ class FakeCA:
 def ca(monkeypatch):
     fake = FakeCA()
     monkeypatch.setattr(orders, "order", fake.order)
-    monkeypatch.setattr(_renewal_info, "fetch", fake.advise)
+    monkeypatch.setattr(renewal_info, "fetch", fake.advise)
     return fake
 
 

@@ -66,10 +66,10 @@ from nomadpy.models.allocations.allocation import AllocationMetric, NodeScoreMet
 from nomadpy.models.autoscaling.pool_scaling import PoolScaling
 from nomadpy.models.autoscaling.recommendation import Recommendation, Usage
 from nomadpy.models.autoscaling.scaling import ScalingEvent, ScalingPolicy
-from nomadpy.models.cluster._settings import StoredSetting
 from nomadpy.models.cluster.joining import JoinToken
 from nomadpy.models.cluster.operator import SchedulerConfiguration
 from nomadpy.models.cluster.regions import RegionServer, SharedRows
+from nomadpy.models.cluster.settings import StoredSetting
 from nomadpy.models.cluster.trust import AgentCertificate, Revocation
 from nomadpy.models.consul.kv import SealedOperation
 from nomadpy.models.consul.sessions import Session

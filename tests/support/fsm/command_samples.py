@@ -23,16 +23,16 @@ from nomadpy.models.access.job_policy import SentinelPolicy
 from nomadpy.models.access.namespace import Namespace, NamespaceCapabilities, Places
 from nomadpy.models.access.root_key import RootKey, WrappedSecrets
 from nomadpy.models.access.variable import Sealed
-from nomadpy.models.allocations._lease import Lease
 from nomadpy.models.allocations.allocation import AllocationMetric, DesiredTransition, NodeScoreMeta
+from nomadpy.models.allocations.lease import Lease
 from nomadpy.models.autoscaling.pool_scaling import NodeAddition, PoolScaling
 from nomadpy.models.autoscaling.recommendation import Recommendation, Usage
 from nomadpy.models.autoscaling.scaling import ScalingEvent
-from nomadpy.models.cluster._alerts import Alert, AlertSilence, Notice, StoredChannel
-from nomadpy.models.cluster._settings import StoredSetting
+from nomadpy.models.cluster.alerts import Alert, AlertSilence, Notice, StoredChannel
 from nomadpy.models.cluster.joining import JoinToken
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.cluster.regions import RegionServer, SharedRows
+from nomadpy.models.cluster.settings import StoredSetting
 from nomadpy.models.cluster.trust import AgentCertificate, Revocation, TlsReport
 from nomadpy.models.consul.catalog import (
     CheckState,

@@ -3,14 +3,14 @@
 import asyncio
 import json
 
-from nomadpy.models.cluster._alerts import (
+from nomadpy.models.cluster.alerts import (
     AlertChannelSpec,
     AlertSilenceSpec,
     ChannelWrite,
     SilenceWrite,
 )
 from nomadpy.models.envelope import WriteOptions
-from nomadpy.rpc.methods import _alerts as methods
+from nomadpy.rpc.methods import alerts as methods
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import ALERTS
 from tests.support.server.server_world import SECOND, body

@@ -9,7 +9,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.placement import failure_lines
 from nomadpy.api_client.task_failure import task_failures
 from nomadpy.cli.commands import devices
-from nomadpy.cli.commands.alloc._task_name import task_name
+from nomadpy.cli.commands.alloc.task_name import task_name
 from nomadpy.cli.core.command import DETACH, JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.id_lookup import find_alloc

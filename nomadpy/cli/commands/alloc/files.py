@@ -10,8 +10,8 @@ from typing import Any
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.task_failure import reason
-from nomadpy.cli.commands.alloc._task_name import task_name
 from nomadpy.cli.commands.alloc.commands import TASK, one_task
+from nomadpy.cli.commands.alloc.task_name import task_name
 from nomadpy.cli.core import task_output
 from nomadpy.cli.core.command import VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text

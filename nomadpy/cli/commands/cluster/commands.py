@@ -9,13 +9,13 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.commands.cluster._remote.commands import INIT_FLAGS
 from nomadpy.cli.commands.cluster.machine import (
     ADOPTED_CONFIG,
     Machine,
     configuration,
     defaults_text,
 )
+from nomadpy.cli.commands.cluster.remote.commands import INIT_FLAGS
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
 from nomadpy.cli.core.output import now_ns, say, warn
@@ -117,7 +117,7 @@ def init(call: Call) -> int:
     ):
         raise UsageError(f'-acme-email must be an email address, not "{email}"')
     if "ssh" in options.given:
-        from nomadpy.cli.commands.cluster._remote.setup import create_cluster
+        from nomadpy.cli.commands.cluster.remote.setup import create_cluster
 
         create_cluster(call)
         return 0
@@ -215,8 +215,8 @@ def join(call: Call) -> int:
 def _install_packages(call: Call, machine: Machine) -> None:
     if not call.options.on("install-packages"):
         return
-    from nomadpy._provisioning.host import packages
-    from nomadpy._provisioning.host.process import HostError
+    from nomadpy.provisioning.host import packages
+    from nomadpy.provisioning.host.process import HostError
 
     names, supported = (
         packages.missing_for_client() if machine.client else [],

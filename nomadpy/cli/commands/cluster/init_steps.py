@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.cli.commands.cluster._features import enable_acme, report_network
 from nomadpy.cli.commands.cluster.adoption import describe_adoption
+from nomadpy.cli.commands.cluster.features import enable_acme, report_network
 from nomadpy.cli.commands.cluster.files import make_folders, private_key, write
 from nomadpy.cli.commands.cluster.machine import FIRST_START_TEXT, Machine, admin_text
 from nomadpy.cli.commands.cluster.membership import (

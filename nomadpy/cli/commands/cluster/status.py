@@ -6,7 +6,7 @@ from collections import Counter
 from typing import Any
 
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.cli.commands._alerts import describe
+from nomadpy.cli.commands.alerts import describe
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag
 from nomadpy.cli.core.output import age, now_ns, pairs, say, section, short, stamp, table, until

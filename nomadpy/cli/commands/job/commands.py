@@ -8,12 +8,12 @@ from typing import Any
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.cli.commands.job._urls import show_urls
 from nomadpy.cli.commands.job.csi_plugins import plugin_warnings
 from nomadpy.cli.commands.job.health import wait_for
 from nomadpy.cli.commands.job.parent import next_launch
 from nomadpy.cli.commands.job.preserved import PRESERVE, preserved, repeated
 from nomadpy.cli.commands.job.regions import is_spread
+from nomadpy.cli.commands.job.urls import show_urls
 from nomadpy.cli.core.command import DETACH, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number
 from nomadpy.cli.core.hints import proposed

@@ -7,7 +7,6 @@ from typing import Any
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.placement import failures, waits
-from nomadpy.cli.commands.job._urls import show_urls
 from nomadpy.cli.commands.job.health import health_pairs, show_last_run, show_stderr
 from nomadpy.cli.commands.job.parent import (
     is_parent,
@@ -18,6 +17,7 @@ from nomadpy.cli.commands.job.parent import (
 )
 from nomadpy.cli.commands.job.regions import show_regions
 from nomadpy.cli.commands.job.rows import jobs_table, status_of
+from nomadpy.cli.commands.job.urls import show_urls
 from nomadpy.cli.core.command import JSON, TEMPLATE, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.hints import proposed

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from nomadpy.agent.drivers.base import DriverError, ExecInput
-from nomadpy.models.allocations._attach import ATTACH_COMMAND
+from nomadpy.models.allocations.attach import ATTACH_COMMAND
 from tests.support.agent.container_tasks import make_driver, make_task
 
 pytestmark = pytest.mark.real_time
@@ -42,7 +42,7 @@ async def test_the_only_session_gets_all_output_and_the_exit_code(driver, tmp_pa
 
 
 async def test_the_command_never_runs_without_a_session(driver, tmp_path, monkeypatch):
-    monkeypatch.setattr("nomadpy.agent.drivers.docker._attachment.ATTACH_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("nomadpy.agent.drivers.docker.attachment.ATTACH_TIMEOUT_S", 0.1)
     task = attached(tmp_path, "true")
     container = (await driver.start(task)).handle.state["container_id"]
     assert "did not run" in (await driver.wait(task.id)).error

@@ -1,0 +1,235 @@
+"""Run the ledger against a stack that `nomadpy up` deploys: PostgreSQL on a host volume, and a website."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import itertools
+from typing import Any, ClassVar
+
+import msgspec
+
+from jepsen_style.fixtures.backups import Backups
+from jepsen_style.fixtures.managed_cluster import TIMEOUT_S, ManagedCa, ManagedCluster
+from jepsen_style.fixtures.postgres import postgres_programs
+from jepsen_style.workload.leaks import Leaks
+from jepsen_style.workload.ledger import _START, PostgresLedger
+from nomadpy.demo.client import until
+from nomadpy.faults.checkers.cluster.leaks import Remains, check_leaks
+from nomadpy.faults.checkers.result import Result
+from nomadpy.faults.history import History
+from nomadpy.faults.task_processes import live_tasks
+from nomadpy.faults.workloads.base import CANARY, Outcome, Reads, Request
+from nomadpy.faults.workloads.client import NodeClient, OutcomeUnknownError
+from nomadpy.runtime.entropy import Entropy
+
+STACK = VOLUME = "ledger"
+_COUNTS = {"db": 1, "web": 2}
+_VOLUME = f"""name      = "{VOLUME}"
+plugin_id = "mkdir"
+capability {{
+  access_mode     = "single-node-single-writer"
+  attachment_mode = "file-system"
+}}
+"""
+_JOB = """variable "tag" {{}}
+job "{job_id}" {{
+  meta {{ tag = var.tag }}
+  group "group" {{
+    count = {count}
+    update {{ min_healthy_time = "2s" }}
+    migrate {{ min_healthy_time = "2s" }}
+    restart {{ delay = "2s" }}
+    {group}
+    task "task" {{
+      driver       = "raw_exec"
+      kill_timeout = "20s"
+      {task}
+    }}
+  }}
+}}
+"""
+_DB_GROUP = f"""disconnect {{ stop_on_client_after = "2m" }}
+    volume "data" {{
+      type        = "host"
+      source      = "{VOLUME}"
+      access_mode = "single-node-single-writer"
+    }}"""
+_DB_TASK = """config {{
+        command = "unshare"
+        args    = ["--mount", "--ipc", "/bin/sh", "{script}", "--cluster_name=${{var.tag}}"]
+      }}
+      env {{
+        STORAGE    = "storage"
+        PROGRAMS   = "{programs}"
+        KIT_SECRET = "{secret}"
+      }}
+      volume_mount {{
+        volume      = "data"
+        destination = "storage"
+      }}"""
+_WEB_GROUP = """network {
+      mode = "bridge"
+      port "http" { to = 80 }
+    }
+    service {
+      name     = "web"
+      provider = "nomad"
+      port     = "http"
+      check {
+        type     = "http"
+        path     = "/"
+        interval = "3s"
+        timeout  = "3s"
+      }
+    }"""
+_WEB_TASK = """config {
+        command = "busybox"
+        args    = ["httpd", "-f", "-h", "local"]
+      }
+      template {
+        data        = var.tag
+        destination = "local/index.html"
+      }"""
+
+
+class _VolumeLeaks(Leaks):
+    """Also deletes the host volumes, and counts their directories."""
+
+    drain_s: ClassVar[float] = 90.0
+
+    def volume_directories(self) -> list[str]:
+        return [
+            str(path)
+            for name in self.cluster.agent_names
+            for pattern in ("host_volumes/[!.]*", "host_volumes/.*/*")
+            for path in sorted(self.cluster.hosts[name].data.glob(pattern))
+        ]
+
+    def track(self, allocs: list[dict[str, Any]]) -> None:
+        """Remember allocations that may be garbage collected before the final check."""
+        self._allocs.update(alloc["ID"] for alloc in allocs)
+
+    def clean(self, client: NodeClient) -> int:
+        jobs, volumes = super().clean(client), self.ask(client, "/v1/volumes", type="host").body
+        for volume in volumes:
+            client.send("DELETE", f"/v1/volume/host/{volume['ID']}")
+        return jobs + len(volumes)
+
+    def _remains(self, client: NodeClient) -> Remains:
+        return msgspec.structs.replace(super()._remains(client), volumes=self.volume_directories())
+
+
+class StackLedger(PostgresLedger):
+    """Each release has a higher tag, which the database and the website report."""
+
+    name: ClassVar[str] = "stack"
+    about: ClassVar[str] = "write to a stack's database: one writer, no lost write, and no leak"
+    needs: ClassVar[frozenset[str]] = PostgresLedger.needs | {ManagedCa.need, Backups.need}
+    configuration: ClassVar[dict[str, str]] = {"server": 'server {\n  heartbeat_grace = "20s"\n}\n'}
+    default_agents: ClassVar[int] = 3
+    fault_scale: ClassVar[float] = 1.0
+    observe_s: ClassVar[float] = 2.0
+
+    def __init__(self, prefix: str, reads: Reads = "default") -> None:
+        super().__init__(prefix, reads)
+        self.tags = itertools.count(1)
+        self._leaks = _VolumeLeaks(prefix)
+        self._is_measured = False
+
+    @property
+    def cluster(self) -> ManagedCluster:
+        assert isinstance(self._cluster, ManagedCluster)
+        return self._cluster
+
+    def deploy(self, client: NodeClient) -> None:
+        self._leaks.attach(self.cluster)
+        directory = self.cluster.folder
+        script = directory / "postgres.sh"
+        db_task = _DB_TASK.format(script=script, programs=postgres_programs(), secret=CANARY)
+        files = {script.name: _START, "volume.hcl": _VOLUME}
+        for key, group, task in (("db", _DB_GROUP, db_task), ("web", _WEB_GROUP, _WEB_TASK)):
+            files[f"{key}.nomad.hcl"] = _JOB.format(
+                job_id=self.job_id(key), count=_COUNTS[key], group=group, task=task
+            )
+        for name, text in files.items():
+            (directory / name).write_text(text, encoding="utf-8")
+        self.cluster.cli(client.name, "volume", "create", "volume.hcl")
+        self.up(client.name, next(self.tags))
+
+    def up(self, server: str, tag: int) -> None:
+        """Deploy a release. Raises RuntimeError."""
+        self.cluster.cli(server, "up", f"-name={STACK}", f"-var=tag={tag}")
+
+    def volume(self) -> dict[str, Any]:
+        """Return the servers' record of the database's volume."""
+        (row,) = self.cluster.request("GET", "/v1/volumes", type="host")
+        return dict(self.cluster.request("GET", f"/v1/volume/host/{row['ID']}"))
+
+    def database_node(self) -> str:
+        """Return the name of the node with the volume."""
+        return str(self.cluster.request("GET", f"/v1/node/{self.volume()['NodeID']}")["Name"])
+
+    def submitted_tags(self) -> dict[str, int]:
+        """Return the tag of each job's latest version."""
+        return {
+            key: int(self.cluster.request("GET", f"/v1/job/{self.job_id(key)}")["Meta"]["tag"])
+            for key in _COUNTS
+        }
+
+    def await_settled(self) -> None:
+        """Wait until exactly the submitted jobs serve, and nothing is in progress. Raises RuntimeError."""
+        try:
+            until(lambda: not self._problem(), seconds=TIMEOUT_S, what="the stack", every_s=2)
+        except TimeoutError:
+            if problem := self._problem():
+                raise RuntimeError(f"after {TIMEOUT_S:g} s, {problem}") from None
+
+    def _problem(self) -> str:
+        volume = self.volume()
+        if volume["State"] != "ready" or (volume.get("Operation") or {}).get("Step"):
+            return f"the volume is {volume['State']}: {volume.get('Operation')}"
+        if (directories := self._leaks.volume_directories()) != [volume["HostPath"]]:
+            return f"the volume is in {volume['HostPath']}, but the nodes have {directories}"
+        for key in _COUNTS:
+            health = self.cluster.request("GET", f"/v1/job/{self.job_id(key)}/health")
+            if health["State"] != "healthy":
+                return f"{key} is {health['State']}: {health.get('Reason')}"
+        self._leaks.track(self.cluster.request("GET", "/v1/allocations", task_states="false"))
+        return self._serving_problem()
+
+    def _serving_problem(self) -> str:
+        expected = {key: [str(tag)] * _COUNTS[key] for key, tag in self.submitted_tags().items()}
+        try:
+            pages = [_page(row) for row in self.cluster.request("GET", "/v1/service/web")]
+            served = {"db": [self._run_sql("SHOW cluster_name")], "web": pages}
+        except (OSError, http.client.HTTPException, OutcomeUnknownError) as error:
+            return f"a healthy job does not respond: {error}"
+        if served != expected:
+            return f"the jobs serve {served} instead of {expected}"
+        tasks = live_tasks(self.job_id("web"))
+        return "" if len(tasks) == _COUNTS["web"] else f"the website runs {tasks}"
+
+    def request(self, worker: int, source: Entropy) -> Request:
+        is_first, self._is_measured = not self._is_measured, True
+        return Request(f="measure") if is_first else super().request(worker, source)
+
+    def perform(self, client: NodeClient, request: Request) -> Outcome:
+        if request.f in ("measure", "drain"):
+            return self._leaks.perform(client, request)
+        return super().perform(client, request)
+
+    def finals(self) -> list[Request]:
+        # The leak check deletes the database, so the ledger is read only once.
+        cleanup = self._leaks.finals()
+        return [*super().finals(), *cleanup] if cleanup else []
+
+    def check(self, history: History) -> list[Result]:
+        return [*super().check(history), check_leaks(history, deployed=len(_COUNTS))]
+
+
+def _page(instance: dict[str, Any]) -> str:
+    connection = http.client.HTTPConnection(instance["Address"], instance["Port"], timeout=5)
+    with contextlib.closing(connection):
+        connection.request("GET", "/")
+        return connection.getresponse().read().decode()

@@ -1,0 +1,21 @@
+"""/v1/cluster/settings."""
+
+from __future__ import annotations
+
+from nomadpy.api.context import Route
+from nomadpy.api.rpc_handlers import reader, upserter
+from nomadpy.models.cluster.settings import ClusterSettingsChange, SettingsWrite
+from nomadpy.rpc.methods import cluster_settings
+
+_update = upserter(
+    cluster_settings.UPDATE,
+    ClusterSettingsChange,
+    lambda body, options: SettingsWrite(change=body, options=options),
+    key="",
+    mismatch="",
+)
+
+ROUTES = [
+    Route("GET", "/v1/cluster/settings", reader(cluster_settings.READ)),
+    Route("PUT POST", "/v1/cluster/settings", _update),
+]

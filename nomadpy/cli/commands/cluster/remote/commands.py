@@ -1,0 +1,125 @@
+"""The flags and help of `cluster add`, `cluster upgrade` and `cluster remove`."""
+
+from __future__ import annotations
+
+from nomadpy.cli.core.command import Call, command
+from nomadpy.cli.core.flags import Flag, many, text
+
+_SSH = (
+    many(
+        "ssh-option",
+        "An option for ssh, such as IdentityFile=~/.ssh/prod. Can be repeated.",
+        "key=value",
+    ),
+    Flag("yes", "Do not prompt for confirmation after showing the plan."),
+)
+_WHEELS = text(
+    "wheels",
+    "Upload the dependencies from this directory, for hosts that cannot reach PyPI.",
+    "path",
+)
+_DRY_RUN = Flag("dry-run", "Show the plan without changing anything.")
+_USER = text(
+    "ssh-user",
+    "The user for hosts that were not set up from this machine. Defaults to root.",
+    "user",
+)
+INIT_FLAGS = (
+    text(
+        "context", "With -ssh, the name of the context to save. Defaults to the node name.", "name"
+    ),
+    Flag(
+        "tunnel",
+        "With -ssh, reach the API through SSH. This is the default if port 4646 is unreachable.",
+    ),
+    _WHEELS,
+    *_SSH,
+)
+"""The flags of `cluster init` that require -ssh."""
+
+
+@command(
+    "cluster add [options] <user@host>...",
+    """Add hosts to the cluster over SSH, as root or with sudo.
+
+Shows a plan, installs missing packages and this version of nomadpy, and joins each host with a single-use token. Hosts
+become clients unless you pass -server. It is safe to rerun. Requires a management token.""",
+    examples=("nomadpy cluster add -server -client root@203.0.113.11 root@203.0.113.12",),
+    flags=(
+        Flag("server", "Run a server. Add -client to also run jobs."),
+        Flag("client", "Run a client, which runs jobs."),
+        text(
+            "advertise",
+            "Address that other hosts use to reach this one. For one host only.",
+            "addr",
+        ),
+        text("bind", "Address to listen on. For one host only.", "addr"),
+        text("node", "Node name. Defaults to the hostname. For one host only.", "name"),
+        text("dc", "Datacenter. Defaults to the server's datacenter.", "datacenter"),
+        Flag("raw-exec", "Enable the raw_exec driver."),
+        Flag("install-packages", "Install missing distribution packages. Defaults to true."),
+        _DRY_RUN,
+        _WHEELS,
+        *_SSH,
+    ),
+    operands=(1, None),
+)
+def add(call: Call) -> int:
+    """Add hosts."""
+    from nomadpy.cli.commands.cluster.remote.setup import add_hosts
+
+    add_hosts(call)
+    return 0
+
+
+@command(
+    "cluster upgrade [options] [<host>...]",
+    """Upgrade every host, or the given ones, to this CLI's version over SSH. A host is a node name or USER@HOST.
+
+Saves a snapshot and validates each host's configuration with the new version. Then restarts one agent at a time: the
+servers with the leader last, and then the other clients. Tasks keep running. A host that does not become healthy is
+rolled back, and the upgrade stops. Rerun the command to resume. It does not finalize the upgrade. Requires a management
+token.""",
+    examples=("nomadpy cluster upgrade", "nomadpy cluster upgrade -to 0.1.0+gd3f5f849"),
+    flags=(
+        text(
+            "to", "Go back to this version, which must still be installed on the hosts.", "version"
+        ),
+        text("timeout", "How long each host has to become healthy. Defaults to 3m.", "duration"),
+        _DRY_RUN,
+        _USER,
+        _WHEELS,
+        *_SSH,
+    ),
+    operands=(0, None),
+)
+def upgrade(call: Call) -> int:
+    """Upgrade hosts."""
+    from nomadpy.cli.commands.cluster.remote.upgrade import upgrade_hosts
+
+    upgrade_hosts(call)
+    return 0
+
+
+@command(
+    "cluster remove [options] <host>",
+    """Remove a host from the cluster over SSH. The host is a node name or USER@HOST.
+
+Drains it, moves its volumes, removes it from Raft, revokes its certificate, and uninstalls nomadpy. It stops if the
+cluster would lose quorum or a volume would be left behind, and it never deletes data. It is safe to rerun. For a host
+that is gone, use `nomadpy node revoke`. Requires a management token.""",
+    examples=("nomadpy cluster remove root@203.0.113.12",),
+    flags=(
+        Flag("leave-volumes", "Leave its volumes on its disk, where jobs can no longer use them."),
+        _DRY_RUN,
+        _USER,
+        *_SSH,
+    ),
+    operands=(1, 1),
+)
+def remove(call: Call) -> int:
+    """Remove a host."""
+    from nomadpy.cli.commands.cluster.remote.remove import remove_host
+
+    remove_host(call)
+    return 0

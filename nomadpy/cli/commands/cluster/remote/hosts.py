@@ -1,0 +1,184 @@
+"""What the SSH commands share: connecting to hosts, confirming a plan, and installing a version."""
+
+from __future__ import annotations
+
+import base64
+import sys
+import threading
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import PurePosixPath
+from typing import Any
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.core.command import Call
+from nomadpy.cli.core.output import agreed, say, warn
+from nomadpy.cli.core.ssh_options import ssh_arguments
+from nomadpy.provisioning import inventory
+from nomadpy.provisioning.bundle import Bundle
+from nomadpy.provisioning.inventory import Login, Member
+from nomadpy.provisioning.ssh import Session, host_source, parse_destination
+
+Json = dict[str, Any]
+
+_CONCURRENCY = 8
+_POLL_S = 1.0
+_output_lock = threading.Lock()
+
+
+class Host(Session):
+    """A connected host. facts: the result of its `inspect` operation."""
+
+    facts: Json
+
+    def inspect(self) -> None:
+        """Update the facts."""
+        self.facts = self.call("inspect", script=host_source("describe"))
+
+    @property
+    def agent(self) -> Json:
+        """The agent's description, which is empty if the host has no nomadpy service."""
+        return self.facts["agent"] or {}
+
+    @property
+    def ids(self) -> list[str]:
+        """The IDs of the host's server and client."""
+        return [self.agent[key] for key in ("server_id", "node_id") if self.agent.get(key)]
+
+    def remember(self) -> None:
+        """Save the login for later commands."""
+        inventory.remember(self.ids, self.destination, self.options)
+
+    def environment(self, name: str) -> str:
+        """Return the path of the installed version with this directory name, or ""."""
+        paths: list[str] = list(self.facts["versions"])
+        return next((path for path in paths if PurePosixPath(path).name == name), "")
+
+    def install_packages(self, names: list[str]) -> None:
+        """Install distribution packages, with a warning for each that cannot be."""
+        for warning in self.call("install_packages", names=names):
+            warn(f"Warning: {self.destination}: {warning}")
+
+    def install(self, bundle: Bundle) -> str:
+        """Install a version next to any others, and return its path."""
+        if existing := self.environment(bundle.name):
+            return existing
+        self.report(f"Uploading nomadpy {bundle.version}")
+        for file, content in bundle.files():
+            encoded = base64.b64encode(content).decode()
+            self.call("upload", name=bundle.name, file=file, content=encoded)
+        self.report("Installing nomadpy and its locked dependencies")
+        return str(
+            self.call("install", name=bundle.name, wheel=bundle.wheel, offline=bundle.is_offline)
+        )
+
+
+class Connections(ExitStack):
+    """Opens a command's connections, and closes them on exit."""
+
+    def __init__(self, call: Call) -> None:
+        super().__init__()
+        self._user = call.options.text("ssh-user") or "root"
+        self._options = ssh_arguments(call.options)
+
+    def open(self, login: Login) -> Host:
+        """Connect to a host and inspect it. Raises CliError."""
+        host = Host(login.destination, self._options or login.options, _print_line)
+        self.callback(host.close)
+        host.inspect()
+        return host
+
+    def login(self, member: Member) -> Login:
+        """Return a member's saved login, or else one for its advertised address."""
+        return inventory.saved_login(member.id) or Login(f"{self._user}@{member.address}")
+
+    def open_member(self, member: Member) -> Host:
+        """Connect to a member's host. Raises CliError if another host responds."""
+        advice = f"To reach {member.name} at another address, pass it as USER@HOST."
+        try:
+            host = self.open(self.login(member))
+        except CliError as error:
+            raise CliError(
+                f"{error}\n{advice}" if error.away else str(error), away=error.away
+            ) from error
+        if member.id not in host.ids:
+            raise CliError(
+                f"{host.destination} does not run {member.name} as nomadpy.service. {advice}"
+            )
+        return host
+
+    def open_named(self, name: str, members: Sequence[Member]) -> Host:
+        """Connect to a host, given a member's name or address, or an SSH destination."""
+        matches = [member for member in members if name in (member.name, member.address)]
+        matches = [member for member in matches if member.is_up] or matches
+        if not matches:
+            destination = parse_destination(name)
+            saved = (
+                login for login in map(self.login, members) if login.destination == destination
+            )
+            return self.open(next(saved, Login(destination)))
+        host = self.open_member(matches[0])
+        if any(member.id not in host.ids for member in matches):
+            raise CliError(f'Several hosts match "{name}". Specify one as USER@HOST.')
+        return host
+
+
+def load_bundle(call: Call) -> Bundle:
+    """Package this CLI's version."""
+    bundle = Bundle(call.options.text("wheels"))
+    if not bundle.has_ui:
+        warn("Warning: this copy of nomadpy has no web UI to install. To build it, run: ./run ui")
+    return bundle
+
+
+def api(call: Call) -> Client:
+    """Return a client that does not wait long for an agent that is restarting."""
+    return Client(call.client.settings, answer_s=60)
+
+
+def confirm(call: Call, plan: Sequence[str], *, required: bool = False) -> bool:
+    """Print a plan, and return False for a dry run. Without a terminal, only a `required` confirmation needs -yes."""
+    say("\n".join(["Plan:", *(f"  {line}" for line in plan), ""]))
+    if call.options.on("dry-run"):
+        return False
+    must_prompt = not call.options.on("yes") and (required or sys.stdin.isatty())
+    if must_prompt and not agreed("Continue?"):
+        raise CliError("Canceled. Nothing was changed. To skip this prompt, pass -yes.")
+    return True
+
+
+def in_parallel(step: Callable[[Host], str], hosts: Sequence[Host]) -> list[str]:
+    """Run a step on each host and return the results. Raises one CliError with every failure."""
+    pool = ThreadPoolExecutor(_CONCURRENCY)
+    try:
+        futures = [pool.submit(step, host) for host in hosts]
+        errors = [future.exception() for future in futures]
+    finally:
+        # After Ctrl-C, the threads end when their connections are closed.
+        pool.shutdown(wait=False, cancel_futures=True)
+    if failures := [str(error) for error in errors if isinstance(error, CliError)]:
+        raise CliError("\n".join(failures))
+    return [future.result() for future in futures]
+
+
+def lasting_problem(find_problem: Callable[[], str], timeout_s: float) -> str:
+    """Poll until there is no problem and return "", or return the last one on timeout. API failures count as problems."""
+    deadline = time.monotonic() + timeout_s  # noqa: TID251
+    while True:
+        try:
+            problem = find_problem()
+        except CliError as error:
+            if isinstance(error, ApiError) and error.code == 403:
+                raise
+            problem = str(error).partition("\n")[0].rstrip(".")
+        if not problem or time.monotonic() > deadline:  # noqa: TID251
+            return problem
+        time.sleep(_POLL_S)  # noqa: TID251
+
+
+def _print_line(line: str) -> None:
+    with _output_lock:
+        say(line)

@@ -1,0 +1,122 @@
+"""The `stack logs` and `stack exec` commands, which find tasks by stack and service name."""
+
+from __future__ import annotations
+
+import heapq
+import json
+import queue
+import threading
+from collections.abc import Iterator
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.alloc.exec import _TERMINAL_FLAGS, _connect
+from nomadpy.cli.commands.job import logs as job_logs
+from nomadpy.cli.commands.job.logs import _Reading
+from nomadpy.cli.core import task_output
+from nomadpy.cli.core.command import Call, command
+from nomadpy.cli.core.flags import Options, UsageError, number
+from nomadpy.cli.core.hints import proposed
+from nomadpy.models.nodes.host_volume import index_of
+from nomadpy.stacks.one_off import Service, exclusive_mounts
+from nomadpy.stacks.requests import live_allocations
+from nomadpy.stacks.services import find_service, list_services, matching_services
+
+_BUFFERED_CHUNKS = 64
+
+
+@command(
+    "stack logs [options] <stack> [<service>...]",
+    "Show the logs of a stack's services in time order. With -f, lines of different services appear "
+    "as they arrive.\n\nExits with 2 if a node could not be reached, because logs may then be missing.",
+    flags=tuple(flag for flag in job_logs.logs.flags if flag.name not in ("task", "alloc")),
+    operands=(1, None),
+    examples=("nomadpy stack logs shop", "nomadpy stack logs -f -since 5m shop web worker"),
+)
+def logs(call: Call) -> int:
+    """Show a stack's logs."""
+    if call.options.on("f") and call.options.text("until"):
+        raise UsageError("-f and -until are mutually exclusive")
+    services = list_services(call.client, call.operand())
+    chosen = [match for name in call.operands[1:] for match in matching_services(services, name)]
+    width = max(len(service.task["Name"]) for service in chosen or services)
+    readings = []
+    for job_id in dict.fromkeys(service.job["ID"] for service in chosen or services):
+        requested, defined = (
+            {service.task["Name"] for service in pool if service.job["ID"] == job_id}
+            for pool in (chosen or services, services)
+        )
+        for task in [""] if requested == defined else sorted(requested):
+            # Each stream needs its own connection.
+            own_call = Call(Options({**call.options.given, "task": task}), [])
+            readings.append(_Reading(own_call, job_id, width))
+    streams = [reading.chunks() for reading in readings]
+    task_output.write(_interleave(streams) if call.options.on("f") else _by_time(streams))
+    return job_logs.INCOMPLETE if any(reading.unreachable for reading in readings) else 0
+
+
+@command(
+    "stack exec [options] <stack> <service> <command> [<args>...]",
+    "Run a command in a running instance of a service, and exit with that command's exit code.\n\n"
+    "Put flags before the service name. Everything after it is the command.",
+    flags=(
+        number("index", "The instance, counted from 0. Defaults to the first running one.", "n"),
+        *_TERMINAL_FLAGS,
+    ),
+    operands=(3, None),
+    flags_end_after=2,
+    examples=("nomadpy stack exec shop db psql",),
+)
+def exec_(call: Call) -> int:
+    """Run a command in a service's task."""
+    job, group, task = find_service(call.client, *call.operands[:2])
+    index = call.options.given.get("index")
+    running = [
+        alloc
+        for alloc in live_allocations(call.client, job["Namespace"], job["ID"])
+        if alloc["TaskGroup"] == group["Name"]
+        and alloc["ClientStatus"] != "unknown"
+        and (alloc["TaskStates"] or {}).get(task["Name"], {}).get("State") == "running"
+        and index in (None, index_of(alloc["Name"]))
+    ]
+    if not running:
+        flags = ["-read-only"] if exclusive_mounts(Service(job, group, task)) else []
+        words = [*flags, *call.operands[:2], "COMMAND"]
+        hint = proposed(call.client.settings, "stack run", words, namespace=job["Namespace"])
+        raise CliError(
+            f'Service "{call.operand(1)}" has no running instance'
+            f"{'' if index is None else f' with index {index}'}. To use a new container, run: {hint}"
+        )
+    alloc = min(
+        running,
+        key=lambda row: (row["DesiredStatus"] != "run", index_of(row["Name"]), row["CreateIndex"]),
+    )
+    query = {"task": task["Name"], "command": json.dumps(call.operands[2:])}
+    return _connect(call, f"/v1/client/allocation/{alloc['ID']}/exec", query)
+
+
+def _by_time(streams: list[Iterator[bytes]]) -> Iterator[bytes]:
+    def lines(chunks: Iterator[bytes]) -> Iterator[bytes]:
+        return (line + b"\n" for chunk in chunks for line in chunk.split(b"\n")[:-1])
+
+    # Text and JSON lines both start with their time. A tilde marks an approximate one.
+    yield from heapq.merge(*map(lines, streams), key=lambda line: line.removeprefix(b"~"))
+
+
+def _interleave(streams: list[Iterator[bytes]]) -> Iterator[bytes]:
+    arrived: queue.Queue[bytes | Exception | None] = queue.Queue(_BUFFERED_CHUNKS)
+
+    def forward(chunks: Iterator[bytes]) -> None:
+        try:
+            for chunk in chunks:
+                arrived.put(chunk)
+        except Exception as error:  # noqa: BLE001 - raised in the main thread
+            arrived.put(error)
+        arrived.put(None)
+
+    for stream in streams:
+        threading.Thread(target=forward, args=(stream,), name="stack-logs", daemon=True).start()
+    for _ in streams:
+        while (item := arrived.get()) is not None:
+            if isinstance(item, Exception):
+                raise item
+            yield item

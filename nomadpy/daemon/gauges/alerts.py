@@ -1,0 +1,88 @@
+"""Report alerts, and the state of nodes, volumes, backups and ingress certificates. Only the leader does."""
+
+from __future__ import annotations
+
+import collections
+from collections.abc import Iterable
+
+from nomadpy.models.cluster.cluster_status import BackupStatus
+from nomadpy.models.gotime import to_ns
+from nomadpy.models.nodes.node import is_drained, is_suspect
+from nomadpy.models.nodes.volume_usage import limit_bytes, used_bytes
+from nomadpy.runtime.metrics import Registry
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.table import values
+from nomadpy.state.schema import ALERTS, WEB_CERTIFICATES
+
+_NODE_STATES = ("initializing", "ready", "suspect", "drained", "disconnected", "down")
+
+
+class AlertGauges:
+    """The series are rebuilt at each scrape, so those of deleted objects disappear."""
+
+    def __init__(self, registry: Registry) -> None:
+        self._alerts = registry.table("nomad.nomad.alerts.active")
+        self._nodes = registry.table("nomad.nomad.nodes.count")
+        self._volumes = registry.table(
+            *(
+                f"nomad.nomad.host_volume.{name}"
+                for name in ("used_bytes", "limit_bytes", "backup_age_seconds")
+            )
+        )
+        self._snapshots = registry.table("nomad.nomad.snapshot_agent.age_seconds")
+        self._certificates = registry.table("nomad.nomad.ingress.certificate.expiration_seconds")
+
+    def clear(self) -> None:
+        """Report nothing until the next update."""
+        for table in (
+            self._alerts,
+            self._nodes,
+            self._volumes,
+            self._snapshots,
+            self._certificates,
+        ):
+            table.clear()
+
+    def update(self, state: Snapshot, backups: Iterable[BackupStatus], now_ns: int) -> None:
+        """Set every series."""
+        self.clear()
+        for alert in values(state.rows(ALERTS)):
+            labels = {
+                name: getattr(alert, name)
+                for name in ("id", "kind", "severity", "namespace", "subject", "incident")
+            }
+            self._alerts.put(alert.id, labels, [0 if alert.silenced_until else 1])
+        counts = collections.Counter(
+            "drained"
+            if is_drained(node)
+            else "suspect"
+            if node.status == "ready" and is_suspect(node)
+            else node.status
+            for node in state.nodes()
+        )
+        for name in _NODE_STATES:
+            self._nodes.put(name, {"state": name}, [counts[name]])
+        for volume in state.host_volumes():
+            since_ns = volume.last_backup_time or (volume.create_time if volume.backup else 0)
+            self._volumes.put(
+                volume.id,
+                {"namespace": volume.namespace, "volume": volume.name, "volume_id": volume.id},
+                [
+                    used_bytes(state.node(volume.node_id), volume.id),
+                    limit_bytes(volume) or None,
+                    (now_ns - since_ns) // 10**9 if since_ns else None,
+                ],
+            )
+        for backup in backups:
+            if saved_ns := to_ns(backup.last_success):
+                self._snapshots.put(
+                    backup.destination,
+                    {"destination": backup.destination},
+                    [(now_ns - saved_ns) // 10**9],
+                )
+        certificates = state.rows(WEB_CERTIFICATES)
+        for row in values(certificates):
+            served = certificates.get((row.namespace, "uploaded", row.uploaded)) or row
+            if row.jobs and served.not_after_ns:
+                labels = {"namespace": row.namespace, "name": row.name, "source": served.kind}
+                self._certificates.put(row.key, labels, [(served.not_after_ns - now_ns) // 10**9])

@@ -1,0 +1,116 @@
+"""Write to an application and read the writes back, with the user's own shell commands."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import os
+import signal
+import subprocess
+from collections.abc import Sequence
+
+from nomadpy.faults.checkers.ledger import check_ledger
+from nomadpy.faults.checkers.result import Result
+from nomadpy.faults.history import Call
+
+WRITE = "write"
+"""The name under which writes are reported, like a probe."""
+MAX_RUNNING = 200
+_MAX_OUTPUT_BYTES = 64 << 20
+_MAX_ID_DIGITS = 19
+_RETRY_S = 1.0
+
+
+class _CommandError(Exception):
+    """The message never quotes the command or its output, which may contain passwords."""
+
+
+class CommandLedger:
+    """first_id: higher than every ID of earlier runs, whose rows are then ignored."""
+
+    def __init__(
+        self, write: str, verify: str, *, first_id: int, timeout_s: float, verify_timeout_s: float
+    ) -> None:
+        self._write, self._verify = write, verify
+        self._timeout_s, self._verify_timeout_s = timeout_s, verify_timeout_s
+        self._ids = itertools.count(first_id)
+
+    async def obstacle(self) -> str:
+        """Try both commands with their error output visible. Returns why they cannot test anything, or ""."""
+        write_id, error = await self.write(quiet=False)
+        if error:
+            return f"The -write command failed ({error})"
+        try:
+            async with asyncio.timeout(self._verify_timeout_s):
+                stored = await self._read(quiet=False)
+        except (_CommandError, TimeoutError) as cause:
+            return f"The -verify command failed ({str(cause) or 'timeout'})"
+        if write_id not in stored:
+            return f"The -verify command did not print the ID that -write stored ({write_id})"
+        return ""
+
+    async def write(self, *, quiet: bool = True) -> tuple[int, str]:
+        """Store a new ID. Returns it, and why it was not acknowledged or ""."""
+        write_id = next(self._ids)
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                await _run(self._write, {"CHAOS_ID": str(write_id)}, quiet=quiet, capture=False)
+        except (_CommandError, TimeoutError) as cause:
+            return write_id, str(cause) or "timeout"
+        return write_id, ""
+
+    async def check(self, calls: Sequence[Call]) -> Result:
+        """Read everything back, retrying while the application recovers."""
+        writes = [call for call in calls if call.invoke.f == WRITE]
+        reason = "timeout"
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._verify_timeout_s):
+                while True:
+                    try:
+                        return check_ledger(writes, await self._read(quiet=True))
+                    except _CommandError as error:
+                        reason = str(error)
+                    await asyncio.sleep(_RETRY_S)
+        summary = (
+            f"the -verify command did not succeed within {self._verify_timeout_s:g}s ({reason})"
+        )
+        return Result(checker="ledger", valid=None, summary=summary)
+
+    async def _read(self, *, quiet: bool) -> list[int]:
+        output = await _run(self._verify, {}, quiet=quiet, capture=True)
+        lines = [line.strip() for line in output.decode("utf-8-sig", "replace").splitlines()]
+        for number, line in enumerate(lines, 1):
+            if line and not (line.isdecimal() and len(line) <= _MAX_ID_DIGITS):
+                raise _CommandError(f"line {number} of its output is not an ID")
+        return [int(line) for line in lines if line]
+
+
+async def _run(command: str, env: dict[str, str], *, quiet: bool, capture: bool) -> bytes:
+    try:
+        process = await asyncio.create_subprocess_shell(
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE if capture else subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL if quiet else None,
+            env=os.environ | env,
+            start_new_session=True,
+        )
+    except OSError as error:
+        raise _CommandError(f"not started: {error.strerror}") from error
+    output = bytearray()
+    try:
+        while process.stdout and (chunk := await process.stdout.read(1 << 16)):
+            output += chunk
+            if len(output) > _MAX_OUTPUT_BYTES:
+                raise _CommandError(f"its output exceeds {_MAX_OUTPUT_BYTES >> 20} MiB")
+        code = await process.wait()
+    except BaseException:
+        with contextlib.suppress(OSError):
+            os.killpg(process.pid, signal.SIGKILL)
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(process.communicate(), _RETRY_S)
+        raise
+    if code:
+        raise _CommandError(f"exit code {code}")
+    return bytes(output)

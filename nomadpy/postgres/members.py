@@ -1,0 +1,80 @@
+"""Read the status that each member keeps in its task directory."""
+
+from __future__ import annotations
+
+import contextlib
+
+import msgspec
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.views import views
+from nomadpy.models.allocations.allocation import AllocationListStub, TaskState
+from nomadpy.models.nodes.host_volume import index_of
+from nomadpy.postgres.job import TASK
+from nomadpy.postgres.record import find
+
+_TIMEOUT_S = 5
+
+
+class Replica(msgspec.Struct):
+    """A streaming replica, as the primary sees it."""
+
+    sync: bool
+    lag_bytes: int
+
+
+class Member(msgspec.Struct, kw_only=True):
+    """problems: the reason for each failing check. Only the primary reports `replicas` and backups."""
+
+    alloc_id: str
+    node_id: str
+    node: str
+    state: str
+    name: str = ""
+    role: str = ""
+    version: int = 0
+    problems: dict[str, str] = {}
+    replicas: dict[str, Replica] = {}
+    last_backup_s: int = 0
+    backup_revision: str = ""
+
+
+def allocations(client: Client, name: str) -> list[AllocationListStub]:
+    """Return the allocations that may be running, by index."""
+    allocs = views(AllocationListStub, find(client, f"/v1/job/{name}/allocations"))
+    live = [
+        alloc
+        for alloc in allocs
+        if alloc.task_group == TASK and alloc.client_status in ("pending", "running", "unknown")
+    ]
+    return sorted(live, key=lambda alloc: index_of(alloc.name))
+
+
+def read(client: Client, name: str) -> list[Member]:
+    """Return the members, by index."""
+    return [_member(client, alloc) for alloc in allocations(client, name)]
+
+
+def primary_of(members: list[Member]) -> Member | None:
+    """Return the primary. Reports are a few seconds old, so there is none while two claim the role."""
+    primaries = [member for member in members if member.role == "primary"]
+    return primaries[0] if len(primaries) == 1 else None
+
+
+def _member(client: Client, alloc: AllocationListStub) -> Member:
+    state = (alloc.task_states or {}).get(TASK, TaskState(state="pending")).state
+    status = {"state": "disconnected" if alloc.client_status == "unknown" else state}
+    if status["state"] == "running":
+        path, query = f"/v1/client/fs/cat/{alloc.id}", {"path": f"{TASK}/local/status.json"}
+        try:
+            with contextlib.closing(Client(client.settings, answer_s=_TIMEOUT_S)) as impatient:
+                status = impatient.get(path, query, doing="reading a member's status")
+        except CliError as error:
+            code = error.code if isinstance(error, ApiError) else 0
+            if code == 403:
+                raise
+            lacks_file = code == 404 and "No path to node" not in str(error)
+            status = {"state": "starting" if lacks_file else "unreachable"}
+    place = {"alloc_id": alloc.id, "node_id": alloc.node_id, "node": alloc.node_name}
+    return msgspec.convert(status | place, Member)

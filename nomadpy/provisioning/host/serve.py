@@ -1,0 +1,82 @@
+"""Serve the CLI's requests, one JSON object per line, on standard input and output.
+
+An operation runs to completion even if the connection drops. Its reply is saved, so a CLI that reconnects and repeats the
+request gets the outcome instead of a second attempt.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import json
+import os
+import signal
+import sys
+from collections.abc import Callable
+from typing import Any
+
+from nomadpy.provisioning.host import agent, packages, switch, versions
+from nomadpy.provisioning.host.process import HostError
+
+Json = dict[str, Any]
+
+_LOCK = "/run/nomadpy-setup.lock"
+_READS: dict[str, Callable[..., object]] = {
+    "inspect": agent.inspect,
+    "credentials": agent.credentials,
+    "admin_token": agent.admin_token,  # Its reply is a secret, so it must not be saved.
+}
+_OPERATIONS: dict[str, Callable[..., object]] = {
+    **_READS,
+    "install_packages": packages.install,
+    "upload": versions.upload,
+    "install": versions.install,
+    "enroll": agent.enroll,
+    "uninstall": agent.uninstall,
+    "validate": switch.validate,
+    "activate": switch.activate,
+    "confirm": switch.confirm,
+    "roll_back": switch.roll_back,
+}
+
+
+def main() -> None:
+    """Serve until the connection closes."""
+    signal.signal(signal.SIGHUP, lambda *_: None)
+    os.umask(0o022)  # A server's user must be able to read the installation.
+    for line in sys.stdin:
+        if line.endswith("\n"):
+            _send(_reply(json.loads(line)))
+
+
+def _reply(request: Json) -> Json:
+    with open(os.open(_LOCK, os.O_RDWR | os.O_CREAT, 0o600), "r+") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            _report("Waiting for an earlier step to finish")
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        with contextlib.suppress(ValueError):
+            saved: Json = json.load(lock)
+            if saved["id"] == request["id"]:
+                return saved
+        reply = {"id": request["id"]}
+        try:
+            reply["result"] = _OPERATIONS[request["operation"]](_report, **request["arguments"])
+        except (HostError, OSError) as error:
+            reply["error"] = str(error)
+        if request["operation"] not in _READS:
+            lock.seek(0)
+            lock.truncate()
+            json.dump(reply, lock)
+        return reply
+
+
+def _report(text: str) -> None:
+    _send({"progress": text})
+
+
+def _send(message: Json) -> None:
+    with contextlib.suppress(OSError):
+        sys.stdout.write(json.dumps(message) + "\n")
+        sys.stdout.flush()

@@ -1,0 +1,159 @@
+"""Keep one virtual environment per version under /opt/nomadpy/versions, with symlinks that select among them.
+
+The `nomadpy` script names its own environment's interpreter, so a process that starts through `current` keeps importing
+its own version after the link changes. A manual installation is an environment in /opt/nomadpy itself, and the links can
+point to it too.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import os
+import shutil
+import venv
+from collections.abc import Iterator
+from importlib import metadata
+from pathlib import Path
+
+from nomadpy.provisioning.host import files
+from nomadpy.provisioning.host.packages import PIP, pip_wheel
+from nomadpy.provisioning.host.process import HostError, Report, run, stream
+
+ROOT = Path("/opt/nomadpy")
+VERSIONS = ROOT / "versions"
+CURRENT = ROOT / "current"
+PREVIOUS = ROOT / "previous"
+FALLBACK = ROOT / "fallback"
+"""The last good version. It exists only from a switch until the new version is confirmed or rolled back."""
+PROGRAM = CURRENT / "bin/nomadpy"
+COMMAND = Path("/usr/local/bin/nomadpy")
+
+_UPLOADS = ROOT / "uploads"
+_COMPLETE = ".complete"
+_MIN_FREE_MB = 600
+
+
+def installed() -> dict[str, str]:
+    """Return the version in each usable environment, by path."""
+    candidates = {marker.parent for marker in VERSIONS.glob(f"*/{_COMPLETE}")}
+    candidates |= {link.resolve() for link in (ROOT, CURRENT, PREVIOUS, FALLBACK)}
+    return {
+        str(environment.resolve()): package.version
+        for environment in sorted(candidates)
+        for package in distributions(environment, name="nomadpy")
+    }
+
+
+def distributions(environment: Path, name: str | None = None) -> list[metadata.Distribution]:
+    """Return the Python packages in an environment."""
+    path = [str(site) for site in environment.glob("lib/python*/site-packages")]
+    return list(metadata.distributions(name=name, path=path))
+
+
+def upload(_report: Report, name: str, file: str, content: str) -> None:
+    """Store one of the files that version `name` is installed from. `content` is Base64."""
+    (_UPLOADS / name).mkdir(parents=True, exist_ok=True)
+    if (free_mb := shutil.disk_usage(ROOT).free >> 20) < _MIN_FREE_MB:
+        raise HostError(
+            f"{ROOT} has {free_mb} MB free, but installing needs {_MIN_FREE_MB} MB. Free up space and rerun this command."
+        )
+    files.write(_UPLOADS / name / file, base64.b64decode(content))
+
+
+def install(report: Report, name: str, wheel: str, offline: bool) -> str:
+    """Create a version's environment from the uploaded files, and return its path. Nothing that runs is affected."""
+    environment, uploads = (VERSIONS / name).resolve(), _UPLOADS / name
+    if not (environment / _COMPLETE).exists():
+        try:
+            _build(report, environment, uploads / wheel, offline=offline)
+        except (HostError, OSError):
+            shutil.rmtree(environment, ignore_errors=True)
+            raise
+    shutil.rmtree(uploads, ignore_errors=True)
+    with contextlib.suppress(OSError):
+        _UPLOADS.rmdir()
+    return str(environment)
+
+
+def _build(report: Report, environment: Path, wheel: Path, *, offline: bool) -> None:
+    if (pip := pip_wheel()) is None:
+        raise HostError(f"Python has no ensurepip module. Install {PIP} or its equivalent.")
+    venv.create(environment, symlinks=True, clear=True)
+    # With --no-deps, pip installs only these files and the locked list. It never looks up the name nomadpy, which
+    # belongs to an unrelated project on PyPI.
+    command: list[str | Path] = [environment / "bin/python", "-I", pip / "pip", "install"]
+    command += ["--no-deps", "--no-input", "--no-cache-dir", "--disable-pip-version-check"]
+    locked: list[str | Path] = ["--requirement", wheel.with_name("requirements.txt")]
+    if offline:
+        command += ["--find-links", wheel.parent, *locked]
+    else:
+        stream(
+            *(*command, "--require-hashes", "--use-pep517", *locked),
+            doing="installing the dependencies. If the host cannot reach PyPI, pass -wheels",
+            report=lambda line: report(line.partition(" (from")[0]),
+            shown=("Collecting",),
+        )
+    stream(*command, "--no-index", pip, wheel, doing="installing nomadpy", report=report, shown=())
+    run("sync", "-f", environment, doing="flushing the installation to disk")
+    files.write(environment / _COMPLETE, "")
+
+
+def select(environment: Path) -> None:
+    """Make an environment the one that the service and the `nomadpy` command start from."""
+    point(CURRENT, environment)
+    if COMMAND.is_symlink() or not COMMAND.exists():
+        point(COMMAND, PROGRAM)
+
+
+def point(link: Path, target: Path) -> None:
+    """Create or change a symlink atomically and durably."""
+    link.parent.mkdir(parents=True, exist_ok=True)
+    temporary = link.with_name(f".{link.name}.new")
+    temporary.unlink(missing_ok=True)
+    temporary.symlink_to(target)
+    files.rename(temporary, link)
+
+
+def prune(report: Report) -> None:
+    """Delete the versions that no link, process or systemd unit refers to."""
+    linked = {link.resolve() for link in (CURRENT, PREVIOUS, FALLBACK)}
+    for environment in sorted(set(VERSIONS.resolve().glob("*")) - linked):
+        if _is_in_use(f"{environment}/"):
+            report(f"Keeping {environment.name}, which is still in use")
+        else:
+            files.remove(environment / _COMPLETE)
+            shutil.rmtree(environment, ignore_errors=True)
+
+
+def uninstall(report: Report) -> None:
+    """Delete the software. Other files in /opt/nomadpy, such as plugins, are kept."""
+    if COMMAND.is_symlink() and COMMAND.readlink().is_relative_to(ROOT):
+        COMMAND.unlink()
+    for link in (CURRENT, PREVIOUS, FALLBACK):
+        link.unlink(missing_ok=True)
+    prune(report)
+    shutil.rmtree(_UPLOADS, ignore_errors=True)
+    if (ROOT / "pyvenv.cfg").exists() and not _is_in_use(f"{ROOT}/bin/"):
+        (ROOT / "bin/nomadpy").unlink(missing_ok=True)
+        for site in ROOT.glob("lib/python*/site-packages"):
+            shutil.rmtree(site)
+    for directory in (VERSIONS, ROOT):
+        with contextlib.suppress(OSError):
+            directory.rmdir()
+    if ROOT.exists():
+        report(f"Kept the other files in {ROOT}")
+
+
+def _is_in_use(prefix: str) -> bool:
+    return any(os.fsencode(prefix) in text for text in _references())
+
+
+def _references() -> Iterator[bytes]:
+    # The unit that stops tasks at shutdown has no process until then.
+    paths = list(Path("/run/systemd/transient").glob("*.service"))
+    for pid in filter(str.isdecimal, os.listdir("/proc")):
+        paths += [Path("/proc", pid, "cmdline"), Path("/proc", pid, "maps")]
+    for file in paths:
+        with contextlib.suppress(OSError):
+            yield file.read_bytes()

@@ -1,0 +1,211 @@
+"""Run the operations of the `host` package as root on another machine, through the user's own `ssh`.
+
+One connection serves a whole command, so the user logs in once. The remote command line is constant: code, arguments and
+secrets all travel on standard input.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import getpass
+import json
+import re
+import shlex
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote, unquote
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.logins import Login, ssh_configuration
+from nomadpy.provisioning import host
+from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.python_versions import SUPPORTED
+
+_OPTIONS = (
+    "-T",
+    "-oConnectTimeout=30",
+    "-oServerAliveInterval=10",
+    "-oServerAliveCountMax=6",
+    # As with scp, settings for the user's interactive logins do not apply.
+    "-oRemoteCommand=none",
+    "-oClearAllForwardings=yes",
+)
+_SSH_FAILED = 255
+_RECONNECT_DELAYS_S = (1, 5, 15)
+_MAX_LINE_BYTES = 1 << 20
+_READY, _PASSWORD = "nomadpy-is-ready", "nomadpy-needs-password"
+_DESTINATION = re.compile(
+    r"(?:ssh://)?(?:(?P<user>\w[\w.@+\\-]{0,127})@)?"
+    r"(?:(?P<host>\w[\w.-]{0,252}|\[[\da-fA-F:.]{2,45}\])(?P<port>:\d{1,5})?|(?P<ipv6>(?=.*:.*:)[\da-fA-F:.]{2,45}))",
+    re.ASCII,
+)
+_PYTHONS = " ".join(f"python{major}.{minor}" for major, minor in reversed(SUPPORTED))
+_START = f'import json, sys; print("{_READY}", flush=True); exec(json.loads(sys.stdin.readline()))'
+_SHELL = (
+    f"exec 2>&1; for python in /usr/bin/python3 python3 {_PYTHONS}; do "
+    f'if $python -I -c "import sys; sys.exit(sys.version_info < {SUPPORTED[0]})" 2>/dev/null; then '
+    f'set -- "$(command -v $python)" -I -c {shlex.quote(_START)}; '
+    f'[ "$(id -u)" = 0 ] || set -- sudo -H -S -p "$(printf "{_PASSWORD}\\n ")" "$@"; '
+    'exec "$@"; fi; done; '
+    'echo "Python 3.11 or later is missing. On Debian 12, Ubuntu 24.04 or later, run: apt-get install python3"; exit 1'
+)
+_LOADER = """
+package = sys.modules[{package!r}] = type(sys)({package!r})
+for name, source in {sources!r}.items():
+    module = type(sys)(package.__name__ + "." + name)
+    sys.modules[module.__name__] = vars(package)[name] = module
+    exec(compile(source, name + ".py", "exec"), vars(module))
+package.serve.main()
+"""
+
+
+def parse_destination(text: str) -> str:
+    """Convert [USER@]HOST[:PORT] to the form that `ssh` accepts. Raises CliError."""
+    if not (parts := _DESTINATION.fullmatch(unquote(text) if text.startswith("ssh://") else text)):
+        raise CliError(
+            f"Invalid SSH destination {text[:100]!r}. Use USER@HOST, USER@HOST:PORT, or a name from ~/.ssh/config."
+        )
+    user, name = parts["user"] or "", parts["host"] or parts["ipv6"]
+    if parts["port"]:
+        # In a URL, ssh ends the username at the first @, and reads + as a space.
+        return f"ssh://{user and quote(user) + '@'}{name}{parts['port']}"
+    return (user and f"{user}@") + name.strip("[]")
+
+
+def host_source(module: str) -> str:
+    """Return the source code of a module in the `host` package."""
+    return Path(host.__file__).with_name(f"{module}.py").read_text("utf-8")
+
+
+class Session:
+    """A connection to one host, which opens on first use and again if it drops."""
+
+    def __init__(
+        self, destination: str, options: Sequence[str], output: Callable[[str], None]
+    ) -> None:
+        """options: arguments for `ssh`. output: prints a line of progress."""
+        self.destination, self.options = parse_destination(destination), tuple(options)
+        self._output = output
+        self._process: subprocess.Popen[bytes] | None = None
+        self._other_output = collections.deque[str](maxlen=15)
+        self._password: str | None = None
+        self._may_reconnect = False
+        self._is_closed = False
+
+    def report(self, text: str) -> None:
+        """Print progress under this host's name."""
+        for line in text.splitlines():
+            self._output(f"[{self.destination}] {line}")
+
+    def call(self, operation: str, **arguments: object) -> Any:
+        """Run an operation once and return its result. Raises CliError, with `away` set if the outcome is unknown."""
+        request = {"id": SystemEntropy().uuid(), "operation": operation, "arguments": arguments}
+        for delay_s in _RECONNECT_DELAYS_S:
+            try:
+                return self._exchange(request)
+            except CliError as error:
+                if not (error.away and self._may_reconnect) or self._is_closed:
+                    raise
+            self.report("Lost the connection. Reconnecting")
+            time.sleep(delay_s)  # noqa: TID251
+        return self._exchange(request)
+
+    def hostname(self) -> str:
+        """Return the name or address that the destination stands for in the user's SSH configuration."""
+        settings = ssh_configuration(Login(self.destination, self.options))
+        return settings.get("hostname") or self.destination.rpartition("@")[2]
+
+    def close(self) -> None:
+        """Disconnect permanently. The host finishes an operation that is in progress."""
+        self._is_closed = True
+        if process := self._process:
+            process.terminate()
+            _reap(process)
+
+    def _exchange(self, request: object) -> Any:
+        if self._is_closed:
+            raise CliError(f"The connection to {self.destination} is closed.")
+        process = self._process or self._connect()
+        _write(process, json.dumps(request))
+        while True:
+            line = self._read(process)
+            try:
+                message = json.loads(line)
+            except ValueError:
+                message = None
+            match message:
+                case {"progress": str(text)}:
+                    self.report(text)
+                case {"result": result}:
+                    return result
+                case {"error": text}:
+                    raise CliError(f"{self.destination}: {text}")
+                case _:
+                    self._other_output.append(line)
+
+    def _connect(self) -> subprocess.Popen[bytes]:
+        # ssh uses the first value of each option, so the user's come first.
+        command = ["ssh", *self.options, *_OPTIONS, "--", self.destination]
+        try:
+            process = self._process = subprocess.Popen(
+                [*command, shlex.join(["sh", "-c", _SHELL])],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+            )
+        except OSError as error:
+            raise CliError(
+                f"Cannot run ssh: {error.strerror}. Install the OpenSSH client."
+            ) from error
+        remembered = self._password
+        while not (line := self._read(process)).endswith(_READY):
+            if line.endswith(_PASSWORD):
+                self._password, remembered = remembered or self._prompt(), None
+                _write(process, self._password)
+            else:
+                self._other_output.append(line)
+        self._other_output.clear()
+        self._may_reconnect = True
+        sources = {name: host_source(name) for name in host.MODULES}
+        _write(process, json.dumps(_LOADER.format(package=host.__name__, sources=sources)))
+        return process
+
+    def _prompt(self) -> str:
+        if not sys.stdin.isatty():
+            raise CliError(
+                f"sudo needs a password on {self.destination}. "
+                "Run this command in a terminal, connect as root, or allow sudo without a password."
+            )
+        return getpass.getpass(f"sudo password for {self.destination}: ")
+
+    def _read(self, process: subprocess.Popen[bytes]) -> str:
+        assert process.stdout is not None
+        if (line := process.stdout.readline(_MAX_LINE_BYTES)).endswith(b"\n"):
+            return line.decode(errors="replace").strip()
+        self._process = None
+        if 0 <= _reap(process) < _SSH_FAILED:
+            output = "\n".join(self._other_output)
+            raise CliError(f"Cannot run Python as root on {self.destination}:\n{output}")
+        check = shlex.join(["ssh", *self.options, self.destination])
+        raise CliError(
+            f"The SSH connection to {self.destination} failed. Check that `{check}` works, and rerun this command.",
+            away=True,
+        )
+
+
+def _write(process: subprocess.Popen[bytes], line: str) -> None:
+    assert process.stdin is not None
+    with contextlib.suppress(BrokenPipeError):  # The next read reports why ssh exited.
+        process.stdin.write(f"{line}\n".encode())
+        process.stdin.flush()
+
+
+def _reap(process: subprocess.Popen[bytes]) -> int:
+    for pipe in filter(None, (process.stdin, process.stdout)):
+        with contextlib.suppress(OSError):
+            pipe.close()
+    return process.wait()

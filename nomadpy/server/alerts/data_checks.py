@@ -1,0 +1,142 @@
+"""Find the problems that put data at risk: missing backups and full volumes. Pure."""
+
+from __future__ import annotations
+
+from nomadpy.jobspec.schedules.cron import next_launch
+from nomadpy.models.gotime import to_ns
+from nomadpy.models.images import BACKUP_RENEWAL_NS
+from nomadpy.models.nodes.host_volume import HostVolume
+from nomadpy.models.nodes.volume_usage import limit_bytes, used_bytes
+from nomadpy.runtime.units import SECOND
+from nomadpy.server.alerts.growth import filling
+from nomadpy.server.alerts.problems import (
+    HOUR,
+    MINUTE,
+    Condition,
+    Facts,
+    Results,
+    command,
+    timestamp,
+)
+from nomadpy.server.host_volumes.rules import backup_problem
+from nomadpy.server.volume_operations.progress import CANCELED
+from nomadpy.state.engine.table import values
+from nomadpy.state.schema import IMAGES
+
+_REPOSITORY = "backup repository"
+_CHECK_REPOSITORY = "Check the node and the backup repository (`nomadpy cluster settings`)"
+_SLOW_BACKUP_NS = 6 * HOUR
+_MIB = 1 << 20
+
+
+def snapshots(facts: Facts) -> Results:
+    """Report each destination of scheduled snapshots that fails or gets none."""
+    for backup in facts.snapshots:
+        condition = Condition("snapshot-failed", "snapshots", object_id=backup.destination)
+        saved_ns = to_ns(backup.last_success)
+        if backup.failing:
+            cause = f"The last snapshot failed: {backup.last_error}"
+            next_step = f"Make sure that every server can write to {backup.destination}."
+            # The first retry comes after a minute.
+            yield condition.found("critical", cause, next_step, wait_s=75)
+        elif facts.now_ns - saved_ns > 2 * facts.snapshot_interval_s * SECOND + MINUTE:
+            since = f"since {timestamp(saved_ns)}" if saved_ns else "yet"
+            cause = f"No snapshot has been saved to {backup.destination} {since}"
+            next_step = (
+                "Check the leader's log, and give every server the same snapshot_agent block."
+            )
+            yield condition.found("critical", cause, next_step, wait_s=600)
+
+
+def volumes(facts: Facts) -> Results:
+    """Check each dynamic host volume's backups and free space."""
+    for volume in facts.state.host_volumes():
+        if volume.deleting:
+            continue
+        used = used_bytes(facts.state.node(volume.node_id), volume.id)
+        yield from _backups(volume, facts.now_ns)
+        yield from _space(facts, volume, used)
+        if used and volume.backup is None:
+            yield from _unscheduled(facts, volume)
+
+
+def images(facts: Facts) -> Results:
+    """Report one failure per image name, while the cluster has a backup repository."""
+    if not len(facts.state.rows(IMAGES)) or all(map(backup_problem, facts.state.nodes())):
+        return
+    for image in values(facts.state.rows(IMAGES)):
+        if image.backup_time and image.backup_time + BACKUP_RENEWAL_NS >= facts.now_ns:
+            continue
+        condition = Condition("image-backup-failed", f"image/{image.name}", image.namespace)
+        if error := facts.image_errors.get(image.key):
+            next_step = f"{_CHECK_REPOSITORY}. The backup is retried every 5 minutes."
+            yield condition.found(
+                "warning", error[0].upper() + error[1:], next_step, wait_s=360, group=_REPOSITORY
+            )
+        else:
+            yield condition.unknown()
+
+
+def _condition(kind: str, volume: HostVolume) -> Condition:
+    return Condition(kind, f"volume/{volume.name}", volume.namespace, volume.id)
+
+
+def _unscheduled(facts: Facts, volume: HostVolume) -> Results:
+    cause = "The volume holds data but has no backup schedule"
+    fix = command("volume backup schedule", volume.namespace, volume.id[:8], "@daily")
+    if database := facts.database_of(facts.state, volume):
+        if database.has_backups:
+            return
+        cause = f'The database "{database.name}" has no backups'
+        fix = command("postgres update -backup LOCATION", volume.namespace, database.name)
+    condition = _condition("volume-not-backed-up", volume)
+    next_step = f"Run {fix}, or silence this alert if the data is disposable."
+    yield condition.found("warning", cause, next_step, wait_s=600, group=condition.kind)
+
+
+def _backups(volume: HostVolume, now_ns: int) -> Results:
+    condition, operation = _condition("volume-backup-failed", volume), volume.operation
+    last_ns = volume.last_backup_time
+    last = (
+        f"The last good backup is from {timestamp(last_ns)}"
+        if last_ns
+        else "The volume has no backup"
+    )
+    next_step = f"{_CHECK_REPOSITORY}, then run {command('volume backup create', volume.namespace, volume.id[:8])}."
+    if operation and operation.kind == "backup" and operation.error not in ("", CANCELED):
+        cause = f"{last}. The latest attempt failed: {operation.error}"
+        yield condition.found("critical", cause, next_step, group=_REPOSITORY)
+    elif _is_overdue(volume, now_ns):
+        reason = f": {operation.waiting}" if operation and operation.waiting else ""
+        cause = f"{last}. The scheduled one is overdue{reason}"
+        yield condition.found("critical", cause, next_step, wait_s=60, group=_REPOSITORY)
+    elif operation and operation.start_time > last_ns:
+        # A new operation replaces the record of a failure, but only a successful backup ends the problem.
+        yield condition.unknown()
+
+
+def _is_overdue(volume: HostVolume, now_ns: int) -> bool:
+    policy, operation = volume.backup, volume.operation
+    if policy is None:
+        return False
+    if operation and operation.step and not operation.waiting:
+        return now_ns > operation.start_time + _SLOW_BACKUP_NS
+    since_ns = volume.last_backup_time or volume.create_time
+    if operation and operation.start_time == since_ns:
+        since_ns = operation.end_time
+    due_ns = next_launch(policy.schedule, since_ns, policy.time_zone)
+    return due_ns is not None and now_ns > due_ns + HOUR
+
+
+def _space(facts: Facts, volume: HostVolume, used: int) -> Results:
+    if not (limit := limit_bytes(volume)):
+        return
+    condition = _condition("volume-full", volume)
+    usage = f"The volume uses {used // _MIB} of {limit // _MIB} MiB"
+    next_step = "Free up space in the volume, or raise its capacity_max."
+    if used >= 0.85 * limit:
+        yield condition.found("critical" if used >= 0.95 * limit else "warning", usage, next_step)
+    else:
+        yield from filling(
+            facts, condition, (volume.namespace, volume.id), limit - used, usage, next_step
+        )

@@ -1,0 +1,221 @@
+"""Alerts.*: list alerts, and manage channels and silences. No response contains a channel's URL."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+from nomadpy.fsm.commands import AlertChannelSet, AlertSilenceSet
+from nomadpy.fsm.formats import needs_finalization
+from nomadpy.models import calls
+from nomadpy.models.cluster.alerts import (
+    ALERTS_FORMAT,
+    KINDS,
+    AlertChannel,
+    AlertSilence,
+    ChannelWrite,
+    Delivery,
+    SilenceWrite,
+    StoredChannel,
+    capability_for,
+)
+from nomadpy.models.envelope import ALL_NAMESPACES, Answer
+from nomadpy.rpc.authorization import namespace_of
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.methods import alerts as methods
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError
+from nomadpy.server.alerts.channel_rules import classify
+from nomadpy.server.alerts.messages import sample_notice
+from nomadpy.server.alerts.notifier import Notifier
+from nomadpy.server.alerts.problems import HOUR, MAX_TEXT, by_urgency, digest
+from nomadpy.server.endpoint_base import Services, commit, done, written
+from nomadpy.server.reads.query import Found
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.table import TableSpec, values
+from nomadpy.state.schema import ALERT_CHANNELS, ALERT_SILENCES, ALERTS
+from nomadpy.state.tables.alerts import not_found
+
+MAX_SILENCE_NS = 8760 * HOUR
+_SUBJECT_PREFIXES = ("job/", "host/", "volume/", "image/", "service/", "certificate/", "channel/")
+
+
+class AlertEndpoints:
+    """RPC handlers."""
+
+    def __init__(self, services: Services, notifier: Notifier) -> None:
+        self._core = services.core
+        self._queries = services.queries
+        self._notifier = notifier
+        self._busy: set[str] = set()
+        services.router.register(methods.LIST, self.alerts)
+        services.router.register(methods.CHANNELS, self.channels)
+        services.router.register(methods.SILENCES, self.silences)
+        services.router.register(methods.SET_CHANNEL, self.set_channel)
+        services.router.register(methods.TEST_CHANNEL, self.send_test)
+        services.router.register(methods.DELETE_CHANNEL, self.delete_channel)
+        services.router.register(methods.SET_SILENCE, self.set_silence)
+        services.router.register(methods.DELETE_SILENCE, self.delete_silence)
+
+    async def alerts(self, context: CallContext, request: calls.Read) -> Answer:
+        """List the alerts of the namespace and of the cluster, most urgent first."""
+        return await self._list(context, request, ALERTS, lambda rows: sorted(rows, key=by_urgency))
+
+    async def channels(self, context: CallContext, request: calls.Read) -> Answer:
+        """List channels."""
+        return await self._list(
+            context, request, ALERT_CHANNELS, lambda rows: list(map(_without_url, rows))
+        )
+
+    async def silences(self, context: CallContext, request: calls.Read) -> Answer:
+        """List the silences in effect."""
+        now_ns = self._core.clock.now_ns
+        return await self._list(
+            context,
+            request,
+            ALERT_SILENCES,
+            lambda rows: [row for row in rows if row.end_time > now_ns()],
+        )
+
+    async def set_channel(self, context: CallContext, request: ChannelWrite) -> Answer:
+        """Add or replace a channel."""
+        self._require_format()
+        spec, namespace, permissions = request.spec, namespace_of(request), context.principal.rights
+        channel_type, scheme = classify(spec, restricted=not permissions.management)
+        channel = StoredChannel(
+            namespace=namespace,
+            name=spec.name,
+            type=channel_type,
+            scheme=scheme,
+            min_severity=spec.min_severity,
+            restricted=not permissions.management,
+            sealed=self._notifier.encrypt((namespace, spec.name), spec.url),
+            hidden_kinds=tuple(
+                kind
+                for kind, needed in KINDS.items()
+                if needed.startswith("namespace:") and not permissions.allows(needed, namespace)
+            ),
+        )
+        if channel_type == "apprise":
+            with self._exclusive(namespace):
+                if error := await self._notifier.send(
+                    channel, Delivery(action="validate", url=spec.url)
+                ):
+                    raise InvalidRequestError(error)
+        response = await commit(
+            self._core, AlertChannelSet(key=channel.key, channel=channel), request.options
+        )
+        return written(_without_url(channel), response.index)
+
+    async def send_test(self, _: CallContext, request: calls.Write) -> Answer:
+        """Send a message now, and report whether it was accepted."""
+        key = (namespace_of(request), request.id)
+        if (channel := self._core.snapshot().rows(ALERT_CHANNELS).get(key)) is None:
+            raise not_found("channel", key)
+        with self._exclusive(channel.namespace):
+            if error := await self._notifier.deliver(
+                channel, [sample_notice(channel, self._core.clock.now_ns())]
+            ):
+                raise InvalidRequestError(
+                    f"delivery from server {self._core.settings.name} failed: {error}"
+                )
+        return done()
+
+    async def delete_channel(self, _: CallContext, request: calls.Write) -> Answer:
+        """Delete a channel."""
+        return await commit(
+            self._core, AlertChannelSet(key=(namespace_of(request), request.id)), request.options
+        )
+
+    async def set_silence(self, _: CallContext, request: SilenceWrite) -> Answer:
+        """Add a silence, or replace the one with the same subject and kind."""
+        self._require_format()
+        spec, namespace = request.spec, namespace_of(request)
+        if not spec.subject.startswith(_SUBJECT_PREFIXES) and spec.subject not in (
+            "*",
+            "servers",
+            "snapshots",
+        ):
+            raise InvalidRequestError(
+                "specify the subject as `nomadpy alerts` shows it, such as job/web or host/db1, or * for all"
+            )
+        if "*" in spec.subject[:-1]:
+            raise InvalidRequestError("a subject can have * only at its end")
+        if namespace != ALL_NAMESPACES and spec.subject.startswith(
+            ("host/", "servers", "snapshots")
+        ):
+            raise InvalidRequestError(
+                "this subject belongs to the whole cluster; use the namespace *, with an operator's token"
+            )
+        if spec.kind not in ("", *KINDS):
+            raise InvalidRequestError(f"the kind must be one of {', '.join(sorted(KINDS))}")
+        if not 0 < spec.duration <= MAX_SILENCE_NS:
+            raise InvalidRequestError("the duration must be positive and at most 8760h (one year)")
+        if max(len(spec.subject), len(spec.comment)) > MAX_TEXT:
+            raise InvalidRequestError(
+                f"the subject and the comment are limited to {MAX_TEXT} characters"
+            )
+        silence = AlertSilence(
+            id=digest(namespace, spec.kind, spec.subject)[:8],
+            namespace=namespace,
+            subject=spec.subject,
+            kind=spec.kind,
+            comment=spec.comment,
+            end_time=self._core.clock.now_ns() + spec.duration,
+        )
+        response = await commit(
+            self._core,
+            AlertSilenceSet(key=(namespace, silence.id), silence=silence),
+            request.options,
+        )
+        return written(silence, response.index)
+
+    async def delete_silence(self, _: CallContext, request: calls.Write) -> Answer:
+        """End a silence."""
+        return await commit(
+            self._core, AlertSilenceSet(key=(namespace_of(request), request.id)), request.options
+        )
+
+    async def _list(
+        self,
+        context: CallContext,
+        request: calls.Read,
+        table: TableSpec[Any, Any],
+        show: Callable[[list[Any]], Sequence[object]],
+    ) -> Answer:
+        permissions, requested = context.principal.rights, namespace_of(request)
+
+        def is_visible(row: Any) -> bool:
+            namespace = "" if row.namespace == ALL_NAMESPACES else row.namespace
+            needed = "namespace:read-job" if namespace else "operator:read"
+            if table is ALERTS:
+                needed = capability_for(row.kind, namespace)
+            return (
+                not namespace or requested in (ALL_NAMESPACES, namespace)
+            ) and permissions.allows(needed, namespace)
+
+        def read(snapshot: Snapshot) -> Found:
+            self._require_format()
+            rows = list(filter(is_visible, values(snapshot.rows(table))))
+            return Found(index=snapshot.table_index(table.name), value=show(rows))
+
+        return await self._queries.answer(request.options, [("table", table.name)], read)
+
+    def _require_format(self) -> None:
+        if (current := self._core.log_format()) < ALERTS_FORMAT:
+            raise InvalidRequestError(needs_finalization("alerting", ALERTS_FORMAT, current))
+
+    @contextlib.contextmanager
+    def _exclusive(self, namespace: str) -> Iterator[None]:
+        """Keep one namespace's requests from piling up in front of the workers."""
+        if namespace in self._busy:
+            raise ConflictError("another channel in this namespace is being checked; try again")
+        self._busy.add(namespace)
+        try:
+            yield
+        finally:
+            self._busy.discard(namespace)
+
+
+def _without_url(channel: StoredChannel) -> AlertChannel:
+    return AlertChannel(**{name: getattr(channel, name) for name in AlertChannel.__struct_fields__})

@@ -1,0 +1,164 @@
+"""Find the problems of nodes, servers and their hosts. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from nomadpy.models.cluster.alerts import MAX_CLOCK_SKEW_S, HostFinding
+from nomadpy.models.network.overlay import PROBLEM_ATTRIBUTE
+from nomadpy.models.nodes.node import Node, is_drained, is_suspect
+from nomadpy.server.alerts.growth import filling
+from nomadpy.server.alerts.problems import Condition, Facts, HostState, Problem, Results
+from nomadpy.state.schema import ALERTS
+from nomadpy.state.tables import node_subnets
+
+LOST_S = 30
+"""Longer than an agent restart."""
+MAINTENANCE_S = 900
+_CHECK_HOST = "Check the host's power and network, and `systemctl status nomadpy`."
+
+
+def responds(node: Node) -> bool:
+    """Whether a node is ready and connected."""
+    return node.status == "ready" and not is_suspect(node)
+
+
+def lost_nodes(facts: Facts) -> Results:
+    """A node is expected to go away after a drain, or when its host is reinstalled."""
+    present = {(node.name, node.http_addr) for node in facts.state.nodes() if responds(node)}
+    for node in facts.state.nodes():
+        if (node.name, node.http_addr) in present or _in_maintenance(node):
+            continue
+        condition = Condition("node-lost", f"host/{node.name}", object_id=node.id)
+        if node.status == "initializing":
+            yield condition.unknown()
+            continue
+        next_step = f"{_CHECK_HOST} `nomadpy node status {node.id[:8]}` shows what ran there."
+        if any(volume.last_backup_time for volume in facts.state.host_volumes_by_node(node.id)):
+            next_step += (
+                " If it will not return, restore its volumes with `nomadpy volume recover`."
+            )
+        problem = condition.found(
+            "critical",
+            f"The node is {'not responding' if node.status == 'ready' else node.status}",
+            next_step,
+            wait_s=LOST_S,
+            group=condition.subject,
+        )
+        allocs = facts.state.allocs_by_node(node.id)
+        yield problem._replace(affects=frozenset(alloc.namespace for alloc in allocs))
+
+
+def lost_servers(facts: Facts) -> Results:
+    """A cluster with a single server never had any failure tolerance, so it gets no alert for that."""
+    for server in facts.servers:
+        if server.is_alive:
+            continue
+        condition = Condition("server-lost", f"host/{server.name}")
+        if not (server.is_peer or facts.state.rows(ALERTS).get(condition.id)):
+            continue  # Only the leader at the time learns of a force-leave.
+        planned = any(
+            node.name == server.name and _in_maintenance(node) for node in facts.state.nodes()
+        )
+        yield condition.found(
+            "critical",
+            "The server is not responding"
+            + ("" if server.is_peer else ", and no longer counts toward the quorum"),
+            f"{_CHECK_HOST} If it is gone permanently, replace it and run `nomadpy server force-leave -address LEADER_URL {server.name}`.",
+            wait_s=MAINTENANCE_S if planned else LOST_S,
+            group=condition.subject,
+        )
+    voters = [server for server in facts.servers if server.is_voter]
+    alive = sum(server.is_alive for server in voters)
+    if len(facts.servers) > 1 and alive <= len(voters) // 2 + 1:
+        yield Condition("no-failure-tolerance", "servers").found(
+            "warning",
+            f"The cluster cannot survive the loss of another server ({alive} of {len(facts.servers)} are voting)",
+            "Start the stopped servers, or add one with `nomadpy cluster token create -server`.",
+            wait_s=MAINTENANCE_S,
+        )
+
+
+def hosts(facts: Facts) -> Results:
+    """Interpret the agents' reports."""
+    names = [server.name for server in facts.servers] + [node.name for node in facts.state.nodes()]
+    for name in dict.fromkeys(names):
+        disk, clock, certificate = (
+            Condition(kind, f"host/{name}")
+            for kind in ("disk-full", "clock-skew", "agent-certificate")
+        )
+        if (host := facts.hosts.get(name)) is None:
+            yield from (disk.unknown(), clock.unknown(), certificate.unknown())
+            continue
+        yield from _disks(facts, name, host, disk)
+        if problem := _worst(certificate, host.report.certificates, group="agent certificates"):
+            yield problem
+        if host.skew_s > MAX_CLOCK_SKEW_S:
+            yield clock.found(
+                "warning",
+                f"The clock differs from the leader's by at least {host.skew_s:.0f} seconds",
+                "Run `timedatectl set-ntp true` on both hosts.",
+                wait_s=45,
+                group="clocks",
+            )
+
+
+def tunnels(facts: Facts) -> Results:
+    """Report the nodes that are outside the cluster network, or cannot reach a live node through it."""
+    state = facts.state
+    if not node_subnets.cluster_network(state).enabled or state.node_count() < 2:
+        return
+    live = {
+        row.subnet: node.name
+        for node in state.nodes()
+        if responds(node) and (row := node_subnets.node_subnet(state, node.id))
+    }
+    for node in state.nodes():
+        condition = Condition("tunnel-broken", f"host/{node.name}")
+        if responds(node) and (reason := (node.attributes or {}).get(PROBLEM_ATTRIBUTE)):
+            cause = f"The node is outside the cluster network: {reason}"
+            yield condition.found(
+                "warning", cause, "See `nomadpy network status`.", wait_s=300, group="tunnels"
+            )
+        elif (host := facts.hosts.get(node.name)) is None:
+            if (stored := state.rows(ALERTS).get(condition.id)) and stored.severity == "critical":
+                yield condition.unknown()
+        elif peers := [live[subnet] for subnet in host.report.unreachable if subnet in live]:
+            yield condition.found(
+                "critical",
+                f"Cannot reach {', '.join(peers)} through the cluster network",
+                "Run `nomadpy doctor` on both hosts, and check any cloud firewall between them.",
+                wait_s=75,
+                group="tunnels",
+            )
+
+
+def _in_maintenance(node: Node) -> bool:
+    return is_drained(node) and node.drain_strategy is None
+
+
+def _disks(facts: Facts, name: str, host: HostState, condition: Condition) -> Results:
+    if problem := _worst(condition, host.report.disks):
+        yield problem
+        return
+    for disk in host.report.disks:
+        yield from filling(
+            facts,
+            condition,
+            (name, disk.path),
+            disk.free_bytes,
+            disk.message,
+            "Find out what is growing, or grow the file system.",
+        )
+
+
+def _worst(
+    condition: Condition, findings: Iterable[HostFinding], group: str = ""
+) -> Problem | None:
+    problems = [finding for finding in findings if finding.status in ("warn", "fail")]
+    if not problems:
+        return None
+    worst = max(problems, key=lambda finding: finding.status == "fail")
+    return condition.found(
+        "critical" if worst.status == "fail" else "warning", worst.message, worst.fix, group=group
+    )

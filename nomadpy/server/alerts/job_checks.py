@@ -1,0 +1,165 @@
+"""Find the problems of jobs, their ingress routes and notification channels. Pure."""
+
+from __future__ import annotations
+
+from nomadpy.jobspec.children import launch_of
+from nomadpy.jobspec.dependencies import BATCH_TYPES
+from nomadpy.jobspec.schedules.periodic import is_launched, launch_after
+from nomadpy.models.envelope import ALL_NAMESPACES
+from nomadpy.models.jobs import health as states
+from nomadpy.models.jobs.job import Job
+from nomadpy.server.alerts.problems import (
+    HOUR,
+    MINUTE,
+    Condition,
+    Facts,
+    Results,
+    command,
+    timestamp,
+)
+from nomadpy.state import schema
+from nomadpy.state.engine.table import select, values
+
+UNHEALTHY_S = 60
+MIN_ERROR_RATIO = 0.05
+_LATE_NS = 5 * MINUTE
+
+
+def health(facts: Facts) -> Results:
+    """Report the recorded job health. A parent job speaks for its runs."""
+    for record in values(facts.state.rows(schema.JOB_HEALTH)):
+        state, reason = record.health.state, record.health.reason
+        if record.parent_id or (state not in states.UNHEALTHY and state != states.DEPLOYING):
+            continue
+        job = facts.state.job(record.namespace, record.job_id)
+        if job is None or reason.startswith("certificate for "):  # That has its own alert.
+            continue
+        condition, is_batch = _condition("job-unhealthy", job), job.type in BATCH_TYPES
+        if state == states.DEPLOYING:
+            yield condition.unknown()
+            continue
+        wait_s = UNHEALTHY_S
+        if is_batch and state == states.BLOCKED:
+            wait_s = 3600  # Batch jobs routinely wait for capacity or for each other.
+        elif state == states.BLOCKED and 'waiting for job "' in reason:
+            wait_s = (
+                900  # A new stack starts in order, and a dependency that fails has its own alert.
+            )
+        elif job.periodic and state == states.FAILED:
+            wait_s = 0
+        yield condition.found(
+            "warning" if is_batch or state == states.DEGRADED else "critical",
+            f"The job {'has' if state == states.FAILED else 'is'} {state}: {reason}",
+            _inspect(job),
+            wait_s=wait_s,
+            group=_group(job),
+        )
+
+
+def deployments(facts: Facts) -> Results:
+    """Report a failed deployment until the next one, for at most an hour. After a rollback, job health does not show it."""
+    for deployment in values(facts.state.rows(schema.DEPLOYMENTS)):
+        if deployment.status != "failed" or facts.now_ns > deployment.modify_time + HOUR:
+            continue
+        job = facts.state.job(deployment.namespace, deployment.job_id)
+        if job is None or job.stop or job.create_index != deployment.job_create_index:
+            continue
+        rolled_back = "- rolling back" in deployment.status_description
+        if job.version <= deployment.job_version + rolled_back:
+            yield _condition("deployment-failed", job).found(
+                "warning",
+                f"Version {deployment.job_version}: {deployment.status_description}",
+                f"See {command('deployment status', job.namespace, deployment.id[:8])}, then deploy a fix.",
+                group=_group(job),
+            )
+
+
+def periodic_runs(facts: Facts) -> Results:
+    """Report a run that is late, usually because an earlier one is stuck."""
+    jobs = facts.state.rows(schema.JOBS)
+    for job in select(jobs, "periodic", True):
+        if job.periodic is None or not is_launched(job):
+            continue
+        key = (job.namespace, job.id)
+        last_ns, reason = max(facts.state.last_launch(*key) or 0, job.submit_time), ""
+        runs_wait = job.periodic.prohibit_overlap or facts.state.count_queued_children(*key)
+        unfinished = select(jobs, "live_parent", key) if runs_wait else []
+        if launches := list(filter(None, map(launch_of, unfinished))):
+            last_ns, reason = min(launches), ", because an earlier run has not finished"
+        due_ns = launch_after(job, last_ns)
+        if due_ns is not None and facts.now_ns > due_ns + _LATE_NS:
+            cause = f"The run that was due at {timestamp(due_ns)} did not start{reason}"
+            yield _condition("periodic-run-missed", job).found(
+                "warning", cause, _inspect(job), wait_s=45, group=_group(job)
+            )
+
+
+def certificates(facts: Facts) -> Results:
+    """Report the ingress certificates in use that cannot be issued or renewed, or are about to expire."""
+    for row in values(facts.state.rows(schema.WEB_CERTIFICATES)):
+        if not row.jobs:
+            continue
+        condition = Condition("ingress-certificate", f"certificate/{row.name}", row.namespace)
+        served = (
+            facts.state.rows(schema.WEB_CERTIFICATES).get((row.namespace, "uploaded", row.uploaded))
+            or row
+        )
+        left_ns, lifetime_ns = (
+            served.not_after_ns - facts.now_ns,
+            served.not_after_ns - served.not_before_ns,
+        )
+        is_urgent = left_ns < min(72 * HOUR, lifetime_ns // 10)
+        if row.error or (served.not_after_ns and is_urgent):
+            validity = (
+                f"Valid until {timestamp(served.not_after_ns)}"
+                if served.not_after_ns
+                else "No certificate"
+            )
+            yield condition.found(
+                "critical" if is_urgent else "warning",
+                f"{validity}: {row.error or 'it has not been renewed'}",
+                f"See {command('ingress certificate list', row.namespace)}.",
+                wait_s=180,  # The first retry comes after two minutes.
+            )
+
+
+def ingress_errors(facts: Facts) -> Results:
+    """Report the services whose routes return server errors."""
+    for traffic in facts.failing_traffic:
+        errors_per_s = traffic.ingress.errors_per_s
+        ratio = errors_per_s / max(traffic.ingress.requests_per_s, errors_per_s)
+        if ratio >= MIN_ERROR_RATIO:
+            yield Condition(
+                "ingress-errors", f"service/{traffic.service}", traffic.namespace
+            ).found(
+                "critical" if ratio >= 0.5 else "warning",
+                f"{ratio:.0%} of ingress requests fail with a 5xx status",
+                f"See {command('ingress routes', traffic.namespace)} and the job's logs.",
+                wait_s=UNHEALTHY_S,
+            )
+
+
+def channels(facts: Facts) -> Results:
+    """Report a broken channel, so that the others can tell someone."""
+    for channel in values(facts.state.rows(schema.ALERT_CHANNELS)):
+        if channel.error:
+            namespace = "" if channel.namespace == ALL_NAMESPACES else channel.namespace
+            test = f"nomadpy alerts channel test -namespace '{channel.namespace}' {channel.name}"
+            yield Condition("channel-failing", f"channel/{channel.name}", namespace).found(
+                "warning",
+                f"Delivery failed: {channel.error}",
+                f"Fix the receiver or replace the channel, then run `{test}`.",
+                wait_s=300,
+            )
+
+
+def _condition(kind: str, job: Job) -> Condition:
+    return Condition(kind, f"job/{job.id}", job.namespace)
+
+
+def _group(job: Job) -> str:
+    return f"job/{job.namespace}/{job.id}"
+
+
+def _inspect(job: Job) -> str:
+    return f"See {command('job status', job.namespace, job.id)}."

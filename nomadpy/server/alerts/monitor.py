@@ -1,0 +1,220 @@
+"""The leader loop that runs the checks, and stores the alerts and notices that follow from them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from nomadpy.fsm.commands import AlertNoticesUpdate, AlertsUpdate
+from nomadpy.models.cluster.alerts import ALERTS_FORMAT, Alert
+from nomadpy.models.images import ImageKey
+from nomadpy.models.nodes.volume_usage import used_bytes
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import NomadError
+from nomadpy.server.alerts import data_checks, host_checks, job_checks
+from nomadpy.server.alerts.growth import Growth
+from nomadpy.server.alerts.host_poller import HostPoller
+from nomadpy.server.alerts.notices import notice_changes
+from nomadpy.server.alerts.problems import Facts, Problem, Results, ServerState, Unknown
+from nomadpy.server.alerts.tracker import Tracker
+from nomadpy.server.endpoint_base import Services
+from nomadpy.server.host_volumes.databases import database_of
+from nomadpy.server.leader.duty import Duty
+from nomadpy.server.leader.duty_activity import counted
+from nomadpy.server.operator_api.cluster_status import merge_backups
+from nomadpy.server.scheduling.worker import RunBlocking
+from nomadpy.state import schema
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.table import TableSpec, values
+
+log = logs.get(__name__)
+
+INTERVAL_S = 5.0
+RECHECK_S = 30.0
+STALLED_S = 60.0
+CHANGES_PER_ENTRY = 100
+MAX_INLINE_ROWS = 500
+"""Larger tables are checked off the event loop."""
+
+Check = Callable[[Facts], Results]
+
+CHECKS: dict[Check, TableSpec[Any, Any] | None] = {
+    host_checks.lost_nodes: schema.NODES,
+    host_checks.lost_servers: None,
+    host_checks.hosts: schema.NODES,
+    host_checks.tunnels: schema.NODES,
+    data_checks.snapshots: None,
+    data_checks.volumes: schema.HOST_VOLUMES,
+    data_checks.images: schema.IMAGES,
+    job_checks.health: schema.JOB_HEALTH,
+    job_checks.deployments: schema.DEPLOYMENTS,
+    job_checks.periodic_runs: schema.PERIODIC_LAUNCHES,
+    job_checks.certificates: schema.WEB_CERTIFICATES,
+    job_checks.ingress_errors: None,
+    job_checks.channels: schema.ALERT_CHANNELS,
+}
+"""A check that scans a table runs when that table has changed, and every RECHECK_S. The others run in every round."""
+
+
+class AlertMonitor(Duty):
+    """Writes nothing while the cluster has no problems. The daemon sets `polls_hosts`, because it serves those checks."""
+
+    name = "alerts"
+    tables = (schema.ALERT_SILENCES.name,)
+
+    def __init__(
+        self, services: Services, image_errors: Mapping[ImageKey, str], run_blocking: RunBlocking
+    ) -> None:
+        self.polls_hosts = False
+        self._core = services.core
+        self._keyring = services.keyring
+        self._members = services.members
+        self._traffic = services.duties.traffic
+        self._image_errors = image_errors
+        self._run_blocking = run_blocking
+        self._poller = HostPoller(services)
+        self._wake = asyncio.Event()
+        self.stop()
+
+    def stop(self) -> None:
+        """See Duty."""
+        self._tracker, self._growth = Tracker(), Growth()
+        self._results: dict[Check, tuple[object, list[Problem | Unknown]]] = {}
+        self._completed_s = float("-inf")
+
+    def changed(self, _: ChangeSet) -> None:
+        """Apply a silence immediately."""
+        self._wake.set()
+
+    def is_working(self) -> bool:
+        """Whether every check ran recently, and the results were stored."""
+        return self._core.clock.monotonic() - self._completed_s < STALLED_S
+
+    async def run(self) -> None:
+        """See Duty."""
+        async with asyncio.TaskGroup() as group:
+            if self.polls_hosts:
+                group.create_task(self._poller.run(), name="host-poller")
+            while True:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(INTERVAL_S):
+                        await self._wake.wait()
+                self._wake.clear()
+                try:
+                    await self._round()
+                except NomadError as error:
+                    log.warning("failed to record alerts", error=error.message)
+
+    @counted
+    async def _round(self) -> None:
+        if self._core.snapshot().log_format() < ALERTS_FORMAT:
+            return
+        facts, results, is_complete = self._facts(), [], True
+        stored = {alert.id: alert for alert in values(facts.state.rows(schema.ALERTS))}
+        for check, table in CHECKS.items():
+            try:
+                results += await self._run_check(check, table, facts)
+            except Exception:
+                # A bug in one check must neither stop the others nor resolve its alerts.
+                log.exception("alert check failed", check=check.__name__)
+                results += map(Unknown, stored)
+                is_complete = False
+        silences = list(values(facts.state.rows(schema.ALERT_SILENCES)))
+        await self._store(stored, self._tracker.update(stored, results, silences, facts.now_ns))
+        await self._queue_notices(facts.now_ns)
+        if is_complete:
+            self._completed_s = self._core.clock.monotonic()
+
+    async def _run_check(
+        self, check: Check, table: TableSpec[Any, Any] | None, facts: Facts
+    ) -> list[Problem | Unknown]:
+        if table is None:
+            return list(check(facts))
+        version = (facts.state.table_index(table.name), self._core.clock.monotonic() // RECHECK_S)
+        if check not in self._results or self._results[check][0] != version:
+            work = functools.partial(_relevant_results, check, facts)
+            is_large = len(facts.state.rows(table)) > MAX_INLINE_ROWS
+            self._results[check] = version, (await self._run_blocking(work) if is_large else work())
+        return self._results[check][1]
+
+    async def _store(self, stored: Mapping[str, Alert], alerts: Mapping[str, Alert]) -> None:
+        changes = [
+            (key, alerts.get(key))
+            for key in {**stored, **alerts}
+            if stored.get(key) != alerts.get(key)
+        ]
+        for start in range(0, len(changes), CHANGES_PER_ENTRY):
+            await self._core.propose(
+                AlertsUpdate(changes=changes[start : start + CHANGES_PER_ENTRY])
+            )
+
+    async def _queue_notices(self, now_ns: int) -> None:
+        changes = list(notice_changes(self._core.snapshot(), now_ns))
+        for start in range(0, len(changes), CHANGES_PER_ENTRY):
+            await self._core.propose(
+                AlertNoticesUpdate(changes=changes[start : start + CHANGES_PER_ENTRY])
+            )
+        if dropped := sum(notice is None for _, notice in changes):
+            log.warning("dropped undelivered messages about resolved alerts", dropped=dropped)
+
+    def _facts(self) -> Facts:
+        core, members = self._core, self._members.all()
+        now_s, snapshots = core.clock.monotonic(), core.settings.snapshots
+        if now_s >= self._growth.due_s:
+            self._growth.sample(self._usage(), now_s)
+        votes = {peer.name: is_voter for peer, is_voter in core.raft.peers()}
+        alive = {member.hello.name for member in members if member.status == "alive"}
+        failed = [
+            member.hello.name
+            for member in members
+            if member.status == "failed" and member.hello.id not in core.raft.removed
+        ]
+        backups = merge_backups(
+            backup
+            for member in members
+            if member.status == "alive"
+            for backup in member.hello.backups
+        )
+        if snapshots:
+            # Servers may have different local directories, and only the leader's is in use.
+            own = {backup.destination for backup in self._members.backups()}
+            backups = [backup for backup in backups if backup.destination in own]
+        return Facts(
+            state=core.snapshot(),
+            now_ns=core.clock.now_ns(),
+            servers=[
+                ServerState(name, name in alive, votes.get(name, False), name in votes)
+                for name in sorted({*votes, *failed})
+            ],
+            hosts=self._poller.hosts,
+            growth=self._growth.rates,
+            snapshots=backups,
+            snapshot_interval_s=snapshots.interval_s if snapshots else 0,
+            failing_traffic=self._traffic.with_errors(now_s=now_s),
+            image_errors=dict(self._image_errors),
+            database_of=functools.partial(database_of, self._keyring),
+        )
+
+    def _usage(self) -> dict[tuple[str, str], int]:
+        state, hosts = self._core.snapshot(), self._poller.hosts
+        disks = {
+            (name, disk.path): disk.used_bytes
+            for name, host in hosts.items()
+            for disk in host.report.disks
+        }
+        return disks | {
+            (volume.namespace, volume.id): used_bytes(state.node(volume.node_id), volume.id)
+            for volume in state.host_volumes()
+        }
+
+
+def _relevant_results(check: Check, facts: Facts) -> list[Problem | Unknown]:
+    stored = facts.state.rows(schema.ALERTS)
+    return [
+        result
+        for result in check(facts)
+        if isinstance(result, Problem) or stored.get(result.alert_id)
+    ]

@@ -1,0 +1,210 @@
+"""Deliver pending notices and heartbeats, at least once. Each channel has its own task, so a slow one delays no other."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+from msgspec.structs import replace
+
+from nomadpy.fsm.commands import AlertChannelSet, AlertDelivery
+from nomadpy.models.access.variable import Sealed
+from nomadpy.models.cluster.alerts import Delivery, Notice, ScopedName, StoredChannel
+from nomadpy.models.cluster.settings import StoredSetting
+from nomadpy.runtime import logs
+from nomadpy.runtime.backoff import doubled
+from nomadpy.runtime.errors import NomadError
+from nomadpy.server.alerts.channel_rules import reach_of
+from nomadpy.server.alerts.messages import delivery_for
+from nomadpy.server.cluster_settings.store import SettingsStore
+from nomadpy.server.endpoint_base import Services
+from nomadpy.server.leader.duty import Duty
+from nomadpy.server.leader.duty_activity import counted
+from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.table import select, values
+from nomadpy.state.schema import ALERT_CHANNELS, ALERT_NOTICES, ALERTS
+
+log = logs.get(__name__)
+
+PAUSE_S = 1.0
+"""Between messages, because chat services allow about one per second."""
+FIRST_RETRY_S = 5.0
+MAX_RETRY_S = 120.0
+REPEAT_S = 60.0
+"""The interval of heartbeats, and of repeating alerts to Alertmanager."""
+
+
+class Sender(Protocol):
+    """Makes outbound connections. Only the daemon has one, so a simulation of a real cluster's snapshot notifies nobody."""
+
+    async def send(self, delivery: Delivery) -> str:
+        """Return why the delivery failed, without secrets, or ""."""
+        ...
+
+    async def close(self) -> None:
+        """Release idle resources."""
+        ...
+
+
+class Notifier(Duty):
+    """Idle while the cluster has no channels."""
+
+    name = "alert-notifier"
+    tables = (ALERT_CHANNELS.name,)
+
+    def __init__(self, services: Services, is_monitoring: Callable[[], bool]) -> None:
+        self.sender: Sender | None = None
+        self._core = services.core
+        self._members = services.members
+        self._secrets = SettingsStore(services.core, services.keyring)
+        self._is_monitoring = is_monitoring
+        self._wake = asyncio.Event()
+
+    def changed(self, _: ChangeSet) -> None:
+        """See Duty."""
+        self._wake.set()
+
+    async def run(self) -> None:
+        """Keep a task running for each channel. A replaced channel starts over, without its backoff."""
+        tasks: dict[ScopedName, tuple[Sealed, asyncio.Task[None]]] = {}
+        try:
+            async with asyncio.TaskGroup() as group:
+                while True:
+                    self._wake.clear()
+                    urls = {
+                        row.key: row.sealed
+                        for row in values(self._core.snapshot().rows(ALERT_CHANNELS))
+                    }
+                    for key in [key for key in tasks if tasks[key][0] != urls.get(key)]:
+                        tasks.pop(key)[1].cancel()
+                    for key, sealed in urls.items():
+                        if key not in tasks:
+                            tasks[key] = (
+                                sealed,
+                                group.create_task(self._serve(key), name="alert-channel"),
+                            )
+                    await self._wake.wait()
+        finally:
+            if self.sender:
+                await self.sender.close()
+
+    def encrypt(self, key: ScopedName, url: str) -> Sealed:
+        """Encrypt a channel's URL with the active root key."""
+        return self._secrets.encrypt(_secret_name(key), url)
+
+    async def send(self, channel: StoredChannel, delivery: Delivery) -> str:
+        """Send a request within the channel's limits. Returns an error or ""."""
+        if self.sender is None:
+            return "this server cannot send notifications"
+        if channel.restricted:
+            servers = [
+                address
+                for member in self._members.all()
+                for address in (member.hello.rpc, member.hello.http)
+            ]
+            delivery = replace(
+                delivery, reach=reach_of(self._core.snapshot(), channel.namespace, servers)
+            )
+        return await self.sender.send(delivery)
+
+    @counted
+    async def deliver(self, channel: StoredChannel, notices: Sequence[Notice]) -> str:
+        """Send notices and record the outcome. Returns the channel's error or "". Raises NomadError without a quorum."""
+        core = self._core
+        # A deposed leader must neither repeat its successor's messages nor claim that the cluster is up.
+        await core.raft.read_index()
+        metadata = core.snapshot().cluster_metadata()
+        cluster = f"{core.settings.region}/{metadata.cluster_id[:8] if metadata else ''}"
+        try:
+            url = self._url(channel)
+        except NomadError:
+            error = "its URL cannot be decrypted; add the channel again"
+        else:
+            error = await self.send(
+                channel, delivery_for(channel.type, url, notices, cluster, core.clock.now_ns())
+            )
+        core.metrics.count(f"nomad.nomad.alerts.{'delivery_failures' if error else 'deliveries'}")
+        if error:
+            log.warning(
+                "failed to notify alert channel",
+                namespace=channel.namespace,
+                channel=channel.name,
+                error=error,
+            )
+        revisions = {
+            notice.incident: notice.revision
+            for notice in notices
+            if _is_pending(notice) and not error
+        }
+        if revisions or error != channel.error or not (error or channel.last_delivery_time):
+            await core.propose(AlertDelivery(channel=channel.key, revisions=revisions, error=error))
+        return error
+
+    async def _serve(self, key: ScopedName) -> None:
+        clock, failures, repeat_s = self._core.clock, 0, float("-inf")
+        while channel := self._core.snapshot().rows(ALERT_CHANNELS).get(key):
+            await self._rekey(channel)
+            repeats = (
+                channel.type in ("heartbeat", "alertmanager")
+                and clock.monotonic() >= repeat_s
+                and self._is_monitoring()
+            )
+            notices = self._next_notices(channel, failures, repeats=repeats)
+            if notices or repeats:
+                try:
+                    failures = failures + 1 if await self.deliver(channel, notices) else 0
+                except NomadError as error:
+                    log.warning("failed to record alert delivery", error=error.message)
+                    failures += 1
+                if repeats and not failures:
+                    repeat_s = clock.monotonic() + REPEAT_S
+            await asyncio.sleep(
+                doubled(FIRST_RETRY_S, MAX_RETRY_S, failures - 1) if failures else PAUSE_S
+            )
+
+    def _next_notices(
+        self, channel: StoredChannel, failures: int, *, repeats: bool
+    ) -> list[Notice]:
+        state = self._core.snapshot()
+        notices = select(state.rows(ALERT_NOTICES), "channel", channel.key)
+        if channel.type == "alertmanager":
+            return [
+                notice
+                for notice in notices
+                if _is_pending(notice)
+                or (
+                    repeats
+                    and (alert := state.rows(ALERTS).get(notice.incident))
+                    and not alert.silenced_until
+                )
+            ]
+        pending = sorted(
+            filter(_is_pending, notices),
+            key=lambda notice: (notice.end_time, notice.severity != "critical", notice.time),
+        )
+        # Rotate, so that a message that the receiver rejects does not block the rest.
+        return [pending[failures % len(pending)]] if pending else []
+
+    async def _rekey(self, channel: StoredChannel) -> None:
+        """Move the URL to the active root key, so that a retired one can be deleted. The next round retries a failure."""
+        root = self._core.snapshot().active_root_key()
+        if root and root.key_id != channel.sealed.key_id:
+            with contextlib.suppress(NomadError):
+                moved = replace(channel, sealed=self.encrypt(channel.key, self._url(channel)))
+                await self._core.propose(
+                    AlertChannelSet(key=channel.key, channel=moved, replaces=channel.sealed)
+                )
+
+    def _url(self, channel: StoredChannel) -> str:
+        row = StoredSetting(name=_secret_name(channel.key), value="", sealed=channel.sealed)
+        return self._secrets.value(self._core.snapshot(), row)
+
+
+def _secret_name(key: ScopedName) -> str:
+    return f"alerts/{key[0]}/{key[1]}"
+
+
+def _is_pending(notice: Notice) -> bool:
+    return notice.delivered != notice.revision

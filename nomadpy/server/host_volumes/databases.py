@@ -1,0 +1,32 @@
+"""Find the volumes of `nomadpy postgres`, which pgBackRest backs up instead of a volume's schedule."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from nomadpy.models.nodes.host_volume import HostVolume
+from nomadpy.pki.keyring import Keyring
+from nomadpy.runtime.errors import ConfigError, CorruptionError
+from nomadpy.state.engine.snapshot import Snapshot
+
+
+class Database(NamedTuple):
+    """The database that owns a volume."""
+
+    name: str
+    has_backups: bool
+
+
+def database_of(keyring: Keyring, state: Snapshot, volume: HostVolume) -> Database | None:
+    """Read the variable that `nomadpy/postgres/record.py` writes. Its `id`, NAME-SUFFIX, names the volumes."""
+    name = volume.name.rpartition("-")[0]
+    variable = state.variable(volume.namespace, f"nomad/jobs/{name}/postgres")
+    if variable is None or (root := state.root_key(variable.sealed.key_id)) is None:
+        return None
+    try:
+        items = keyring.decrypt(
+            keyring.open(root), volume.namespace, variable.path, variable.sealed
+        )
+    except (ConfigError, CorruptionError):
+        return None
+    return Database(name, bool(items.get("backup"))) if items.get("id") == volume.name else None
