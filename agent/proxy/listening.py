@@ -12,7 +12,7 @@ from typing import Protocol
 
 from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.agent.proxy.table import Listener, ServiceKey, changes
-from nomadpy.runtime.interface_filter import accept_only_from
+from nomadpy.runtime.network.interface_filter import accept_only_from
 
 BACKLOG = 4096
 ACCEPTED_AT_ONCE = 64

@@ -16,7 +16,7 @@ from nomadpy.local.images import PushedImage, push_image
 from nomadpy.models.jobs.job import JobListStub
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.apply import Applied, CheckedStack
-from nomadpy.stacks.conversion import ComposeConversion
+from nomadpy.stacks.building.conversion import ComposeConversion
 from nomadpy.stacks.deployed import StackState
 from nomadpy.stacks.plan import Scope, StackPlan, inspect_data, make_plan, plan_stack
 from nomadpy.stacks.release import Deployer

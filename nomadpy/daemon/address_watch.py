@@ -23,7 +23,7 @@ from nomadpy.config.interfaces import (
 from nomadpy.config.model import Config
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConfigError
-from nomadpy.runtime.interface_scan import InterfaceScan
+from nomadpy.runtime.network.interface_scan import InterfaceScan
 
 log = logs.get(__name__)
 

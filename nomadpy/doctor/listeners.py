@@ -23,7 +23,7 @@ from nomadpy.doctor.firewall import firewalled_ports
 from nomadpy.models.network.addresses import destination_of
 from nomadpy.models.network.exposure import EVERY_ADDRESS, HostPorts, HostSocket
 from nomadpy.models.network.overlay import VXLAN_PORT, WIREGUARD_PORT
-from nomadpy.runtime.interface_filter import filtered_addresses
+from nomadpy.runtime.network.interface_filter import filtered_addresses
 from nomadpy.runtime.printable import one_line
 
 MAX_SOCKETS = 10_000

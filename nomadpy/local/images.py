@@ -13,7 +13,7 @@ import msgspec
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.local.image_archive import ImageArchive, read_archive
 from nomadpy.models.images import (
     CHUNK_BYTES,

@@ -32,8 +32,8 @@ from nomadpy.sdk._transport import Transport, decode, discover_settings
 from nomadpy.sdk._waiting import Progress, job_path
 
 if TYPE_CHECKING:
+    from nomadpy.stacks.operations.status import ReleaseSummary
     from nomadpy.stacks.plan import StackPlan
-    from nomadpy.stacks.status import ReleaseSummary
 
 DEFAULT_TIMEOUT = timedelta(minutes=15)
 """Longer than a deployment's default progress deadline, so that the deployment's own failure is reported."""
@@ -94,7 +94,7 @@ class Client(BaseClient):
 
     def plan(self, job: Job) -> Plan:
         """Validate a job, and return what running it would change."""
-        from nomadpy.api_client.placement import failures
+        from nomadpy.api_client.monitoring.placement import failures
         from nomadpy.jobspec.diff_text import diff_lines
 
         self._check(job)
@@ -199,8 +199,8 @@ class Client(BaseClient):
         from nomadpy.local.application import application_files
         from nomadpy.local.hcl_job import Variables
         from nomadpy.sdk._stacks import connect
-        from nomadpy.stacks.project import plan_project
-        from nomadpy.stacks.sources import Sources
+        from nomadpy.stacks.building.project import plan_project
+        from nomadpy.stacks.building.sources import Sources
 
         with connect(self._transport, progress) as client:
             sources = Sources(
@@ -220,7 +220,7 @@ class Client(BaseClient):
     ) -> StackPlan | None:
         """Return what `nomadpy stack rollback` would change, or None if the stack is already on that release."""
         from nomadpy.sdk._stacks import connect
-        from nomadpy.stacks.rollback import plan_rollback
+        from nomadpy.stacks.operations.rollback import plan_rollback
 
         with connect(self._transport) as client:
             return plan_rollback(client, name, release, skip=string_list(skip, "skip"), prune=prune)
@@ -246,7 +246,7 @@ class Client(BaseClient):
     def stack_history(self, name: str) -> list[ReleaseSummary]:
         """Return a stack's last ten releases, newest first."""
         from nomadpy.sdk._stacks import connect
-        from nomadpy.stacks.status import list_releases, require_history
+        from nomadpy.stacks.operations.status import list_releases, require_history
 
         with connect(self._transport) as client:
             return list_releases(require_history(client, name)[1])

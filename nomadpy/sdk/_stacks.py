@@ -8,8 +8,8 @@ from datetime import timedelta
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.monitoring.retrying_reads import passes
 from nomadpy.api_client.progress import Listener, ProgressEvent
-from nomadpy.api_client.retrying_reads import passes
 from nomadpy.api_client.views import View
 from nomadpy.importers.jobs.stack import JobText
 from nomadpy.models.jobs.health import JobHealth
@@ -26,10 +26,10 @@ from nomadpy.sdk._waiting import job_path, wait
 from nomadpy.stacks.addresses import addresses_of
 from nomadpy.stacks.deployed import read_stack
 from nomadpy.stacks.jobs import stack_jobs
+from nomadpy.stacks.operations.status import StackNotFoundError, read_history
 from nomadpy.stacks.plan import StackPlan, plan_stack
 from nomadpy.stacks.release import Deployer
 from nomadpy.stacks.rollout import Rollout
-from nomadpy.stacks.status import StackNotFoundError, read_history
 
 
 @contextlib.contextmanager

@@ -7,7 +7,7 @@ from functools import partial
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.stack_storage import base_name

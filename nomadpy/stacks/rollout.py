@@ -10,8 +10,8 @@ import msgspec
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.placement import waits
-from nomadpy.api_client.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.placement import waits
+from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import View, view, views
 from nomadpy.importers.jobs.stack import JobText

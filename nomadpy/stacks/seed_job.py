@@ -6,7 +6,7 @@ import contextlib
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.api_client.views import view
 from nomadpy.models.images import DATA_DIRECTORY
 from nomadpy.models.jobs.health import JobHealth

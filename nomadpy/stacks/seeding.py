@@ -18,8 +18,8 @@ from nomadpy.importers.model import slug
 from nomadpy.importers.stack_storage import INCOMPLETE, Seed
 from nomadpy.models.nodes.host_volume import HostVolumeStub, index_of
 from nomadpy.runtime.printable import one_line
-from nomadpy.stacks import local_docker
-from nomadpy.stacks.data_images import DataImages
+from nomadpy.stacks.building import local_docker
+from nomadpy.stacks.building.data_images import DataImages
 from nomadpy.stacks.record import update_record
 from nomadpy.stacks.requests import delete_volume, host_volumes
 from nomadpy.stacks.seed_job import fill_volume, purge_job

@@ -22,7 +22,7 @@ def _stack(client: Client, request: OperationRequest) -> Row:
     from nomadpy.importers.jobs.stack import JOB_FILE_KEY, JobText, Stack
     from nomadpy.stacks.addresses import addresses_of
     from nomadpy.stacks.deployed import read_stack
-    from nomadpy.stacks.status import list_releases, read_history, running_releases
+    from nomadpy.stacks.operations.status import list_releases, read_history, running_releases
 
     state = read_stack(client, client.settings.namespace, request.subject)
     if not state.jobs:
@@ -47,8 +47,8 @@ def _stack(client: Client, request: OperationRequest) -> Row:
 
 
 def _stack_rollback(client: Client, request: OperationRequest) -> Row:
+    from nomadpy.stacks.operations.rollback import plan_rollback
     from nomadpy.stacks.release import Deployer
-    from nomadpy.stacks.rollback import plan_rollback
 
     # The release is required, so repeating the request cannot go further back.
     if not (release := request.query.get("release", "")).isdecimal() or len(release) > 18:
@@ -68,7 +68,7 @@ def _stack_rollback(client: Client, request: OperationRequest) -> Row:
 
 
 def _job_rollback_plan(client: Client, request: OperationRequest) -> Row:
-    from nomadpy.stacks.job_rollback import describe_job_rollback, plan_job_rollback
+    from nomadpy.stacks.operations.job_rollback import describe_job_rollback, plan_job_rollback
 
     plan = plan_job_rollback(client, request.subject, client.settings.namespace)
     return {"Output": describe_job_rollback(plan)}

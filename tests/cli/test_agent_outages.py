@@ -19,7 +19,7 @@ def disconnect(*_):
 
 @pytest.mark.parametrize("outage", [disconnect, lambda: (500, "No cluster leader")])
 def test_a_volume_move_is_followed_through_an_outage(capsys, monkeypatch, outage):
-    monkeypatch.setattr("nomadpy.api_client.retrying_reads._PAUSE_S", 0)
+    monkeypatch.setattr("nomadpy.api_client.monitoring.retrying_reads._PAUSE_S", 0)
     outages = [outage] * 3
 
     def read(query, _body):
@@ -43,7 +43,10 @@ def test_an_agent_that_exits_during_a_command_is_not_reported_as_a_tls_problem(c
 def test_every_blocking_query_of_a_command_is_retried():
     root, packages = Path(cli.__file__).parents[1], ("cli", "stacks", "local", "*postgres")
     paths = [path for package in packages for path in root.glob(f"{package}/**/*.py")]
-    sources = {path: path.read_text() for path in (*paths, root / "api_client/retrying_reads.py")}
+    sources = {
+        path: path.read_text()
+        for path in (*paths, root / "api_client/monitoring/retrying_reads.py")
+    }
     direct = [
         path.name
         for path, text in sources.items()

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from nomadpy.api_client.task_failure import health_notes, task_failures
+from nomadpy.api_client.monitoring.task_failure import health_notes, task_failures
 from nomadpy.cli.core.flags import Options
 from nomadpy.cli.core.terminal import LiveBlock, Span, painted, wants_color
 from nomadpy.cli.progress.live_view import LiveView
@@ -275,7 +275,7 @@ def test_following_survives_a_brief_outage(
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("nomadpy.api_client.retrying_reads._PAUSE_S", 0)
+    monkeypatch.setattr("nomadpy.api_client.monitoring.retrying_reads._PAUSE_S", 0)
     routes = follow_routes()
     path = next(p for p in routes if "/deployment/" in p)
     no_leader = (500, "No cluster leader")
@@ -288,7 +288,7 @@ def test_following_survives_a_brief_outage(
             1,
             1,
         )
-        monkeypatch.setattr("nomadpy.api_client.retrying_reads.AWAY_S", 0)
+        monkeypatch.setattr("nomadpy.api_client.monitoring.retrying_reads.AWAY_S", 0)
         routes[path] = no_leader
         status, _, err = run(capsys, "job", "run", job_file)
         assert (status, "nomadpy server members" in err) == (1, True)

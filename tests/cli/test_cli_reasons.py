@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from nomadpy.api_client.task_failure import reason
+from nomadpy.api_client.monitoring.task_failure import reason
 from tests.support.cli.faking import fake_agent, recorded, run
 
 EVAL = "3cd0e4da-fb23-4a8a-530e-3a0629b66d6a"

@@ -69,7 +69,7 @@ def upgrade(cluster, load, release):
 def test_upgrade_downgrade_and_finalize(site):
     previous = site.previous_release()
     cluster = site.build(previous)
-    with cluster.runbook("Upgrade from 0b19932c", writes_may_fail=True) as load:
+    with cluster.runbook("Upgrade from 2b104404", writes_may_fail=True) as load:
         upgrade(cluster, load, site.current)
     with cluster.runbook("Downgrade", writes_may_fail=True) as load:
         for host in (*cluster.clients, *cluster.servers):

@@ -8,7 +8,7 @@ import pytest
 
 from nomadpy.config.interfaces import network_interfaces
 from nomadpy.demo.client import until
-from nomadpy.runtime.interface_scan import InterfaceScan
+from nomadpy.runtime.network.interface_scan import InterfaceScan
 from tests.support.network_namespaces import ip, own_network
 
 pytestmark = pytest.mark.real_time

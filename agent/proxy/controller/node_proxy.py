@@ -41,7 +41,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.event_loop.notifier import ChangeNotifier
-from nomadpy.runtime.interface_scan import InterfaceScan
+from nomadpy.runtime.network.interface_scan import InterfaceScan
 
 log = logs.get(__name__)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.placement import failures
+from nomadpy.api_client.monitoring.placement import failures
 from nomadpy.cli.commands.job.status import allocs_table, evaluations_table
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text

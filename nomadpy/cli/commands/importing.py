@@ -26,14 +26,14 @@ from nomadpy.importers.target import Cluster
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.apply import Applied, apply_stack, deployment_after, supply_command
+from nomadpy.stacks.building.conversion import ComposeConversion
+from nomadpy.stacks.building.networking import use_host_ports, uses_network
+from nomadpy.stacks.building.sources import Sources, report_findings
 from nomadpy.stacks.cluster import describe, has_network
-from nomadpy.stacks.conversion import ComposeConversion
 from nomadpy.stacks.deployed import read_stack
-from nomadpy.stacks.networking import use_host_ports, uses_network
 from nomadpy.stacks.plan import Scope, plan_stack
 from nomadpy.stacks.release import Deployer
 from nomadpy.stacks.requests import Row
-from nomadpy.stacks.sources import Sources, report_findings
 
 STRICT = Flag("strict", "Exit with code 1 and make no changes if any field cannot be converted.")
 CLUSTER_NETWORK = Flag(

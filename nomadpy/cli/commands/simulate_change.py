@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.placement import failures
+from nomadpy.api_client.monitoring.placement import failures
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import UsageError, many, number, text
 from nomadpy.cli.core.output import each_line, say, section, table

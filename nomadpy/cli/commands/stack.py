@@ -16,9 +16,9 @@ from nomadpy.models.jobs.job import JobListStub
 from nomadpy.stacks.apply import remove
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.jobs import listed_jobs, stack_name
-from nomadpy.stacks.removal import close_record
+from nomadpy.stacks.operations.removal import close_record
+from nomadpy.stacks.operations.status import read_history, require_jobs, stack_health
 from nomadpy.stacks.requests import Row
-from nomadpy.stacks.status import read_history, require_jobs, stack_health
 
 
 @command(

@@ -9,9 +9,9 @@ from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many
 from nomadpy.cli.core.output import age, say, section, table, warn
 from nomadpy.cli.progress.stacks import conclude, follow_stack, services_table
+from nomadpy.stacks.operations.rollback import plan_rollback
+from nomadpy.stacks.operations.status import list_releases, require_history
 from nomadpy.stacks.release import Deployer
-from nomadpy.stacks.rollback import plan_rollback
-from nomadpy.stacks.status import list_releases, require_history
 
 
 @command(

@@ -13,7 +13,7 @@ from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.models.allocations.attach import ATTACH_COMMAND
 from nomadpy.stacks.one_off import Overrides
-from nomadpy.stacks.services import find_service, plan_one_off, running_one_off
+from nomadpy.stacks.operations.services import find_service, plan_one_off, running_one_off
 
 
 @command(

@@ -18,8 +18,8 @@ from nomadpy.cli.core.flags import Options, UsageError, number
 from nomadpy.cli.core.hints import proposed
 from nomadpy.models.nodes.host_volume import index_of
 from nomadpy.stacks.one_off import Service, exclusive_mounts
+from nomadpy.stacks.operations.services import find_service, list_services, matching_services
 from nomadpy.stacks.requests import live_allocations
-from nomadpy.stacks.services import find_service, list_services, matching_services
 
 _BUFFERED_CHUNKS = 64
 

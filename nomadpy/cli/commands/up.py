@@ -10,13 +10,13 @@ from nomadpy.cli.core.output import parse_duration, say, table, warn
 from nomadpy.cli.files.variable_flags import VARIABLES
 from nomadpy.cli.progress.stacks import conclude, follow_stack
 from nomadpy.local.application import application_files
-from nomadpy.stacks import previews
 from nomadpy.stacks.addresses import addresses_of
+from nomadpy.stacks.building import previews
+from nomadpy.stacks.building.project import identify, plan_project
 from nomadpy.stacks.jobs import stack_jobs
+from nomadpy.stacks.operations.removal import take_down
 from nomadpy.stacks.plan import StackPlan
-from nomadpy.stacks.project import identify, plan_project
 from nomadpy.stacks.release import Deployer
-from nomadpy.stacks.removal import take_down
 
 _SELECTION_FLAGS = (
     many(

@@ -9,9 +9,9 @@ from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.placement import advice, failures, waits
-from nomadpy.api_client.retrying_reads import SteadyReader
-from nomadpy.api_client.task_failure import health_notes, task_failures
+from nomadpy.api_client.monitoring.placement import advice, failures, waits
+from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.task_failure import health_notes, task_failures
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import each_line, say, short, stamp

@@ -14,7 +14,7 @@ import re
 from collections.abc import Iterable
 from typing import Any
 
-from nomadpy.api_client.task_failure import failure_of
+from nomadpy.api_client.monitoring.task_failure import failure_of
 from nomadpy.cli.core.terminal import Line, Span
 from nomadpy.models.statuses import DESIRED_TERMINAL
 from nomadpy.runtime.printable import one_line

@@ -13,10 +13,10 @@ from nomadpy.models.replies import JobRegisterResponse
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.history import History
+from nomadpy.stacks.operations.status import read_history, running_releases
 from nomadpy.stacks.release import Deployer
 from nomadpy.stacks.requests import Row
 from nomadpy.stacks.rollout import Rollout
-from nomadpy.stacks.status import read_history, running_releases
 
 
 class _PrintedRollout(Rollout):

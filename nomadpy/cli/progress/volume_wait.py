@@ -7,7 +7,7 @@ from typing import Any
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError
-from nomadpy.api_client.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 
 Row = dict[str, Any]
 _MISSING = "missing compatible host volumes"

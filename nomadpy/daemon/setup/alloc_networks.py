@@ -7,11 +7,11 @@ from collections.abc import Callable
 from nomadpy.agent.fingerprint.run import FINGERPRINTERS, Fingerprinter
 from nomadpy.agent.hooks.consul_api import ConsulApiHook, ConsulListeners
 from nomadpy.agent.hooks.network import NetworkHook
-from nomadpy.agent.hooks.perimeter import PerimeterHook
 from nomadpy.agent.network.alloc_networks import AllocNetworks
 from nomadpy.agent.overlay.kernel import Kernel
 from nomadpy.agent.overlay.membership import Membership
 from nomadpy.agent.perimeter.guard import PerimeterGuard
+from nomadpy.agent.perimeter.hook import PerimeterHook
 from nomadpy.agent.policy.enforcer import PolicyEnforcer
 from nomadpy.agent.proxy.controller.local_allocations import Residents
 from nomadpy.config.integrations.consul import consul_of

@@ -82,7 +82,7 @@ from nomadpy.rpc.pool import Pool
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import ConfigError
-from nomadpy.runtime.interface_scan import InterfaceScan
+from nomadpy.runtime.network.interface_scan import InterfaceScan
 from nomadpy.tracing.exporter import SpanExporter
 
 if TYPE_CHECKING:

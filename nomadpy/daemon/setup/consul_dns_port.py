@@ -24,8 +24,8 @@ from nomadpy.config.model import Config
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConfigError
 from nomadpy.runtime.event_loop.ticks import next_tick
-from nomadpy.runtime.interface_filter import accept_only_from
-from nomadpy.runtime.interface_scan import InterfaceScan
+from nomadpy.runtime.network.interface_filter import accept_only_from
+from nomadpy.runtime.network.interface_scan import InterfaceScan
 
 log = logs.get(__name__)
 

@@ -15,7 +15,7 @@ from nomadpy.agent.vault.api_hook import LOOPBACK, Endpoint
 from nomadpy.api.consul.node_listener import local_interfaces
 from nomadpy.api.context import Api
 from nomadpy.api.vault import Identify, Routes, VaultServer
-from nomadpy.runtime.interface_filter import accept_only_from
+from nomadpy.runtime.network.interface_filter import accept_only_from
 
 
 class _Listener(NamedTuple):

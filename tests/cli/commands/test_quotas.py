@@ -10,7 +10,7 @@ import pytest
 
 from nomadpy.acl.missing_permission import HEADER
 from nomadpy.api_client.client import Client, Settings
-from nomadpy.api_client.placement import failure_lines
+from nomadpy.api_client.monitoring.placement import failure_lines
 from nomadpy.cli.commands.quota import EXAMPLE_JSON
 from tests.support.cli.faking import fake_agent, recorded, run
 

@@ -9,10 +9,10 @@ from types import SimpleNamespace
 import pytest
 
 from nomadpy.agent.hooks.base import SetupError
-from nomadpy.agent.hooks.perimeter import PerimeterHook
 from nomadpy.agent.network.task_interfaces import TaskInterfaces
 from nomadpy.agent.overlay.host import OverlayError
 from nomadpy.agent.perimeter.guard import STATE_FILE, PerimeterGuard
+from nomadpy.agent.perimeter.hook import PerimeterHook
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.config.integrations.cluster_settings import value_errors
 from nomadpy.models.cluster.settings import ClusterSettingsChange, SettingsWrite

@@ -16,7 +16,7 @@ from pathlib import Path
 from nomadpy import __version__
 from tests.support.upgrade.joined_cluster import CHECKOUT, release
 
-PREVIOUS = "0b19932c"
+PREVIOUS = "2b104404"
 SITE_PACKAGES = Path(sysconfig.get_path("purelib"))
 DEPENDENCIES = "/opt/dependencies"
 """Where hosts mount SITE_PACKAGES, whose parent directories the service's user may not be able to read."""

@@ -24,6 +24,8 @@ class Team:
 
     def __init__(self, site, environment):
         self.site = site
+        if ca_file := environment.get("AWS_CA_BUNDLE"):
+            environment = environment | {"AWS_CA_BUNDLE": shutil.copy(ca_file, site.console.home)}
         self._environment = shlex.join(f"{key}={value}" for key, value in environment.items())
         with base_image_archive().open("rb") as archive:
             site.console.feed("docker import - debian:trixie-slim", archive)

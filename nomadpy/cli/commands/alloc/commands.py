@@ -6,8 +6,8 @@ from typing import Any
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.placement import failure_lines
-from nomadpy.api_client.task_failure import task_failures
+from nomadpy.api_client.monitoring.placement import failure_lines
+from nomadpy.api_client.monitoring.task_failure import task_failures
 from nomadpy.cli.commands import devices
 from nomadpy.cli.commands.alloc.task_name import task_name
 from nomadpy.cli.core.command import DETACH, JSON, VERBOSE, Call, command

@@ -9,7 +9,7 @@ from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.task_failure import reason
+from nomadpy.api_client.monitoring.task_failure import reason
 from nomadpy.cli.commands.alloc.commands import TASK, one_task
 from nomadpy.cli.commands.alloc.task_name import task_name
 from nomadpy.cli.core import task_output

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError
 from nomadpy.cli.core.output import each_line, say, section, stamp, table, warn

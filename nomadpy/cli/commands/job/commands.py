@@ -162,7 +162,7 @@ def stop(call: Call) -> int:
 
 def _stop_one(call: Call, name: str) -> int:
     """Deregister one job and monitor the evaluation."""
-    from nomadpy.stacks.job_hints import warn_if_stack
+    from nomadpy.stacks.operations.job_hints import warn_if_stack
 
     try:
         stub = find_job(call.client, name)
@@ -267,7 +267,7 @@ def _add_instance_volumes(call: Call, stub: dict[str, Any], group: str, count: i
 )
 def revert(call: Call) -> int:
     """Revert a job to an earlier version."""
-    from nomadpy.stacks.job_hints import warn_of_split_stack
+    from nomadpy.stacks.operations.job_hints import warn_of_split_stack
 
     stub = find_job(call.client, call.operand())
     version = call.operand(1)

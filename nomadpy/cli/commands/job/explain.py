@@ -7,8 +7,8 @@ from typing import Any
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError
-from nomadpy.api_client.placement import waits
-from nomadpy.api_client.task_failure import troubles
+from nomadpy.api_client.monitoring.placement import waits
+from nomadpy.api_client.monitoring.task_failure import troubles
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import number
 from nomadpy.cli.core.id_lookup import find_eval, find_job, in_namespace

@@ -6,7 +6,7 @@ from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.cli.commands.job.rows import running_of
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import age, each_line, pairs, say, section, stamp

@@ -7,7 +7,7 @@ from typing import Any
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.placement import advice, failures, waits
+from nomadpy.api_client.monitoring.placement import advice, failures, waits
 from nomadpy.cli.commands.job.preserved import PRESERVE, preserved, repeated
 from nomadpy.cli.commands.job.regions import regions_of
 from nomadpy.cli.core.command import TEMPLATE, VERBOSE, Call, by_template, command

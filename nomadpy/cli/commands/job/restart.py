@@ -9,7 +9,7 @@ from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.cli.core.command import VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.cli.core.hints import proposed

@@ -8,7 +8,7 @@ from nomadpy.cli.core.command import DETACH, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag
 from nomadpy.cli.core.id_lookup import find_job, in_namespace
 from nomadpy.cli.core.output import say, warn
-from nomadpy.stacks.job_rollback import describe_job_rollback, plan_job_rollback
+from nomadpy.stacks.operations.job_rollback import describe_job_rollback, plan_job_rollback
 
 
 @command(

@@ -6,7 +6,7 @@ from typing import Any
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.placement import failures, waits
+from nomadpy.api_client.monitoring.placement import failures, waits
 from nomadpy.cli.commands.job.health import health_pairs, show_last_run, show_stderr
 from nomadpy.cli.commands.job.parent import (
     is_parent,

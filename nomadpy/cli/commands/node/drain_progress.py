@@ -7,7 +7,7 @@ from typing import Any
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.cli.commands.node.status import drain_progress, why_it_stays
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.hints import proposed

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from nomadpy.agent.drivers.base import DriverError
-from nomadpy.stacks.data_images import write_layer
+from nomadpy.stacks.building.data_images import write_layer
 from tests.agent.drivers.docker.test_cluster_images import digest_of, tar_of
 from tests.support.agent.container_tasks import log_text, make_driver, make_task
 

@@ -20,15 +20,15 @@ from nomadpy.local.builds import ImageBuilder
 from nomadpy.local.job_file import read_job
 from nomadpy.models.jobs.job import Job
 from nomadpy.runtime.errors import NomadError
+from nomadpy.stacks.building.conversion import ComposeConversion
+from nomadpy.stacks.building.sources import Sources, report_findings
 from nomadpy.stacks.cluster import check_nodes, describe
-from nomadpy.stacks.conversion import ComposeConversion
 from nomadpy.stacks.deployed import read_stack
 from nomadpy.stacks.job_files import stack_job
 from nomadpy.stacks.jobs import job_tasks, stack_jobs
+from nomadpy.stacks.operations.removal import ActiveServices
 from nomadpy.stacks.plan import Scope, StackPlan, plan_stack
-from nomadpy.stacks.removal import ActiveServices
 from nomadpy.stacks.selection import only, selected_jobs
-from nomadpy.stacks.sources import Sources, report_findings
 
 _Provide = Callable[[ImageSource], str]
 

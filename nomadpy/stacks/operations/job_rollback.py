@@ -13,7 +13,7 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.replies import JobRollbackPlan
 from nomadpy.runtime.printable import each_line
-from nomadpy.stacks.job_hints import warn_of_split_stack
+from nomadpy.stacks.operations.job_hints import warn_of_split_stack
 from nomadpy.stacks.requests import job_versions
 
 

@@ -20,17 +20,17 @@ from nomadpy.importers.target import ImageSource
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import one_line
-from nomadpy.stacks import local_docker
+from nomadpy.stacks.building import local_docker
+from nomadpy.stacks.building.data_images import DataImages
+from nomadpy.stacks.building.private_values import ValueHider
+from nomadpy.stacks.building.sources import Sources
 from nomadpy.stacks.cluster import may_mount, node_architecture, supports_release_files
 from nomadpy.stacks.data_changes import replaces_allocations
-from nomadpy.stacks.data_images import DataImages
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.jobs import job_tasks, task_names
-from nomadpy.stacks.private_values import ValueHider
 from nomadpy.stacks.record import record_path
 from nomadpy.stacks.release_files import with_release_variables
 from nomadpy.stacks.selection import only
-from nomadpy.stacks.sources import Sources
 
 Provide = Callable[[ImageSource], str] | None
 

@@ -16,7 +16,7 @@ from nomadpy.api_client.progress import Listener, ProgressEvent, log_event
 from nomadpy.importers.model import slug
 from nomadpy.models.images import DATA_DIRECTORY, MAX_IMAGE_BYTES, PREFIX
 from nomadpy.runtime.printable import one_line
-from nomadpy.stacks.data_images import WHITEOUT
+from nomadpy.stacks.building.data_images import WHITEOUT
 
 _LABEL = "com.docker.compose."
 _QUERY_TIMEOUT_S = 60

@@ -15,10 +15,10 @@ from nomadpy.models.jobs.preview import EXPIRES, MARKER_PREFIX, preview_name
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import NomadError
 from nomadpy.stacks.apply import remove
+from nomadpy.stacks.building.sources import Sources
 from nomadpy.stacks.cluster import supports_release_files
 from nomadpy.stacks.jobs import stack_jobs
 from nomadpy.stacks.rollout import stop_and_wait
-from nomadpy.stacks.sources import Sources
 
 _HOUR_NS = 3600 * 10**9
 _MAX_TTL_NS = 8760 * _HOUR_NS

@@ -9,8 +9,8 @@ import msgspec
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.api_client.monitoring.task_failure import troubles
 from nomadpy.api_client.settings import proposed
-from nomadpy.api_client.task_failure import troubles
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.model import slug
 from nomadpy.models.allocations.allocation import AllocationListStub
@@ -21,9 +21,9 @@ from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.jobs import job_tasks, listed_jobs
 from nomadpy.stacks.one_off import Overrides, Service, exclusive_mounts, one_off_job
+from nomadpy.stacks.operations.status import require_jobs
 from nomadpy.stacks.requests import Row, find, tasks_of
 from nomadpy.stacks.rollout import watch_job
-from nomadpy.stacks.status import require_jobs
 
 _STOP_WAIT_NS = 120_000_000_000
 _LIVE = ("pending", "running", "unknown")

@@ -15,12 +15,12 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.runtime.printable import each_line
 from nomadpy.stacks.deployed import StackState
 from nomadpy.stacks.history import History
+from nomadpy.stacks.operations.status import require_history
 from nomadpy.stacks.plan import Scope, StackPlan, plan_stack
 from nomadpy.stacks.record import Release
 from nomadpy.stacks.release_files import edited_variables, imported_paths
 from nomadpy.stacks.requests import Row, find
 from nomadpy.stacks.selection import dependencies, job_of_service
-from nomadpy.stacks.status import require_history
 
 
 def plan_rollback(

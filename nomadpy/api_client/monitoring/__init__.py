@@ -1,0 +1,1 @@
+"""Follow submitted work, and explain its failures."""

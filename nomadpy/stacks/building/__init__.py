@@ -1,0 +1,1 @@
+"""Turn the user's files into a stack's jobs and images."""

@@ -1,0 +1,1 @@
+"""Inspect, roll back and remove a deployed stack."""
