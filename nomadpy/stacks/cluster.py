@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Callable, Collection
 
 from nomadpy.api_client.client import Client, escaped
@@ -22,17 +23,33 @@ from nomadpy.importers.jobs.stack import Stack
 from nomadpy.importers.target import Cluster
 from nomadpy.models.images import PREFIX
 from nomadpy.models.jobs.job import Job, TaskGroup
-from nomadpy.models.network.overlay import NO_TUNNEL
+from nomadpy.models.network.overlay import NO_TUNNEL, NOT_JOINED
 from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE, DriverInfo, NodeListStub
 from nomadpy.runtime.printable import one_line
-from nomadpy.stacks.requests import readable
+from nomadpy.stacks.requests import Row, readable
+
+_REJOIN_WAIT_S = 30
 
 
 def has_network(client: Client) -> bool | None:
     """Return whether new allocations can join the cluster network, or None if the token cannot tell. Raises CliError."""
-    status = readable(client, "/v1/network/status")
-    if status is None:
-        return None
+    for _ in range(_REJOIN_WAIT_S):
+        status = readable(client, "/v1/network/status")
+        if status is None:
+            return None
+        if _is_usable(status):
+            return True
+        # A restarted node is ready before it reports its tunnels. Deploying then would drop a stack's isolation.
+        if not any(
+            node.get("Subnet") and node.get("Problem") == NOT_JOINED
+            for node in status["Nodes"] or ()
+        ):
+            return False
+        time.sleep(1)  # noqa: TID251 - waits for another process
+    return True
+
+
+def _is_usable(status: Row) -> bool:
     backends = [node["Backend"] for node in status["Nodes"] or () if node["Status"] != "retired"]
     # Nodes keep their tunnels after `network disable`, for the allocations that still use them.
     return bool(status["Config"]["Enabled"]) and any(

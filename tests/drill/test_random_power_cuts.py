@@ -55,6 +55,7 @@ class Cutter:
                 interrupt_cli()
         moment = "after the command" if has_ended else output.strip().rpartition("\n")[2]
         print(output)
+        assert "without network isolation" not in output
         print(f"{time.strftime('%X')} Cut during {phase} (seed {SEED}): {moment}", flush=True)
         self.host.power_on()
 

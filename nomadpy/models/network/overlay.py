@@ -13,6 +13,7 @@ VXLAN_PORT = 4651
 
 BACKEND_ATTRIBUTE = "unique.network.cluster.backend"
 """The node attribute with its tunnels: "wireguard", "vxlan", both with a comma between them, or NO_TUNNEL."""
+NOT_JOINED = "the node has not joined yet: if this lasts, upgrade its agent"
 NO_TUNNEL = "local"
 PROBLEM_ATTRIBUTE = "unique.network.cluster.unavailable"
 """The node attribute that explains why new allocations do not join the cluster network."""

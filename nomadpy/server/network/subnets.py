@@ -11,6 +11,7 @@ from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.network.overlay import (
     BACKEND_ATTRIBUTE,
+    NOT_JOINED,
     PROBLEM_ATTRIBUTE,
     SINCE_FORMAT,
     ClusterNetwork,
@@ -154,7 +155,7 @@ def _node_status(snapshot: Snapshot, node: Node, config: ClusterNetwork) -> Netw
     row, attributes = node_subnets.node_subnet(snapshot, node.id), node.attributes or {}
     backend, problem = attributes.get(BACKEND_ATTRIBUTE, ""), attributes.get(PROBLEM_ATTRIBUTE, "")
     if config.enabled and not backend and not problem:
-        problem = "the node has not joined yet: if this lasts, upgrade its agent"
+        problem = NOT_JOINED
     return NetworkNode(
         id=node.id,
         name=node.name,
