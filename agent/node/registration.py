@@ -201,6 +201,9 @@ class Registration:
             reply = await self._register(node)
             if invalidations == self._invalidations:
                 self._registered = node
+            if not same(self._node, node):
+                # It changed while the request waited for a leader, which is usual after a reboot.
+                self._wake.set()
             await self._on_server_reply(reply)
             if self._status == READY:
                 return self._pause_s(reply)
