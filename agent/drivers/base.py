@@ -204,6 +204,11 @@ class ExecInput(msgspec.Struct, frozen=True, kw_only=True):
     width: int = 0
 
 
+async def no_input() -> AsyncIterator[ExecInput]:
+    """Yield the input of a command whose stdin is empty."""
+    yield ExecInput(closed=True)
+
+
 class ExecOutput(msgspec.Struct, frozen=True, kw_only=True):
     """An exec session output event. channel: stdout | stderr | exit. An exit event sets exit_code and comes last."""
 

@@ -14,7 +14,7 @@ from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
-from nomadpy.jobspec.parsing.durations import parse_duration
+from nomadpy.hcl.durations import parse_duration
 from nomadpy.runtime.units import SECOND
 
 T = TypeVar("T", bound=msgspec.Struct)

@@ -12,12 +12,10 @@ from nomadpy.agent.fingerprint.parts import FingerprintConfig, Part
 from nomadpy.config.interfaces import FLOATING_LABEL, default_interface, default_interface_ipv6
 from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.models.nodes.node import NodeNetworkAddress, NodeNetworkResource
-from nomadpy.runtime import logs
 
 if TYPE_CHECKING:
     from psutil._ntuples import snicaddr
 
-log = logs.get(__name__)
 
 DEFAULT_SPEED_MBITS = 1000
 DEFAULT_ALIAS = "default"

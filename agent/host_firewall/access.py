@@ -9,8 +9,6 @@ import msgspec
 
 from nomadpy.runtime.atomic_file import replace_file
 
-__all__: list[str] = []
-
 MANAGE = "firewall.manage"
 """The client option that, when "false", leaves the exceptions to the operator."""
 STATE_FILE = "firewall.json"

@@ -22,8 +22,6 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.nodes.host_ports import static_ports
 from nomadpy.runtime import logs
 
-__all__: list[str] = []
-
 log = logs.get(__name__)
 
 POLL_S = 10.0

@@ -16,8 +16,6 @@ from nomadpy.agent.host_firewall.tables import FilterTable
 from nomadpy.agent.overlay.host import run
 from nomadpy.agent.overlay.membership import BRIDGE, VXLAN, WIREGUARD
 
-__all__: list[str] = []
-
 PROGRAM = "firewall-cmd"
 TRUSTED = "trusted"
 

@@ -20,8 +20,6 @@ from nomadpy.agent.host_firewall.tables import (
 from nomadpy.agent.overlay.host import run
 from nomadpy.agent.overlay.membership import BRIDGE, VXLAN, WIREGUARD
 
-__all__: list[str] = []
-
 _MULTIPORT_LIMIT = 15
 _TARGETS = {"DROP": DENY, "REJECT": DENY, "LOG": LOG, "NFLOG": LOG}
 _COMMENT = re.compile(r' -m comment --comment ("(?:\\.|[^"\\])*"|\S+)')

@@ -19,8 +19,6 @@ from nomadpy.agent.host_firewall.tables import (
 from nomadpy.agent.overlay.host import OverlayError, run
 from nomadpy.agent.overlay.membership import BRIDGE, TUNNEL_INTERFACES
 
-__all__: list[str] = []
-
 _UNCONDITIONAL = {"counter", "log", "limit", "drop", "reject", "jump", "goto"}
 _GENERIC_FIELDS = {"l4proto", "nfproto", "pkttype", "protocol", "nexthdr"}
 _GENERIC_VALUES = {"tcp", "udp", "ipv4", "ipv6", "host"}

@@ -16,8 +16,6 @@ from nomadpy.agent.host_firewall.tables import FilterTable
 from nomadpy.agent.network.plugins import search_path
 from nomadpy.agent.overlay.host import OverlayError, run
 
-__all__: list[str] = []
-
 _UNSUPPORTED = ("incompatible", "not supported", "does not exist")
 """Errors that mean that the kernel lacks a backend or address family, or that only `nft` can read the table."""
 

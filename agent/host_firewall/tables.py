@@ -7,8 +7,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-__all__: list[str] = []
-
 CHAIN_PREFIX = "nomadpy-"
 DENY, LOG = "<deny>", "<log>"
 _UFW_LOGGING = ("ufw-after-logging-input", "ufw6-after-logging-input")

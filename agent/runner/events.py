@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from nomadpy.agent.drivers.base import ExitResult
-from nomadpy.jobspec.parsing.durations import format_duration
+from nomadpy.hcl.durations import format_duration
 from nomadpy.models.allocations.allocation import TaskEvent
 from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.units import SECOND

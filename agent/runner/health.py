@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from nomadpy.agent.runner import lifecycle
-from nomadpy.jobspec.parsing.durations import format_duration
+from nomadpy.hcl.durations import format_duration
 from nomadpy.models.allocations.allocation import Allocation, AllocDeploymentStatus, TaskState
 from nomadpy.models.allocations.health_events import OUT_OF_RETRIES
 from nomadpy.models.jobs.job import TaskGroup

@@ -9,7 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.agent.runner.events import WITHIN_POLICY
-from nomadpy.jobspec.parsing.durations import format_duration
+from nomadpy.hcl.durations import format_duration
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.jobs.task_blocks import RestartPolicy
 from nomadpy.runtime.entropy import Entropy

@@ -19,7 +19,7 @@ from urllib.parse import unquote
 
 import aiohttp
 
-from nomadpy.agent.drivers.base import ExecInput, ExecOutput
+from nomadpy.agent.drivers.base import ExecInput, ExecOutput, no_input
 from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.agent.services.check_rules import CheckSpec, Outcome, Status
 from nomadpy.agent.urls import request_url
@@ -179,7 +179,7 @@ async def _run_script(spec: CheckSpec, script: RunScript | None) -> Outcome:
     if script is None:
         return _failure(f'task "{spec.task}" is not running')
     check, received = spec.definition, b""
-    outputs = script([check.command, *(check.args or ())], _no_input())
+    outputs = script([check.command, *(check.args or ())], no_input())
     async for piece in outputs:
         if piece.channel == "exit":
             status: Status = {0: "success", 1: "warning"}.get(piece.exit_code, "failure")  # type: ignore[assignment]
@@ -187,10 +187,6 @@ async def _run_script(spec: CheckSpec, script: RunScript | None) -> Outcome:
             return Outcome(status=status, output=text or f"nomad: exit code {piece.exit_code}")
         received = (received + piece.data)[:MAX_OUTPUT]
     return _failure("the script finished without an exit code")
-
-
-async def _no_input() -> AsyncIterator[ExecInput]:
-    yield ExecInput(closed=True)
 
 
 # -- grpc -------------------------------------------------------------------------------------------------

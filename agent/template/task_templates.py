@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 import msgspec
 
 from nomadpy.agent.alloc_dir.task_dir import DirectoryError, TaskDirectories
-from nomadpy.agent.drivers.base import ExecInput
+from nomadpy.agent.drivers.base import no_input
 from nomadpy.agent.hooks.base import HookedTask, HookState, SetupError
 from nomadpy.agent.task_env import TaskEnvironment, group_of
 from nomadpy.agent.template import saved_state
@@ -28,13 +28,10 @@ from nomadpy.jobspec.template import limits
 from nomadpy.jobspec.template.inputs import CURRENT_TOKEN, VAULT_KINDS, Input
 from nomadpy.models.allocations.template_inputs import KIND, MODE, VERSION
 from nomadpy.models.jobs.task_blocks import ChangeScript
-from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.units import SECOND
-
-log = logs.get(__name__)
 
 REPORT_AFTER_S = 3.0
 """How long an input may be missing or unreadable before a task event reports it."""
@@ -345,7 +342,7 @@ class TaskTemplates:
         limit_s = (script.timeout or 5 * SECOND) / SECOND
         try:
             async with asyncio.timeout(limit_s):
-                async for piece in self._subject.exec(command, _no_input()):
+                async for piece in self._subject.exec(command, no_input()):
                     if piece.channel == "exit":
                         return f"exited with code {piece.exit_code}" if piece.exit_code else ""
         except TimeoutError:
@@ -480,7 +477,3 @@ def _variables(template: Definition, output: bytes) -> dict[str, str]:
         ) from cause
     except EnvironmentFileError as cause:
         raise SetupError(f"template {template.name!r}: {cause}") from cause
-
-
-async def _no_input() -> AsyncIterator[ExecInput]:
-    yield ExecInput(closed=True)

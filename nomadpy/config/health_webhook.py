@@ -8,6 +8,8 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from nomadpy.config.urls import is_web_url
+
 MAX_BACKLOG = 100_000
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _RESERVED_HEADERS = ("content-length", "content-type", "idempotency-key", "transfer-encoding")
@@ -49,9 +51,4 @@ def health_webhook_errors(block: HealthWebhookBlock) -> Iterator[tuple[str, str]
 
 
 def _is_url(text: str) -> bool:
-    try:
-        url = urlsplit(text)
-        has_address = bool(url.hostname) and url.port != 0
-    except ValueError:
-        return False
-    return url.scheme in ("http", "https") and has_address and text.isprintable()
+    return is_web_url(text) and text.isprintable()

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from urllib.parse import urlsplit
 
 import msgspec
 
 from nomadpy.config.byte_sizes import parse_size
+from nomadpy.config.urls import is_web_url
 
 MIN_HISTORY_BYTES = 4 << 20
 MAX_HISTORY_BYTES = 1 << 30
@@ -58,9 +58,4 @@ def observability_errors(history: UsageHistory, tracing: Tracing) -> Iterator[tu
 
 
 def _is_endpoint(text: str) -> bool:
-    try:
-        url = urlsplit(text)
-        has_address = bool(url.hostname) and url.port != 0
-    except ValueError:
-        return False
-    return url.scheme in ("http", "https") and has_address and not set("@?#") & set(text)
+    return is_web_url(text) and not set("@?#") & set(text)

@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 
 from nomadpy.config.blocks import AwsStorage, SnapshotAgent
 from nomadpy.config.model import Config
+from nomadpy.config.urls import is_web_url
 
 MIN_INTERVAL_NS = 1_000_000_000
 
@@ -60,9 +61,4 @@ def _s3_errors(storage: AwsStorage) -> Iterator[tuple[str, str]]:
 
 
 def _is_endpoint(text: str) -> bool:
-    try:
-        url = urlsplit(text)
-        has_address = bool(url.hostname) and url.port != 0
-    except ValueError:
-        return False
-    return url.scheme in ("http", "https") and has_address and "@" not in text and not url.query
+    return is_web_url(text) and "@" not in text and not urlsplit(text).query

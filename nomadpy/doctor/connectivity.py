@@ -35,8 +35,6 @@ from nomadpy.models.network.overlay import gateway_of
 from nomadpy.models.nodes.proxy import PEER_ATTRIBUTE
 from nomadpy.runtime.errors import ConfigError
 
-__all__: list[str] = []
-
 MAX_NODES = 10
 MAX_TASKS = 3
 """Per bridge. One success is enough, because a job's network policy may block its own task."""

@@ -9,8 +9,6 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-__all__: list[str] = []
-
 NFTABLES_FILES = ("/etc/nftables.conf", "/etc/sysconfig/nftables.conf")
 
 

@@ -9,8 +9,6 @@ import struct
 from nomadpy.agent.dns.settings import PORT
 from nomadpy.agent.proxy.namespace_sockets import socket_in
 
-__all__: list[str] = []
-
 HOST = ""
 """The caller's own namespace."""
 ATTEMPTS = 3

@@ -114,9 +114,8 @@ class _BodyParser(ExpressionParser):
     def _add(self, attribute: ast.Attribute, into: ast.Body) -> None:
         before = into.attributes.setdefault(attribute.name, attribute)
         if before is not attribute:
-            raise DiagnosticError(
-                attribute.start,
-                attribute.end,
+            raise DiagnosticError.at(
+                attribute,
                 "Attribute redefined",
                 f'The argument "{attribute.name}" was already set above. Each argument may be set only once.',
             )
@@ -220,9 +219,8 @@ def json_blocks(attribute: ast.Attribute, labels: int) -> list[ast.Block]:
         if isinstance(node, ast.Items):
             return [block for item in node.items for block in unpack(item, written_labels)]
         if not isinstance(node, ast.Fields):
-            raise DiagnosticError(
-                node.start,
-                node.end,
+            raise DiagnosticError.at(
+                node,
                 "Incorrect JSON value type",
                 "Either a JSON object or a JSON array is required here.",
             )

@@ -23,9 +23,8 @@ class Budget:
         """Raises DiagnosticError at `node` if the budget is exceeded."""
         self._remaining -= steps
         if self._remaining < 0:
-            raise DiagnosticError(
-                node.start,
-                node.end,
+            raise DiagnosticError.at(
+                node,
                 "Too much work",
                 "Evaluating the file exceeded the step limit.",
             )

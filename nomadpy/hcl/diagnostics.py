@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterable
 from functools import cached_property
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from nomadpy.runtime.errors import DefiniteError
 
@@ -102,9 +102,23 @@ class HclError(DefiniteError):
         return "\n".join(text.brief(problem) for text, problem in self.problems[:MAX_SHOWN])
 
 
+class Located(Protocol):
+    """A token or syntax node, with its source offsets."""
+
+    @property
+    def start(self) -> int: ...
+    @property
+    def end(self) -> int: ...
+
+
 class DiagnosticError(Exception):
     """Carries one error up to the code that collects them."""
 
     def __init__(self, start: int, end: int, summary: str, detail: str) -> None:
         super().__init__(summary)
         self.problem = Diagnostic(start, end, summary, detail)
+
+    @classmethod
+    def at(cls, node: Located, summary: str, detail: str) -> DiagnosticError:
+        """Return an error that points at all of `node`."""
+        return cls(node.start, node.end, summary, detail)

@@ -128,9 +128,8 @@ class Evaluator:
         try:
             return OPERATORS[sign](left, right)
         except decimal.InvalidOperation as cause:
-            raise DiagnosticError(
-                node.start,
-                node.end,
+            raise DiagnosticError.at(
+                node,
                 "Operation failed",
                 "Error during operation: the result is not a number.",
             ) from cause
@@ -138,18 +137,16 @@ class Evaluator:
     def _operand(self, node: ast.Node, kind: Any, side: str, parent: ast.Node) -> Any:
         value = self.value(node)
         if value is None:
-            raise DiagnosticError(
-                parent.start,
-                parent.end,
+            raise DiagnosticError.at(
+                parent,
                 "Operation failed",
                 "Error during operation: argument must not be null.",
             )
         try:
             return convert(value, kind)
         except ConversionError as cause:
-            raise DiagnosticError(
-                node.start,
-                node.end,
+            raise DiagnosticError.at(
+                node,
                 "Invalid operand",
                 f"Unsuitable value for {side} operand: {cause}.",
             ) from cause
@@ -165,9 +162,8 @@ class Evaluator:
         self.budget.made((yes, if_false), node)
         common = unified([type_of(yes), type_of(if_false)])
         if common is None:
-            raise DiagnosticError(
-                node.start,
-                node.end,
+            raise DiagnosticError.at(
+                node,
                 "Inconsistent conditional result types",
                 "The true and false result expressions must have consistent types. "
                 f"The 'true' value is {kind_of(yes)}, but the 'false' value is {kind_of(if_false)}.",
@@ -178,16 +174,15 @@ class Evaluator:
         """Evaluate a Boolean condition."""
         value = self.value(node)
         if value is None:
-            raise DiagnosticError(
-                node.start,
-                node.end,
+            raise DiagnosticError.at(
+                node,
                 "Null condition",
                 "The condition value is null. Conditions must either be true or false.",
             )
         try:
             return bool(convert(value, BOOL))
         except ConversionError as cause:
-            raise DiagnosticError(node.start, node.end, summary, detail) from cause
+            raise DiagnosticError.at(node, summary, detail) from cause
 
     # -- text
 
@@ -201,16 +196,14 @@ class Evaluator:
             return str(part.value)
         value = self.value(part)
         if value is None:
-            raise DiagnosticError(
-                part.start,
-                part.end,
+            raise DiagnosticError.at(
+                part,
                 "Invalid template interpolation value",
                 "The expression result is null. Cannot include a null value in a string template.",
             )
         if not isinstance(value, (str, bool, Decimal)):
-            raise DiagnosticError(
-                part.start,
-                part.end,
+            raise DiagnosticError.at(
+                part,
                 "Invalid template interpolation value",
                 f"Cannot include the given value in a string template: string required, but have {kind_of(value)}.",
             )
@@ -252,9 +245,8 @@ class Evaluator:
         if isinstance(node, ast.Traversal) and not node.steps:
             return node.root
         if isinstance(node, ast.Traversal):
-            raise DiagnosticError(
-                node.start,
-                node.end,
+            raise DiagnosticError.at(
+                node,
                 "Ambiguous attribute key",
                 'Put the key in parentheses if it is a reference, or in quotes if it is a literal string: "a.b".',
             )
@@ -262,15 +254,12 @@ class Evaluator:
 
     def _key_text(self, value: Any, node: ast.Node) -> str:
         if value is None:
-            raise DiagnosticError(
-                node.start, node.end, "Null value as key", "Can't use a null value as a key."
-            )
+            raise DiagnosticError.at(node, "Null value as key", "Can't use a null value as a key.")
         try:
             return str(convert(value, STRING))
         except ConversionError as cause:
-            raise DiagnosticError(
-                node.start,
-                node.end,
+            raise DiagnosticError.at(
+                node,
                 "Incorrect key type",
                 f"Can't use this value as a key: {cause}.",
             ) from cause
@@ -298,9 +287,8 @@ class Evaluator:
             if node.groups:
                 fields.setdefault(name, []).append(value)
             elif name in fields:
-                raise DiagnosticError(
-                    node.result_key.start,
-                    node.result_key.end,
+                raise DiagnosticError.at(
+                    node.result_key,
                     "Duplicate object key",
                     "Two different items produced the same key in this 'for' expression. "
                     "If duplicates are expected, use the ellipsis (...) after the value expression to enable grouping by key.",
@@ -315,16 +303,14 @@ class Evaluator:
 
     def _iterate(self, collection: Any, node: ast.Node) -> Iterator[tuple[Any, Any]]:
         if collection is None:
-            raise DiagnosticError(
-                node.start,
-                node.end,
+            raise DiagnosticError.at(
+                node,
                 "Iteration over null value",
                 "A null value cannot be used as the collection in a 'for' expression.",
             )
         if not isinstance(collection, (tuple, dict)):
-            raise DiagnosticError(
-                node.start,
-                node.end,
+            raise DiagnosticError.at(
+                node,
                 "Iteration over non-iterable value",
                 f"A value of type {kind_of(collection)} cannot be used as the collection in a 'for' expression.",
             )
@@ -352,9 +338,8 @@ class Evaluator:
             last = values.pop()
             if not isinstance(last, tuple):
                 location = node.arguments[-1]
-                raise DiagnosticError(
-                    location.start,
-                    location.end,
+                raise DiagnosticError.at(
+                    location,
                     "Invalid expanding argument value",
                     "The expanding argument (indicated by ...) must be of a tuple, list, or set type.",
                 )

@@ -164,9 +164,8 @@ class _Tree:
         """Build the tree from all parts."""
         nodes, stop = self._until()
         if stop is not None:
-            raise DiagnosticError(
-                stop.start,
-                stop.end,
+            raise DiagnosticError.at(
+                stop,
                 "Unexpected template directive",
                 f'"{stop.word}" has no matching opening directive.',
             )
@@ -209,9 +208,8 @@ class _Tree:
                 f"The {opening.word} directive is missing its corresponding end{opening.word} directive.",
             )
         if stop.word not in words:
-            raise DiagnosticError(
-                stop.start,
-                stop.end,
+            raise DiagnosticError.at(
+                stop,
                 "Unexpected template directive",
                 f'Expected "{words[-1]}", found "{stop.word}".',
             )

@@ -52,4 +52,4 @@ def _object(node: ast.Fields) -> Type:
 
 
 def _problem(node: ast.Node, detail: str) -> DiagnosticError:
-    return DiagnosticError(node.start, node.end, _SUMMARY, detail)
+    return DiagnosticError.at(node, _SUMMARY, detail)

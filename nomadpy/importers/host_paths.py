@@ -5,8 +5,6 @@ from __future__ import annotations
 import posixpath
 import re
 
-__all__: list[str] = []
-
 _SYSTEM_TREES = re.compile(
     r"/(bin|boot|dev|etc|lib(32|64|x32)?|nix|proc|run|sbin|snap|sys|usr|tmp/\.[^/]+"
     r"|opt/(bin|cni|containerd|rocm|vc)|var/(lock|log|run|spool)"

@@ -12,8 +12,6 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, Protocol
 
-__all__: list[str] = []
-
 INCOMPLETE = "incomplete"
 """The origin of a volume whose seeding has not finished. Such a volume is never mounted."""
 FROM_DOCKER = "docker"

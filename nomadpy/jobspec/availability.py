@@ -5,7 +5,7 @@ scheduler/availability.py decides which allocations can move.
 
 from __future__ import annotations
 
-from nomadpy.jobspec.parsing.durations import go_quote
+from nomadpy.hcl.durations import go_quote
 from nomadpy.models.jobs.job import Availability, Job, TaskGroup
 
 AVAILABILITY_FORMAT = 7

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 
-from nomadpy.jobspec.parsing.durations import go_quote
+from nomadpy.hcl.durations import go_quote
 from nomadpy.models.jobs.job import Dependency, Job, TaskGroup, find_group
 
 COMPLETE, HEALTHY, RUNNING = "complete", "healthy", "running"

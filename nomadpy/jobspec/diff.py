@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from operator import attrgetter
 from typing import Any
 
@@ -47,64 +48,23 @@ def diff_jobs(old: Job | None, new: Job | None, *, contextual: bool = True) -> J
     if old is not None and new is not None and old.id != new.id:
         raise InvalidRequestError(f"can not diff jobs with different IDs: {old.id} and {new.id}")
     present = new or old
+    both = partial(_old_and_new, old, new)
     fields = _fields(
         _flat(old, _IGNORED_JOB_FIELDS), _flat(new, _IGNORED_JOB_FIELDS), contextual=False
     )
     objects = _all(
-        _strings(
-            _attribute_of(old, "datacenters"),
-            _attribute_of(new, "datacenters"),
-            "Datacenters",
-            contextual,
-        ),
-        _set(
-            _attribute_of(old, "constraints"),
-            _attribute_of(new, "constraints"),
-            "Constraint",
-            contextual,
-        ),
-        _set(
-            _attribute_of(old, "affinities"),
-            _attribute_of(new, "affinities"),
-            "Affinity",
-            contextual,
-        ),
-        _set(_attribute_of(old, "spreads"), _attribute_of(new, "spreads"), "Spread", contextual),
-        _object(
-            _attribute_of(old, "periodic"), _attribute_of(new, "periodic"), "Periodic", contextual
-        ),
-        _object(
-            _attribute_of(old, "parameterized_job"),
-            _attribute_of(new, "parameterized_job"),
-            "ParameterizedJob",
-            contextual,
-        ),
-        _object(
-            _attribute_of(old, "multiregion"),
-            _attribute_of(new, "multiregion"),
-            "Multiregion",
-            contextual,
-        ),
-        _object(_attribute_of(old, "ui"), _attribute_of(new, "ui"), "UI", contextual),
-        _object(
-            _attribute_of(old, "network_policy"),
-            _attribute_of(new, "network_policy"),
-            "NetworkPolicy",
-            contextual,
-        ),
-        _set(
-            _attribute_of(old, "depends_on"),
-            _attribute_of(new, "depends_on"),
-            "DependsOn",
-            contextual,
-        ),
+        _strings(*both("datacenters"), "Datacenters", contextual),
+        _set(*both("constraints"), "Constraint", contextual),
+        _set(*both("affinities"), "Affinity", contextual),
+        _set(*both("spreads"), "Spread", contextual),
+        _object(*both("periodic"), "Periodic", contextual),
+        _object(*both("parameterized_job"), "ParameterizedJob", contextual),
+        _object(*both("multiregion"), "Multiregion", contextual),
+        _object(*both("ui"), "UI", contextual),
+        _object(*both("network_policy"), "NetworkPolicy", contextual),
+        _set(*both("depends_on"), "DependsOn", contextual),
     )
-    groups = [
-        _group(before, after, contextual)
-        for before, after in _pairs(
-            _attribute_of(old, "task_groups"), _attribute_of(new, "task_groups")
-        )
-    ]
+    groups = [_group(before, after, contextual) for before, after in _pairs(*both("task_groups"))]
     kind = _kind(old, new)
     if kind == EDITED:
         changed = (
@@ -121,93 +81,31 @@ def diff_jobs(old: Job | None, new: Job | None, *, contextual: bool = True) -> J
 
 
 def _group(old: TaskGroup | None, new: TaskGroup | None, contextual: bool) -> TaskGroupDiff:
+    both = partial(_old_and_new, old, new)
     silent = {"Name"}
-    if not _attribute_of(old, "inputs_version") and not _attribute_of(new, "inputs_version"):
+    if not any(both("inputs_version")):
         silent.add("InputsVersion")
+    old_volumes, new_volumes = both("volumes")
     fields = _fields(_flat(old, silent), _flat(new, silent), contextual=False)
     objects = _all(
-        _set(
-            _attribute_of(old, "constraints"),
-            _attribute_of(new, "constraints"),
-            "Constraint",
-            contextual,
-        ),
-        _set(
-            _attribute_of(old, "affinities"),
-            _attribute_of(new, "affinities"),
-            "Affinity",
-            contextual,
-        ),
-        _set(_attribute_of(old, "spreads"), _attribute_of(new, "spreads"), "Spread", contextual),
-        _object(
-            _attribute_of(old, "restart_policy"),
-            _attribute_of(new, "restart_policy"),
-            "RestartPolicy",
-            contextual,
-        ),
-        _object(
-            _attribute_of(old, "disconnect"),
-            _attribute_of(new, "disconnect"),
-            "Disconnect",
-            contextual,
-        ),
-        _object(
-            _attribute_of(old, "migrate"), _attribute_of(new, "migrate"), "Migrate", contextual
-        ),
-        _object(
-            _attribute_of(old, "reschedule_policy"),
-            _attribute_of(new, "reschedule_policy"),
-            "ReschedulePolicy",
-            contextual,
-        ),
-        _object(
-            _attribute_of(old, "ephemeral_disk"),
-            _attribute_of(new, "ephemeral_disk"),
-            "EphemeralDisk",
-            contextual,
-        ),
-        _object(
-            _attribute_of(old, "scaling"),
-            _attribute_of(new, "scaling"),
-            "Scaling",
-            contextual,
-            _IGNORED_SCALING_FIELDS,
-        ),
-        _object(_attribute_of(old, "consul"), _attribute_of(new, "consul"), "Consul", contextual),
-        _object(
-            _attribute_of(old, "update"),
-            _attribute_of(new, "update"),
-            "Update",
-            contextual,
-            {"Stagger"},
-        ),
-        _set(_attribute_of(old, "networks"), _attribute_of(new, "networks"), "Network", contextual),
-        _set(
-            _values(_attribute_of(old, "volumes")),
-            _values(_attribute_of(new, "volumes")),
-            "Volume",
-            contextual,
-        ),
-        _diff_by_key(
-            _attribute_of(old, "services"), _attribute_of(new, "services"), "Service", contextual
-        ),
-        _set(
-            _attribute_of(old, "depends_on"),
-            _attribute_of(new, "depends_on"),
-            "DependsOn",
-            contextual,
-        ),
-        _object(
-            _attribute_of(old, "availability"),
-            _attribute_of(new, "availability"),
-            "Availability",
-            contextual,
-        ),
+        _set(*both("constraints"), "Constraint", contextual),
+        _set(*both("affinities"), "Affinity", contextual),
+        _set(*both("spreads"), "Spread", contextual),
+        _object(*both("restart_policy"), "RestartPolicy", contextual),
+        _object(*both("disconnect"), "Disconnect", contextual),
+        _object(*both("migrate"), "Migrate", contextual),
+        _object(*both("reschedule_policy"), "ReschedulePolicy", contextual),
+        _object(*both("ephemeral_disk"), "EphemeralDisk", contextual),
+        _object(*both("scaling"), "Scaling", contextual, _IGNORED_SCALING_FIELDS),
+        _object(*both("consul"), "Consul", contextual),
+        _object(*both("update"), "Update", contextual, {"Stagger"}),
+        _set(*both("networks"), "Network", contextual),
+        _set(_values(old_volumes), _values(new_volumes), "Volume", contextual),
+        _diff_by_key(*both("services"), "Service", contextual),
+        _set(*both("depends_on"), "DependsOn", contextual),
+        _object(*both("availability"), "Availability", contextual),
     )
-    tasks = [
-        _task(before, after, contextual)
-        for before, after in _pairs(_attribute_of(old, "tasks"), _attribute_of(new, "tasks"))
-    ]
+    tasks = [_task(before, after, contextual) for before, after in _pairs(*both("tasks"))]
     kind = _kind(old, new)
     if kind == EDITED and not fields and not objects and all(t.type == NONE for t in tasks):
         kind = NONE
@@ -221,106 +119,33 @@ def _group(old: TaskGroup | None, new: TaskGroup | None, contextual: bool) -> Ta
 
 
 def _task(old: Task | None, new: Task | None, contextual: bool) -> TaskDiff:
+    both = partial(_old_and_new, old, new)
     silent = {"Name", "Config"}
     fields = _fields(_flat(old, silent), _flat(new, silent), contextual=False)
     objects = _all(
-        _set(
-            _attribute_of(old, "constraints"),
-            _attribute_of(new, "constraints"),
-            "Constraint",
-            contextual,
-        ),
-        _set(
-            _attribute_of(old, "affinities"),
-            _attribute_of(new, "affinities"),
-            "Affinity",
-            contextual,
-        ),
-        _config(_attribute_of(old, "config"), _attribute_of(new, "config"), "Config", contextual),
-        _object(
-            _attribute_of(old, "resources"),
-            _attribute_of(new, "resources"),
-            "Resources",
-            contextual,
-        ),
-        _object(
-            _attribute_of(old, "restart_policy"),
-            _attribute_of(new, "restart_policy"),
-            "RestartPolicy",
-            contextual,
-        )
+        _set(*both("constraints"), "Constraint", contextual),
+        _set(*both("affinities"), "Affinity", contextual),
+        _config(*both("config"), "Config", contextual),
+        _object(*both("resources"), "Resources", contextual),
+        _object(*both("restart_policy"), "RestartPolicy", contextual)
         if old is not None and new is not None
         else [],
-        _object(
-            _attribute_of(old, "lifecycle"),
-            _attribute_of(new, "lifecycle"),
-            "Lifecycle",
-            contextual,
-        ),
-        _object(
-            _attribute_of(old, "log_config"),
-            _attribute_of(new, "log_config"),
-            "LogConfig",
-            contextual,
-        ),
-        _object(
-            _attribute_of(old, "dispatch_payload"),
-            _attribute_of(new, "dispatch_payload"),
-            "DispatchPayload",
-            contextual,
-        ),
-        _set(
-            _attribute_of(old, "artifacts"), _attribute_of(new, "artifacts"), "Artifact", contextual
-        ),
-        _diff_by_key(
-            _attribute_of(old, "services"), _attribute_of(new, "services"), "Service", contextual
-        ),
-        _object(_attribute_of(old, "vault"), _attribute_of(new, "vault"), "Vault", contextual),
-        _object(_attribute_of(old, "consul"), _attribute_of(new, "consul"), "Consul", contextual),
-        _diff_by_key(
-            _attribute_of(old, "templates"),
-            _attribute_of(new, "templates"),
-            "Template",
-            contextual,
-            attrgetter("dest_path"),
-        ),
-        _object(
-            _attribute_of(old, "identity"), _attribute_of(new, "identity"), "Identity", contextual
-        ),
-        _diff_by_key(
-            _attribute_of(old, "identities"),
-            _attribute_of(new, "identities"),
-            "Identity",
-            contextual,
-        ),
-        _set(
-            _attribute_of(old, "volume_mounts"),
-            _attribute_of(new, "volume_mounts"),
-            "VolumeMount",
-            contextual,
-        ),
-        _object(
-            _attribute_of(old, "csi_plugin_config"),
-            _attribute_of(new, "csi_plugin_config"),
-            "TaskCSIPluginConfig",
-            contextual,
-        ),
-        _set(
-            _attribute_of(old, "scaling_policies"),
-            _attribute_of(new, "scaling_policies"),
-            "Scaling",
-            contextual,
-            _IGNORED_SCALING_FIELDS,
-        ),
-        _diff_by_key(
-            _attribute_of(old, "actions"), _attribute_of(new, "actions"), "Action", contextual
-        ),
-        _diff_by_key(
-            _attribute_of(old, "secrets"), _attribute_of(new, "secrets"), "Secret", contextual
-        ),
-        _object(
-            _attribute_of(old, "schedule"), _attribute_of(new, "schedule"), "Schedule", contextual
-        ),
+        _object(*both("lifecycle"), "Lifecycle", contextual),
+        _object(*both("log_config"), "LogConfig", contextual),
+        _object(*both("dispatch_payload"), "DispatchPayload", contextual),
+        _set(*both("artifacts"), "Artifact", contextual),
+        _diff_by_key(*both("services"), "Service", contextual),
+        _object(*both("vault"), "Vault", contextual),
+        _object(*both("consul"), "Consul", contextual),
+        _diff_by_key(*both("templates"), "Template", contextual, attrgetter("dest_path")),
+        _object(*both("identity"), "Identity", contextual),
+        _diff_by_key(*both("identities"), "Identity", contextual),
+        _set(*both("volume_mounts"), "VolumeMount", contextual),
+        _object(*both("csi_plugin_config"), "TaskCSIPluginConfig", contextual),
+        _set(*both("scaling_policies"), "Scaling", contextual, _IGNORED_SCALING_FIELDS),
+        _diff_by_key(*both("actions"), "Action", contextual),
+        _diff_by_key(*both("secrets"), "Secret", contextual),
+        _object(*both("schedule"), "Schedule", contextual),
     )
     kind = _kind(old, new)
     if kind == EDITED and not fields and not objects:
@@ -348,8 +173,11 @@ _INNER_NAMES: dict[tuple[type, str], str] = {
 }
 
 
-def _attribute_of(value: object, attribute: str) -> Any:
-    return None if value is None else getattr(value, attribute)
+def _old_and_new(old: object, new: object, attribute: str) -> tuple[Any, Any]:
+    """Return an attribute of both versions, with None for a version that does not exist."""
+    before = None if old is None else getattr(old, attribute)
+    after = None if new is None else getattr(new, attribute)
+    return before, after
 
 
 def _values(volumes: dict[str, Any] | None) -> list[Any]:

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.jobspec.parsing.durations import go_quote
+from nomadpy.hcl.durations import go_quote
 from nomadpy.models.jobs.job import Job, Multiregion, RegionRollout, TakenOver, TaskGroup
 
 MAX_REGIONS = 32

@@ -12,10 +12,7 @@ from nomadpy.rpc.connection import Connection
 from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.network import Accept, ByteStream, Listening, Network
 from nomadpy.rpc.rejection_log import Refusals
-from nomadpy.runtime import logs
 from nomadpy.runtime.errors import PermissionDeniedError
-
-log = logs.get(__name__)
 
 RAFT = b"R"
 CALLS = b"C"

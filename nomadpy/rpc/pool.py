@@ -16,13 +16,10 @@ from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.listener import CALLS
 from nomadpy.rpc.method import Method, Q, R, StreamMethod
 from nomadpy.rpc.network import Network
-from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import doubled
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError, UnreachableError
 from nomadpy.runtime.event_loop.task_owner import Tasks
-
-log = logs.get(__name__)
 
 DIAL_TIMEOUT_S = 10.0
 BACKOFF_FIRST_S = 0.1

@@ -22,8 +22,6 @@ from nomadpy.agent.drivers.docker.seeding import copy_from_image
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.models.images import DATA_DIRECTORY
 
-__all__: list[str] = []
-
 
 async def unpack_images(
     engine: DockerEngine,

@@ -10,8 +10,6 @@ from nomadpy.agent.proxy.table import LocalInstance, Resident
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 from nomadpy.runtime import logs
 
-__all__: list[str] = []
-
 log = logs.get(__name__)
 
 _RETRY_S = 60.0

@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Iterable
 
-from nomadpy.agent.drivers.base import ExecInput
+from nomadpy.agent.drivers.base import no_input
 from nomadpy.agent.runner.task_runner import TaskRunner
 from nomadpy.agent.volumes.backups.errors import BackupError
 from nomadpy.runtime.errors import NomadError, NotFoundError
@@ -39,7 +39,7 @@ async def _run_action(task: TaskRunner, name: str) -> None:
     problem = "finished without an exit code"
     try:
         async with asyncio.timeout(ACTION_TIMEOUT_S):
-            async for piece in task.exec(command, tty=False, inputs=_no_input()):
+            async for piece in task.exec(command, tty=False, inputs=no_input()):
                 if piece.channel == "exit":
                     problem = f"exited with code {piece.exit_code}" if piece.exit_code else ""
     except TimeoutError:
@@ -51,7 +51,3 @@ async def _run_action(task: TaskRunner, name: str) -> None:
             f'action "{name}" of task "{task.name}" {problem}; to see its output, run it with '
             "`nomadpy job action`"
         )
-
-
-async def _no_input() -> AsyncIterator[ExecInput]:
-    yield ExecInput(closed=True)

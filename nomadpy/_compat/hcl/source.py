@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import difflib
-from collections.abc import Iterable
 from dataclasses import dataclass
 
+from nomadpy.hcl.suggest import did_you_mean as did_you_mean
 from nomadpy.runtime.errors import DefiniteError
 
 
@@ -65,10 +64,3 @@ class HclError(DefiniteError):
         if suggestion:
             text += f"\n  {suggestion}"
         return cls(text, file=source.name, line=start.line, column=start.column, summary=what)
-
-
-def did_you_mean(word: str, known: Iterable[str]) -> str:
-    """Return `Did you mean "x"?` for the known word nearest to `word`, or ""."""
-    choices = list(known)
-    close = difflib.get_close_matches(word.lower(), choices, n=1, cutoff=0.6)
-    return f'Did you mean "{close[0]}"?' if close else ""

@@ -15,6 +15,7 @@ import msgspec
 
 from nomadpy.config.integrations.free_blocks import decode_block, setting_origin
 from nomadpy.config.model import Config
+from nomadpy.config.urls import is_web_url
 
 DEFAULT_CLUSTER = "default"
 
@@ -93,12 +94,7 @@ def cluster_from_environment(environment: Mapping[str, str]) -> VaultCluster:
 
 def is_valid_address(address: str) -> bool:
     """Whether this is an HTTP or HTTPS URL with a host and without credentials."""
-    try:
-        url = urlsplit(address)
-        has_host = bool(url.hostname) and url.port != 0
-    except ValueError:
-        return False
-    return has_host and url.scheme in ("http", "https") and "@" not in url.netloc
+    return is_web_url(address) and "@" not in urlsplit(address).netloc
 
 
 def _path(name: str) -> str:

@@ -18,9 +18,9 @@ from urllib.parse import urljoin, urlsplit
 
 import aiohttp
 
+from nomadpy.config.urls import is_web_url
 from nomadpy.pki.pem import plain_pem, verifying_context
 from nomadpy.runtime.errors import ProviderError
-from nomadpy.server.login.method_rules import is_web_url
 from nomadpy.server.login.providers import IDENTITY_PROVIDER, WebReply, host_of
 
 ANSWER_S = 10.0

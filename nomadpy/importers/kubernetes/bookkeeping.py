@@ -8,8 +8,6 @@ from nomadpy.importers.kubernetes.objects import Objects, name_of
 from nomadpy.importers.kubernetes.pod import Pod
 from nomadpy.importers.source import Field
 
-__all__: list[str] = []
-
 _DESCRIPTIVE = re.compile(
     r"((meta\.)?helm\.sh|(kubectl|deployment|app)\.kubernetes\.io|cluster-autoscaler\.kubernetes\.io)/.*"
     r"|kompose\..*|(kubernetes\.io/)?(description|change-cause)"

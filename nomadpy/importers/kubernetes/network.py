@@ -19,8 +19,6 @@ from nomadpy.models.network.service_tags import (
     SRV_TAG,
 )
 
-__all__: list[str] = []
-
 _DOMAIN = f"{CLUSTER_ZONE}.nomad"
 _NDOTS = "ndots:4"
 """Enough for the longest relative name, POD.SERVICE.NAMESPACE.svc."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from nomadpy.jobspec.parsing.durations import HOUR, MINUTE
+from nomadpy.hcl.durations import HOUR, MINUTE
 from nomadpy.runtime.units import SECOND
 
 Block = dict[str, Any]

@@ -41,9 +41,7 @@ def unsupported_argument(attribute: ast.Attribute, known: Any, blocks: Any = ())
     if attribute.name in blocks:
         hint = f'Did you mean to define a block of type "{attribute.name}"?'
     detail = f'An argument named "{attribute.name}" is not expected here.'
-    return DiagnosticError(
-        attribute.start, attribute.end, "Unsupported argument", f"{detail} {hint}".strip()
-    )
+    return DiagnosticError.at(attribute, "Unsupported argument", f"{detail} {hint}".strip())
 
 
 def unsupported_block(block: ast.Block, known: Any, attributes: Any) -> DiagnosticError:

@@ -110,9 +110,8 @@ class BlockReader:
         for_each = attributes["for_each"].value
         collection = evaluator.value(for_each)
         if not isinstance(collection, (tuple, dict)) or len(collection) > MAX_BLOCKS:
-            raise DiagnosticError(
-                for_each.start,
-                for_each.end,
+            raise DiagnosticError.at(
+                for_each,
                 "Invalid dynamic for_each value",
                 f"Cannot use a {kind_of(collection)} value in for_each. "
                 f"An iterable collection of at most {MAX_BLOCKS} elements is required.",
@@ -121,9 +120,8 @@ class BlockReader:
         if "iterator" in attributes:
             iterator = attributes["iterator"].value
             if not isinstance(iterator, ast.Traversal) or iterator.steps:
-                raise DiagnosticError(
-                    iterator.start,
-                    iterator.end,
+                raise DiagnosticError.at(
+                    iterator,
                     "Invalid iterator",
                     "The iterator must be a single name.",
                 )
@@ -158,9 +156,8 @@ class BlockReader:
         except ConversionError:
             texts = None
         if texts is None or None in texts:
-            raise DiagnosticError(
-                node.start,
-                node.end,
+            raise DiagnosticError.at(
+                node,
                 "Invalid dynamic block label",
                 "The labels must be a list of strings.",
             )

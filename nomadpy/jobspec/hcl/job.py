@@ -89,9 +89,7 @@ def _body(text: str, syntax: list[Diagnostic]) -> tuple[ast.Body, bool]:
         return parse_body(text, syntax), False
     node = parse_expression(text, is_json=True)
     if not isinstance(node, ast.Fields):
-        raise DiagnosticError(
-            node.start, node.end, "Invalid JSON", "A JSON job file must contain an object."
-        )
+        raise DiagnosticError.at(node, "Invalid JSON", "A JSON job file must contain an object.")
     parsed = json_body(node)
     result = ast.Body(closed=parsed.closed)
     for attribute in parsed.attributes.values():

@@ -78,9 +78,8 @@ def _scaling(fields: _Block, block: ast.Block) -> None:
         return
     label = block.labels[0]
     if label.text not in ("cpu", "mem"):
-        raise DiagnosticError(
-            label.start,
-            label.end,
+        raise DiagnosticError.at(
+            label,
             "Invalid scaling policy name",
             'Scaling policies of tasks must be named "cpu" or "mem".',
         )

@@ -157,9 +157,8 @@ class Scope:
         try:
             variable.value = convert(value, variable.type)
         except ConversionError as cause:
-            raise DiagnosticError(
-                node.start,
-                node.end,
+            raise DiagnosticError.at(
+                node,
                 "Invalid default value for variable",
                 f"This default value is not compatible with the variable's type constraint: {cause}.",
             ) from cause
@@ -186,9 +185,8 @@ class Scope:
         try:
             return convert(value, variable.type)
         except ConversionError as cause:
-            raise DiagnosticError(
-                node.start,
-                node.end,
+            raise DiagnosticError.at(
+                node,
                 "Invalid value for variable",
                 f"The value for {variable.name} is not compatible with the variable's type constraint: {cause}.",
             ) from cause
@@ -260,16 +258,14 @@ class Scope:
             raise unsupported_attribute(name, location.start, location.end)
         if name in self._running:
             cycle = " -> ".join([*self._running[self._running.index(name) :], name])
-            raise DiagnosticError(
-                attribute.start,
-                attribute.end,
+            raise DiagnosticError.at(
+                attribute,
                 "Cycle in local values",
                 f"These local values depend on each other: {cycle}.",
             )
         if len(self._running) > 100:
-            raise DiagnosticError(
-                location.start,
-                location.end,
+            raise DiagnosticError.at(
+                location,
                 "Nested too deeply",
                 "A chain of dependent local values must not be longer than 100.",
             )
@@ -289,9 +285,8 @@ class _Constants(Evaluator):
 
     def value(self, node: ast.Node) -> Any:
         if isinstance(node, ast.Call):
-            raise DiagnosticError(
-                node.start,
-                node.end,
+            raise DiagnosticError.at(
+                node,
                 "Function calls not allowed",
                 "Functions may not be called here.",
             )

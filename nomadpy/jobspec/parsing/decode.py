@@ -17,8 +17,8 @@ from typing import Any, Union, get_args, get_origin
 
 import msgspec
 
+from nomadpy.hcl.durations import parse_duration
 from nomadpy.hcl.text_files import read_text
-from nomadpy.jobspec.parsing.durations import parse_duration
 from nomadpy.jobspec.parsing.json_errors import syntax_error
 from nomadpy.jobspec.parsing.json_size import check_values
 from nomadpy.models.jobs.task_blocks import LogConfig

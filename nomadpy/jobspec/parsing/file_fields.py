@@ -13,9 +13,9 @@ from typing import Any, Union, get_args, get_origin
 
 import msgspec
 
+from nomadpy.hcl.durations import parse_duration
 from nomadpy.jobspec.parsing.decode import REQUEST_ONLY, is_duration
 from nomadpy.jobspec.parsing.document import Entry, Fields, Items, Node, Place, Scalar, plain, twice
-from nomadpy.jobspec.parsing.durations import parse_duration
 from nomadpy.jobspec.parsing.suggestions import likely_key
 from nomadpy.models.jobs.job import CSIMountOptions, VolumeRequest
 from nomadpy.models.jobs.service import Service, ServiceCheck

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from nomadpy.hcl.durations import format_duration, go_quote
 from nomadpy.jobspec.availability import availability_errors, availability_warnings
-from nomadpy.jobspec.parsing.durations import format_duration, go_quote
 from nomadpy.jobspec.validation.error_list import nested
 from nomadpy.jobspec.validation.network import network_errors
 from nomadpy.jobspec.validation.placement import affinity_errors, constraint_errors, spread_errors

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from nomadpy.jobspec.parsing.durations import go_quote
+from nomadpy.hcl.durations import go_quote
 from nomadpy.jobspec.validation.patterns import valid_label
 from nomadpy.models.jobs.service import Service
 from nomadpy.models.network.ingress import MAX_PREFIXES, Ingress, is_valid_host, is_valid_path

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from urllib.parse import quote
 
+from nomadpy.hcl.durations import go_quote
 from nomadpy.jobspec.canonical.defaults import DEFAULT_STAGGER
 from nomadpy.jobspec.dependencies import dependency_errors
-from nomadpy.jobspec.parsing.durations import go_quote
 from nomadpy.jobspec.schedules import cron
 from nomadpy.jobspec.validation.error_list import format_errors, nested
 from nomadpy.jobspec.validation.group import group_errors, group_warnings

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nomadpy.jobspec.parsing.durations import go_quote
+from nomadpy.hcl.durations import go_quote
 from nomadpy.jobspec.validation.patterns import valid_hostname
 from nomadpy.models.jobs.job import TaskGroup
 from nomadpy.models.jobs.resources import NetworkResource, Port

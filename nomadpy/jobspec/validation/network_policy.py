@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from ipaddress import IPv4Network
 
-from nomadpy.jobspec.parsing.durations import go_quote
+from nomadpy.hcl.durations import go_quote
 from nomadpy.models.jobs.job import Job
 
 MAX_ENTRIES = 100

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nomadpy.jobspec.parsing.durations import go_quote
+from nomadpy.hcl.durations import go_quote
 from nomadpy.jobspec.validation import patterns
 from nomadpy.models.jobs.constraint import Affinity, Constraint, Spread
 from nomadpy.runtime.regexp import pattern_error

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from nomadpy.jobspec.parsing.durations import format_duration, go_quote
+from nomadpy.hcl.durations import format_duration, go_quote
 from nomadpy.jobspec.validation.patterns import valid_hostname
 from nomadpy.models.jobs.job import Job, TaskGroup, proxied_services_of
 from nomadpy.models.jobs.service import Service, ServiceProxy

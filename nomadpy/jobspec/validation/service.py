@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from nomadpy.jobspec.parsing.durations import format_duration, go_quote
+from nomadpy.hcl.durations import format_duration, go_quote
 from nomadpy.jobspec.validation.error_list import nested
 from nomadpy.jobspec.validation.ingress import ingress_errors
 from nomadpy.jobspec.validation.patterns import valid_label

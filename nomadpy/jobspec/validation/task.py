@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import posixpath
 
-from nomadpy.jobspec.parsing.durations import format_duration, go_quote
+from nomadpy.hcl.durations import format_duration, go_quote
 from nomadpy.jobspec.validation.error_list import format_errors, nested
 from nomadpy.jobspec.validation.placement import affinity_errors, constraint_errors
 from nomadpy.jobspec.validation.service import task_service_errors

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import re
 
-__all__: list[str] = []
-
 CLIENT_ADDRESS_TAG = "nomadpy.client-address"
 """A published port passes the client's address to the instances on the same node."""
 HEADLESS_TAG = "nomadpy.headless"

@@ -6,9 +6,9 @@ import re
 from collections.abc import Iterable, Iterator
 from urllib.parse import urlsplit
 
+from nomadpy.config.urls import is_web_url
 from nomadpy.models.cluster.alerts import AlertChannelSpec, Reach
 from nomadpy.runtime.errors import InvalidRequestError
-from nomadpy.server.login.method_rules import is_web_url
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import JOB_POLICIES
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, NoReturn, TypeVar
 
-from nomadpy.jobspec.parsing.durations import go_quote, parse_duration
+from nomadpy.hcl.durations import go_quote, parse_duration
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.runtime.units import SECOND
 

@@ -10,8 +10,8 @@ import re
 from typing import cast
 from urllib.parse import urlsplit
 
+from nomadpy.hcl.durations import go_quote
 from nomadpy.jobspec.parsing.decode import load_json
-from nomadpy.jobspec.parsing.durations import go_quote
 from nomadpy.models.consul.catalog import (
     NODE_MAINTENANCE,
     SERF_HEALTH,

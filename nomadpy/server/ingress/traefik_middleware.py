@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 
-from nomadpy.jobspec.parsing.durations import parse_duration
+from nomadpy.hcl.durations import parse_duration
 from nomadpy.models.network.middleware import (
     MAX_BLOCKS,
     BasicAuth,

@@ -12,6 +12,7 @@ import msgspec
 
 from nomadpy.acl.permissions import NOTHING, Rights
 from nomadpy.fsm.formats import OWN, needs_finalization
+from nomadpy.hcl.durations import go_quote
 from nomadpy.jobspec.availability import AVAILABILITY_FORMAT, uses_availability
 from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.dependencies import (
@@ -20,7 +21,6 @@ from nomadpy.jobspec.dependencies import (
     uses_queue_or_dependencies,
 )
 from nomadpy.jobspec.multiregion import multiregion_errors
-from nomadpy.jobspec.parsing.durations import go_quote
 from nomadpy.jobspec.schedules.periodic import REPEATS_FORMAT, uses_repeats
 from nomadpy.jobspec.validation.error_list import format_errors, format_warnings
 from nomadpy.jobspec.validation.job import validate, warnings

@@ -30,8 +30,6 @@ from nomadpy.server.reads.query import check_uuid
 from nomadpy.server.scheduling import new_evaluations
 from nomadpy.state.tables.suspicion import SINCE_FORMAT
 
-__all__: list[str] = []
-
 log = logs.get(__name__)
 
 PROBES_PER_S = 500

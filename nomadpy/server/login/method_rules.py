@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import re
-from urllib.parse import urlsplit
 
 import msgspec
 
+from nomadpy.config.urls import is_web_url
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.access.auth_method import (
     JWT,
@@ -208,15 +208,6 @@ def _assertion_errors(assertion: ClientAssertion, config: AuthMethodConfig) -> l
     if key.key_id_header not in KEY_ID_HEADERS:
         problems.append("OIDCClientAssertion: invalid KeyIDHeader")
     return problems
-
-
-def is_web_url(url: str) -> bool:
-    """Whether servers can send requests to this URL."""
-    try:
-        parts = urlsplit(url)
-        return parts.scheme in ("https", "http") and bool(parts.hostname) and parts.port != 0
-    except ValueError:
-        return False
 
 
 def _texts(value: object) -> list[str]:

@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from nomadpy.config.urls import is_web_url
 from nomadpy.models.access.auth_method import AuthMethodConfig
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import ProviderError
@@ -24,7 +25,6 @@ from nomadpy.server.login.keys import (
     read_pem,
     verified,
 )
-from nomadpy.server.login.method_rules import is_web_url
 
 KEEP_S = 3600.0
 REFETCH_S = 10.0

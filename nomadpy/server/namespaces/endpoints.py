@@ -10,7 +10,7 @@ import msgspec
 
 from nomadpy.fsm import commands
 from nomadpy.fsm.formats import needs_finalization
-from nomadpy.jobspec.parsing.durations import go_quote
+from nomadpy.hcl.durations import go_quote
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models import calls
 from nomadpy.models.access.namespace import (

@@ -15,8 +15,8 @@ from typing import Any
 
 import msgspec
 
+from nomadpy.hcl.durations import go_quote
 from nomadpy.jobspec.multiregion import count_warnings, file_counts, regional_copy
-from nomadpy.jobspec.parsing.durations import go_quote
 from nomadpy.jobspec.validation.error_list import format_errors, format_warnings
 from nomadpy.models.calls import JobDeregister, JobWrite
 from nomadpy.models.cluster.regions import CheckedCopy

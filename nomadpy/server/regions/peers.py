@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator
 import msgspec
 
 from nomadpy.fsm.commands import RegionServersSet
-from nomadpy.jobspec.parsing.durations import go_quote
+from nomadpy.hcl.durations import go_quote
 from nomadpy.models.calls import ServerHello
 from nomadpy.models.cluster.regions import RegionHello, RegionServer
 from nomadpy.pki.roles import FEDERATED

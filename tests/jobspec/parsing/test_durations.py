@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nomadpy.jobspec.parsing.durations import format_duration, go_quote, parse_duration
+from nomadpy.hcl.durations import format_duration, go_quote, parse_duration
 
 
 @given(st.integers(min_value=-(1 << 62), max_value=1 << 62))

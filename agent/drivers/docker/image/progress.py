@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from nomadpy.jobspec.parsing.durations import format_duration
+from nomadpy.hcl.durations import format_duration
 from nomadpy.runtime.units import SECOND
 
 _UNITS = ("B", "KiB", "MiB", "GiB")

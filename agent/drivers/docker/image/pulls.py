@@ -13,7 +13,7 @@ from typing import Any
 from nomadpy.agent.drivers.base import DriverError
 from nomadpy.agent.drivers.docker.engine import EngineError
 from nomadpy.agent.drivers.docker.image.progress import PullProgress
-from nomadpy.jobspec.parsing.durations import format_duration
+from nomadpy.hcl.durations import format_duration
 from nomadpy.runtime import logs
 from nomadpy.runtime.units import SECOND
 

@@ -6,8 +6,6 @@ from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.id_lookup import find_node
 from nomadpy.cli.core.output import say
 
-__all__: list[str] = []
-
 
 @command(
     "node lost [options] <node>",
