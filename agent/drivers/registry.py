@@ -146,6 +146,8 @@ def build(
             log.warning("plugin block refers to an unknown driver", driver=name)
     allowed = set(client_options.DRIVERS_ALLOWED.read(old))
     denied = set(client_options.DRIVERS_DENIED.read(old))
+    for name in sorted((allowed | denied) - drivers.keys()):
+        log.warning("driver.allowlist or driver.denylist names an unknown driver", driver=name)
     if "exec" in denied and not allowed:
         # These can run any command in the same sandbox.
         denied |= {"java", "qemu"}

@@ -108,8 +108,9 @@ class FormerNames:
             spec = _load("agent_package").AgentAlias().find_spec(name, path)
         elif package != "nomadpy" or not key:
             spec = None
-        elif (spec := cls.find_current(name, path)) is None:
-            spec = _load("modules").find_former_module(name)
+        elif (spec := cls.find_current(name, path)) is None or spec.origin is None:
+            # In an updated checkout, a former package leaves a directory that has only bytecode.
+            spec = _load("modules").find_former_module(name) or spec
         elif key in _EXTENDED or key.startswith("api.routes."):
             # Only these get a `__getattr__`, which slows down every attribute lookup on a module.
             _extend_after_loading(spec.loader)

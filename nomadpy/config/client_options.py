@@ -37,13 +37,13 @@ class Option(Generic[T]):
             raise ValueError(f'"{self.name}" is {text!r}: {error}') from error
 
 
-def check_options(options: Mapping[str, str]) -> None:
-    """Raise ConfigError for an invalid value."""
+def check_options(options: Mapping[str, str], origin: str = "") -> None:
+    """Raise ConfigError for an invalid value. origin: the file and line, as a prefix."""
     try:
         for option in OPTIONS.values():
             option.read(options)
     except ValueError as error:
-        raise ConfigError(f"client {{ options }}: {error}") from error
+        raise ConfigError(f"{origin}client {{ options }}: {error}") from error
 
 
 def option_warnings(options: Mapping[str, str]) -> Iterator[str]:

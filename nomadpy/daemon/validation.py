@@ -51,7 +51,7 @@ def _build_parts(config: Config) -> None:
         from nomadpy.daemon.setup.devices import build_devices, driver_plugins
 
         options, chroot = config.client.options, config.client.chroot_env
-        check_options(options)
+        check_options(options, config.origin("client.options"))
         dns_settings(options, (config.ports.http, config.ports.rpc, port_of(options)))
         build(
             driver_plugins(config.plugins), SystemClock(), options=options, chroot=chroot, mock=True

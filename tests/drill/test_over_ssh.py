@@ -167,7 +167,7 @@ class Site:
         finally:
             watcher.stop()
         token = self.hosts[0].run(". /etc/nomadpy/admin.env; echo $NOMAD_TOKEN").strip()
-        assert any("nomadpy.cli.main" in line for line in seen)
+        assert any('run_module("nomadpy"' in line for line in seen)
         assert not re.search(f"nomadpy1_|{token}", "\n".join([*seen, self.laptop.transcript]))
 
 

@@ -117,3 +117,10 @@ def test_a_path_that_had_an_underscore_is_the_same_module_as_its_plain_name(form
     old, new = f"nomadpy.{former}", f"nomadpy.{former}".replace("._", ".")
     done = python("-c", f"import {old}, {new}; assert {old} is {new}; print({old}.__name__)")
     assert done.stdout == f"{new}\n", done.stderr
+
+
+def test_the_bytecode_directory_of_a_former_package_does_not_hide_its_alias(tmp_path):
+    (tmp_path / "_postgres/__pycache__").mkdir(parents=True)
+    stale = f"import nomadpy; nomadpy.__path__.append({str(tmp_path)!r})"
+    done = python("-c", f"{stale}; from nomadpy._postgres import job; print(job.__name__)")
+    assert done.stdout == "nomadpy.postgres.job\n", done.stderr

@@ -50,7 +50,8 @@ def admin(call: Call) -> int:
     private_directory("hosts")
     if any(saved.name == name for saved in contexts.list_contexts()) and not options.on("replace"):
         raise CliError(
-            f'Context "{name}" already exists. Choose another name, or add -replace to discard it and its token.'
+            f'Context "{name}" already exists. Choose another name, or add -replace. '
+            "Its token stays valid until you revoke it; `nomadpy acl token list` shows all tokens."
         )
     context, accessor_id = _over_ssh(call) if is_remote else _on_this_host(call)
     context = context._replace(name=name)

@@ -124,6 +124,8 @@ def apply(call: Call) -> int:
     say(f'Successfully applied namespace "{namespace.get("Name")}"!')
     if team:
         namespace_team.report(call.client, team)
+    elif namespace.get("Team") is not None:
+        say("It is not a team namespace, so the restrictions for teams do not apply to it.")
     return 0
 
 

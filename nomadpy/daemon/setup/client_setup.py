@@ -144,7 +144,7 @@ class ClientParts:
 
     def _build_agent(self) -> Agent:
         config = self._config
-        client_options.check_options(config.client.options)
+        client_options.check_options(config.client.options, config.origin("client.options"))
         caller, addresses = self._server_caller()
         settings = agent_config(config, self._http, addresses)
         create_traversable(Path(settings.alloc_dir))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.views import views
 from nomadpy.importers.compose.storage import anonymous_volume
 from nomadpy.importers.stack_storage import base_name
@@ -77,9 +77,13 @@ def delete_volumes(client: Client, state: StackState, active: ActiveServices | N
                 delete_volume(client, volume)
                 client.report(f'Deleted volume "{volume.name}"', "volume", volume.name)
             except CliError as error:
-                errors.append(str(error))
+                errors.append(error)
     if errors:
-        raise CliError("\n".join([*errors, "The stack is down. Run the command again to retry."]))
+        is_denied = any(isinstance(error, ApiError) and error.code == 403 for error in errors)
+        how = "with a token that may delete volumes" if is_denied else "to retry"
+        raise CliError(
+            "\n".join([*map(str, errors), f"The stack is down. Run the command again {how}."])
+        )
 
 
 def close_record(client: Client, state: StackState) -> list[str]:
