@@ -301,11 +301,12 @@ def _healthy_devices(node: Node) -> set[tuple[str, str, str, str]]:
 
 
 def _offer(node: Node) -> tuple[object, ...]:
-    """Return the node resources that its computed class does not cover."""
+    """Return what a node has beyond its computed class, which omits every unique attribute."""
     drivers = {
         name: (driver.detected, driver.healthy) for name, driver in (node.drivers or {}).items()
     }
-    return (node.node_resources, node.reserved_resources, node.host_volumes, drivers)
+    resources = (node.node_resources, node.reserved_resources, node.host_volumes)
+    return (*resources, drivers, node.name, node.attributes, node.meta)
 
 
 def _cost(settings: ServerSettings, shares: Shares[str]) -> Cost | None:

@@ -11,7 +11,7 @@ from nomadpy.fsm import commands
 from nomadpy.models import calls
 from nomadpy.models.allocations.allocation import DesiredTransition
 from nomadpy.models.csi.plugin import plugin_health
-from nomadpy.models.nodes.node import Node, pressure_of
+from nomadpy.models.nodes.node import PRESSURE_ATTRIBUTE, Node, pressure_of
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import allocs, nodes
@@ -109,6 +109,8 @@ class NodeAgents:
                 or known.computed_class != now.computed_class
                 # These are not part of the node class, and a system job may be waiting for them.
                 or known.host_volumes != now.host_volumes
+                or known.meta != now.meta
+                or not set(now.attributes or ()) <= {*(known.attributes or ()), PRESSURE_ATTRIBUTE}
                 or plugin_health(known) != plugin_health(now)
                 or (pressure_of(known) and not pressure_of(now))
             )
