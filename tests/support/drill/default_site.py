@@ -119,7 +119,7 @@ class DefaultSite:
 
     @contextlib.contextmanager
     def step(self, name, *, outage=False):
-        """Run the body while the client writes, wait for the site to recover by itself, and check it.
+        """Run the body while the client writes, wait for the site to recover automatically, and check it.
 
         outage: whether requests may fail.
         """

@@ -1,6 +1,7 @@
 """A laptop whose user is not root, and servers as a provider delivers them: with the laptop's SSH key and no nomadpy."""
 
 import shlex
+import stat
 import sys
 import time
 from pathlib import Path
@@ -18,6 +19,10 @@ ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519
 printf 'StrictHostKeyChecking accept-new\\nLogLevel ERROR\\n' >.ssh/config
 chown -hR dev: .
 """
+_AS_USER = "setpriv --reuid dev --regid dev --init-groups"
+if not ROOT.stat().st_mode & stat.S_IXOTH:
+    # The user must be able to read a checkout that only root can enter.
+    _AS_USER += " --inh-caps +dac_read_search --ambient-caps +dac_read_search"
 # The checkout is read-only, so its bytecode goes elsewhere.
 _COMMAND = f"""#!/bin/sh
 PYTHONPYCACHEPREFIX=/var/tmp/bytecode exec {Path(sys.executable).with_name("nomadpy")} "$@"
@@ -77,7 +82,7 @@ class Laptop:
 
     def attempt(self, command, redirection=""):
         """Run a command as the user, in the project's directory."""
-        as_user = f"setpriv --reuid dev --regid dev --init-groups bash -c {shlex.quote(command)}"
+        as_user = f"{_AS_USER} bash -c {shlex.quote(command)}"
         return self.host.attempt(f"cd {self.project}; {as_user} {redirection}", timeout_s=1800)
 
     def type_in(self, command, *, fails=False):
