@@ -24,6 +24,9 @@ from nomadpy.agent.drivers.base import DriverError
 from nomadpy.agent.drivers.docker.connection import Connection
 from nomadpy.agent.drivers.docker.policy import TLSPolicy
 from nomadpy.pki.pem import client_context, load_certificate
+from nomadpy.runtime import logs
+
+log = logs.get(__name__)
 
 DEFAULT_ENDPOINT = "unix:///var/run/docker.sock"
 CALL_TIMEOUT_S = 60.0
@@ -166,13 +169,40 @@ class DockerEngine:
                 return shorter.partial
 
     async def remove(self, container: str) -> None:
-        """Force-remove a container and its anonymous volumes. A missing container is not an error."""
+        """Force-remove a container and its anonymous volumes. A missing container is not an error.
+
+        If the daemon stops the container but cannot delete its files, the container is only renamed.
+        """
         try:
             await self._json("DELETE", f"/containers/{container}", {"force": "1", "v": "1"})
         except EngineError as error:
             # 409: removal is already in progress.
-            if error.answer_status not in (404, 409):
+            if error.answer_status in (404, 409):
+                return
+            if not await self._rename_if_dead(container):
                 raise
+            log.warning(
+                "docker cannot delete a stopped container's files",
+                container=container[:12],
+                reason=error.message,
+            )
+
+    async def _rename_if_dead(self, container: str) -> bool:
+        """Free the name of a container that can never run again. Returns False for any other container.
+
+        A daemon that exits during a start can leak a mount, which blocks the removal until the host reboots. The new
+        name ends like the old one, so the search for dangling containers still finds it.
+        """
+        try:
+            facts = await self.inspect(container)
+        except EngineError:
+            return False
+        if not facts["State"].get("Dead") or facts["State"].get("Running"):
+            return False
+        prefix, name = f"dead-{facts['Id'][:12]}-", facts["Name"].lstrip("/")
+        if not name.startswith(prefix):
+            await self._json("POST", f"/containers/{facts['Id']}/rename", {"name": prefix + name})
+        return True
 
     async def wait(self, container: str) -> int:
         """Wait for the container to exit, with no timeout, and return its exit code."""

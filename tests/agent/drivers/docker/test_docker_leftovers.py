@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
 
 from nomadpy.agent.drivers.docker.driver import DockerDriver
 from nomadpy.agent.drivers.docker.policy import DanglingPolicy, DockerPolicy, GCPolicy
+from nomadpy.agent.runner.task_removal import remove_task
 from nomadpy.runtime.clock import SystemClock
 from tests.support.agent.container_tasks import make_driver, make_task
 
@@ -45,6 +48,31 @@ async def test_containers_without_an_allocation_directory_are_removed(
     for container in containers.values():
         await driver._engine.remove(container)
     await driver.close()
+
+
+async def test_a_task_restarts_although_docker_cannot_delete_its_last_container(
+    docker_host, tmp_path
+):
+    driver, task = make_driver(docker_host), make_task(tmp_path, "sleep 300")
+    engine = driver._engine
+    first = (await driver.start(task)).handle.state["container_id"]
+    await driver.stop(task.id, signal="SIGKILL", timeout_s=5)
+    undeletable = Path(
+        (await engine.inspect(first))["GraphDriver"]["Data"]["UpperDir"], "undeletable"
+    )
+    undeletable.mkdir()
+    await asyncio.to_thread(subprocess.check_call, ["chattr", "+i", undeletable])
+    try:
+        assert await remove_task(driver, task.id, task.paths) == ""
+        assert (await engine.inspect(first))["State"]["Dead"]
+        second = (await driver.start(task)).handle.state["container_id"]
+        assert (await engine.inspect(second))["State"]["Running"]
+        await engine.remove(first)
+    finally:
+        await asyncio.to_thread(subprocess.check_call, ["chattr", "-i", undeletable])
+        await engine.remove(first)
+        await driver.destroy(task.id)
+        await driver.close()
 
 
 async def test_orphans_are_found_when_the_data_directory_is_a_symbolic_link(
