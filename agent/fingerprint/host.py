@@ -8,7 +8,9 @@ import uuid
 
 from nomadpy import __version__
 from nomadpy.agent.drivers.isolation import cgroups
+from nomadpy.agent.drivers.supervisor.process import boot_id
 from nomadpy.agent.fingerprint.parts import FingerprintConfig, Part, file_text
+from nomadpy.models.calls.departures import BOOT_ATTRIBUTE
 from nomadpy.runtime import libc
 
 # The signals that runtimes support as a job's kill_signal.
@@ -37,6 +39,7 @@ def fingerprint(config: FingerprintConfig) -> Part:
         "unique.advertise.address": config.http_addr,
         "unique.host_id": _host_id(),
         "unique.hostname": hostname,
+        BOOT_ATTRIBUTE: boot_id(),
     }
     return Part(attributes={name: value for name, value in attributes.items() if value})
 

@@ -72,7 +72,7 @@ class Service:
         if spec is not self.spec and spec.instances != self.spec.instances:
             self.resting.keep({instance.id for instance in spec.instances})
         self.spec = spec
-        if spec.instances:
+        if spec.instances or not spec.wait_s:
             for opening in list(self._waiting):
                 opening.go()
 

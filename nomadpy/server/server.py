@@ -97,6 +97,7 @@ from nomadpy.server.metric_sources.proxy_traffic import ProxyTraffic
 from nomadpy.server.metric_sources.registry import all_sources
 from nomadpy.server.namespaces.endpoints import Namespaces
 from nomadpy.server.namespaces.quotas import Quotas
+from nomadpy.server.network.departures import DepartureJournal
 from nomadpy.server.network.exposure import Exposures
 from nomadpy.server.network.perimeters import Perimeters
 from nomadpy.server.network.policy import NetworkPolicies
@@ -185,6 +186,7 @@ _ENDPOINTS = (
     NodeSubnets,
     NetworkPolicies,
     Perimeters,
+    DepartureJournal,
     Exposures,
     IngressRoutes,
     CSIReads,

@@ -134,6 +134,7 @@ class NodeProxy:
                 group.create_task(self._feed(), name="proxy-feed")
                 group.create_task(self._watch(), name="proxy-watch")
                 group.create_task(self._traffic.run(), name="proxy-traffic")
+                group.create_task(self._reset_connections(), name="connection-resets")
                 if self._firewall is not None:
                     group.create_task(self._firewall.run(), name="host-firewall")
                 if self.ingress is not None:
@@ -165,6 +166,17 @@ class NodeProxy:
             await asyncio.sleep(SETTLE_STEP_S)
         self._restoring = False
         self._changes.beat()
+
+    async def _reset_connections(self) -> None:
+        """Start once something on this node can connect to an instance, so that other nodes pay nothing."""
+        await self._registered.wait()
+        while not (self._runs or self._has_routes.is_set() or self._residents.all()):
+            changes = [self._feed_updated.upcoming, self._residents.changes.upcoming]
+            await _wait_for_any([*changes, self._has_routes], within_s=WAIT_S)
+        from nomadpy.agent.resets.resetter import ConnectionResetter, HostConnections
+
+        host = HostConnections(self._residents.all)
+        await ConnectionResetter(host, self._caller, self._proof, self._entropy).run()
 
     async def _follow(self) -> None:
         """Watch the servers for table changes."""

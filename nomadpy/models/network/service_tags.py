@@ -1,4 +1,4 @@
-"""The service tags and metadata that give imported jobs their source's network behavior."""
+"""The service tags and metadata that change a job's network behavior, mostly to match that of an imported job's source."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import re
 
 CLIENT_ADDRESS_TAG = "nomadpy.client-address"
 """A published port passes the client's address to the instances on the same node."""
+RESET_TAG = "nomadpy.reset-on-failure"
+"""Open connections to an instance are reset when one of its checks starts failing."""
 HEADLESS_TAG = "nomadpy.headless"
 """The service's `cluster.local` name resolves to its allocations instead of its virtual address."""
 NOT_READY_TAG = "nomadpy.not-ready"

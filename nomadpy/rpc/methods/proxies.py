@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from nomadpy.models import calls
+from nomadpy.models.calls.departures import Departures, DeparturesRequest
 from nomadpy.rpc.authorization import in_listed_namespaces
 from nomadpy.rpc.method import AGENTS, Method, read
 
@@ -11,6 +12,13 @@ TABLE = Method(
     name="Proxy.Table",
     request=calls.ProxyTableRequest,
     reply=calls.ProxyTable,
+    where="read",
+    roles=AGENTS,
+)
+DEPARTURES = Method(
+    name="Proxy.Departures",
+    request=DeparturesRequest,
+    reply=Departures,
     where="read",
     roles=AGENTS,
 )

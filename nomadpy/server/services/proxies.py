@@ -12,7 +12,7 @@ import msgspec
 from nomadpy.acl.permission_cache import SharedRights
 from nomadpy.models import calls
 from nomadpy.models.network.ingress import closed_route, without_middleware_support
-from nomadpy.models.nodes.proxy import LookupGrant
+from nomadpy.models.nodes.proxy import LookupGrant, ProxiedService
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import proxies
 from nomadpy.server.endpoint_base import Services
@@ -25,6 +25,7 @@ from nomadpy.server.network.closed_ports import ISOLATED_ENDPOINTS
 from nomadpy.server.network.proxy_policy import ProxyPolicy
 from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.server.reads.query import Found
+from nomadpy.server.services import expected_instances
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.tables.proxies import declared_services, named_by_nodes, table_of, upstreams_of
@@ -57,6 +58,8 @@ class Proxies:
         self._uses_all_ports = False
         self._keyring = services.keyring
         self._middleware_inputs: list[Key] = []
+        self._empty_ports: expected_instances.EmptyPorts = {}
+        self._refusing: set[expected_instances.Name] = set()
         services.router.register(proxies.TABLE, self.table)
 
     async def table(self, _: CallContext, request: calls.ProxyTableRequest) -> calls.ProxyTable:
@@ -73,7 +76,7 @@ class Proxies:
 
         keys = watched(snapshot) + watched_by(self._routes(snapshot), self._dialects)
         current = self._table(snapshot)
-        keys += self._middleware_inputs
+        keys += self._middleware_inputs + expected_instances.watched(self._empty_ports)
         if current.routes or current.services:
             keys += node_roles.WATCHED
         keys += [("by", "allocs", "node", node_id) for node_id in self._contested]
@@ -98,8 +101,12 @@ class Proxies:
             indexes += (snapshot.table_index("variables"),)
         allocs_index = snapshot.table_index("allocs")
         uses_allocs = self._contested or self._uses_all_ports
-        if self._cached_table[0] != indexes or (uses_allocs and self._allocs_index != allocs_index):
-            rows = table_of(snapshot)
+        if (
+            self._cached_table[0] != indexes
+            or (uses_allocs and self._allocs_index != allocs_index)
+            or self._refusing != expected_instances.refusing(snapshot, self._empty_ports)
+        ):
+            rows = self._services(snapshot)
             if self._strict:
                 policy = ProxyPolicy(snapshot, rows)
                 rows = policy.restricted()
@@ -146,6 +153,17 @@ class Proxies:
                 ),
             )
         return self._cached_table[1]
+
+    def _services(self, snapshot: Snapshot) -> list[ProxiedService]:
+        rows = table_of(snapshot)
+        self._empty_ports = expected_instances.empty_ports(snapshot, rows)
+        self._refusing = expected_instances.refusing(snapshot, self._empty_ports)
+        return [
+            msgspec.structs.replace(row, wait_s=0.0)
+            if (row.namespace, row.name) in self._refusing
+            else row
+            for row in rows
+        ]
 
     def _routes(self, snapshot: Snapshot) -> list[Claimed]:
         indexes = (snapshot.table_index("jobs"), snapshot.table_index("namespaces"))

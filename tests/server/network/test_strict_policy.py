@@ -10,7 +10,7 @@ from nomadpy.fsm import commands
 from nomadpy.models.access.namespace import Namespace, NamespaceCapabilities
 from nomadpy.server.network.reachability import check
 from tests.server.ingress.test_route_table import rejected, table
-from tests.server.network.test_policy import BRIDGE, two_clients
+from tests.support.server.network_world import BRIDGE, two_clients
 from tests.support.server.server_world import job
 
 ISOLATE = {"Isolate": True, "AllowFrom": ["other/friend"]}

@@ -126,13 +126,14 @@ class DefaultSite:
         self.is_reusable = False
         print(f"{time.strftime('%X')} Step: {name}", flush=True)
         with contextlib.closing(HeldConnections(self.running_hosts(), self.tls)) as held:
-            started = time.time()
+            started, boot_ids = time.time(), self._boot_ids()
             yield
             self.wait_until_working()
             seconds = round(time.time() - started)
+            rebooted = {host for host, _ in boot_ids.items() - self._boot_ids().items()}
             hung = [
                 f"{kind} to {host.name}"
-                for (kind, host), outcome in held.use().items()
+                for (kind, host), outcome in held.use(rebooted).items()
                 if outcome == "hangs"
             ]
         acknowledged, requests = list(self.client.ledger), self.client.since(started)
@@ -150,6 +151,7 @@ class DefaultSite:
         assert not ledger_errors(acknowledged, self.client.stored())
         assert not ledger_errors(acknowledged, self.client.stored("uploads"))
         assert outage or not failed, failed
+        assert not hung, hung
         self.is_reusable = True
 
     def wait_until_working(self):
@@ -165,6 +167,10 @@ class DefaultSite:
         wait(self._processes_jobs, "the worker to process a job")
         if self.client:
             self.client.wait_until_steady()
+
+    def _boot_ids(self):
+        command = "cat /proc/sys/kernel/random/boot_id"
+        return {host: host.run(command) for host in self.running_hosts()}
 
     def _has_every_host(self):
         servers = self.get("/v1/operator/autopilot/health")["Servers"]

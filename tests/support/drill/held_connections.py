@@ -31,15 +31,21 @@ class HeldConnections:
     def _connect(self, host):
         return self._open.enter_context(contextlib.closing(connect(host, self._tls)))
 
-    def use(self):
-        """Queue a job, and return whether each connection `works`, was `closed` or `hangs`, by kind and host."""
+    def use(self, rebooted=()):
+        """Queue a job, and return whether each connection `works`, was `closed` or `hangs`, by kind and host.
+
+        rebooted: the hosts whose idle connection is left out, because nothing in the cluster knows about it anymore.
+        """
         job = f"job-{secrets.token_hex(4)}"
         request(next(host for host in self._hosts if host.is_on), self._tls, query=job)
         with ThreadPoolExecutor(2 * len(self._hosts)) as pool:
             futures = {}
             for host in self._hosts:
                 futures["pooled", host] = pool.submit(_outcome, _reuse, self._pooled[host])
-                futures["idle", host] = pool.submit(_outcome, _read_until, self._idle[host], job)
+                if host not in rebooted:
+                    futures["idle", host] = pool.submit(
+                        _outcome, _read_until, self._idle[host], job
+                    )
         return {key: future.result() for key, future in futures.items()}
 
     def close(self):

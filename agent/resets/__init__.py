@@ -1,0 +1,1 @@
+"""Reset the TCP connections from this node to instances that are gone."""
