@@ -21,7 +21,7 @@ from nomadpy.agent.csi.host import PluginHost
 from nomadpy.agent.csi.node import NodeCSI
 from nomadpy.agent.devices.manager import Devices
 from nomadpy.agent.drivers.base import Driver
-from nomadpy.agent.endpoints import RESTORE_WAIT_S, Endpoints, Registry, TaskLogs
+from nomadpy.agent.endpoints import RESTORE_WAIT_S, Endpoints, Registry, RetainedLogs, TaskLogs
 from nomadpy.agent.fencing.base import Watchdogs
 from nomadpy.agent.fencing.host import HostWatchdogs
 from nomadpy.agent.garbage_collector import GarbageCollector
@@ -113,6 +113,7 @@ class Extensions(msgspec.Struct, frozen=True, kw_only=True):
     local_addresses: Callable[[], list[str]] = list
     observers: Sequence[TaskObserver] = ()
     before_removal: Callable[[Allocation, int], Awaitable[None]] | None = None
+    retained_logs: RetainedLogs | None = None
     on_reply: Callable[[NodeReply], None] = lambda _: None
     vault_listeners: Callable[[], VaultListeners] | None = None
 
@@ -189,7 +190,7 @@ class Agent:
             image_archive=self.images.archive,
             watchdogs=overrides.watchdogs or self._host_watchdogs(),
         )
-        self._init_allocations(context, orphans, task_logs)
+        self._init_allocations(context, orphans, task_logs, extensions.retained_logs)
 
     def _init_node(
         self,
@@ -356,7 +357,11 @@ class Agent:
         )
 
     def _init_allocations(
-        self, context: RunnerContext, orphans: OrphanSweep | None, task_logs: TaskLogs
+        self,
+        context: RunnerContext,
+        orphans: OrphanSweep | None,
+        task_logs: TaskLogs,
+        retained_logs: RetainedLogs | None,
     ) -> None:
         config = self.config
         self.sync: AllocSync = AllocSync(
@@ -380,6 +385,7 @@ class Agent:
             host_stats=self._host_stats,
             alloc_root=self._directories.root,
             logs=task_logs,
+            retained_logs=retained_logs,
             remote_exec=config.remote_exec,
             devices=self.devices,
             identity=self.identity,

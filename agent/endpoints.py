@@ -102,6 +102,10 @@ class TaskLogs(Protocol):
         ...
 
 
+RetainedLogs = Callable[[LogsRead], AsyncIterator[StreamFrame] | None]
+"""Reads the logs of a garbage-collected allocation, or returns None if they are gone."""
+
+
 class Endpoints:
     """The RPC handlers of one node."""
 
@@ -115,6 +119,7 @@ class Endpoints:
         host_stats: Callable[[], Awaitable[HostStats]],
         alloc_root: Callable[[str], str],
         logs: TaskLogs,
+        retained_logs: RetainedLogs | None = None,
         remote_exec: bool = True,
         devices: Devices | None = None,
         identity: NodeIdentityToken,
@@ -132,6 +137,7 @@ class Endpoints:
         self._host_stats = host_stats
         self._alloc_root = alloc_root
         self._logs = logs
+        self._retained_logs = retained_logs
         self._remote_exec = remote_exec
         self._devices = devices or Devices()
         self._identity = identity
@@ -394,13 +400,22 @@ class Endpoints:
 
     async def files_logs(self, _context: object, request: LogsRead, stream: Stream) -> None:
         """FS.Logs: a task's output, frames or raw bytes."""
+        try:
+            await _send_frames(stream, self._live_logs(request), plain=request.plain)
+        except NotFoundError:
+            frames = self._retained_logs(request) if self._retained_logs else None
+            if frames is None:
+                raise
+            await _send_frames(stream, frames, plain=request.plain)
+
+    def _live_logs(self, request: LogsRead) -> AsyncIterator[StreamFrame]:
         runner = self._sync.runner(request.alloc_id)
         task = runner.tasks.get(request.task)
         if task is None:
             raise InvalidRequestError(f'unknown task name "{request.task}"')
         if task.state.started_at == ZERO_TIME and not task.state.restarts:
             raise NotFoundError(f'task "{request.task}" not started yet. No logs available')
-        frames = self._logs.frames(
+        return self._logs.frames(
             f"{self._alloc_root(request.alloc_id)}/alloc/logs",
             request.task,
             request.type,
@@ -408,7 +423,6 @@ class Endpoints:
             origin=request.origin,
             follow=request.follow,
         )
-        await _send_frames(stream, frames, plain=request.plain)
 
 
 async def _send_frames(stream: Stream, frames: AsyncIterator[StreamFrame], *, plain: bool) -> None:

@@ -5,20 +5,23 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 
 import msgspec
 
 from nomadpy.agent.runner.alloc_runner import AllocRunner
 from nomadpy.agent.runner.lifecycle import DEAD
 from nomadpy.agent.task_logs.receiver import NodeLabels, Receiver
+from nomadpy.agent.task_logs.retained_reader import retained_frames
 from nomadpy.agent.task_logs.search import Search
 from nomadpy.agent.task_logs.shipper import Shipper
 from nomadpy.agent.task_logs.sources import Source
 from nomadpy.agent.task_logs.store import Live, LogStore
 from nomadpy.config.task_logs import TaskLogs
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.calls import LogsRead
 from nomadpy.models.calls.job_logs import KEEPALIVE_S, LAST, MORE, LogBatch, NodeLogsRead
+from nomadpy.models.nodes.stats import StreamFrame
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.frames import WINDOW
 from nomadpy.runtime import logs
@@ -115,6 +118,15 @@ class TaskLogService:
             await self.store.retain(source_of(alloc, added_ns))
         except Exception:
             log.exception("unexpected error while retaining task logs", alloc_id=alloc.id)
+
+    def read_retained(self, request: LogsRead) -> AsyncIterator[StreamFrame] | None:
+        """Return the output of a garbage-collected allocation's task, or None if it is not retained."""
+        source = self.store.find_collected(request.alloc_id)
+        if source is None:
+            return None
+        if request.task not in source.tasks:
+            raise InvalidRequestError(f'unknown task name "{request.task}"')
+        return retained_frames(self.store.files(source), request)
 
     async def search(self, _context: object, request: NodeLogsRead, stream: Stream) -> None:
         """ClientLogs.Search: stream LogBatch messages. The server has authorized the request."""

@@ -7,6 +7,7 @@ import contextlib
 import itertools
 import os
 import shutil
+from collections import deque
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
@@ -24,6 +25,7 @@ log = logs.get(__name__)
 PRUNE_S = 60.0
 ALLOCATION_SHARE = 4
 """One allocation retains at most this fraction of the size limit."""
+_EMPTY_LOGS_REMEMBERED = 10_000
 _SUFFIX = ".zip"
 
 FileEnds = dict[str, list[LogPosition]]
@@ -60,6 +62,7 @@ class LogStore:
         self._clock = clock
         self._alloc_root = alloc_root
         self._retained: dict[str, Retained] = {}
+        self._without_output: deque[Source] = deque(maxlen=_EMPTY_LOGS_REMEMBERED)
         self._newest_ns = 0
         self._changing = asyncio.Lock()
 
@@ -80,6 +83,12 @@ class LogStore:
         newest = reversed(self._retained.values())
         return list(itertools.takewhile(lambda entry: entry.retained_ns > after_ns, newest))[::-1]
 
+    def find_collected(self, alloc_id: str) -> Source | None:
+        """Return a garbage-collected allocation whose logs are retained, or are known to have been empty."""
+        archived = (entry.source for entry in reversed(self._retained.values()))
+        sources = itertools.chain(archived, self._without_output)
+        return next((source for source in sources if source.alloc_id == alloc_id), None)
+
     def files(self, source: Source) -> LogFiles:
         """Return an allocation's files, wherever they are at the time of each read."""
         return _MovingFiles(DirectoryFiles(self._alloc_root(source.alloc_id)), self._path(source))
@@ -94,7 +103,10 @@ class LogStore:
             if source.key in self._retained:
                 return
             self._newest_ns = max(self._clock.now_ns(), self._newest_ns + 1)
+            failures = self.failures
             entry, ends = await asyncio.to_thread(self._archive, source, self._newest_ns)
+            if not ends and self.failures == failures:
+                self._without_output.append(source)
             if entry is not None:
                 self._retained[source.key] = entry
             else:

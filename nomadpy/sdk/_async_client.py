@@ -12,6 +12,7 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from nomadpy.sdk._cancellation import CURRENT, CancelScope
 from nomadpy.sdk._client import BaseClient, Client
+from nomadpy.sdk._errors import CALL_SITE, CallSite, find_call_site
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -27,8 +28,15 @@ class _Worker:
 
         self._loop = asyncio.get_running_loop()
         self._scope = CancelScope()
-        self._executor = ThreadPoolExecutor(1, "nomadpy-sdk", CURRENT.set, (self._scope,))
+        self._executor = ThreadPoolExecutor(
+            1, "nomadpy-sdk", self._prepare_thread, (self._scope, find_call_site())
+        )
         self.cleanup = contextlib.ExitStack()
+
+    @staticmethod
+    def _prepare_thread(scope: CancelScope, site: CallSite) -> None:
+        CURRENT.set(scope)
+        CALL_SITE.set(site)
 
     def __enter__(self) -> Self:
         return self

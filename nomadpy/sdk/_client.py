@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 
 DEFAULT_TIMEOUT = timedelta(minutes=15)
 """Longer than a deployment's default progress deadline, so that the deployment's own failure is reported."""
+_RUN_AGAIN = "To start a new run, change the job's meta, or give it parameters and use dispatch()."
 
 
 class BaseClient:
@@ -119,7 +120,7 @@ class Client(BaseClient):
         """Validate and submit a job, without waiting. Raises ConflictError if `check_index` is out of date."""
         self._check(job)
         body = {"Job": job, "EnforceIndex": check_index is not None, "JobModifyIndex": check_index}
-        return self._submit(job.id, "/v1/jobs", body)
+        return self._submit(job.id, "/v1/jobs", body, is_batch=job.type in ("batch", "sysbatch"))
 
     def scale(self, job_id: str, group: str, count: int) -> Submission:
         """Set a group's count. The servers reject this during a deployment."""
@@ -177,9 +178,16 @@ class Client(BaseClient):
                     f'Use Client({name}="{requested}"), or sdk.replace(job, {name}="").'
                 )
 
-    def _submit(self, job_id: str, path: str, body: object) -> Submission:
+    def _submit(
+        self, job_id: str, path: str, body: object, *, is_batch: bool = False
+    ) -> Submission:
         response = decode(self._transport.write("PUT", path, body), replies.JobRegisterResponse)
         warn(response.warnings)
+        if is_batch and response.job_modify_index < response.eval_create_index:
+            warn(
+                f'Job "{job_id}" is unchanged, so its running and finished tasks do not run again, '
+                f"and wait() and result() report that earlier run. {_RUN_AGAIN}"
+            )
         return Submission(job_id, response.job_modify_index)
 
     # -- stacks --
@@ -287,7 +295,12 @@ class Client(BaseClient):
             if check:
                 raise
             failure = error
-        output = _task_output.finished_output(self._transport, self.allocations(job_id), task)
+        allocs = self.allocations(job_id)
+        if isinstance(job, Submission) and allocs and allocs[-1].create_index < job.index:
+            warn(
+                f'The change to job "{job_id}" started no task, so this is the result of an earlier run. {_RUN_AGAIN}'
+            )
+        output = _task_output.finished_output(self._transport, allocs, task)
         if output is None or (failure and not output.exit_code):
             raise failure or NotFoundError(
                 f'Job "{job_id}" has no finished task. If it is a service or was garbage collected, use logs().'

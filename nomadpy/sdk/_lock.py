@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import contextlib
 import contextvars
+import functools
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import timedelta
 
+from nomadpy.api_client.client import Answered
 from nomadpy.models.access.variable import Variable
 from nomadpy.runtime.errors import ConflictError, NomadError, NotFoundError
 from nomadpy.sdk._cancellation import CURRENT, Canceled, CancelScope, Deadline
@@ -39,11 +41,11 @@ class Lock:
         """Whether the lease is still valid."""
         return self._lease.remaining_s > 0
 
-    def _send(self, operation: str) -> bool:
+    def _send(self, operation: str, send: Callable[..., Answered]) -> bool:
         """Return whether this process was still the holder."""
         timeout_s = min(self._ttl.total_seconds() / 4, RESPONSE_S)
         try:
-            response = self._transport.send_once(
+            response = send(
                 "PUT", variable_path(self.path), self._body, {operation: ""}, timeout_s=timeout_s
             )
         except (ConflictError, NotFoundError):
@@ -58,15 +60,18 @@ class Lock:
                 lease = Deadline(self._ttl)
                 # Failures are retried until the lease ends.
                 with contextlib.suppress(NomadError):
-                    is_renewed = self._send("lock-renew") and self.held
+                    is_renewed = self._send("lock-renew", self._transport.send_once) and self.held
                     self._lease = lease if is_renewed else Deadline(timedelta(0))
 
     def _release(self) -> bool:
         """Return whether the lock was held until now."""
+        # After the lease, the servers release the lock themselves.
+        remaining = timedelta(seconds=self._lease.remaining_s)
+        send = functools.partial(self._transport.write, within=remaining)
         was_held, self._lease = self.held, Deadline(timedelta(0))
         try:
             # An empty context has no cancel scope, so a canceled operation still releases its lock.
-            return contextvars.Context().run(self._send, "lock-release") and was_held
+            return contextvars.Context().run(self._send, "lock-release", send) and was_held
         except NomadError as error:
             warn(f'Could not release the lock on "{self.path}", so it will expire instead: {error}')
             return was_held

@@ -140,10 +140,15 @@ class Transport:
             return response
 
     def retry(
-        self, attempt: Callable[[], Answered], *, is_write: bool = False, is_idempotent: bool = True
+        self,
+        attempt: Callable[[], Answered],
+        *,
+        is_write: bool = False,
+        is_idempotent: bool = True,
+        within: timedelta = timedelta.max,
     ) -> Answered:
         """Repeat a request while it fails temporarily. Once a write may have happened, every error is indefinite."""
-        deadline, in_doubt = Deadline(self._retry_for), False
+        deadline, in_doubt = Deadline(min(self._retry_for, within)), False
         while True:
             try:
                 return attempt()
@@ -171,13 +176,24 @@ class Transport:
         return decode(self.get(path, query), kind)
 
     def write(
-        self, method: str, path: str, body: object = None, query: Query | None = None
+        self,
+        method: str,
+        path: str,
+        body: object = None,
+        query: Query | None = None,
+        *,
+        timeout_s: float = RESPONSE_S,
+        within: timedelta = timedelta.max,
     ) -> Answered:
-        """Send a write to a route that honors `idempotency_token`."""
+        """Send a write to a route that honors `idempotency_token`. timeout_s limits each attempt, and `within` the retries."""
         query = {"idempotency_token": _entropy.uuid(), **(query or {})}
         # Servers recognize a retry only if its body is identical.
         frozen = None if body is None else msgspec.Raw(msgspec.json.encode(body))
-        return self.retry(lambda: self.send_once(method, path, frozen, query), is_write=True)
+        return self.retry(
+            lambda: self.send_once(method, path, frozen, query, timeout_s=timeout_s),
+            is_write=True,
+            within=within,
+        )
 
     def pages(self, kind: type[list[T]], path: str, **filters: str) -> Generator[T, None, None]:
         """Yield a list's items, fetching each page when it is needed."""

@@ -177,6 +177,41 @@ def test_retried_edits_and_locks_do_not_conflict_with_themselves(client, proxy):
     )
 
 
+def test_a_lock_release_is_retried(client, proxy):
+    with through(proxy, client).lock("released", ttl=timedelta(hours=1)):
+        proxy.lose_next_write_response()
+    with client.lock("released", timeout=NOW):
+        assert proxy.writes == 3
+
+
+@pytest.mark.parametrize("output", ["", "a\r\n\nno newline"], ids=["silent", "output"])
+def test_a_result_survives_garbage_collection_on_the_node(client, output):
+    run = client.run(shell(f"collected-{len(output)}", f"printf '{output}'", type="batch"))
+    client.wait(run)
+    (alloc,) = client.allocations(run.job_id)
+    client.request("GET", f"/v1/client/allocation/{alloc.id}/gc")
+    with pytest.raises(sdk.NotFoundError, match="garbage collected"):
+        client.request("GET", f"/v1/client/fs/ls/{alloc.id}")
+    assert client.result(run) == sdk.Output(0, output.encode(), b"")
+    for origin, expected in (("start", output[4:]), ("end", output[-4:])):
+        query = {"task": "t", "type": "stdout", "plain": True, "origin": origin, "offset": 4}
+        response = client._transport.get(f"/v1/client/fs/logs/{alloc.id}", query)
+        assert response.body.decode() == expected
+
+
+async def test_an_earlier_run_is_reported_with_a_warning_at_the_callers_line(client, proxy):
+    job = shell("migration", "date +%N", type="sysbatch")
+    proxy.lose_next_write_response()
+    first = client.result(through(proxy, client).run(job))
+    async with sdk.AsyncClient(settings=client.settings) as aio:
+        with pytest.warns(sdk.NomadWarning, match="earlier run") as caught:  # noqa: PT031
+            client.run(job)
+            await aio.run(job)
+            assert client.result(client.run(sdk.replace(job, priority=60))) == first
+    assert [warning.filename for warning in caught] == [__file__] * 3
+    assert client.result(client.run(sdk.replace(job, meta={"run": "2"}))) != first
+
+
 def test_errors_say_whether_a_write_may_have_happened(client, proxy):
     lossy = through(proxy, client, retry_for=timedelta(seconds=0.3))
     # The API returns 500 for this, as it does for a write that timed out.

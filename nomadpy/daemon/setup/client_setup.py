@@ -243,6 +243,7 @@ class ClientParts:
                 observers=observers,
                 vault_listeners=self._vault_listeners,
                 before_removal=self.task_logs.retain,
+                retained_logs=self.task_logs.read_retained,
                 on_reply=lambda reply: self.overlay.hear(exists=reply.cluster_network),
                 more_hooks=HookOrder(
                     allocs=(
