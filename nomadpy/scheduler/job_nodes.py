@@ -5,6 +5,9 @@ from __future__ import annotations
 import re
 from functools import lru_cache
 
+import msgspec
+
+from nomadpy.models.jobs.constraint import Constraint
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.nodes.node import ALL_POOL, DEFAULT_POOL, Node
 
@@ -21,6 +24,20 @@ def in_datacenters(datacenter: str, patterns: list[str] | None) -> bool:
     return any(
         pattern == datacenter or _glob(pattern).fullmatch(datacenter) for pattern in patterns
     )
+
+
+def with_location_constraints(job: Job) -> Job:
+    """Return the job with its pool and datacenters repeated as constraints, for choosing among all nodes."""
+    constraints = list(job.constraints or ())
+    if job.node_pool != ALL_POOL:
+        pool = job.node_pool or DEFAULT_POOL
+        constraints.append(Constraint(l_target="${node.pool}", operand="=", r_target=pool))
+    if job.datacenters:
+        names = "|".join(_glob(pattern).pattern for pattern in job.datacenters)
+        constraints.append(
+            Constraint(l_target="${node.datacenter}", operand="regexp", r_target=f"^({names})$")
+        )
+    return msgspec.structs.replace(job, constraints=constraints)
 
 
 @lru_cache(maxsize=512)

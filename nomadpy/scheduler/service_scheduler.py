@@ -18,14 +18,14 @@ from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.frameworks.framework import launched_by
 from nomadpy.models.jobs.job import Job, TaskGroup, find_group
 from nomadpy.models.nodes.host_volume import index_of
-from nomadpy.models.nodes.node import Node
+from nomadpy.models.nodes.node import ALL_POOL, Node
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.plan import AllocStop
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.build_decision import conclude
 from nomadpy.scheduler.decision import Decision
 from nomadpy.scheduler.distinct_updates import DistinctStays
-from nomadpy.scheduler.job_nodes import in_datacenters, in_pool
+from nomadpy.scheduler.job_nodes import in_datacenters, in_pool, with_location_constraints
 from nomadpy.scheduler.offers.job_share import FAIR_SHARE, Contention, allowance
 from nomadpy.scheduler.outcome import Outcome, spare_needless
 from nomadpy.scheduler.placement import volumes
@@ -177,6 +177,7 @@ class _GroupPass:
         # With per_alloc, also by index, because each allocation requests its own volume.
         self._placers: dict[_PlacerKey, GroupPlacer] = {}
         self._preemptors: dict[_PlacerKey, Preemptor] = {}
+        self._rejected: set[_PlacerKey] = set()
         self._claims: dict[str, volumes.GroupClaims] = {}
         self._present: dict[str, _Version] = {}
         self._quota = quota_room(
@@ -189,6 +190,11 @@ class _GroupPass:
         self._draft: tuple[_Version, Grant, Allocation] | None = None
         # The new allocations, in the order in which they were placed.
         self._placed: list[Allocation] = []
+        # An earlier version is placed in its own pool and datacenters.
+        earlier = (self._version_for(p).job for p in wanted.placements if p.downgrade or p.former)
+        self._spans_locations = any(
+            (old.node_pool, old.datacenters) != (job.node_pool, job.datacenters) for old in earlier
+        )
 
     def run(self) -> None:
         """Update in place, then replace, then fill empty slots."""
@@ -208,7 +214,10 @@ class _GroupPass:
 
     def _place_all(self) -> None:
         live = [alloc for alloc in self._allocs if not terminal(alloc)]
-        view = self._table.view(self._job)
+        scope = self._job
+        if self._spans_locations:
+            scope = msgspec.structs.replace(scope, node_pool=ALL_POOL, datacenters=None)
+        view = self._table.view(scope)
         cluster = Cluster(self._snapshot, self._table, view, live, self._quota)
         by_id = {alloc.id: alloc for alloc in live}
         for stop in self._desired.stops:
@@ -262,7 +271,7 @@ class _GroupPass:
         if placer is None:
             placer = self._placers[key] = GroupPlacer(
                 cluster,
-                version.job,
+                with_location_constraints(version.job) if self._spans_locations else version.job,
                 version.group,
                 self._config,
                 self._entropy,
@@ -340,10 +349,10 @@ class _GroupPass:
                 cluster.restore(previous)
             return
         succeeds = previous is not None and cluster.give_way(previous)
-        if name in self._outcome.failed and not (
+        if key in self._rejected and not (
             place.replaces or succeeds or has_own_volumes or self._allowed.get(name, 0) < 0
         ):
-            # The group was just rejected on every node, and nothing has been freed since.
+            # This version of the group was just rejected on every node, and nothing has been freed since.
             self._record_failure(name, placer)
             return
         if (
@@ -361,6 +370,7 @@ class _GroupPass:
             index=index_of(place.name) if has_own_volumes else None,
         ) or self._preempt(cluster, placer, version, key)
         if choice is None:
+            self._rejected.add(key)
             self._record_failure(name, placer)
             if place.replaces and previous is not None:
                 cluster.restore(previous)

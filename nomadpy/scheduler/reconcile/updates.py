@@ -2,9 +2,9 @@
 
 | Level | Changed in place | Everything else replaces |
 |---|---|---|
-| job | name, priority, depends_on, all_at_once, datacenters, node pool, constraints (the node must still satisfy them), update, periodic, parameterized, versions and times | meta, affinities, spreads, payload, consul/vault namespace |
-| group | count, constraints, depends_on, availability, update, migrate, reschedule, restart, scaling, shutdown_delay, disconnect settings, max_run_duration, on_interruption, services without Connect | networks, ephemeral disk, volumes, meta, affinities, spreads, Connect, consul, the set of tasks |
-| task | constraints, kill_timeout, restart, shutdown_delay, scaling, actions, log rotation, services without Connect | driver, config, user, env, resources, artifacts, templates, vault, identities, meta, kill_signal, lifecycle, volume mounts, log disabled, and any field not named here |
+| job | name, priority, depends_on, all_at_once, datacenters, node pool, constraints (the node must still satisfy them), affinities, spreads, update, periodic, parameterized, versions and times | meta, payload, consul/vault namespace |
+| group | count, constraints, affinities, spreads, depends_on, availability, update, migrate, reschedule, restart, scaling, shutdown_delay, disconnect settings, max_run_duration, on_interruption, services without Connect | networks, ephemeral disk, volumes, meta, Connect, consul, the set of tasks |
+| task | constraints, affinities, kill_timeout, restart, shutdown_delay, scaling, actions, log rotation, services without Connect | driver, config, user, env, resources, artifacts, templates, vault, identities, meta, kill_signal, lifecycle, volume mounts, log disabled, and any field not named here |
 
 Meta counts as the task sees it: job, group and task meta merged. A change of restart.render_templates replaces.
 So does a `strict` check that probes something new: in place, a mistake in it would take every instance out of service.
@@ -92,8 +92,6 @@ def _probe_view(check: ServiceCheck) -> ServiceCheck:
 
 def _job_view(job: Job) -> tuple[object, ...]:
     return (
-        job.affinities or None,
-        job.spreads or None,
         job.payload or None,
         job.consul_namespace,
         job.vault_namespace,
@@ -125,8 +123,8 @@ def _group_view(group: TaskGroup) -> TaskGroup:
         depends_on=None,
         availability=None,
         on_interruption=None,
-        affinities=group.affinities or None,
-        spreads=group.spreads or None,
+        affinities=None,
+        spreads=None,
         volumes=group.volumes or None,
         networks=group.networks or None,
     )
@@ -150,7 +148,7 @@ def _task_view(job: Job, group: TaskGroup, task: Task) -> Task:
         actions=None,
         config=task.config or None,
         env=task.env or None,
-        affinities=task.affinities or None,
+        affinities=None,
         artifacts=task.artifacts or None,
         templates=task.templates or None,
         volume_mounts=task.volume_mounts or None,

@@ -317,6 +317,8 @@ class Autoscaler(Duty):
             and deployment.job_create_index == job.create_index
         ):
             held = "a deployment is in progress"
+        elif job.type in ("system", "sysbatch"):
+            held = f'jobs of type "{job.type}" are not autoscaled'
         else:
             assert group.scaling is not None
             meta = {"nomad_policy_id": group.scaling.id}

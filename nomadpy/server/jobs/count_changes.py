@@ -105,8 +105,8 @@ def _group_to_scale(snapshot: Snapshot, job: Job, request: JobScale) -> TaskGrou
         raise InvalidRequestError("scaling action count can't be negative")
     if request.count is not None and request.error:
         raise InvalidRequestError("scaling action should not contain count if error is true")
-    if request.count is not None and job.type in new_evaluations.SYSTEM_TYPES:
-        raise InvalidRequestError(f'cannot scale jobs of type "{job.type}"')
+    if (request.count or 0) > 1 and job.type in new_evaluations.SYSTEM_TYPES:
+        raise InvalidRequestError(f'jobs of type "{job.type}" can only be scaled between 0 and 1')
     group = next((g for g in job.task_groups or [] if g.name == request.group), None)
     if group is None:
         raise InvalidRequestError(

@@ -24,6 +24,7 @@ from nomadpy.server.fencing.rules import is_withheld
 from nomadpy.server.identity.introductions import Introductions, check_home
 from nomadpy.server.identity.token_readiness import require_ready_node
 from nomadpy.server.nodes.endpoints import known_node, node_event
+from nomadpy.server.nodes.pools import check_implicit_pool
 from nomadpy.server.reads.query import Found
 from nomadpy.server.scheduling import new_evaluations
 from nomadpy.state.engine.snapshot import Snapshot
@@ -85,17 +86,13 @@ class NodeAgents:
         if known is not None and not hmac.compare_digest(known.secret_id, node.secret_id):
             raise PermissionDeniedError("node secret ID does not match")
         pool = node.node_pool or "default"
-        if snapshot.node_pool(pool) is None:
-            raise ConflictError(
-                f'node pool "{pool}" does not exist; create it first, or start the client in '
-                "another pool",
-                status=500,
-            )
         node = msgspec.structs.replace(node, node_pool=pool, status=node.status or "initializing")
         require_ready_node(snapshot, node, acl_enabled=core.settings.acl_enabled)
         if known is None:
             check_home(snapshot, node, request.cluster_id)
             self._introductions.check(snapshot, node, request.introduction)
+        if snapshot.node_pool(pool) is None:
+            check_implicit_pool(pool, core.settings)
         applied = await core.propose(commands.NodeRegister(node=node))
         await core.raft.wait_applied(applied.index, timeout_s=5)
         evaluations: list[Evaluation] = []

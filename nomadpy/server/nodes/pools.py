@@ -18,7 +18,7 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.models.nodes.node import Node, NodePool
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import node_pools
-from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.scheduler.node_pool_scaling.requests import Pool
 from nomadpy.server.endpoint_base import Services, done
 from nomadpy.server.health.reads import job_list
@@ -28,6 +28,7 @@ from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.response_cache import encode
 from nomadpy.server.reads.stubs import node_stub
 from nomadpy.server.reads.visibility import visible_pools, visible_to
+from nomadpy.server.settings import ServerSettings
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.snapshot import Snapshot
 
@@ -166,6 +167,20 @@ class Pools:
             commands.NodePoolDelete(names=[request.id]), request_id=request.options.request_id
         )
         return done()
+
+
+def check_implicit_pool(name: str, settings: ServerSettings) -> None:
+    """Raise ConflictError unless a node may create this pool by registering in it."""
+    if not _NAME.fullmatch(name):
+        advice = f"set client.node_pool to a name that matches {_NAME.pattern}"
+    elif settings.replicates_from:
+        advice = f'create it in the authoritative region, "{settings.replicates_from}"'
+    elif settings.introduction_enforcement == "strict":
+        # An introduction admits a node to one pool, which an operator chose.
+        advice = "create it first, or start the client in another pool"
+    else:
+        return
+    raise ConflictError(f'node pool "{name}" does not exist; {advice}', status=500)
 
 
 def pool_hash(pool: NodePool) -> str:

@@ -76,6 +76,8 @@ def for_node(
 ) -> list[Evaluation]:
     """Return a `node-update` evaluation for each job on the node, and each system job that could run on it.
 
+    Finished jobs are left out: an evaluation could run them again, and would postpone their garbage collection.
+
     new_capacity: the node became usable, so include system jobs that have no allocation there yet.
     """
     evaluations: list[Evaluation] = []
@@ -87,6 +89,8 @@ def for_node(
         job = snapshot.job(*key) or alloc.job
         if job is None or (alloc.desired_status != "run" and _is_terminal(alloc.client_status)):
             continue
+        if _is_terminal(alloc.client_status) and _is_finished(job):
+            continue
         seen.add(key)
         evaluations.append(
             for_job(job, "node-update", entropy=entropy, now_ns=now_ns, node_id=node.id)
@@ -94,13 +98,17 @@ def for_node(
     if new_capacity or node.status == "ready":
         for job in snapshot.system_jobs():
             key = (job.namespace, job.id)
-            if key in seen or job.stop or not is_schedulable(job):
+            if key in seen or _is_finished(job) or not is_schedulable(job):
                 continue
             if in_pool(job, node) and in_datacenters(node.datacenter, job.datacenters):
                 evaluations.append(
                     for_job(job, "node-update", entropy=entropy, now_ns=now_ns, node_id=node.id)
                 )
     return evaluations
+
+
+def _is_finished(job: Job) -> bool:
+    return job.stop or (job.type in ("batch", "sysbatch") and job.status == "dead")
 
 
 def _is_terminal(client_status: str) -> bool:

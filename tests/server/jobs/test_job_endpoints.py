@@ -287,7 +287,7 @@ async def test_a_scaling_that_is_not_allowed_changes_nothing(
         assert world.state.scaling_events("default", "web") == {}
 
 
-async def test_deploying_and_system_jobs_cannot_be_scaled() -> None:
+async def test_scaling_is_rejected_during_a_deployment_and_above_one_for_system_jobs() -> None:
     async with running() as world:
         await world.node()
         await world.register(job(Update=rolling()))
@@ -297,7 +297,7 @@ async def test_deploying_and_system_jobs_cannot_be_scaled() -> None:
         ):
             await scale(world, count=2)
         await world.register(job("everywhere", Type="system"))
-        with pytest.raises(InvalidRequestError, match='cannot scale jobs of type "system"'):
+        with pytest.raises(InvalidRequestError, match="only be scaled between 0 and 1"):
             await scale(world, job_id="everywhere", count=2)
 
 

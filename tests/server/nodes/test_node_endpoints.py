@@ -96,14 +96,40 @@ async def test_node_without_an_identity_is_rejected(missing: str) -> None:
             await world.call(nodes.REGISTER, calls.NodeRegister(node=bad))
 
 
-async def test_wrong_region_or_unknown_pool_error_has_instructions() -> None:
+async def test_wrong_region_or_invalid_pool_error_has_instructions() -> None:
     async with running() as world:
         node = await world.node()
         with pytest.raises(InvalidRequestError, match='node is in region "mars"'):
             await world.call(nodes.REGISTER, calls.NodeRegister(node=node.node, region="mars"))
-        bad = msgspec.structs.replace(node.node, id="f" * 36, node_pool="zz")
-        with pytest.raises(NomadError, match='node pool "zz" does not exist'):
+        bad = msgspec.structs.replace(node.node, id="f" * 36, node_pool="z z")
+        with pytest.raises(NomadError, match='node pool "z z" does not exist; set client'):
             await world.call(nodes.REGISTER, calls.NodeRegister(node=bad))
+
+
+async def test_the_first_node_of_a_pool_creates_it() -> None:
+    async with running() as world:
+        node = await world.node(node_pool="gpu")
+        assert (await world.get(node_pools.GET, "gpu"))["Name"] == "gpu"
+        assert node_of(world, node).status == "ready"
+
+
+async def test_strict_introduction_lets_no_node_create_a_pool() -> None:
+    async with running() as world:
+        admitted = (await world.node()).node
+    async with running(introduction_enforcement="strict") as world:
+        node = FakeNode(world, admitted)
+        with pytest.raises(PermissionDeniedError, match="no introduction token"):
+            await node.register(node_pool="gpu")
+        await world.leader.server.core.propose(commands.NodeRegister(node=admitted))
+        with pytest.raises(ConflictError, match="create it first"):
+            await node.register(node_pool="gpu")
+        assert world.state.node_pool("gpu") is None
+
+
+async def test_a_replicating_region_leaves_new_pools_to_the_authoritative_one() -> None:
+    async with running(replicates_from="east") as world:
+        with pytest.raises(ConflictError, match='authoritative region, "east"'):
+            await world.node(node_pool="gpu")
 
 
 async def test_a_new_node_with_tasks_of_another_cluster_waits_until_a_snapshot_is_restored() -> (
@@ -443,6 +469,6 @@ async def test_job_with_several_allocations_on_a_node_is_evaluated_once() -> Non
         new_node = new_evaluations.for_node(
             world.state, node_of(world, node), entropy=SeededEntropy("x"), now_ns=1
         )
-        assert sorted(e.job_id for e in new_node) == ["over", "web"]
+        assert sorted(e.job_id for e in new_node) == ["web"]
         assert all(e.node_id == node.id for e in new_node)
         assert all((e.status, e.type != "") == ("pending", True) for e in new_node)
