@@ -16,6 +16,8 @@ from collections.abc import Callable
 
 from nomadpy.agent.runner.alloc_runner import AllocRunner
 from nomadpy.agent.runner.context import RunnerContext
+from nomadpy.agent.runner.predecessors import PredecessorChains
+from nomadpy.agent.servers.peer_reads import PeerReads
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.agent.state.local_state import AllocRecord
 from nomadpy.agent.state.orphaned_tasks import end_strays
@@ -163,6 +165,8 @@ class AllocSync:
         self.runners: dict[str, AllocRunner] = {}
         self.outbox = Outbox(caller, proof, Backoff(context.entropy, first_s=1.0))
         self.restored = asyncio.Event()
+        reads = PeerReads(caller, lambda: (proof().node_id, proof().secret_id))
+        self.chains = PredecessorChains(self.runners, reads, context.entropy)
         self._context = context
         self._caller = caller
         self._proof = proof
@@ -410,6 +414,8 @@ class AllocSync:
 
     async def _ended(self, alloc: Allocation) -> list[str]:
         """Wait for stopping allocations that this one replaces or that hold its resources. Returns predecessors still running."""
+        successor = self.runners[alloc.id]
+        successor.handover.predecessors = await self.chains.wait(successor)
         follows = followed(alloc)
         alive: list[str] = []
         for runner in list(self.runners.values()):

@@ -2,7 +2,8 @@
 
 Failed allocations are collected last, because their logs are the most likely to be needed.
 
-An allocation is collected only after the servers acknowledge its terminal status, so only its files are lost.
+An allocation is collected only after the servers acknowledge its terminal status, so only its files are lost. A sticky or
+migrating disk is kept until its replacement has started, unless an operator collects that very allocation.
 """
 
 from __future__ import annotations
@@ -103,15 +104,22 @@ class GarbageCollector:
                 break
             for alloc_id in chosen:
                 tried.add(alloc_id)
-                log.info("allocation garbage collected", alloc_id=alloc_id)
-                await self._sync.remove(alloc_id)
+                await self._remove_unless_awaited(alloc_id)
         await self._remove_orphans()
         await self._sync.remove_orphaned_records()
 
     async def collect_all(self) -> None:
         """Remove every terminal allocation, at an operator's request."""
         for finished in self._collectable():
-            await self._sync.remove(finished.alloc_id)
+            await self._remove_unless_awaited(finished.alloc_id)
+
+    async def _remove_unless_awaited(self, alloc_id: str) -> None:
+        runner = self._sync.runners.get(alloc_id)
+        if runner and not await self._sync.chains.is_disk_awaited(
+            runner.alloc, self._clock.now_ns()
+        ):
+            log.info("allocation garbage collected", alloc_id=alloc_id)
+            await self._sync.remove(alloc_id)
 
     async def collect_one(self, alloc_id: str) -> bool:
         """Remove one terminal allocation. Returns False if it is still active."""

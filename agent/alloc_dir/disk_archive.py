@@ -149,6 +149,11 @@ class Unpacker:
         except OSError as cause:
             raise ArchiveError(f"cannot create the staging directory: {cause}") from cause
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether nothing has been extracted, not even a directory."""
+        return not self._entries
+
     def take(self, chunks: Iterable[bytes]) -> None:
         """Extract the next chunks. Raises ArchiveError, after which the extracted data must not be used."""
         try:
@@ -225,7 +230,9 @@ class Unpacker:
 
     def _begin_file(self, name: bytes, entry: Entry, dir_fd: int) -> None:
         if entry.size < 0 or self.bytes + entry.size > self._max_bytes:
-            raise ArchiveError(f"the disk has more than {self._max_bytes} bytes")
+            raise ArchiveError(
+                f"the disk has more than {self._max_bytes} bytes and does not fit on this node"
+            )
         self.bytes += entry.size
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
         self._file_chunks = (entry, os.open(name, flags, 0o600, dir_fd=dir_fd))

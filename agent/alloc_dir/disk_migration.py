@@ -1,42 +1,45 @@
 """Migrate an ephemeral disk: the old node streams it, and the new node fetches it before starting tasks.
 
-Best effort, as in Nomad: a failure is reported in task events, and the tasks start without the data. The data is
-available until the old node garbage collects the allocation.
+The old node keeps the data until the replacement has started, so an interrupted transfer is retried.
 """
 
 from __future__ import annotations
 
 import asyncio
+import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Protocol
 
-import msgspec
-
 from nomadpy.agent.alloc_dir.disk_archive import CHUNK_BYTES, ArchiveError, Unpacker, is_end, pack
 from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
+from nomadpy.agent.servers.peer_reads import PeerReads
 from nomadpy.agent.state.local_state import NodeIdentity
+from nomadpy.agent.task_env import group_of
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.calls import NodeIdentityRequest, NodeRead, Read
-from nomadpy.models.envelope import QueryOptions
+from nomadpy.models.allocations.terminal_status import terminal
+from nomadpy.models.calls import NodeRead
 from nomadpy.models.jobs.job import EphemeralDisk
 from nomadpy.rpc.caller import Caller, Stream
-from nomadpy.rpc.methods import allocs, client, nodes
+from nomadpy.rpc.methods import client
 from nomadpy.runtime import logs
-from nomadpy.runtime.errors import NomadError, PermissionDeniedError
+from nomadpy.runtime.errors import DeadlineError, DefiniteError, NomadError, NotFoundError
 
 log = logs.get(__name__)
 
 END_WAIT_S = 600.0
 IDLE_S = 60.0
 
-_POLL_S = 1.0
-_CALL_TIMEOUT_S = 15.0
-_MEGABYTE = 1024 * 1024
+_RETRY_S = 2.0
+_FREE_SPACE_SHARE = 0.95
 _BATCH_BYTES = 4 * CHUNK_BYTES
 _MAX_BATCH = 1000
-_FINISHED_STATUSES = ("complete", "failed")
-_UNREACHABLE_STATUSES = ("lost", "unknown")
+
+
+class DiskGoneError(DefiniteError):
+    """An allocation's disk no longer exists, or waiting would not make it available."""
+
+    code = "disk-gone"
 
 
 class BringsDisk(Protocol):
@@ -48,6 +51,12 @@ class BringsDisk(Protocol):
         """Fetch the disk of `alloc.previous_allocation`. Reports the outcome through `say` and never raises NomadError."""
         ...
 
+    async def fetch(
+        self, alloc: Allocation, source: Allocation, say: Callable[[str], None]
+    ) -> None:
+        """Copy a predecessor's disk, retrying temporary errors. Raises DiskGoneError, or another NomadError if the data remains."""
+        ...
+
 
 class DiskMigration:
     """Implements BringsDisk over the server connections."""
@@ -57,76 +66,82 @@ class DiskMigration:
     ) -> None:
         self._caller = caller
         self._directories = directories
-        self._node = node
+        self._reads = PeerReads(caller, lambda: (node().id, node().secret))
 
     async def bring(
-        self, alloc: Allocation, disk: EphemeralDisk, tasks: list[str], say: Callable[[str], None]
+        self,
+        alloc: Allocation,
+        disk: EphemeralDisk,  # noqa: ARG002
+        tasks: list[str],  # noqa: ARG002
+        say: Callable[[str], None],
     ) -> None:
         """See BringsDisk."""
         previous_id = alloc.previous_allocation
         try:
-            if await self._wait_for_previous(previous_id, say):
-                size = await self._fetch(alloc.id, previous_id, disk, tasks)
-                say(f"Migrated {size} bytes of ephemeral disk from allocation {previous_id}")
+            source = await self._reads.alloc(previous_id)
+            if source is None:
+                raise DiskGoneError("it was garbage collected")
+            if source.node_id != alloc.node_id:
+                await self.fetch(alloc, source, say)
         except NomadError as cause:
-            log.warning("failed to migrate ephemeral disk", alloc_id=alloc.id, error=cause.message)
             say(f"Failed to migrate ephemeral disk from allocation {previous_id}: {cause.message}")
 
-    async def _wait_for_previous(self, previous_id: str, notify: Callable[[str], None]) -> bool:
-        """Wait for the previous allocation to stop. Returns False if there is nothing to fetch from another node."""
-        reported = False
-        try:
-            async with asyncio.timeout(END_WAIT_S):
-                while True:
-                    previous = await self._fetch_alloc(previous_id)
-                    if previous.node_id == self._node().id:
-                        return False
-                    if previous.client_status in _FINISHED_STATUSES:
-                        return True
-                    if previous.client_status in _UNREACHABLE_STATUSES:
-                        raise ArchiveError("its node is not responding")
-                    if previous.desired_status == "run":
-                        return False
-                    if not reported:
-                        notify(f"Waiting for previous allocation {previous_id} to stop")
-                        reported = True
-                    await asyncio.sleep(_POLL_S)
-        except TimeoutError as cause:
-            raise ArchiveError(f"it did not stop within {END_WAIT_S:.0f} seconds") from cause
+    async def fetch(
+        self, alloc: Allocation, source: Allocation, say: Callable[[str], None]
+    ) -> None:
+        """See BringsDisk. Retries end END_WAIT_S after the first error."""
+        loop = asyncio.get_running_loop()
+        deadline_s: float | None = None
+        while True:
+            try:
+                if await self._reads.is_node_gone(source.node_id):
+                    raise DiskGoneError(f'node "{source.node_name}" is not responding')
+                if not terminal(source):
+                    raise DiskGoneError("it is still running")
+                size = await self._transfer(alloc.id, source)
+            except (DiskGoneError, ArchiveError):
+                raise
+            except NomadError as cause:
+                log.warning(
+                    "failed to migrate ephemeral disk", alloc_id=alloc.id, error=cause.message
+                )
+                if deadline_s is None:
+                    deadline_s = loop.time() + END_WAIT_S
+                    say(
+                        f"Retrying ephemeral disk migration from allocation {source.id}: {cause.message}"
+                    )
+                elif loop.time() >= deadline_s:
+                    raise
+                await asyncio.sleep(_RETRY_S)
+            else:
+                say(f"Migrated {size} bytes of ephemeral disk from allocation {source.id}")
+                return
 
-    async def _fetch_alloc(self, alloc_id: str) -> Allocation:
-        # A node's secret can read allocations in any namespace.
-        node = self._node()
-        try:
-            return await self._read(alloc_id, node.secret)
-        except PermissionDeniedError:
-            # Secrets stop working as tokens when a server is revoked, because it knows them.
-            request = NodeIdentityRequest(node_id=node.id, secret_id=node.secret)
-            identity = await self._caller.call(
-                nodes.SIGN_IDENTITY, request, timeout_s=_CALL_TIMEOUT_S
-            )
-            return await self._read(alloc_id, identity.jwt)
-
-    async def _read(self, alloc_id: str, token: str) -> Allocation:
-        request = Read(id=alloc_id, options=QueryOptions(allow_stale=True, token=token))
-        reply = await self._caller.call(allocs.GET, request, timeout_s=_CALL_TIMEOUT_S)
-        return msgspec.json.decode(reply.body, type=Allocation)
-
-    async def _fetch(
-        self, alloc_id: str, previous_id: str, disk: EphemeralDisk, tasks: list[str]
-    ) -> int:
+    async def _transfer(self, alloc_id: str, source: Allocation) -> int:
         root = Path(self._directories.root(alloc_id))
-        unpacker = await asyncio.to_thread(
-            Unpacker, root, tasks, most_bytes=disk.size_mb * _MEGABYTE
-        )
+        # The archive has the old version's tasks, which an update may have renamed.
+        tasks = [task.name for task in group_of(source).tasks or ()]
+        unpacker = await asyncio.to_thread(_unpacker, root, tasks)
         try:
-            request = NodeRead(alloc_id=previous_id)
-            async with self._caller.open(client.DISK, request) as stream:
+            async with self._caller.open(client.DISK, NodeRead(alloc_id=source.id)) as stream:
                 await _receive(stream, unpacker)
+            if unpacker.complete and unpacker.is_empty:
+                raise DiskGoneError("its directory was removed")
             await asyncio.to_thread(unpacker.commit)
+        except NotFoundError as cause:
+            raise DiskGoneError("it was garbage collected") from cause
         finally:
             await asyncio.to_thread(unpacker.discard)
         return unpacker.bytes
+
+
+def _unpacker(root: Path, tasks: list[str]) -> Unpacker:
+    """The limit is the free space, because a disk may exceed its `size`. Enforcing that is up to DiskLimitHook."""
+    try:
+        free_bytes = shutil.disk_usage(root.parent).free
+    except OSError as cause:
+        raise ArchiveError(f"cannot measure free disk space: {cause}") from cause
+    return Unpacker(root, tasks, most_bytes=int(free_bytes * _FREE_SPACE_SHARE))
 
 
 async def send_disk(stream: Stream, root: str, tasks: list[str]) -> None:
@@ -146,7 +161,7 @@ async def _receive(stream: Stream, unpacker: Unpacker) -> None:
             async with asyncio.timeout(IDLE_S):
                 chunk = await stream.receive()
         except TimeoutError as cause:
-            raise ArchiveError(f"no data received for {IDLE_S:.0f} seconds") from cause
+            raise DeadlineError(f"no data received for {IDLE_S:.0f} seconds") from cause
         if chunk is not None:
             batch.append(chunk)
             # Small files produce many chunks, so batch them into one thread call.

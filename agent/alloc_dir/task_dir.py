@@ -76,7 +76,7 @@ class TaskDirectories(Protocol):
     async def adopt(self, alloc_id: str, previous_id: str, tasks: list[str]) -> bool:
         """Move shared data and the tasks' `local` of an earlier allocation here (sticky ephemeral disk).
 
-        Returns whether the earlier allocation has a directory on this node. Raises DirectoryError."""
+        Returns whether the data is here now. Raises DirectoryError."""
         ...
 
     async def remove(self, alloc_id: str) -> None:
@@ -217,7 +217,7 @@ class HostDirectories:
         """See TaskDirectories."""
         old, new = Path(self.root(previous_id)), Path(self.root(alloc_id))
         await self._run_in_thread(_adopt, old, new, tasks, description="reusing the ephemeral disk")
-        return await asyncio.to_thread(old.is_dir)
+        return await asyncio.to_thread(_has_disk, new, tasks)
 
     async def remove(self, alloc_id: str) -> None:
         """See TaskDirectories."""
@@ -396,6 +396,12 @@ def _read_below(top: Path, relative: str) -> bytes | None:
         if not stat.S_ISREG(os.fstat(handle.fileno()).st_mode):
             return None
         return handle.read(1 << 20)
+
+
+def _has_disk(root: Path, tasks: list[str]) -> bool:
+    return (root / SHARED / "data").is_dir() or any(
+        (root / task / "local").is_dir() for task in tasks
+    )
 
 
 def _adopt(old: Path, new: Path, tasks: list[str]) -> None:

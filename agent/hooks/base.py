@@ -200,11 +200,24 @@ class HookedTask(Protocol):
         ...
 
 
+class Handover(msgspec.Struct, kw_only=True):
+    """An allocation's progress in taking over from its predecessors.
+
+    predecessors: newest first. in_progress: it is waiting for them or their disk, which does not count against healthy_deadline.
+    disk_loss: describes the data that it could not inherit.
+    """
+
+    predecessors: list[Allocation] = []
+    in_progress: bool = False
+    disk_loss: str = ""
+
+
 class HookedAlloc(Protocol):
     """A hook's view of its allocation. The value reflects in-place updates, and `updates` yields each one."""
 
     alloc: Allocation
     updates: ChangeNotifier
+    handover: Handover
     since_ns: int
     """The wall-clock time when the allocation arrived on this node."""
 

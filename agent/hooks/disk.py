@@ -1,18 +1,27 @@
-"""Reuse or migrate the previous allocation's ephemeral disk if the group requests it. Best effort."""
+"""Give an allocation its predecessor's ephemeral disk if the group requests it.
+
+The tasks start with an empty disk only if the data is gone, and the allocation's description then reports that. If the data exists but
+cannot be transferred, the allocation fails, and its replacement tries again.
+"""
 
 from __future__ import annotations
 
-from nomadpy.agent.alloc_dir.disk_migration import BringsDisk
-from nomadpy.agent.alloc_dir.task_dir import DirectoryError, TaskDirectories
-from nomadpy.agent.hooks.base import AllocHook, HookedAlloc, HookState, Prepared
-from nomadpy.agent.task_env import group_of
-from nomadpy.runtime import logs
+import itertools
 
-log = logs.get(__name__)
+from nomadpy.agent.alloc_dir.disk_migration import BringsDisk, DiskGoneError
+from nomadpy.agent.alloc_dir.task_dir import DirectoryError, TaskDirectories
+from nomadpy.agent.hooks.base import AllocHook, HookedAlloc, HookState, Prepared, SetupError
+from nomadpy.agent.task_env import group_of
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.handover import DISK_LOST, has_started, is_retired, keeps_disk
+from nomadpy.models.allocations.terminal_status import terminal
+from nomadpy.runtime.errors import NomadError
+
+_INHERITED = b"inherited"
 
 
 class DiskHook(AllocHook):
-    """The group's `ephemeral_disk` block."""
+    """The group's `ephemeral_disk` block. Its state is the outcome: _INHERITED, or a description of the loss."""
 
     name = "disk"
 
@@ -21,25 +30,82 @@ class DiskHook(AllocHook):
         self._directories = directories
         self._migration = migration
 
-    async def prepare(self, subject: HookedAlloc, state: HookState) -> Prepared:  # noqa: ARG002
+    async def prepare(self, subject: HookedAlloc, state: HookState) -> Prepared:
         """See Hook. If the agent dies partway, it starts over without losing data that was already transferred."""
         alloc = subject.alloc
-        group = group_of(alloc)
-        disk, previous_id = group.ephemeral_disk, alloc.previous_allocation
-        if subject.resumed or disk is None or not (disk.sticky or disk.migrate) or not previous_id:
-            return Prepared()
-        known = log.bind(alloc_id=alloc.id)
-        if previous_id in subject.still_running:
-            known.info(
-                "ephemeral disk is still in use by the previous allocation", previous=previous_id
-            )
-            return Prepared()
-        tasks = [task.name for task in group.tasks or []]
-        try:
-            adopted = await self._directories.adopt(alloc.id, previous_id, tasks)
-        except DirectoryError as cause:
-            known.warning("failed to reuse ephemeral disk", error=cause.message)
-            return Prepared()
-        if disk.migrate and not adopted:
-            await self._migration.bring(alloc, disk, tasks, subject.say)
+        if alloc.previous_allocation and keeps_disk(alloc) and not (subject.resumed or state.saved):
+            subject.handover.in_progress = True
+            subject.look_again()
+            try:
+                loss = await self._inherit(subject)
+            finally:
+                subject.handover.in_progress = False
+                subject.look_again()
+            if loss:
+                subject.say(loss)
+            await state.save(loss.encode() or _INHERITED)
+        if state.saved not in (b"", _INHERITED):
+            subject.handover.disk_loss = state.saved.decode()
         return Prepared()
+
+    async def _inherit(self, subject: HookedAlloc) -> str:
+        """Return a description of the data that is gone, or "". Raises SetupError."""
+        chain = subject.handover.predecessors
+        # Oldest first: a later one has the data only if it took it over and was then replaced before it started.
+        sources = list(itertools.takewhile(lambda previous: not is_retired(previous), chain))[::-1]
+        reasons: list[str] = []
+        has_data = False
+        for source in sources:
+            is_local = source.node_id == subject.alloc.node_id
+            # An interrupted move can leave the data spread over several local directories.
+            if has_data and not is_local:
+                continue
+            try:
+                await (self._adopt if is_local else self._fetch)(subject, source)
+                has_data = True
+            except DiskGoneError as cause:
+                reasons.append(cause.message)
+        if has_data or len(sources) < len(chain):
+            return ""
+        oldest = sources[0] if sources else subject.alloc
+        if sources and has_started(oldest):
+            return _describe_loss(oldest.id, reasons[0])
+        if oldest.previous_allocation:
+            return _describe_loss(oldest.previous_allocation, "it was garbage collected")
+        return ""
+
+    async def _adopt(self, subject: HookedAlloc, source: Allocation) -> None:
+        if not terminal(source):
+            raise DiskGoneError("it is still running")
+        tasks = [task.name for task in group_of(subject.alloc).tasks or []]
+        try:
+            adopted = await self._directories.adopt(subject.alloc.id, source.id, tasks)
+        except DirectoryError as cause:
+            raise SetupError(_describe_failure(source, cause), recoverable=True) from cause
+        if not adopted:
+            raise DiskGoneError("its directory was removed")
+
+    async def _fetch(self, subject: HookedAlloc, source: Allocation) -> None:
+        disk = group_of(subject.alloc).ephemeral_disk
+        if disk is None or not disk.migrate:
+            raise DiskGoneError(
+                f'it is on node "{source.node_name}", and ephemeral_disk.migrate is not set'
+            )
+        try:
+            await self._migration.fetch(subject.alloc, source, subject.say)
+        except DiskGoneError:
+            raise
+        except NomadError as cause:
+            raise SetupError(_describe_failure(source, cause)) from cause
+
+
+def _describe_loss(alloc_id: str, reason: str) -> str:
+    return f"{DISK_LOST}, without the data of allocation {alloc_id[:8]}: {reason}"
+
+
+def _describe_failure(source: Allocation, cause: NomadError) -> str:
+    return (
+        f"Failed to migrate ephemeral disk from allocation {source.id}: {cause.message}. "
+        f'The data is still on node "{source.node_name}". '
+        "To start without it, set sticky and migrate to false in the ephemeral_disk block"
+    )

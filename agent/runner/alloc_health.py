@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Protocol
 
+from nomadpy.agent.hooks.base import Handover
 from nomadpy.agent.runner import events, health
 from nomadpy.agent.runner.context import RunnerContext
 from nomadpy.agent.runner.task_runner import TaskRunner
@@ -31,6 +32,7 @@ class Watched(Protocol):
 
     alloc: Allocation
     tasks: dict[str, TaskRunner]
+    handover: Handover
 
     @property
     def group(self) -> TaskGroup:
@@ -88,7 +90,9 @@ class AllocHealth:
                 states,
                 clock.monotonic(),
                 check=check,
-                fetching=fetching or fetch_began(states)[0] > 0,
+                fetching=fetching
+                or self._runner.handover.in_progress
+                or fetch_began(states)[0] > 0,
                 exhausted=self._exhausted_check() if check and deployment_id else "",
             )
             if finding.healthy is not None:

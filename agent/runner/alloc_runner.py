@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 
 from nomadpy.agent import task_env
 from nomadpy.agent.fencing.lease import AllocLease, Renew
-from nomadpy.agent.hooks.base import HookedAlloc, HookState, SetupError
+from nomadpy.agent.hooks.base import Handover, HookedAlloc, HookState, SetupError
 from nomadpy.agent.hooks.executor import HookWalk
 from nomadpy.agent.runner import events, lifecycle
 from nomadpy.agent.runner import task_messages as messages
@@ -47,7 +47,7 @@ Report = Callable[[Allocation], None]
 """Receives an allocation with only its ID and client-owned fields set."""
 
 Predecessors = Callable[[Allocation], Awaitable[list[str]]]
-"""Waits for the local allocations that block an allocation to stop. Returns its predecessors that keep running."""
+"""Waits for the allocations that block an allocation to stop. Returns its local predecessors that keep running."""
 
 
 class UnknownTaskError(DefiniteError):
@@ -94,6 +94,7 @@ class AllocRunner:
         # Why the allocation was stopped as complete.
         self._completed = ""
         self.still_running: list[str] = []
+        self.handover = Handover()
         self.updates = ChangeNotifier()
         self._lease = AllocLease(context, self, renew_lease)
 
@@ -168,6 +169,8 @@ class AllocRunner:
             status, description = "failed", self._broken
         elif self._completed and status == "complete":
             description = self._completed
+        elif self.handover.disk_loss and status in ("pending", "running"):
+            description = self.handover.disk_loss
         network = self._hooks.prepared.network
         # None keeps what an earlier agent process reported until this one has checked.
         unknown = None if self.resumed and not self._hooks.is_decided else AllocNetworkStatus()
@@ -342,18 +345,27 @@ class AllocRunner:
                 child.cancel()
 
     async def _begin(self) -> None:
-        """Wait for local allocations that this one replaces or that hold its resources, then let the tasks start."""
+        """Wait for the allocations that this one replaces or that hold its resources, then let the tasks start."""
         for runner in self.tasks.values():
             await runner.restored.wait()
         self.restored.set()
         if not self.resumed:
-            self.still_running = await self._predecessors(self.alloc)
+            await self._wait_for_predecessors()
             await self._lease.wait()
         prepared = await self._prepare_hooks()
         self._may_begin = True
         self._changes.beat()
         if prepared:
             await self._hooks.run()
+
+    async def _wait_for_predecessors(self) -> None:
+        if self.alloc.previous_allocation:
+            self.handover.in_progress = True
+            self._changes.beat()
+        self.still_running = await self._predecessors(self.alloc)
+        if self.handover.in_progress:
+            self.handover.in_progress = False
+            self._changes.beat()
 
     async def _prepare_hooks(self) -> bool:
         """Run the allocation hooks. If they fail, running tasks continue, and new ones fail with the reason.

@@ -14,6 +14,7 @@ from nomadpy.models.allocations.allocation import (
     AllocDeploymentStatus,
     RescheduleTracker,
 )
+from nomadpy.models.allocations.handover import has_started
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.frameworks.framework import launched_by
 from nomadpy.models.jobs.job import Job, TaskGroup, find_group
@@ -535,6 +536,9 @@ def _new_in_group(placement: Placement) -> str:
 def _preferred_node(placement: Placement) -> str:
     """Return the previous allocation's node if the ephemeral disk is sticky."""
     previous, disk = placement.previous, placement.group.ephemeral_disk
-    if previous is None or disk is None or not disk.sticky or placement.rescheduled:
+    if previous is None or disk is None or not disk.sticky:
+        return ""
+    # After a failure, another node is the better choice, but only if the data can follow.
+    if placement.rescheduled and (disk.migrate or not has_started(previous)):
         return ""
     return previous.node_id

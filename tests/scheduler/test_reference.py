@@ -292,7 +292,9 @@ def check(world: World, job: Job, decision: Decision) -> None:
         group = by_name[alloc.task_group]
         if alloc.previous_allocation in replaced:
             slow.remove(alloc.previous_allocation)
-        slow.before = alloc.previous_allocation
+        # Only a predecessor that this plan stops hands over its ports and volumes.
+        is_stopped = any(stop.alloc_id == alloc.previous_allocation for stop in plan.stops)
+        slow.before = alloc.previous_allocation if is_stopped else ""
         check_choice(world, slow, group, alloc)
         slow.place(alloc)
     for name, number in decision.queued.items():

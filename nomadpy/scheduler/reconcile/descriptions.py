@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-NOT_NEEDED = "alloc not needed due to job update"
+from nomadpy.models.allocations import handover
+
+NOT_NEEDED = handover.NOT_NEEDED
 MIGRATING = "alloc is being migrated"
-UPDATING = "alloc is being updated due to job update"
+UPDATING = handover.UPDATING
 LOST = "alloc is lost since its node is down"
 RESCHEDULED = "alloc was rescheduled because it failed"
 UNKNOWN = "alloc is unknown since its node is disconnected"

@@ -42,6 +42,7 @@ from nomadpy.scheduler.reconcile.slots import (
     after_taken,
     by_name,
     places_to_fill,
+    with_predecessors,
     without_interrupted,
 )
 from nomadpy.scheduler.reconcile.updates import needs_replacement, same_version
@@ -190,7 +191,7 @@ class GroupReconciler:
 
         result = self._result
         result.in_place += in_place
-        result.placements += slots
+        result.placements += with_predecessors(slots, allocs)
         if missing_canaries and active:
             used = [*kept, *migrating]
             result.placements += self._further_canaries(

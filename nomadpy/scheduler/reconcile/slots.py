@@ -5,7 +5,8 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
-from nomadpy.models.allocations.terminal_status import server_terminal
+from nomadpy.models.allocations.handover import has_started, is_retired, keeps_disk
+from nomadpy.models.allocations.terminal_status import server_terminal, stopping
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.scheduler.reconcile.alloc_sets import AllocSets, replaced_while_unknown
 from nomadpy.scheduler.reconcile.descriptions import LOST, MIGRATING, NOT_NEEDED
@@ -91,6 +92,35 @@ def after_taken(
         else placement
         for placement in places
     ]
+
+
+def with_predecessors(places: list[Placement], allocs: list[Allocation]) -> list[Placement]:
+    """Link new slots to their last allocations, if those were stopped in an earlier pass and have something to hand over."""
+    if not places or not allocs:
+        return places
+    latest = {alloc.name: alloc for alloc in sorted(allocs, key=by_name) if not is_canary(alloc)}
+
+    def linked(place: Placement) -> Placement:
+        last = latest.get(place.name)
+        if place.previous is not None or last is None or not server_terminal(last):
+            return place
+        has_disk = keeps_disk(last) and not is_retired(last)
+        if not (has_disk or _may_still_run(last, by_id)):
+            return place
+        # Only the handover carries over, not the reschedule attempts.
+        return msgspec.structs.replace(
+            place, previous=msgspec.structs.replace(last, reschedule_tracker=None)
+        )
+
+    by_id = {alloc.id: alloc for alloc in allocs}
+    return [linked(place) for place in places]
+
+
+def _may_still_run(alloc: Allocation | None, by_id: dict[str, Allocation]) -> bool:
+    """Whether the allocation, or a predecessor that it was waiting for, is still stopping."""
+    while alloc is not None and not stopping(alloc):
+        alloc = None if has_started(alloc) else by_id.get(alloc.previous_allocation)
+    return alloc is not None
 
 
 def without_interrupted(

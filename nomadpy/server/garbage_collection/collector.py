@@ -26,6 +26,7 @@ from nomadpy.fsm.commands import (
 )
 from nomadpy.jobspec.dependencies import targets
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.handover import is_awaited
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.scheduling.deployment import Deployment
@@ -126,7 +127,12 @@ def collect(
             and (not job.stop or key in needed)
         )
         removable = [
-            a for a in eval_allocs if _has_finished(a) and not keep and _unneeded(snapshot, a)
+            a
+            for a in eval_allocs
+            if _has_finished(a)
+            and not keep
+            and _unneeded(snapshot, a)
+            and (key in deleted_jobs or not _is_handing_over(snapshot, a, now_ns))
         ]
         if len(removable) == len(eval_allocs):
             evals.append(evaluation.id)
@@ -218,6 +224,11 @@ def _has_finished(alloc: Allocation) -> bool:
         and alloc.client_status == "pending"
         and never_started
     )
+
+
+def _is_handing_over(snapshot: Snapshot, alloc: Allocation, now_ns: int) -> bool:
+    job = snapshot.job(alloc.namespace, alloc.job_id)
+    return job is not None and not job.stop and is_awaited(alloc, snapshot.alloc, now_ns)
 
 
 def _unneeded(snapshot: Snapshot, alloc: Allocation) -> bool:

@@ -17,6 +17,7 @@ from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.server.deployments.waits import waits_for
+from nomadpy.server.health import lost_disks
 from nomadpy.server.health.allocations import Cause, Inspector, end_of
 from nomadpy.server.health.groups import GroupHealth, Placement, assess_group
 from nomadpy.server.ingress.admission import middleware_warnings
@@ -121,6 +122,10 @@ def _assess_job(snapshot: Snapshot, job: Job, now_ns: int) -> Assessment:
         problem := _middleware_problem(snapshot, job) or _certificate_problem(snapshot, job)
     ):
         state, cause = states.DEGRADED, Cause(problem)
+    if state == states.HEALTHY and (loss := lost_disks.lost_disk(allocs, now_ns)):
+        state, cause = states.DEGRADED, loss
+        expiry_ns = loss.time_ns + lost_disks.REPORT_NS
+        inspector.recheck_ns = min(inspector.recheck_ns or expiry_ns, expiry_ns)
     changed_ns = max((alloc.modify_time for alloc in allocs), default=0)
     health = JobHealth(
         state=state,

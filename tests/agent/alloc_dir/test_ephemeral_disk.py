@@ -12,16 +12,15 @@ import msgspec
 import pytest
 
 from nomadpy.agent.agent import Agent
+from nomadpy.agent.alloc_dir import disk_migration
 from nomadpy.agent.alloc_dir.task_dir import HostDirectories
 from nomadpy.agent.drivers.raw_exec import RawExecDriver, RawExecPolicy
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.envelope import Answer
 from nomadpy.models.jobs.job import EphemeralDisk
-from nomadpy.rpc.method import AnyMethod, Method, StreamMethod
-from nomadpy.rpc.methods import allocs
+from nomadpy.rpc.method import AnyMethod, StreamMethod
 from nomadpy.rpc.streams import LocalStream, local_pair
 from nomadpy.runtime.clock import SystemClock
-from nomadpy.runtime.errors import NomadError, NotFoundError, UnreachableError
+from nomadpy.runtime.errors import NomadError, UnreachableError
 from nomadpy.simulator.real_agents.scripted_tasks import Script
 from tests.support.agent.agent_world import FakeServers, RunningAgent, World, allocation, task
 
@@ -43,23 +42,13 @@ class Registered:
 
 
 class Neighbors(FakeServers):
-    """Fake servers that know a second node's allocations and relay its streams. cut: disconnect after this many chunks."""
+    """Fake servers that know a second node's allocations and relay its streams. cut: disconnect once, after this many chunks."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.others: dict[str, Allocation] = {}
         self.node: Any = None
         self.neighbor: Registered | None = None
         self.cut = -1
-
-    async def call(
-        self, method: Method[Any, Any], request: Any, *, timeout_s: float | None = None
-    ) -> Any:
-        if method != allocs.GET:
-            return await super().call(method, request, timeout_s=timeout_s)
-        if request.id not in self.others:
-            raise NotFoundError("alloc not found")
-        return Answer(body=msgspec.json.encode(self.others[request.id]))
 
     def open(
         self, method: StreamMethod[Any], request: Any
@@ -77,6 +66,7 @@ class Neighbors(FakeServers):
         async def counting(chunk: bytes) -> None:
             nonlocal sent
             if sent == self.cut:
+                self.cut = -1
                 raise UnreachableError("connection reset")
             sent += 1
             await send(chunk)
@@ -225,12 +215,16 @@ class NodePair:
             expected = "running" if "sleep" in script else "complete"
             await self.old.servers.until(lambda: self.old.servers.status(self.first.id) == expected)
             self.servers.others[self.first.id] = msgspec.structs.replace(
-                self.first, client_status=self.old.servers.status(self.first.id)
+                self.first,
+                client_status=expected,
+                task_states=self.old.servers.reported[self.first.id].task_states,
             )
             async with RunningAgent(self.new.agent()):
                 yield agent
 
-    async def follow(self, script: str, disk: EphemeralDisk = MIGRATE) -> Allocation:
+    async def follow(
+        self, script: str, disk: EphemeralDisk = MIGRATE, status: str = "complete"
+    ) -> Allocation:
         second = shell(
             script, number=2, disk=disk, previous_allocation=self.first.id, node_id="new-node"
         )
@@ -239,7 +233,7 @@ class NodePair:
             lambda: self.servers.status(second.id) in ("complete", "failed"), within_s=60
         )
         reported = self.servers.reported[second.id]
-        assert reported.client_status == "complete", lines(reported)
+        assert reported.client_status == status, lines(reported)
         return reported
 
 
@@ -292,46 +286,75 @@ async def test_migration_waits_for_the_previous_allocation_to_stop(tmp_path: Pat
 
 
 @pytest.mark.real_time
+async def test_a_disk_that_exceeds_its_size_migrates_despite_a_connection_reset(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr(disk_migration, "_RETRY_S", 0.01)
+    nodes = NodePair(tmp_path)
+    async with nodes.running():
+        nodes.servers.cut = 3
+        reported = await nodes.follow(READ, EphemeralDisk(migrate=True, size_mb=0))
+    assert any("Retrying" in line and "connection reset" in line for line in lines(reported))
+
+
+@pytest.mark.real_time
 @pytest.mark.parametrize(
     ("failure", "message"),
     [
-        ("cut", "connection reset"),
-        ("unreachable", "no path to the node"),
-        ("lost", "its node is not responding"),
-        ("collected", "Unknown allocation"),
-        ("forgotten", "alloc not found"),
-        ("large", "more than 0 bytes"),
-        ("running", "is not terminal"),
+        ("lost", "is not responding"),
+        ("collected", "garbage collected"),
+        ("forgotten", "garbage collected"),
     ],
 )
-async def test_a_failed_migration_emits_an_event_and_the_task_starts(
-    tmp_path: Path, failure: str, message: str
-) -> None:
+async def test_the_task_starts_and_reports_the_loss_if_the_data_is_gone(tmp_path, failure, message):
     nodes = NodePair(tmp_path)
-    script = f"{WRITE} sleep 600" if failure == "running" else WRITE
-    async with nodes.running(script) as old:
-        first_id = nodes.first.id
-        known = nodes.servers.others[first_id]
-        if failure == "cut":
-            nodes.servers.cut = 3
-        elif failure == "unreachable":
-            nodes.servers.neighbor = None
-        elif failure == "lost":
-            nodes.servers.others[first_id] = msgspec.structs.replace(known, client_status="lost")
+    async with nodes.running() as old:
+        if failure == "lost":
+            nodes.servers.down_nodes.add("old-node")
         elif failure == "collected":
-            await old.sync.remove(first_id)
-        elif failure == "forgotten":
-            del nodes.servers.others[first_id]
-        elif failure == "running":
-            nodes.servers.others[first_id] = msgspec.structs.replace(
-                known, client_status="complete"
-            )
-        disk = EphemeralDisk(sticky=True, migrate=True) if failure == "large" else MIGRATE
-        reported = await nodes.follow(NOTHING, disk)
-        if failure == "running":
-            await old.sync.remove(first_id)
-    assert any("Failed to migrate" in line and message in line for line in lines(reported)), lines(
-        reported
-    )
-    root = Path(nodes.new.directories.root(reported.id))
-    assert not (root / ".migrating").exists()
+            await old.sync.remove(nodes.first.id)
+        else:
+            del nodes.servers.others[nodes.first.id]
+        reported = await nodes.follow(NOTHING)
+    assert any("empty ephemeral disk" in line and message in line for line in lines(reported))
+    assert not Path(nodes.new.directories.root(reported.id), ".migrating").exists()
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("message", ["no path to the node", "does not fit", "is not terminal"])
+async def test_the_task_does_not_start_without_data_that_still_exists(
+    tmp_path, monkeypatch, message
+):
+    monkeypatch.setattr(disk_migration, "_RETRY_S", 0.01)
+    monkeypatch.setattr(disk_migration, "END_WAIT_S", 0)
+    nodes = NodePair(tmp_path)
+    async with nodes.running(f"{WRITE} exec sleep 600" if "terminal" in message else WRITE) as old:
+        known = nodes.servers.others[nodes.first.id]
+        nodes.servers.others[known.id] = msgspec.structs.replace(known, client_status="complete")
+        if "no path" in message:
+            nodes.servers.neighbor = None
+        elif "fit" in message:
+            monkeypatch.setattr(disk_migration, "_FREE_SPACE_SHARE", 0)
+        reported = await nodes.follow("true", status="failed")
+        await old.sync.remove(known.id)
+    assert any(message in line and "To start without it" in line for line in lines(reported))
+    assert not Path(nodes.new.directories.root(reported.id), ".migrating").exists()
+
+
+@pytest.mark.real_time
+async def test_the_disk_survives_a_replacement_that_never_started(tmp_path):
+    world = node(tmp_path)
+    gate = tmp_path / "gate"
+    first = shell(f"trap '' INT; {WRITE} until test -e {gate}; do sleep 0.05; done")
+    second = shell("true", number=2, previous_allocation=first.id)
+    third = shell(READ, number=3, previous_allocation=second.id)
+    async with world.running():
+        world.servers.want(first)
+        await world.servers.until(Path(world.directories.root(first.id), "alloc/logs/other").exists)
+        for old, new in ((first, second), (second, third)):
+            world.servers.change(old.id, desired_status="stop")
+            world.servers.want(new)
+            await world.servers.until(lambda new=new: world.servers.status(new.id))
+        gate.touch()
+        await world.servers.until(lambda: world.servers.status(third.id) in ("complete", "failed"))
+    assert world.servers.status(third.id) == "complete"

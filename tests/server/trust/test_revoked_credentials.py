@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nomadpy.agent.alloc_dir.disk_migration import DiskMigration
-from nomadpy.agent.state.local_state import NodeIdentity
+from nomadpy.agent.servers.peer_reads import PeerReads
 from nomadpy.fsm.commands import CertificatesRevoke
 from nomadpy.models import calls
 from nomadpy.models.cluster.trust import Revocation
@@ -60,7 +59,7 @@ async def test_node_secrets_and_signatures_that_a_stolen_server_knows_are_reject
         alloc = node.wanted()[0]
         with pytest.raises(PermissionDeniedError):
             await world.read(allocs.GET, alloc.id, token=node.node.secret_id)
-        migration = DiskMigration(
-            world.leader.server, None, lambda: NodeIdentity(id=node.id, secret=node.node.secret_id)
-        )
-        assert (await migration._fetch_alloc(alloc.id)).id == alloc.id
+        reads = PeerReads(world.leader.server, lambda: (node.id, node.node.secret_id))
+        assert not await reads.is_node_gone(node.id)
+        assert await reads.alloc("0" * 8 + alloc.id[8:]) is None
+        assert (await reads.alloc(alloc.id)).id == alloc.id

@@ -64,6 +64,8 @@ class FakeServers:
         self.restored = 0
         self.desired: dict[str, Allocation] = {}
         self.reported: dict[str, Allocation] = {}
+        self.others: dict[str, Allocation] = {}  # Allocations on other nodes.
+        self.down_nodes: set[str] = set()
         self.reports: list[Allocation] = []
         self.batches: list[int] = []
         self.node: Node | None = None
@@ -170,6 +172,15 @@ class FakeServers:
                 return calls.IndexReply(index=self.index)
             case nodes.CLIENT_ALLOCS:
                 return await self._client_allocs(request)
+            case allocs.GET:
+                await asyncio.sleep(0.05)
+                alloc = self.others.get(request.id) or self.desired.get(request.id)
+                if alloc is None:
+                    raise NotFoundError("alloc not found")
+                return Answer(body=msgspec.json.encode(alloc))
+            case nodes.GET:
+                status = "down" if request.id in self.down_nodes else "ready"
+                return Answer(body=msgspec.json.encode(Node(id=request.id, status=status)))
             case allocs.GET_MANY:
                 matching = [self.desired[i] for i in request.ids if i in self.desired]
                 return calls.AllocsGetReply(allocs=matching)

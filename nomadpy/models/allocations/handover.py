@@ -1,0 +1,75 @@
+"""The rules for handing an instance over from one allocation to its replacement.
+
+A replacement starts after its predecessors have exited, and inherits their ephemeral disk. The predecessors are the chain of
+`previous_allocation` links, up to the first allocation that started a task, because that one completed its own handover.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.terminal_status import client_terminal, stopping, terminal
+from nomadpy.models.base import ZERO_TIME
+from nomadpy.models.jobs.job import find_group
+
+NOT_NEEDED = "alloc not needed due to job update"
+UPDATING = "alloc is being updated due to job update"
+DISK_LOST = "Started with an empty ephemeral disk"
+"""The start of the client description of an allocation that could not inherit its disk."""
+UNPLACED_RETENTION_NS = 24 * 3600 * 10**9
+"""How long a disk is kept for a replacement that has not been placed."""
+
+
+def has_started(alloc: Allocation) -> bool:
+    """Whether any of its tasks has run."""
+    states = (alloc.task_states or {}).values()
+    return alloc.client_status == "running" or any(s.started_at != ZERO_TIME for s in states)
+
+
+def keeps_disk(alloc: Allocation) -> bool:
+    """Whether its group has a sticky or migrating ephemeral disk."""
+    group = find_group(alloc.job, alloc.task_group)
+    disk = group.ephemeral_disk if group else None
+    return disk is not None and (disk.sticky or disk.migrate)
+
+
+def is_retired(alloc: Allocation) -> bool:
+    """Whether its instance was removed, by stopping or scaling down the job. Nothing inherits its disk then."""
+    return alloc.desired_description == NOT_NEEDED
+
+
+def must_wait(alloc: Allocation, previous: Allocation) -> bool:
+    """Whether an allocation must wait for a predecessor on another node.
+
+    A rolling update of stateless replicas does not wait: they run concurrently anyway, and waiting would only reduce capacity.
+    """
+    if not stopping(previous) or previous.client_status == "unknown":
+        return False
+    is_update = previous.desired_description == UPDATING
+    return not (is_update and _is_stateless_replica(alloc) and _is_stateless_replica(previous))
+
+
+def _is_stateless_replica(alloc: Allocation) -> bool:
+    group = find_group(alloc.job, alloc.task_group)
+    if alloc.job is None or group is None or alloc.job.type != "service":
+        return False
+    writes = any(not request.read_only for request in (group.volumes or {}).values())
+    return group.count > 1 and not writes and not keeps_disk(alloc)
+
+
+def is_awaited(alloc: Allocation, find: Callable[[str], Allocation | None], now_ns: int) -> bool:
+    """Whether garbage collection must keep a finished allocation, because a replacement still needs its disk or its link."""
+    last = alloc
+    while last.next_allocation:
+        successor = find(last.next_allocation)
+        if successor is None or has_started(successor):
+            return False
+        if not terminal(successor):
+            is_link = bool(alloc.previous_allocation) and not has_started(alloc)
+            return is_link or keeps_disk(successor)
+        last = successor
+    is_finished_batch = last.desired_status == "run" and last.client_status == "complete"
+    if not keeps_disk(last) or is_retired(last) or is_finished_batch:
+        return False
+    return not client_terminal(last) or now_ns < last.modify_time + UNPLACED_RETENTION_NS

@@ -1,0 +1,26 @@
+"""Report allocations that started without their predecessor's ephemeral disk. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.handover import DISK_LOST
+from nomadpy.models.allocations.terminal_status import terminal
+from nomadpy.server.health.allocations import Cause
+
+REPORT_NS = 3600 * 10**9
+"""How long the job is degraded. Nothing can bring the data back, so the report must expire."""
+
+
+def lost_disk(allocs: Iterable[Allocation], now_ns: int) -> Cause | None:
+    """Return a recent loss, if there is one. It expires REPORT_NS after its time."""
+    for alloc in allocs:
+        text = alloc.client_description
+        if (
+            text.startswith(DISK_LOST)
+            and not terminal(alloc)
+            and now_ns < alloc.create_time + REPORT_NS
+        ):
+            return Cause(text[0].lower() + text[1:], alloc.create_time, alloc.id)
+    return None
