@@ -21,6 +21,7 @@ from nomadpy.stacks.deployed import attached_volumes, volume_sources
 from nomadpy.stacks.history import History, abandon_after, add_release, digest, same_jobs
 from nomadpy.stacks.jobs import task_names
 from nomadpy.stacks.plan import StackPlan
+from nomadpy.stacks.prefetch import prefetch_images
 from nomadpy.stacks.record import (
     DEPLOYED,
     FAILED,
@@ -51,6 +52,7 @@ class Deployer:
     def submit(self, *, allow_data_loss: bool = False) -> Applied:
         """Verify the plan, create and seed its volumes, register its jobs, and record the release."""
         self.plan.verify(self._client.settings, allow_data_loss=allow_data_loss)
+        prefetch_images(self._client, self.plan)
         if self.plan.scope.reruns:
             rerun_exited(self._client, self.plan)
         rollback_to = self.plan.scope.rollback_to

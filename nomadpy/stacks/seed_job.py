@@ -19,22 +19,30 @@ _BLOCKED_POLLS = 15
 def fill_volume(client: Client, volume: HostVolumeStub | Row, image: str) -> None:
     """Copy the image's data into an empty volume, and wait for that to finish. Raises CliError."""
     volume = view(HostVolumeStub, volume)
-    job, query = _job(volume, image), {"namespace": volume.namespace}
-    path, operation = f"/v1/job/{job['ID']}", f'seeding volume "{volume.name}"'
+    operation = f'seeding volume "{volume.name}"'
     try:
-        client.put("/v1/jobs", {"Job": job}, query, doing=operation)
-        reader, index, blocked = SteadyReader(client, client.warn), 0, 0
-        while True:
-            waiting = {**query, "index": index or None, "wait": "2s"}
-            document, index = reader.get_indexed(f"{path}/health", waiting, doing=operation)
-            health = view(JobHealth, document)
-            if health.state == "succeeded":
-                return
-            blocked += health.state == "blocked"
-            if health.state in ("failed", "stopped") or blocked == _BLOCKED_POLLS:
-                raise CliError(f"Error {operation}: {health.reason or 'its job was stopped'}")
+        if problem := run_to_completion(client, _job(volume, image), operation):
+            raise CliError(f"Error {operation}: {problem}")
     finally:
         purge_job(client, volume)
+
+
+def run_to_completion(client: Client, job: Row, operation: str) -> str:
+    """Run a batch job, and return why it failed or cannot be placed, or "". Raises CliError."""
+    query = {"namespace": job["Namespace"]}
+    client.put("/v1/jobs", {"Job": job}, query, doing=operation)
+    reader, index, blocked = SteadyReader(client, client.warn), 0, 0
+    while True:
+        waiting = {**query, "index": index or None, "wait": "2s"}
+        document, index = reader.get_indexed(
+            f"/v1/job/{job['ID']}/health", waiting, doing=operation
+        )
+        health = view(JobHealth, document)
+        if health.state == "succeeded":
+            return ""
+        blocked += health.state == "blocked"
+        if health.state in ("failed", "stopped") or blocked == _BLOCKED_POLLS:
+            return health.reason or "its job was stopped"
 
 
 def purge_job(client: Client, volume: HostVolumeStub | Row) -> None:
@@ -50,36 +58,42 @@ def _job_id(volume: HostVolumeStub) -> str:
 
 
 def _job(volume: HostVolumeStub, image: str) -> Row:
-    # The driver copies the files before the task starts. The image has no program, so the task runs Docker's init.
+    """The driver copies the files before the task starts."""
+    job = image_job(_job_id(volume), volume.namespace, volume.node_id, image, "seed")
+    (group,) = job["TaskGroups"]
+    (task,) = group["Tasks"]
+    group["Volumes"] = {"data": {"Name": "data", "Type": "host", "Source": volume.name}}
+    task["VolumeMounts"] = [{"Volume": "data", "Destination": DATA_DIRECTORY}]
+    task["Config"]["seed_volumes"] = [DATA_DIRECTORY]
+    return job
+
+
+def image_job(job_id: str, namespace: str, node_id: str, image: str, name: str) -> Row:
+    """Return a job that starts a container of the image on one node. It runs Docker's init instead of the image's program."""
     config = {
         "image": image,
         "image_pull_timeout": "1h",
-        "seed_volumes": [DATA_DIRECTORY],
         "init": True,
         "entrypoint": ["/proc/1/exe", "--version"],
         "network_mode": "none",
     }
     task = {
-        "Name": "seed",
+        "Name": name,
         "Driver": "docker",
         "Config": config,
-        "VolumeMounts": [{"Volume": "data", "Destination": DATA_DIRECTORY}],
         "Resources": {"CPU": 10, "MemoryMB": 32},
     }
     group = {
-        "Name": "seed",
-        "Volumes": {"data": {"Name": "data", "Type": "host", "Source": volume.name}},
+        "Name": name,
         # A second attempt would mistake a partial copy for a finished one.
         "RestartPolicy": {"Attempts": 0, "Mode": "fail"},
         "ReschedulePolicy": {"Attempts": 0, "Unlimited": False},
         "Tasks": [task],
     }
     return {
-        "ID": _job_id(volume),
-        "Namespace": volume.namespace,
+        "ID": job_id,
+        "Namespace": namespace,
         "Type": "batch",
-        "Constraints": [
-            {"LTarget": "${node.unique.id}", "Operand": "=", "RTarget": volume.node_id}
-        ],
+        "Constraints": [{"LTarget": "${node.unique.id}", "Operand": "=", "RTarget": node_id}],
         "TaskGroups": [group],
     }

@@ -64,7 +64,7 @@ def test_a_drain_moves_the_worker(default):
 
 
 @pytest.mark.core
-def test_an_update_loses_no_write(default):
-    with default.step("Update", outage=True):
+def test_an_update_fails_no_request(default):
+    with default.step("Update"):
         default.change_code()
         default.nomadpy("up")

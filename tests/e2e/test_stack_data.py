@@ -107,6 +107,38 @@ def test_a_bad_file_fails_one_service_and_a_rollback_restores_the_others(app):
 
 
 @pytest.mark.long
+def test_a_service_with_a_volume_rolls_back_only_if_its_data_cannot_have_changed(app):
+    def deploy(status, **fields):
+        app.define({"a": service("data:/data", **fields)}, volumes={"data": None})
+        return " ".join(app.cli("up", status=status).split())
+
+    def command():
+        (group,) = app.site.api.get(f"/v1/job/{app.name}-a")["TaskGroups"]
+        return str(group["Tasks"][0]["Config"])
+
+    deploy(0)
+    app.sh("a", "echo kept > /data/row")
+    first = app.allocations("a")
+    assert "No service was changed" in deploy(1, image="127.0.0.1:1/missing:1")
+    assert app.allocations("a") == first
+    assert not app.site.api.get("/v1/jobs", prefix="fetch-image")
+
+    deploy(1, command=["/missing"], init=False)
+    wait(lambda: "/missing" not in command() and app.allocations("a"), "the rollback", seconds=60)
+    assert app.sh("a", "cat /data/row") == "kept"
+
+    overlap = {"update_config": {"order": "start-first"}}
+    deploy(0, deploy=overlap)
+    serving = app.allocations("a")
+    deploy(1, command=["sh", "-c", "exit 3"], deploy=overlap)
+    assert "exit 3" not in command()
+    assert set(serving) <= set(app.allocations("a"))
+
+    assert "nomadpy stack rollback" in deploy(1, command=["sh", "-c", "exit 3"])
+    assert "exit 3" in command()
+
+
+@pytest.mark.long
 def test_reseeding_keeps_the_old_volume_and_ro_deploys_local_changes(app):
     app.write("data/file", "one")
     os.chown(app.directory / "data/file", 999, 998)

@@ -75,6 +75,24 @@ def test_two_versions_never_write_to_the_same_data(mount, canaries):
 
 
 @pytest.mark.parametrize(
+    ("deploy", "canaries", "reverts"),
+    [
+        ("", 0, False),
+        ("replicas: 2", 1, True),
+        ("update_config: {order: start-first}", 1, True),
+        ("update_config: {order: start-first, failure_action: pause}", 1, False),
+        ("replicas: 2, update_config: {order: stop-first}", 0, True),
+        ("update_config: {order: stop-first}", 0, False),
+    ],
+)
+def test_a_service_that_can_share_its_volume_overlaps_and_rolls_back(deploy, canaries, reverts):
+    fields = f"x-nomadpy-expose: 'a.example:80', volumes: ['v:/v'], deploy: {{{deploy}}}"
+    result = service(fields, "\nvolumes: {v: }")
+    assert (result.group().update.canary, result.group().update.auto_revert) == (canaries, reverts)
+    assert ("order to start-first" in report(result)) == (not deploy)
+
+
+@pytest.mark.parametrize(
     ("fields", "borrow_mb", "expected"),
     [
         ("", 4096, (64, 4096, 4096, 1000)),

@@ -51,7 +51,7 @@ def add_deployment(
     if workload.type in ("service", "batch"):
         group.count = (deploy["replicas"] or service["scale"]).integer(1)
     if workload.type in ("service", "system"):
-        group.update = _update(deploy["update_config"])
+        group.update = update_of(deploy["update_config"])
     group.meta = deploy["labels"].mapping()
     deploy.accept(endpoint_mode="vip")
     _resources(service, group.containers[0], swarm=swarm)
@@ -90,7 +90,8 @@ def _always_restarts(service: Field) -> bool:
     return word in ("any", "always", "unless-stopped")
 
 
-def _update(config: Field) -> Update:
+def update_of(config: Field) -> Update:
+    """Convert an `update_config`, with Swarm's defaults."""
     parallel = config["parallelism"].integer(1) or _UNLIMITED_PARALLELISM
     early = config["order"].choice({"stop-first": False, "start-first": True}, False)
     action = config["failure_action"]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nomadpy.importers.compose.deploy import has_restart_setting
+from nomadpy.importers.compose.deploy import has_restart_setting, update_of
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.docker_needs import ALLOW_LISTS, ALLOWED_PATHS, needs_of
 from nomadpy.importers.model import (
@@ -92,14 +92,35 @@ def set_lifecycle(workloads: dict[str, Workload]) -> None:
         if workload.type != "service":
             continue
         group.shutdown_delay_s = DRAIN_S if serves else 0
-        if not deploy["update_config"]:
-            overlap = serves and not any(map(_has_exclusive_state, group.containers))
-            group.update = Update(
-                extra=int(overlap),
-                healthy_s=0 if checked else _STARTUP_S,
-                revert=serves and not any(map(_has_declared_state, group.containers)),
-                fail_fast=True,
+        group.update = _update_strategy(workload, serves=serves, checked=checked)
+
+
+def _update_strategy(workload: Workload, *, serves: bool, checked: bool) -> Update:
+    """Old and new instances share data only if the file shows that they can. Then a rollback is safe too."""
+    group, config = workload.groups[0], workload.origin["deploy"]["update_config"]
+    starts_first = config["order"].text() == "start-first"
+    can_share = starts_first or group.count > 1
+    has_state = any(map(_has_declared_state, group.containers))
+    healthy_s = 0 if checked else _STARTUP_S
+    if not config:
+        overlap = serves and (can_share or not any(map(_has_exclusive_state, group.containers)))
+        if has_state and not overlap and any(endpoint.routes for endpoint in group.endpoints):
+            workload.origin.differs(
+                "it has a volume, so requests wait while an update restarts it; if two instances "
+                "can share its files, set deploy.update_config.order to start-first"
             )
+        revert = serves and (can_share or not has_state)
+        return Update(extra=int(overlap), healthy_s=healthy_s, revert=revert, fail_fast=True)
+    if starts_first and any(m.kind == "member" for task in group.containers for m in task.mounts):
+        config["order"].differs(
+            "instances cannot share an anonymous volume, so the old one stops first; use a named volume"
+        )
+    update = group.update or update_of(config)
+    if config["failure_action"]:
+        return update
+    return update._replace(
+        healthy_s=update.healthy_s or healthy_s, revert=can_share, fail_fast=True
+    )
 
 
 def _set_recovery(workload: Workload, *, serves: bool, is_job: bool) -> None:

@@ -9,7 +9,9 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.jobspec.multiregion import given_back
+from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.jobs import same_spec
@@ -115,6 +117,29 @@ def _scaled_as(stable: Job, current: Job) -> Job:
             else group
             for group in stable.task_groups or []
         ],
+    )
+
+
+def is_safe_to_undo(snapshot: Snapshot, deployment: Deployment) -> bool:
+    """Whether a stack's update failed before any new process started, so that it cannot have migrated any data.
+
+    A file that chooses its own `failure_action` gets a progress deadline, and keeps its choice.
+    """
+    stable = last_stable(snapshot, deployment)
+    if (
+        stable is None
+        or STACK_KEY not in (stable.meta or {})
+        or stable.version != deployment.job_version - 1
+        or any(state.progress_deadline for state in (deployment.task_groups or {}).values())
+    ):
+        return False
+    allocs = snapshot.allocs_by_deployment(deployment.id)
+    # An allocation on a lost node may have started without reporting it.
+    return bool(allocs) and all(
+        alloc.client_status in ("pending", "failed")
+        and alloc.task_states
+        and all(task.started_at == ZERO_TIME for task in alloc.task_states.values())
+        for alloc in allocs
     )
 
 

@@ -38,7 +38,7 @@ from nomadpy.server.deployments.progress import (
     review,
     tally,
 )
-from nomadpy.server.deployments.rollback import rollback
+from nomadpy.server.deployments.rollback import is_safe_to_undo, rollback
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.scheduling import new_evaluations
@@ -236,7 +236,8 @@ class DeploymentWatcher(Duty):
                 self._seen[deployment_id] = tally(deployment)
 
     async def _fail(self, snapshot: Snapshot, deployment: Deployment, verdict: Review) -> None:
-        end = rollback(snapshot, deployment, verdict.fail, wanted=verdict.revert)
+        reverts = verdict.revert or is_safe_to_undo(snapshot, deployment)
+        end = rollback(snapshot, deployment, verdict.fail, wanted=reverts)
         await self._core.propose(
             DeploymentUpdate(
                 deployment_id=deployment.id,
