@@ -26,6 +26,7 @@ from nomadpy.sdk._waiting import job_path, wait
 from nomadpy.stacks.addresses import addresses_of
 from nomadpy.stacks.deployed import read_stack
 from nomadpy.stacks.jobs import stack_jobs
+from nomadpy.stacks.lock import DeployLock, StackBusyError
 from nomadpy.stacks.operations.status import StackNotFoundError, read_history
 from nomadpy.stacks.plan import StackPlan, plan_stack
 from nomadpy.stacks.release import Deployer
@@ -46,6 +47,8 @@ def connect(transport: Transport, progress: Listener | None = None) -> Iterator[
         client = Client(connection.settings, listener=listen)
     try:
         yield client
+    except StackBusyError as error:
+        raise errors.ConflictError(str(error)) from None
     except StackNotFoundError as error:
         raise errors.NotFoundError(str(error)) from None
     except CliError as error:
@@ -66,15 +69,20 @@ def deploy(
     progress: Listener | None,
 ) -> StackDeployment:
     """See Client.deploy_stack."""
-    with connect(transport, progress) as client:
-        rollout, name = _TimedRollout(client, transport, Deadline(timeout)), plan.state.name
+    deadline = Deadline(timeout)
+    with (
+        connect(transport, progress) as client,
+        DeployLock(client, timeout_s=deadline.remaining_s, sleep=current_scope().sleep) as lock,
+    ):
+        rollout, name = _TimedRollout(client, transport, deadline), plan.state.name
         if (namespace := plan.state.namespace) != (client.settings.namespace or "default"):
             raise errors.ValidationError(f'For this plan, use Client(namespace="{namespace}").')
+        lock.acquire(namespace, name)
         state = read_stack(client, namespace, name)
         if state.revision != plan.state.revision:
             raise errors.ConflictError(f'Stack "{name}" has changed since this plan. Plan again.')
         # Services may have written data outside their volumes in the meantime.
-        plan = plan_stack(client, state, plan.checked.stack, plan.scope)
+        plan = plan_stack(client, state, plan.checked.stack, plan.scope._replace(lock=lock))
         plan.verify(client.settings, allow_data_loss=allow_data_loss)
         current_scope().sleep(0)
         deployer = Deployer(client, plan)
@@ -92,6 +100,8 @@ def deploy(
                 for job in stack_jobs(client, name)
                 if job.health and job.health.reason
             ]
+        except StackBusyError:
+            raise
         except (CliError, errors.DefiniteError) as error:
             raise errors.IndefiniteError(
                 f'Stack "{name}" may be partly deployed: {error}'

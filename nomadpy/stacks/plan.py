@@ -15,6 +15,7 @@ from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.stack_storage import StackStorage, base_name
+from nomadpy.jobspec.data_mounts import DataMount, data_mounts
 from nomadpy.jobspec.diff_text import diff_lines
 from nomadpy.models.images import PREFIX
 from nomadpy.models.jobs.diff import JobDiff
@@ -31,6 +32,7 @@ from nomadpy.stacks.data_changes import (
     replaces_allocations,
 )
 from nomadpy.stacks.deployed import StackState, mounts_of, volume_sources
+from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.release_files import FileChange, changed_files
 from nomadpy.stacks.requests import readable
 
@@ -49,6 +51,7 @@ class Scope(NamedTuple):
     keep: Collection[str] = ()
     reruns: bool = False
     rollback_to: int = 0
+    lock: DeployLock | None = None
 
     def removed(self, state: StackState, stack: Stack) -> list[str]:
         """Return the IDs of the jobs to remove."""
@@ -113,6 +116,7 @@ class StackPlan:
         """Raise CliError if the plan must not be applied. settings: for the commands that the error suggests."""
         if not allow_data_loss:
             self.check_losses(settings, from_files=not self.scope.rollback_to)
+            self._check_single_writer()
         if self.scope.rollback_to:
             self.check_volumes_exist()
 
@@ -139,6 +143,37 @@ class StackPlan:
                 "or -f, and for an image whose VOLUME has moved."
             )
         raise CliError(each_line([*lines, "To proceed anyway, add -allow-data-loss."]))
+
+    def handovers(self) -> list[tuple[Job, str, DataMount]]:
+        """Return each obsolete job whose data another job starts to write to, with that job's ID and mount."""
+        stack, deployed = self.checked.stack, {job.id: job for job in self.state.specs}
+        obsolete = self.scope._replace(prune=True).removed(self.state, stack)
+
+        def writes(job: Job, mount: DataMount) -> bool:
+            return any(not own.read_only and own.overlaps(mount) for own in data_mounts(job))
+
+        return [
+            (deployed[old], job.id, mount)
+            for job in (stack.jobs if obsolete else ())
+            for mount in data_mounts(view(Job, job.job))
+            if not mount.read_only and not writes(deployed.get(job.id, Job()), mount)
+            if mount.kind == "volume" or not mount.source.endswith((".sock", "/localtime"))
+            for old in obsolete
+            if writes(deployed[old], mount)
+        ]
+
+    def _check_single_writer(self) -> None:
+        lines = [
+            f"  {new} would write to {mount.label}, which {old.id} still uses"
+            for old, new, mount in self.handovers()
+            if not (self.scope.prune or old.stop or old.status == "dead")
+        ]
+        if lines:
+            head = "No changes were made, because a service that is not in this release is still running:"
+            tail = (
+                "If you renamed it, add -prune to stop it first. To run both, add -allow-data-loss."
+            )
+            raise CliError(each_line([head, *lines, tail]))
 
     def check_volumes_exist(self) -> None:
         """Raise CliError if a job would be stopped in favor of a version whose volume has been deleted."""

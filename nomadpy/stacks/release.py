@@ -34,6 +34,7 @@ from nomadpy.stacks.record import (
 from nomadpy.stacks.release_files import delete_unused_variables
 from nomadpy.stacks.requests import Row, find, job_versions
 from nomadpy.stacks.seeding import Seeding
+from nomadpy.stacks.stopping import await_migrations, stop_in_order
 
 
 class Deployer:
@@ -53,6 +54,10 @@ class Deployer:
         """Verify the plan, create and seed its volumes, register its jobs, and record the release."""
         self.plan.verify(self._client.settings, allow_data_loss=allow_data_loss)
         prefetch_images(self._client, self.plan)
+        if lock := self.plan.scope.lock:
+            changed = {change.job for change in self.plan.changes if change.action != "unchanged"}
+            await_migrations(self._client, lock, self._state.specs, changed)
+            lock.confirm()
         if self.plan.scope.reruns:
             rerun_exited(self._client, self.plan)
         rollback_to = self.plan.scope.rollback_to
@@ -69,7 +74,10 @@ class Deployer:
 
         def before_register() -> None:
             seeding.fill()
+            if lock:
+                lock.confirm()
             self.save(begin)
+            self._stop_previous_writers()
 
         applied = write_stack(
             self._client, self.plan.checked, self._client.listener, before_register
@@ -103,6 +111,19 @@ class Deployer:
 
         self.save(record_result)
         return status
+
+    def _stop_previous_writers(self) -> None:
+        """A renamed database must have exited before it starts under its new name."""
+        writers = {
+            old.id: old
+            for old, _, _ in self.plan.handovers()
+            if old.stop or old.id in self._removed
+        }
+        if running := stop_in_order(self._client, list(writers.values())):
+            raise CliError(
+                f"{', '.join(running)} may still be writing to data that another service takes over. "
+                "Check that its node is reachable."
+            )
 
     def _replaced_jobs(self) -> list[Job]:
         """Return the jobs whose specification is no longer the one that this command registered."""

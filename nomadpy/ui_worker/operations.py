@@ -47,23 +47,29 @@ def _stack(client: Client, request: OperationRequest) -> Row:
 
 
 def _stack_rollback(client: Client, request: OperationRequest) -> Row:
+    from nomadpy.stacks.lock import DeployLock
     from nomadpy.stacks.operations.rollback import plan_rollback
     from nomadpy.stacks.release import Deployer
 
     # The release is required, so repeating the request cannot go further back.
     if not (release := request.query.get("release", "")).isdecimal() or len(release) > 18:
         raise CliError(f'The release must be a number, not "{release}"')
-    if (plan := plan_rollback(client, request.subject, int(release))) is None:
-        return {}
-    client.report(plan.describe())
-    if request.method == "GET":
-        plan.verify(client.settings, allow_data_loss=False)
-        client.report("This was a dry run, so no changes were made.")
-    else:
+    is_dry_run = request.method == "GET"
+    with DeployLock(client, timeout_s=0, origin="web UI") as lock:
+        plan = plan_rollback(
+            client, request.subject, int(release), lock=None if is_dry_run else lock
+        )
+        if plan is None:
+            return {}
+        client.report(plan.describe())
+        if is_dry_run:
+            plan.verify(client.settings, allow_data_loss=False)
+            client.report("This was a dry run, so no changes were made.")
+            return {}
         deployer = Deployer(client, plan)
         deployer.submit()
         deployer.finish(0, is_detached=True)
-        client.report(f'\nStack "{plan.state.name}" is rolling back to release {release}.')
+    client.report(f'\nStack "{plan.state.name}" is rolling back to release {release}.')
     return {}
 
 

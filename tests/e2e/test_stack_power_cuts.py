@@ -97,7 +97,7 @@ def test_an_up_that_another_one_overtakes_does_not_report_success(
 
     def register_late(client, job, report):
         if job.id == "race-b":
-            app.cli("up", V="theirs")
+            app.cli("up", "-ignore-lock", V="theirs")
         return register(client, job, report)
 
     monkeypatch.setattr(apply, "_register", register_late)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import json
 import os
@@ -13,7 +14,7 @@ from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.connection import settings_from
 from nomadpy.cli.core.flags import Flag, UsageError, text
 from nomadpy.cli.core.hints import proposed
-from nomadpy.cli.core.output import each_line, say, warn
+from nomadpy.cli.core.output import each_line, parse_duration, say, warn
 from nomadpy.cli.files.variable_flags import variables
 from nomadpy.cli.progress.follow import Follower
 from nomadpy.cli.progress.stacks import conclude
@@ -31,6 +32,7 @@ from nomadpy.stacks.building.networking import use_host_ports, uses_network
 from nomadpy.stacks.building.sources import Sources, report_findings
 from nomadpy.stacks.cluster import describe, has_network
 from nomadpy.stacks.deployed import read_stack
+from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.plan import Scope, plan_stack
 from nomadpy.stacks.release import Deployer
 from nomadpy.stacks.requests import Row
@@ -45,6 +47,14 @@ ALLOW_DATA_LOSS = Flag(
     "allow-data-loss",
     "Proceed even if the plan detaches or deletes data that you did not ask it to.",
 )
+LOCKING = (
+    text(
+        "lock-timeout",
+        "How long to wait for another deployment of the stack. Defaults to 1h.",
+        "duration",
+    ),
+    Flag("ignore-lock", "Do not wait for another deployment of the stack, or for its migrations."),
+)
 APPLYING = (
     Flag("detach", "Exit after registering the jobs instead of monitoring them."),
     Flag("prune", "Remove jobs in the stack that are no longer defined in the files."),
@@ -55,6 +65,7 @@ APPLYING = (
     ),
     ALLOW_DATA_LOSS,
     STRICT,
+    *LOCKING,
 )
 
 
@@ -87,13 +98,13 @@ def import_(call: Call) -> int:
     options = call.options
     if not options.on("apply") and (options.on("prune") or options.on("detach")):
         raise UsageError("-prune and -detach require -apply")
-    stack = converted(
-        call, call.operand(), call.operands[1:], options.text("name"), live=options.on("apply")
-    )
-    if options.text("out"):
-        _write(stack, options.text("out"))
-    if options.on("apply"):
-        return apply(call, stack)
+    with deploy_lock(call) if options.on("apply") else contextlib.nullcontext() as lock:
+        format_, *paths = call.operands
+        stack = converted(call, format_, paths, options.text("name"), live=bool(lock), lock=lock)
+        if options.text("out"):
+            _write(stack, options.text("out"))
+        if lock:
+            return apply(call, stack, lock)
     if not options.text("out"):
         say("\n".join(job.text for job in stack.jobs).rstrip("\n"))
         if (
@@ -115,7 +126,13 @@ def import_(call: Call) -> int:
 
 
 def converted(
-    call: Call, format_: str, paths: list[str], name: str, *, live: bool = False
+    call: Call,
+    format_: str,
+    paths: list[str],
+    name: str,
+    *,
+    live: bool = False,
+    lock: DeployLock | None = None,
 ) -> Stack:
     """Convert the files and print the report. live: keep the deployed stack's mounts. Raises CliError."""
     inputs = import_inputs(call, paths, name)
@@ -143,7 +160,7 @@ def converted(
         raise UsageError("-cluster-network applies only to the compose and kubernetes formats")
     inputs.joins_network = functools.cache(functools.partial(joins_network, call, live=live))
     if live and is_compose:
-        conversion = ComposeConversion(call.client, sources_of(call, paths, name), inputs)
+        conversion = ComposeConversion(call.client, sources_of(call, paths, name), inputs, lock)
         draft, report = conversion.draft()
         show_report(call, report)
         return conversion.finish(draft)
@@ -153,6 +170,16 @@ def converted(
         raise CliError(f"Error importing: {error.message}") from error
     show_report(call, report)
     return stack
+
+
+def deploy_lock(call: Call) -> DeployLock:
+    """Translate the flags in LOCKING. Raises UsageError."""
+    timeout_ns = parse_duration(call.options.text("lock-timeout", "1h"))
+    if timeout_ns is None or timeout_ns < 0:
+        raise UsageError("-lock-timeout must be a duration, such as 10m")
+    return DeployLock(
+        call.client, timeout_s=timeout_ns / 1e9, waits=not call.options.on("ignore-lock")
+    )
 
 
 def import_inputs(call: Call, paths: list[str], name: str) -> Inputs:
@@ -257,12 +284,14 @@ def _write(stack: Stack, directory: str) -> None:
     say(each_line(f"  nomadpy {line}" for line in lines))
 
 
-def apply(call: Call, stack: Stack) -> int:
+def apply(call: Call, stack: Stack, lock: DeployLock | None = None) -> int:
     """Apply a stack and monitor its jobs. Returns the exit code of `job run`."""
     namespaces, release = sorted({job.namespace for job in stack.jobs}), None
+    if lock:
+        lock.acquire(namespaces[0], stack.name)
     if len(namespaces) == 1:
         state = read_stack(call.client, namespaces[0], stack.name)
-        plan = plan_stack(call.client, state, stack, Scope(call.options.on("prune")))
+        plan = plan_stack(call.client, state, stack, Scope(call.options.on("prune"), lock=lock))
         plan.verify(call.client.settings, allow_data_loss=call.options.on("allow-data-loss"))
         for loss in plan.losses:
             say(one_line(f"{loss.job}: {loss}"))

@@ -6,7 +6,13 @@ import os
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.views import views
-from nomadpy.cli.commands.importing import APPLYING, CLUSTER_NETWORK, apply, converted
+from nomadpy.cli.commands.importing import (
+    APPLYING,
+    CLUSTER_NETWORK,
+    apply,
+    converted,
+    deploy_lock,
+)
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import UsageError, many
 from nomadpy.cli.core.output import age, say, section, short, table
@@ -47,7 +53,8 @@ def deploy(call: Call) -> int:
     paths = paths or [path for path in COMPOSE_FILES if os.path.exists(path)][:1]
     if not paths:
         raise UsageError("No compose.yaml in the current directory. Specify a file with -c.")
-    return apply(call, converted(call, "compose", paths, name, live=True))
+    with deploy_lock(call) as lock:
+        return apply(call, converted(call, "compose", paths, name, live=True, lock=lock), lock)
 
 
 @command("stack ls [options]", "List stacks with their jobs and health.", flags=(JSON,))

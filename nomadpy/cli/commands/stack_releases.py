@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.cli.commands.importing import ALLOW_DATA_LOSS
+from nomadpy.cli.commands.importing import ALLOW_DATA_LOSS, LOCKING, deploy_lock
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many
 from nomadpy.cli.core.output import age, say, section, table, warn
 from nomadpy.cli.progress.stacks import conclude, follow_stack, services_table
 from nomadpy.stacks.operations.rollback import plan_rollback
 from nomadpy.stacks.operations.status import list_releases, require_history
+from nomadpy.stacks.plan import StackPlan
 from nomadpy.stacks.release import Deployer
 
 
@@ -49,6 +50,7 @@ def history(call: Call) -> int:
             "skip", "Leave this service as it is, such as a migration. Can be repeated.", "service"
         ),
         ALLOW_DATA_LOSS,
+        *LOCKING,
         VERBOSE,
     ),
     operands=(1, 2),
@@ -60,11 +62,20 @@ def rollback(call: Call) -> int:
         if not call.operand(1).isdecimal():
             raise UsageError(f'The release must be a number, not "{call.operand(1)}"')
         number = int(call.operand(1))
-    plan = plan_rollback(
-        call.client, call.operand(), number, skip=options.many("skip"), prune=options.on("prune")
-    )
-    if plan is None:
-        return 0
+    with deploy_lock(call) as lock:
+        plan = plan_rollback(
+            call.client,
+            call.operand(),
+            number,
+            skip=options.many("skip"),
+            prune=options.on("prune"),
+            lock=None if options.on("dry-run") else lock,
+        )
+        return 0 if plan is None else _roll_back(call, plan)
+
+
+def _roll_back(call: Call, plan: StackPlan) -> int:
+    options = call.options
     say(plan.describe(verbose=options.on("verbose")))
     if options.on("dry-run"):
         plan.verify(call.client.settings, allow_data_loss=options.on("allow-data-loss"))

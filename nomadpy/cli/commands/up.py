@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
-from nomadpy.cli.commands.importing import APPLYING, single_namespace, sources_of, warn_about
+from nomadpy.cli.commands.importing import (
+    APPLYING,
+    LOCKING,
+    deploy_lock,
+    single_namespace,
+    sources_of,
+    warn_about,
+)
 from nomadpy.cli.core.command import VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.cli.core.hints import proposed
@@ -80,11 +87,12 @@ def up(call: Call) -> int:
         name = previews.preview_stack(sources, branch)
         previews.require_compose(paths)
         ttl_ns = parse_duration(options.text("ttl", "72h")) or 0
-        with previews.expiring(call.client, name, branch, ttl_ns):
-            return _deploy(call, plan_project(call.client, sources, name))
+        with previews.expiring(call.client, name, branch, ttl_ns), deploy_lock(call) as lock:
+            return _deploy(call, plan_project(call.client, sources, name, lock))
     if "ttl" in options.given:
         raise UsageError("-ttl requires -preview")
-    return _deploy(call, plan_project(call.client, sources))
+    with deploy_lock(call) as lock:
+        return _deploy(call, plan_project(call.client, sources, lock=lock))
 
 
 def _deploy(call: Call, plan: StackPlan) -> int:
@@ -116,6 +124,7 @@ def _deploy(call: Call, plan: StackPlan) -> int:
             "data of mounted directories are kept.",
         ),
         Flag("volumes", "An alias for -v."),
+        *LOCKING,
     ),
     examples=("nomadpy down",),
 )
@@ -128,19 +137,27 @@ def down(call: Call) -> int:
     if "preview" in call.options.given:
         single_namespace(call)
         name = previews.preview_stack(sources, call.options.text("preview"))
-        if previews.remove_preview(client, name, call.options.text("preview")):
+        with deploy_lock(call) as lock:
+            lock.acquire(client.settings.namespace, name)
+            was_running = previews.remove_preview(client, name, call.options.text("preview"))
+        if was_running:
             say(f'Preview "{name}" is down. The servers will now delete its volumes and variables.')
         else:
             say(f'Preview "{name}" is not running in this namespace.')
         return 0
     with_volumes = call.options.on("v") or call.options.on("volumes")
     name, namespaces, active = identify(client, sources, with_volumes=with_volumes)
-    jobs = [job for namespace in sorted(namespaces) for job in stack_jobs(client, name, namespace)]
-    if not jobs and not with_volumes:
-        say(f'Stack "{name}" is not running in this namespace.')
-        return 0
-    namespaces = {job.namespace for job in jobs} or {single_namespace(call) or "default"}
-    kept = take_down(client, name, jobs, active, volumes=with_volumes)
+    with deploy_lock(call) as lock:
+        if (first := min(namespaces) or client.settings.namespace) != "*":
+            lock.acquire(first, name)
+        jobs = [
+            job for namespace in sorted(namespaces) for job in stack_jobs(client, name, namespace)
+        ]
+        if not jobs and not with_volumes:
+            say(f'Stack "{name}" is not running in this namespace.')
+            return 0
+        namespaces = {job.namespace for job in jobs} or {single_namespace(call) or "default"}
+        kept = take_down(client, name, jobs, active, volumes=with_volumes)
     say(f'Stack "{name}" is down.')
     if kept:
         hint = proposed(call.client.settings, "volume delete", ["NAME"], namespace=min(namespaces))

@@ -98,9 +98,9 @@ class PreviewExpiry(Duty):
             if volume.name.startswith(prefix):
                 delete = calls.Write(id=volume.id, options=options)
                 yield partial(self._volumes.delete, self._caller, delete)
-        yield partial(
-            propose, VariableDelete(namespace=namespace, path=f"nomad/jobs/~stack-{name}")
-        )
+        for variable in snapshot.variables(namespace, record := f"nomad/jobs/~stack-{name}"):
+            if variable.path in (record, f"{record}/lock"):
+                yield partial(propose, VariableDelete(namespace=namespace, path=variable.path))
         yield partial(
             propose, VariableDelete(namespace=namespace, path=marker.path, cas=marker.modify_index)
         )

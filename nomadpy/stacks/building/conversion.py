@@ -28,6 +28,7 @@ from nomadpy.stacks.cluster import may_mount, node_architecture, supports_releas
 from nomadpy.stacks.data_changes import replaces_allocations
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.jobs import job_tasks, task_names
+from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.record import record_path
 from nomadpy.stacks.release_files import with_release_variables
 from nomadpy.stacks.selection import only
@@ -38,8 +39,10 @@ Provide = Callable[[ImageSource], str] | None
 class ComposeConversion:
     """Call `draft`, which changes nothing, then build the images, then call `finish`. Both raise CliError."""
 
-    def __init__(self, client: Client, sources: Sources, inputs: Inputs) -> None:
-        self.inputs = inputs
+    def __init__(
+        self, client: Client, sources: Sources, inputs: Inputs, lock: DeployLock | None = None
+    ) -> None:
+        self.inputs, self._lock = inputs, lock
         self._client, self._sources = client, sources
         self._namespace = inputs.namespace or "default"
         self._images = DataImages(self._client, self._namespace)
@@ -52,6 +55,8 @@ class ComposeConversion:
     @cached_property
     def state(self) -> StackState:
         """The deployed stack. Available after the first draft."""
+        if self._lock:
+            self._lock.acquire(self._namespace, slug(self._project))
         return read_stack(self._client, self._namespace, slug(self._project))
 
     def draft(self, provide: Provide = None) -> tuple[Stack, list[Finding]]:

@@ -18,7 +18,7 @@ from nomadpy.stacks.apply import remove
 from nomadpy.stacks.building.sources import Sources
 from nomadpy.stacks.cluster import supports_release_files
 from nomadpy.stacks.jobs import stack_jobs
-from nomadpy.stacks.rollout import stop_and_wait
+from nomadpy.stacks.stopping import stop_in_order
 
 _HOUR_NS = 3600 * 10**9
 _MAX_TTL_NS = 8760 * _HOUR_NS
@@ -80,7 +80,7 @@ def set_expiry(client: Client, stack: str, branch: str, expiry_ns: int) -> str:
 def remove_preview(client: Client, stack: str, branch: str) -> bool:
     """Remove a preview's jobs, and have the servers delete the rest. Returns whether it had any jobs."""
     jobs = stack_jobs(client, stack)
-    stop_and_wait(client, jobs)
+    stop_in_order(client, jobs)
     remove(client, jobs, client.listener)
     set_expiry(client, stack, branch, SystemClock.now_ns())
     return bool(jobs)

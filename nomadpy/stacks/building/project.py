@@ -26,6 +26,7 @@ from nomadpy.stacks.cluster import check_nodes, describe
 from nomadpy.stacks.deployed import read_stack
 from nomadpy.stacks.job_files import stack_job
 from nomadpy.stacks.jobs import job_tasks, stack_jobs
+from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.operations.removal import ActiveServices
 from nomadpy.stacks.plan import Scope, StackPlan, plan_stack
 from nomadpy.stacks.selection import only, selected_jobs
@@ -33,14 +34,19 @@ from nomadpy.stacks.selection import only, selected_jobs
 _Provide = Callable[[ImageSource], str]
 
 
-def plan_project(client: Client, sources: Sources, preview: str = "") -> StackPlan:
-    """Build and upload the images and files, and return the plan. No job or volume changes. Raises CliError."""
+def plan_project(
+    client: Client, sources: Sources, preview: str = "", lock: DeployLock | None = None
+) -> StackPlan:
+    """Build and upload the images and files, and return the plan. No job or volume changes. Raises CliError.
+
+    lock: acquired before the build, so that a slow build cannot overwrite a later deployment.
+    """
     if is_compose(sources.paths):
-        stack, defined = _build_compose(client, sources, preview)
+        stack, defined = _build_compose(client, sources, preview, lock)
     else:
-        stack, defined = _build_jobs(client, sources)
+        stack, defined = _build_jobs(client, sources, lock)
     state = read_stack(client, stack.jobs[0].namespace, stack.name)
-    return plan_stack(client, state, stack, Scope(sources.prune, defined, reruns=True))
+    return plan_stack(client, state, stack, Scope(sources.prune, defined, reruns=True, lock=lock))
 
 
 def identify(
@@ -61,7 +67,9 @@ def identify(
         raise CliError(f"{error.message}\nTo skip the files, use -name STACK.") from error
 
 
-def _build_compose(client: Client, sources: Sources, preview: str) -> tuple[Stack, set[str]]:
+def _build_compose(
+    client: Client, sources: Sources, preview: str, lock: DeployLock | None
+) -> tuple[Stack, set[str]]:
     """Return the jobs to deploy, and the IDs of all jobs that the files define."""
     if sources.variables and (sources.variables.flags or sources.variables.files):
         raise UsageError("-var and -var-file are for job files. Compose files use the environment.")
@@ -71,7 +79,7 @@ def _build_compose(client: Client, sources: Sources, preview: str) -> tuple[Stac
         inputs.environment = {**inputs.environment, "NOMADPY_PREVIEW": preview}
     inputs.compose_semantics, inputs.services = True, sources.services
     inputs.cluster = describe(client, inputs.namespace or "default", client.warn)
-    conversion, images = ComposeConversion(client, sources, inputs), _ImageSources()
+    conversion, images = ComposeConversion(client, sources, inputs, lock), _ImageSources()
     full_stack, report = conversion.draft(images.collect)
     draft = _selected(sources, full_stack)
     if not sources.prune and conversion.state.jobs.keys() - {job.id for job in full_stack.jobs}:
@@ -90,7 +98,9 @@ def _build_compose(client: Client, sources: Sources, preview: str) -> tuple[Stac
     }
 
 
-def _build_jobs(client: Client, sources: Sources) -> tuple[Stack, set[str]]:
+def _build_jobs(
+    client: Client, sources: Sources, lock: DeployLock | None
+) -> tuple[Stack, set[str]]:
     """Like `_build_compose`, for job files."""
     options = {
         "env-file": sources.env_files,
@@ -103,6 +113,8 @@ def _build_jobs(client: Client, sources: Sources) -> tuple[Stack, set[str]]:
         raise UsageError(f"-{present[0]} applies only to Compose files.")
     images = _ImageSources()
     full_stack = _job_stack(client, sources, images.collect)
+    if lock:
+        lock.acquire(full_stack.jobs[0].namespace, full_stack.name)
     provide = images.build(client, sources, _selected(sources, full_stack))
     return _selected(sources, _job_stack(client, sources, provide)), {
         job.id for job in full_stack.jobs

@@ -18,7 +18,9 @@ from nomadpy.stacks.deployed import StackState, attached_volumes, read_stack
 from nomadpy.stacks.record import Record, update_record
 from nomadpy.stacks.release import remember_generations
 from nomadpy.stacks.requests import delete_volume, host_volumes
-from nomadpy.stacks.rollout import stop_and_wait
+from nomadpy.stacks.stopping import stop_in_order
+
+_NO_VOLUME = "00000000-0000-0000-0000-000000000000"
 
 
 class ActiveServices(NamedTuple):
@@ -40,11 +42,13 @@ def take_down(
     namespaces = {job.namespace for job in jobs} or {client.settings.namespace or "default"}
     states = [read_stack(client, namespace, name) for namespace in sorted(namespaces)]
     for state in states:
+        if volumes:
+            _check_may_delete(client, _doomed_volumes(state, active))
         for job in state.jobs.values():
             for loss in discarded(client, state, job, None):
                 client.warn(one_line(f"{loss.job}: {loss}"))
     # A new instance must not start on a volume that an old one still writes to.
-    stop_and_wait(client, jobs)
+    stop_in_order(client, jobs)
     remove(client, jobs, client.listener)
     kept = []
     for state in states:
@@ -56,11 +60,22 @@ def take_down(
     return kept
 
 
-def delete_volumes(client: Client, state: StackState, active: ActiveServices | None) -> None:
-    """Delete every generation of a stack's named and anonymous volumes. Raises CliError if any is left.
+def _check_may_delete(client: Client, volumes: list[HostVolumeStub]) -> None:
+    """Check the token with a volume ID that cannot exist, so that a denial leaves the stack running."""
+    if not volumes:
+        return
+    try:
+        delete_volume(client, HostVolumeStub(id=_NO_VOLUME, namespace=volumes[0].namespace))
+    except ApiError as error:
+        if error.code == 403:
+            raise CliError(
+                f"No changes were made: deleting {', '.join(volume.name for volume in volumes)} requires the "
+                "host-volume-delete capability, which this token lacks. Omit -v to keep the data, or ask an "
+                "administrator to run this command."
+            ) from error
 
-    active: None to go by the record. As in Compose, bind mounts and inactive services keep their data.
-    """
+
+def _doomed_volumes(state: StackState, active: ActiveServices | None) -> list[HostVolumeStub]:
     record, mounts = state.record, state.deployed().mounts
     anonymous = record.anonymous | {
         anonymous_volume(state.name, task, path): task for task in mounts for path in mounts[task]
@@ -70,14 +85,22 @@ def delete_volumes(client: Client, state: StackState, active: ActiveServices | N
     else:
         doomed = active.volumes | {name for name, task in anonymous.items() if task in active.tasks}
     doomed -= {backing.source for backing in record.paths.values()}
+    listed = sorted(views(HostVolumeStub, state.volumes), key=lambda volume: volume.name)
+    return [volume for volume in listed if base_name(volume.name) in doomed]
+
+
+def delete_volumes(client: Client, state: StackState, active: ActiveServices | None) -> None:
+    """Delete every generation of a stack's named and anonymous volumes. Raises CliError if any is left.
+
+    active: None to go by the record. As in Compose, bind mounts and inactive services keep their data.
+    """
     errors = []
-    for volume in sorted(views(HostVolumeStub, state.volumes), key=lambda volume: volume.name):
-        if base_name(volume.name) in doomed:
-            try:
-                delete_volume(client, volume)
-                client.report(f'Deleted volume "{volume.name}"', "volume", volume.name)
-            except CliError as error:
-                errors.append(error)
+    for volume in _doomed_volumes(state, active):
+        try:
+            delete_volume(client, volume)
+            client.report(f'Deleted volume "{volume.name}"', "volume", volume.name)
+        except CliError as error:
+            errors.append(error)
     if errors:
         is_denied = any(isinstance(error, ApiError) and error.code == 403 for error in errors)
         how = "with a token that may delete volumes" if is_denied else "to retry"

@@ -15,6 +15,7 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.runtime.printable import each_line
 from nomadpy.stacks.deployed import StackState
 from nomadpy.stacks.history import History
+from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.operations.status import require_history
 from nomadpy.stacks.plan import Scope, StackPlan, plan_stack
 from nomadpy.stacks.record import Release
@@ -30,9 +31,13 @@ def plan_rollback(
     *,
     skip: Sequence[str] = (),
     prune: bool = False,
+    lock: DeployLock | None = None,
 ) -> StackPlan | None:
     """Return the plan, or None if the stack is already there. number: defaults to the previous good release."""
     state, known = require_history(client, name)
+    if lock:
+        lock.acquire(state.namespace, state.name)
+        state, known = require_history(client, name)
     if number is None:
         target, description = known.rollback_target(), "earlier good release"
     else:
@@ -58,7 +63,7 @@ def plan_rollback(
     if known.unfinished.rollback_to and target is known.rollback_target():
         client.report("Resuming an interrupted rollback.")
     client.report(f'Rolling back stack "{state.name}" to release {target.number}.')
-    scope = Scope(prune, state.jobs.keys() - set(added), rollback_to=target.number)
+    scope = Scope(prune, state.jobs.keys() - set(added), rollback_to=target.number, lock=lock)
     return plan_stack(client, state, Stack(state.name, jobs, [], []), scope)
 
 

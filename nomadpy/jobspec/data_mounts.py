@@ -1,0 +1,91 @@
+"""Find the stored data that a job mounts, and what another version of the job would leave behind."""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Iterator
+from typing import Any, Literal, NamedTuple
+
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.task import Task
+
+
+class DataMount(NamedTuple):
+    """A volume or host path in a task. subpath: the part of the volume that is mounted, or "" for all of it."""
+
+    task: str
+    target: str
+    kind: Literal["volume", "host"]
+    source: str
+    read_only: bool
+    subpath: str = ""
+
+    @property
+    def location(self) -> str:
+        """The source with its subpath."""
+        return f"{self.source}/{self.subpath}" if self.subpath else self.source
+
+    @property
+    def label(self) -> str:
+        """Its name in messages."""
+        return f'the {"volume" if self.kind == "volume" else "host path"} "{self.location}"'
+
+    def overlaps(self, other: DataMount) -> bool:
+        """Whether both reach the same files."""
+        outer, inner = sorted((f"{self.location}/", f"{other.location}/"))
+        return self.source == other.source and inner.startswith(outer)
+
+
+def data_mounts(job: Job) -> list[DataMount]:
+    """Return the volumes and host paths that a job's tasks mount."""
+    groups = job.task_groups or ()
+    return [
+        mount for group in groups for task in group.tasks or () for mount in _mounts(group, task)
+    ]
+
+
+def detached_mounts(old: Job, new: Job) -> list[DataMount]:
+    """Return the volumes and writable host paths that `old` mounts and `new` does not."""
+    kept = {
+        name for mount in data_mounts(new) for name in (mount.source, (mount.source, mount.subpath))
+    }
+    return [
+        mount
+        for mount in data_mounts(old)
+        if (mount.source if mount.read_only else (mount.source, mount.subpath)) not in kept
+        and (mount.kind == "volume" or not mount.read_only)
+    ]
+
+
+def detach_warnings(old: Job | None, new: Job) -> list[str]:
+    """Return a warning for each mount that replacing `old` detaches."""
+    return [
+        f'this version detaches {mount.label} from {mount.target} in task "{mount.task}"; its data is kept'
+        for mount in (detached_mounts(old, new) if old else ())
+    ]
+
+
+def _mounts(group: TaskGroup, task: Task) -> Iterator[DataMount]:
+    config = (task.config or {}) if task.driver in ("docker", "podman") else {}
+    for bind in _listed(config.get("volumes")):
+        source, target, options = [*str(bind).split(":"), "", ""][:3]
+        if source.startswith("/"):
+            read_only = "ro" in options.split(",")
+            yield DataMount(task.name, posixpath.normpath(target), "host", source, read_only)
+    subpaths = {
+        posixpath.normpath(str(block.get("target"))): str(block.get("path"))
+        for block in _listed(config.get("volume_subpath"))
+        if isinstance(block, dict)
+    }
+    for mount in task.volume_mounts or ():
+        if request := (group.volumes or {}).get(mount.volume or ""):
+            target = posixpath.normpath(mount.destination or "")
+            read_only = bool(mount.read_only or request.read_only)
+            yield DataMount(
+                task.name, target, "volume", request.source, read_only, subpaths.get(target, "")
+            )
+
+
+def _listed(value: Any) -> list[Any]:
+    """Servers store a driver's configuration whatever its types are."""
+    return value if isinstance(value, list) else [value] if value else []
