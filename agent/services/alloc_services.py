@@ -21,6 +21,7 @@ from nomadpy.agent.services.check_rules import CheckSpec, Outcome, Record, consu
 from nomadpy.agent.services.checks import Check, Checks
 from nomadpy.agent.services.image_checks import image_outcome, image_spec, uses_image_checks
 from nomadpy.agent.services.mirror import MirroredService, ServiceMirror
+from nomadpy.agent.services.port_gates import OPTIONAL_WAIT_S, gate_checks
 from nomadpy.agent.services.probes import RunScript
 from nomadpy.agent.services.registrations import (
     ServiceReports,
@@ -193,7 +194,8 @@ class AllocServices:
         for task in task_env.group_of(self._alloc).tasks or ():
             if task.name == owner and task.lifecycle is not None and not task.lifecycle.sidecar:
                 return []
-        return [check.name for check in service.checks or () if check.on_update != "ignore"]
+        checks = service.checks or [gate for gate, _ in gate_checks(service)]
+        return [check.name for check in checks if check.on_update != "ignore"]
 
     def _refresh(self) -> None:
         subject = self._subject
@@ -237,6 +239,11 @@ class AllocServices:
                 image_spec(subject.alloc, service, row, name)
                 for name in self._image_checked(subject.alloc, owner or service.task_name)
             ]
+            for gate, is_required in () if specs else gate_checks(service):
+                spec = spec_of(subject.alloc, owner, service, gate, environment, location)
+                specs.append(
+                    msgspec.structs.replace(spec, gate="required" if is_required else "optional")
+                )
             desired.update((spec.id, (spec, location, owner)) for spec in specs)
             rows[row.id] = (row, [spec.id for spec in specs])
             self._blocks[row.id] = (service, owner)
@@ -301,10 +308,18 @@ class AllocServices:
 
     def _first_record(self, spec: CheckSpec) -> Record:
         record = self._all.first(spec)
+        if spec.gate and self._was_serving(spec.task):
+            return msgspec.structs.replace(record, status="success")
         if not spec.from_image:
             return record
         outcome = self._image_outcome(spec)
         return msgspec.structs.replace(record, status=outcome.status, outcome=outcome)
+
+    def _was_serving(self, task: str) -> bool:
+        """A running task keeps its traffic until the first probe after an agent restart or an in-place update."""
+        is_resumed = self._subject is not None and self._subject.resumed and not self._has_restarted
+        is_old = self._clock.monotonic() - self._started_s(task) > OPTIONAL_WAIT_S
+        return self._has_target(task) and (is_resumed or is_old)
 
     def _place(self, task: HookedTask) -> Place:
         return place_of(task, self._host_ip())

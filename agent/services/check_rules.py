@@ -40,7 +40,7 @@ class CheckSpec(msgspec.Struct, frozen=True, kw_only=True):
     id: its ID in the API. alloc: the allocation name. task: the task to run scripts in and to restart, or "".
     address, port: the target. error: why it cannot run, or "". definition: the rest of the `check` block.
     inside: for a check with `expose`, the network namespace whose loopback address it connects to.
-    from_image: whether it only follows the image's HEALTHCHECK.
+    from_image: whether it only follows the image's HEALTHCHECK. gate: see port_gates.py.
     """
 
     id: str
@@ -54,6 +54,7 @@ class CheckSpec(msgspec.Struct, frozen=True, kw_only=True):
     inside: str = ""
     definition: ServiceCheck
     from_image: bool = False
+    gate: Literal["", "optional", "required"] = ""
 
     @property
     def interval_s(self) -> float:

@@ -25,6 +25,7 @@ from nomadpy.agent.services.check_rules import (
     is_healthy,
     must_restart,
 )
+from nomadpy.agent.services.port_gates import gate_outcome
 from nomadpy.agent.services.probes import Probes, RunScript, url_of
 from nomadpy.models.jobs.service import AllocCheckStatus
 from nomadpy.runtime import logs
@@ -253,6 +254,9 @@ class Checks:
         earlier_diagnosis = check.diagnosis
         try:
             outcome = await self._outcome(check)
+            if check.spec.gate:
+                uptime_s = started_s - check.started_s() if check.has_target() else 0
+                outcome = gate_outcome(check.spec, outcome, uptime_s)
             await self._diagnose(check, outcome)
         except Exception as bug:
             log.exception("unexpected error in health check", check=check.spec.definition.name)
@@ -273,6 +277,8 @@ class Checks:
         if check.diagnosis not in ("", earlier_diagnosis) and check.record.status == "failure":
             check.failure_lasts = True
             check.changed()
+        if check.spec.gate and check.has_passed:
+            return
         self._schedule(check, self._next_run_s(check))
         self._wake.set()
 

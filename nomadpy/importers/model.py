@@ -309,6 +309,8 @@ class Endpoint:
     tags: list[str] = field(default_factory=list)
     is_forward_auth: bool = False
     """Whether routes refer to it by its service name."""
+    gated_ports: list[int] = field(default_factory=list)
+    """The TCP ports that must accept connections before an instance gets this endpoint's traffic."""
 
     @property
     def is_routed(self) -> bool:

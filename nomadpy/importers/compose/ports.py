@@ -9,7 +9,7 @@ from typing import NamedTuple
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.model import Container, Endpoint, Group, Secret, Workload, slug
 from nomadpy.importers.source import Field
-from nomadpy.models.network.service_tags import CLIENT_ADDRESS_TAG
+from nomadpy.models.network.service_tags import CLIENT_ADDRESS_TAG, MAX_GATED_PORTS
 
 MAX_RANGE = 100
 USUAL_PORTS = {
@@ -67,6 +67,26 @@ def connect(project: Project, workloads: dict[str, Workload]) -> None:
                 if ports
                 else "the service declares no ports; add `expose` if other services connect to it"
             )
+
+
+def gate_ports(project: Project, workload: Workload) -> None:
+    """Without a health check, keep traffic from a new instance until its declared TCP ports accept connections."""
+    service, group = workload.origin, workload.groups[0]
+    # The option is set both for a health check and for one that the file disables.
+    if "batch" in workload.type or any("healthchecks" in task.options for task in group.containers):
+        return
+    declared = {endpoint.port for endpoint in group.endpoints if endpoint.is_routed}
+    for entry in (*service["ports"], *service["expose"]) if group.network == "bridge" else ():
+        mappings = _mappings(entry, routed=project.in_cluster_network)
+        # A large range is for ports that open on demand, as in passive FTP.
+        if len(mappings) <= MAX_GATED_PORTS:
+            declared |= {mapping.inside for mapping in mappings if not mapping.udp}
+    for endpoint in group.endpoints:
+        if not endpoint.label:
+            # A name covers every port. Its fallback keeps the others reachable while no instance is ready.
+            endpoint.gated_ports = sorted(declared)[:MAX_GATED_PORTS]
+        elif endpoint.port in declared and not endpoint.udp:
+            endpoint.gated_ports = [endpoint.port]
 
 
 def _preserve_client_addresses(service: Field, group: Group) -> None:

@@ -11,7 +11,7 @@ from nomadpy.importers.compose.deploy import add_deployment
 from nomadpy.importers.compose.images import image_of
 from nomadpy.importers.compose.merging import PLAIN_NAME
 from nomadpy.importers.compose.networks import join_network, stay_outside_network
-from nomadpy.importers.compose.ports import connect
+from nomadpy.importers.compose.ports import connect, gate_ports
 from nomadpy.importers.compose.private_values import hide_values
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.compose.routes import (
@@ -102,6 +102,8 @@ def read(inputs: Inputs) -> list[Workload]:
         join_network(project, workloads)
     else:
         stay_outside_network(project, workloads)
+    for workload in workloads.values() if inputs.compose_semantics else ():
+        gate_ports(project, workload)
     hide_values(project, workloads)
     _omit_unused(project)
     return list(workloads.values())

@@ -25,8 +25,9 @@ from nomadpy.importers.model import (
     slug,
 )
 from nomadpy.models.network.ingress import PARTIAL_SEGMENTS_TAG
+from nomadpy.models.network.middleware import REFUSE_ALL
 from nomadpy.models.network.policy import FALLBACK_TAG
-from nomadpy.models.network.service_tags import PRIVATE_PORTS_KEY
+from nomadpy.models.network.service_tags import AWAIT_PORT_TAG, PRIVATE_PORTS_KEY, REQUIRE_PORT_TAG
 from nomadpy.models.nodes.node import (
     CLUSTER_NAMES,
     FEATURES_ATTRIBUTE,
@@ -203,6 +204,7 @@ def _services(group: Group, workload: Workload, names: Names) -> Iterator[Block]
     for at, endpoint in enumerate(group.endpoints or ([Endpoint(name, "")] if checks else [])):
         address = {"port": endpoint.label, "address_mode": "alloc" * endpoint.label.isdigit()}
         tags = [FALLBACK_TAG, *endpoint.tags] if endpoint.fallback else endpoint.tags
+        tags = [*tags, *(f"{AWAIT_PORT_TAG}{port}" for port in endpoint.gated_ports)]
         service = Block("service", name=endpoint.service, **address, tags=tags)
         if endpoint.published or endpoint.web_names:
             service.add(
@@ -221,9 +223,10 @@ def _services(group: Group, workload: Workload, names: Names) -> Iterator[Block]
         # A service has one `ingress` block, so each route gets a service of its own.
         for index, route in enumerate(endpoint.routes, 1):
             route_name = slug(endpoint.service, f"route{index}", longest=63)
-            routed = Block("service", name=route_name, **address)
-            if route.matches_partial_segments:
-                routed.attributes["tags"] = [PARTIAL_SEGMENTS_TAG]
+            tags = [PARTIAL_SEGMENTS_TAG] * route.matches_partial_segments
+            if REFUSE_ALL not in route.middleware:
+                tags += [f"{REQUIRE_PORT_TAG}{port}" for port in endpoint.gated_ports]
+            routed = Block("service", name=route_name, **address, tags=tags)
             routed.blocks.append(_ingress(route))
             for number, (task, check) in enumerate(checks, 1):
                 routed.blocks.append(_check(check, task, number, restarts=False))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 
 CLIENT_ADDRESS_TAG = "nomadpy.client-address"
 """A published port passes the client's address to the instances on the same node."""
@@ -16,6 +17,12 @@ HOSTNAME_TAG = "nomadpy.hostname="
 """Followed by the instance's own label under that name."""
 SRV_TAG = "nomadpy.srv."
 """Followed by `_NAME._PROTOCOL=PORT`."""
+AWAIT_PORT_TAG = "nomadpy.await-port="
+"""Followed by a TCP port. A new instance gets no traffic until the port accepts connections, for up to a minute."""
+REQUIRE_PORT_TAG = "nomadpy.require-port="
+"""The same without a time limit, so that a deployment fails if the port stays closed."""
+MAX_GATED_PORTS = 10
+_GATE = re.compile(r"nomadpy\.(await|require)-port=([1-9][0-9]{0,4})")
 
 CLUSTER_ZONE = "cluster"
 """`cluster.nomad` mirrors `cluster.local` for search domains, whose misses must not be forwarded."""
@@ -28,6 +35,12 @@ PORT_ALIASES_KEY = "nomadpy_port_aliases"
 """Group metadata such as "tcp/80=8080 udp/53=5353", which redirects incoming connections."""
 MAX_PORT_ALIASES = 100
 _ALIAS = re.compile(r"(tcp|udp)/([0-9]{1,5})=([0-9]{1,5})")
+
+
+def gated_ports(tags: Iterable[str] | None) -> dict[int, bool]:
+    """Return the ports that a service waits for, and whether each is required."""
+    matches = list(filter(None, map(_GATE.fullmatch, tags or ())))
+    return {int(match[2]): match[1] == "require" for match in matches[:MAX_GATED_PORTS]}
 
 
 def parse_port_aliases(text: str) -> list[tuple[str, int, int]]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Literal, NamedTuple
 
 from nomadpy.models import gotime
@@ -11,6 +12,7 @@ from nomadpy.models.allocations.task_failure import failing_check, last_failure,
 from nomadpy.models.jobs.health import DEGRADED, DEPLOYING, FAILING, HEALTHY
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.network.service_tags import gated_ports
 from nomadpy.models.nodes.node import is_suspect
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.scheduler.reconcile.updates import same_version
@@ -22,6 +24,9 @@ STABLE_NS = 60_000_000_000
 """How long a task must run after a failure to count as recovered. Otherwise, a crash loop looks healthy between crashes."""
 CHECK_GRACE_NS = 30_000_000_000
 """How long checks may fail after a task starts, if no deployment sets a deadline."""
+WAITING_FOR_PORT = "waiting for port"
+_STOP_SIGNALS = (2, 9, 15)
+"""SIGINT, SIGKILL and SIGTERM."""
 _TIMED_OUT = "allocation exceeded max_run_duration"
 
 
@@ -118,9 +123,12 @@ class Inspector:
                 continue
             cause = Cause(f'task "{name}" {failure.text}', failure.time_ns, alloc.id, name)
             if state.state == "running":
-                if _was_stable(state, failure.time_ns) and self._passes_strict(alloc, group, name):
+                if _was_stable(state, failure.time_ns) and (
+                    _was_told_to_exit(state, failure.time_ns)
+                    or self._passes_strict(alloc, group, name)
+                ):
                     continue
-                if not self._has_recovered(alloc, gotime.to_ns(state.started_at)):
+                if not self._has_recovered(alloc, _first_start_ns(state, failure.time_ns)):
                     recovering = Condition("broken", running=True, cause=cause)
             elif state.failed or not _started_after(state, failure.time_ns):
                 return Condition("broken", cause=cause)
@@ -134,8 +142,9 @@ class Inspector:
         if previous is None or previous.client_status != "failed":
             return None
         running = alloc.client_status == "running"
+        began_ns = max(map(_first_start_ns, (alloc.task_states or {}).values()), default=0)
         if not same_version(previous.job, alloc.job) or (
-            running and self._has_recovered(alloc, started_ns(alloc))
+            running and self._has_recovered(alloc, began_ns)
         ):
             return None
         return Condition("broken", running=running, cause=end_of(previous))
@@ -154,27 +163,30 @@ class Inspector:
             improved = (
                 started_ns(alloc) > decided_ns
                 or (services and _check_types(group))
+                or any(gated_ports(row.tags) for row in services)
                 or any(map(last_image_result, (alloc.task_states or {}).values()))
             )
             if not (passing and improved):
                 cause = _unhealthy(alloc, group, decided_ns, cause)
                 return Condition("broken", running=True, cause=cause)
         if self._awaits_verdict(alloc):
-            return _awaiting_check(cause)
+            return _awaiting_check(_closed_ports(alloc, services) or cause)
         if passing:
             return _WORKING
         began_ns = started_ns(alloc)
         if cause is None or not (
             _healthy_after(alloc, began_ns) or self._has_passed(alloc, began_ns, CHECK_GRACE_NS)
         ):
-            return _awaiting_check(cause)
+            return _awaiting_check(_closed_ports(alloc, services) or cause)
         return Condition("broken", running=True, cause=cause)
 
     def _passes_strict(self, alloc: Allocation, group: TaskGroup, task: str) -> bool:
-        """Strict checks start over with their task, so passing them shows that it works again."""
+        """Strict checks and port gates start over with their task, so passing them shows that it works again."""
         rows = self._services.get(alloc.id)
         if not rows or any(row.status for row in rows):
             return False
+        if any(gated_ports(row.tags) for row in rows):
+            return True
         task_services = (member.services for member in group.tasks or () if member.name == task)
         return any(
             check.strict and check.task_name in ("", task)
@@ -228,6 +240,23 @@ def started_ns(alloc: Allocation) -> int:
     return max((gotime.to_ns(state.started_at) for state in states), default=0)
 
 
+def _first_start_ns(state: TaskState, after_ns: int = 0) -> int:
+    """Return when a task's recovery began. A later restart that was requested does not start it over."""
+    starts = (event.time for event in state.events or () if event.type == "Started")
+    return min((time for time in starts if time > after_ns), default=gotime.to_ns(state.started_at))
+
+
+def _closed_ports(alloc: Allocation, services: Iterable[ServiceRegistration]) -> Cause | None:
+    """Return the ports that a starting allocation may be waiting for."""
+    closed, opened = set[int](), set[int]()
+    for row in services:
+        (closed if row.status else opened).update(gated_ports(row.tags))
+    if not (ports := sorted(closed - opened)):
+        return None
+    text = f"{WAITING_FOR_PORT}{'s' * (len(ports) > 1)} {', '.join(map(str, ports))}"
+    return Cause(text, alloc.modify_time, alloc.id)
+
+
 def _started_after(state: TaskState, time_ns: int) -> bool:
     """Whether a pending task has run since its last failure, and is now being restarted for another reason."""
     return any(event.type == "Started" and event.time > time_ns for event in state.events or ())
@@ -238,6 +267,18 @@ def _was_stable(state: TaskState, failed_ns: int) -> bool:
     starts = (event.time for event in state.events or () if event.type == "Started")
     started_ns = max((time for time in starts if time <= failed_ns), default=failed_ns)
     return failed_ns - started_ns >= STABLE_NS
+
+
+def _was_told_to_exit(state: TaskState, failed_ns: int) -> bool:
+    """Whether a failure looks like the result of `docker restart` or `kill`, and not like a crash."""
+    exits = [
+        event
+        for event in state.events or ()
+        if event.type == "Terminated" and event.time == failed_ns
+    ]
+    if not exits or (exits[-1].details or {}).get("oom_killed") == "true":
+        return False
+    return exits[-1].signal in _STOP_SIGNALS or not (exits[-1].signal or exits[-1].exit_code)
 
 
 def _healthy_after(alloc: Allocation, time_ns: int) -> bool:
@@ -295,6 +336,9 @@ def _failing_image(alloc: Allocation, group: TaskGroup) -> Cause | None:
 def _failing_service(alloc: Allocation, group: TaskGroup, row: ServiceRegistration) -> Cause:
     types, events = _check_types(group), _events(alloc)
     task = events[0][0] if events else ""
+    if not types and (ports := gated_ports(row.tags)):
+        text = f"port {min(ports)} does not accept connections"
+        return Cause(text, alloc.modify_time, alloc.id, task)
     # Clients report each check only once, so with several checks the event may be about one that has recovered.
     for _, event in events if len(types) == 1 else ():
         if text := failing_check(event, with_result="script" not in types):

@@ -15,7 +15,7 @@ from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.scheduler.reconcile.alloc_sets import has_finished
 from nomadpy.scheduler.reconcile.updates import same_version
 from nomadpy.server.deployments.waits import no_room_text
-from nomadpy.server.health.allocations import Cause, Condition, Inspector, end_of
+from nomadpy.server.health.allocations import WAITING_FOR_PORT, Cause, Condition, Inspector, end_of
 
 _EVERY_NODE = ("system", "sysbatch")
 QUEUED = "waiting for a free slot in the queue"
@@ -99,6 +99,9 @@ def assess_group(
         return result(state, cause)
     if len(working) < desired:
         return result(states.DEPLOYING, _newest(starting))
+    if (cause := _newest(starting)) and cause.text.startswith(WAITING_FOR_PORT):
+        # A canary's deployment does not know what it is waiting for.
+        return result(states.DEPLOYING, cause)
     return result(states.HEALTHY)
 
 

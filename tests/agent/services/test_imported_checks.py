@@ -6,9 +6,12 @@ import json
 import pytest
 
 from nomadpy.agent.drivers.base import BuiltInHealth, ExecOutput
+from nomadpy.agent.services.check_rules import Outcome
+from nomadpy.agent.services.probes import Probes
 from nomadpy.models.allocations.health_events import is_out_of_retries
 from nomadpy.models.jobs.job import UpdateStrategy
 from nomadpy.models.jobs.service import Service, ServiceCheck
+from nomadpy.models.network.service_tags import gated_ports
 from nomadpy.simulator.real_agents.scripted_tasks import Script, ScriptedDriver
 from tests.support.agent.agent_world import SECOND, World, allocation, task
 from tests.support.import_samples import imported
@@ -73,14 +76,17 @@ class Driver(ScriptedDriver):
 class Release(World):
     """One allocation of a deployment, with a group service that has these checks."""
 
-    def __init__(self, checks, *, exit_code=1, image=None, health_check="checks"):
+    def __init__(self, checks, *, exit_code=1, image=None, health_check="checks", tags=None):
         super().__init__()
         self.driver = Driver()
         self.driver.exit_code, self.driver.image = exit_code, image
         update = UpdateStrategy(
             health_check=health_check, min_healthy_time=SECOND, healthy_deadline=300 * SECOND
         )
-        group = {"services": [Service(name="a", provider="nomad", checks=checks)], "update": update}
+        group = {
+            "services": [Service(name="a", provider="nomad", checks=checks, tags=tags)],
+            "update": update,
+        }
         self.alloc = allocation(task("a", attempts=10), group=group, deployment_id="d")
 
     @property
@@ -202,3 +208,58 @@ async def test_a_job_that_ignores_checks_gets_traffic_despite_its_image_check():
     async with release.running():
         assert (await release.traffic(5))[-1]
         assert release.verdict is True
+
+
+def gates(**fields):
+    text = json.dumps({"services": {"a": {"image": "redis", **fields}}})
+    group = imported("compose", text, options={"compose_semantics": True}).group()
+    return [gated_ports(service.tags) for service in group.services]
+
+
+def test_only_declared_tcp_ports_without_a_health_check_are_gated():
+    fields = {"ports": ["81:80", "53:53/udp"], "expose": [90], "x-nomadpy-expose": "a.test:80"}
+    assert gates(**fields) == [{80: False, 90: False}, {80: False}, {80: True}, {}]
+    assert not any(gates(**fields, healthcheck={"test": "c"}))
+    assert not any(gates(**fields, healthcheck={"disable": True}))
+    assert not any(gates(expose=["3000-3050"]))
+
+
+@pytest.fixture
+def listening(monkeypatch):
+    ports = set()
+
+    async def connect(self, spec):
+        return Outcome(status="success" if spec.port in ports else "failure", output="")
+
+    monkeypatch.setattr(Probes, "_connect", connect)
+    return ports
+
+
+@pytest.mark.parametrize("kind", ["await", "require"])
+async def test_traffic_and_the_deployment_wait_until_the_port_has_opened(listening, kind):
+    release = Release(None, tags=[f"nomadpy.{kind}-port=80"])
+    async with release.running():
+        assert not any(await release.traffic(30))
+        assert release.verdict is None
+        listening.add(80)
+        assert all((await release.traffic(6))[1:])
+        assert release.verdict is True
+    async with release.running():
+        assert all(await release.traffic(10))
+        listening.clear()
+        assert all(await release.traffic(10))
+
+
+@pytest.mark.parametrize(("kind", "verdict"), [("await", True), ("require", False)])
+async def test_only_a_required_port_that_stays_closed_fails_a_deployment(listening, kind, verdict):
+    release = Release(None, tags=[f"nomadpy.{kind}-port=80"])
+    async with release.running():
+        assert not any(await release.traffic(58))
+        assert any(await release.traffic(250)) is verdict
+        assert release.verdict is verdict
+
+
+async def test_an_images_health_check_replaces_the_port_gate(listening):
+    release = Release(None, image="healthy", tags=["nomadpy.require-port=80"])
+    async with release.running():
+        assert (await release.traffic(5))[-1]

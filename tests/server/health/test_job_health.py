@@ -315,3 +315,39 @@ async def test_scaling_down_to_the_connected_allocations_restores_health() -> No
         await node.obey()
         await asyncio.sleep(30)
         assert await health(world) == ("healthy", "")
+
+
+def restarted(world: World, *runs: tuple[int, dict, str]) -> dict[str, TaskState]:
+    """A task that has just started again. runs: each earlier run's seconds, exit and restart reason."""
+    at, events = now_ns(world) - sum(run[0] + 1 for run in runs) * SECOND, []
+    for seconds, result, reason in runs:
+        events.append(TaskEvent(type="Started", time=at))
+        at += seconds * SECOND
+        events.append(TaskEvent(type="Terminated", time=at, **result))
+        events.append(TaskEvent(type="Restarting", time=at, restart_reason=reason))
+        at += SECOND
+    events.append(TaskEvent(type="Started", time=at))
+    began = gotime.from_ns(at)
+    return {"task": TaskState(state="running", restarts=len(runs), started_at=began, events=events)}
+
+
+CRASH, TERM, POLICY = {"exit_code": 3}, {"exit_code": 143, "signal": 15}, "Restart within policy"
+
+
+@pytest.mark.parametrize(
+    ("runs", "state"),
+    [
+        ([(1, CRASH, POLICY), (100, TERM, "")], "healthy"),
+        ([(1, CRASH, POLICY), (5, TERM, "")], "failing"),
+        ([(100, TERM, POLICY)], "healthy"),
+        ([(5, TERM, POLICY)], "failing"),
+        ([(100, CRASH, POLICY)], "failing"),
+        ([(100, {"signal": 9, "details": {"oom_killed": "true"}}, POLICY)], "failing"),
+    ],
+)
+async def test_restarting_a_working_task_is_not_a_crash(runs, state) -> None:
+    async with running() as world:
+        node = await started(world, job())
+        await asyncio.sleep(200)
+        await node.report(*node.wanted(), tasks=restarted(world, *runs))
+        assert (await health(world))[0] == state
