@@ -25,6 +25,21 @@ class ProgressEvent(str):
 Listener = Callable[[ProgressEvent], object]
 
 
+class Meter:
+    """A listener that extends this class also gets updates that are too frequent to log."""
+
+    def advance(self, subject: str, text: str, fraction: float | None = None) -> None:
+        """Show what a long step is doing, and how much of it is done if that is known."""
+
+    def finish(self, subject: str, text: str) -> None:
+        """Show a step's result."""
+
+
+def meter_of(listener: object) -> Meter:
+    """Return the listener if it is a meter, or else one that shows nothing."""
+    return listener if isinstance(listener, Meter) else Meter()
+
+
 def log_event(event: ProgressEvent) -> None:
     """The default listener. Unless the program configures logging, only warnings appear."""
     import logging

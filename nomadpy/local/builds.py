@@ -2,24 +2,29 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
+import tempfile
+from collections import deque
 from collections.abc import Iterable
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.progress import Meter, meter_of
 from nomadpy.importers.target import ImageSource
-from nomadpy.local.images import push_image
+from nomadpy.local.images import push_image, valid_name
 from nomadpy.runtime.printable import each_line, one_line
 
 _INSPECT_TIMEOUT_S = 60
+_COLOR = re.compile(r"\x1b\[[0-9;]*m")
 
 
 class ImageBuilder:
     """The images of one deployment. Each is built and uploaded once."""
 
     def __init__(self, client: Client, namespace: str, *, attached: bool = False) -> None:
-        """attached: Docker inherits stdout and stderr. Otherwise, only a failed build's error has its output."""
+        """attached: Docker inherits stdout and stderr, unless the listener is a `Meter`. Otherwise, only a failed build's error has its output."""
         self._client, self._namespace, self._attached = client, namespace, attached
         self._provided: dict[tuple[object, ...], str] = {}
         self._built: dict[str, str] = {}
@@ -58,15 +63,24 @@ class ImageBuilder:
         if shutil.which("docker") is None:
             raise CliError(f"Cannot build {source.name}: the docker command is not on PATH.")
         self._client.report(one_line(f"Building {source.tag}"), "image", source.tag)
-        done = subprocess.run(
-            ["docker", "build", f"--tag={source.tag}", *source.build],
-            input=source.dockerfile.encode(),
-            stdout=None if self._attached else subprocess.PIPE,
-            stderr=None if self._attached else subprocess.STDOUT,
-            check=False,
-        )
-        if done.returncode:
-            tail = (done.stdout or b"").decode(errors="replace").splitlines()[-20:]
+        meter, tail = meter_of(self._client.listener), deque[str](maxlen=20)
+        is_attached = self._attached and not isinstance(self._client.listener, Meter)
+        meter.advance(valid_name(source.name), "building")
+        with tempfile.TemporaryFile() as dockerfile:
+            dockerfile.write(source.dockerfile.encode())
+            dockerfile.seek(0)
+            with subprocess.Popen(
+                ["docker", "build", f"--tag={source.tag}", *source.build],
+                stdin=dockerfile,
+                stdout=None if is_attached else subprocess.PIPE,
+                stderr=None if is_attached else subprocess.STDOUT,
+                errors="replace",
+            ) as build:
+                for output in build.stdout or ():
+                    if line := _COLOR.sub("", output).rstrip():
+                        tail.append(line)
+                        meter.advance(valid_name(source.name), f"building: {line.strip()}")
+        if build.returncode:
             head = f"The build of {source.name} failed, so no jobs were changed."
             raise CliError(each_line([head, *tail]))
 

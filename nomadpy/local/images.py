@@ -14,6 +14,7 @@ import msgspec
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.progress import meter_of
 from nomadpy.local.image_archive import ImageArchive, read_archive
 from nomadpy.models.images import (
     CHUNK_BYTES,
@@ -62,6 +63,7 @@ def push_image(client: Client, local_tag: str, name: str, *, namespace: str = ""
 
     name: characters that an image name cannot have are replaced. namespace: overrides the client's.
     """
+    meter_of(client.listener).advance(valid_name(name), "exporting the image")
     with tempfile.TemporaryDirectory(prefix="nomadpy-image-") as directory:
         path = Path(directory) / "image.tar"
         command = ["docker", "save", "-o", str(path), "--", _one_image(local_tag)]
@@ -100,6 +102,9 @@ class _Upload:
         self._manifest = ImageManifest(name=name, config=archive.config, layers=archive.layers)
         self._query = {"namespace": namespace} if namespace else {}
         self._sent: dict[str, int] = {}
+        self._meter = meter_of(client.listener)
+        self._remaining: dict[str, int] = {}
+        self._total_bytes = 0
 
     def run(self) -> PushedImage:
         failures = 0
@@ -116,20 +121,28 @@ class _Upload:
             if not status.missing and not status.busy:
                 break
         layers = {layer.digest for layer in self._archive.layers}
-        return PushedImage(
+        self._meter.advance(self._manifest.name, "replicating")
+        pushed = PushedImage(
             reference=status.reference,
             layers=len(layers),
             sent_layers=len(layers & self._sent.keys()),
             sent_bytes=sum(self._sent.values()),
             copies=self._wait_for_copies(status),
         )
+        self._meter.finish(self._manifest.name, pushed.summary)
+        return pushed
 
     def _step(self) -> PushStatus:
         body = msgspec.to_builtins(self._manifest)
         response = self._client.put("/v1/images", body, self._query, doing=_OPERATION)
         status = msgspec.convert(response, PushStatus)
         deadline_s = _CLOCK.monotonic() + RENEW_S
-        for blob in dict.fromkeys((self._archive.config, *self._archive.layers)):
+        blobs = dict.fromkeys((self._archive.config, *self._archive.layers))
+        self._remaining = {
+            blob.digest: blob.size for blob in blobs if blob.digest in status.missing
+        }
+        self._total_bytes = max(self._total_bytes, sum(self._remaining.values()), 1)
+        for blob in blobs:
             if blob.digest in status.missing:
                 self._send(status.reference.removeprefix(PREFIX), blob, deadline_s)
         return status
@@ -151,6 +164,10 @@ class _Upload:
             if data:
                 self._sent[blob.digest] = self._sent.get(blob.digest, 0) + len(data)
             offset = msgspec.json.decode(response.body, type=BlobProgress).offset
+            self._remaining[blob.digest] = blob.size - offset
+            done_bytes = self._total_bytes - sum(self._remaining.values())
+            text = f"{size(done_bytes)} of {size(self._total_bytes)}"
+            self._meter.advance(self._manifest.name, text, done_bytes / self._total_bytes)
             if offset >= blob.size:
                 return
             file.seek(offset)

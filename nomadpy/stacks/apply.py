@@ -27,6 +27,7 @@ from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.cluster import check_nodes
 from nomadpy.stacks.jobs import listed_jobs, stack_name
 from nomadpy.stacks.release_files import release_variables
+from nomadpy.stacks.reporting.job_warnings import combined_warnings
 from nomadpy.stacks.requests import Row, create_namespace, find, host_volumes, job_versions
 
 Report = Callable[[ProgressEvent], object]
@@ -53,9 +54,9 @@ class Applied(NamedTuple):
 
     def report_warnings(self, warn: Callable[[str], None]) -> None:
         """Report the servers' warnings, and the jobs that the files no longer define."""
-        for _, response in self.registered:
-            if text := view(JobRegisterResponse, response).warnings:
-                warn(text)
+        responses = ((job.id, view(JobRegisterResponse, row)) for job, row in self.registered)
+        for text in combined_warnings((job_id, row.warnings) for job_id, row in responses):
+            warn(text)
         for job_id in map(one_line, self.obsolete):
             warn(f'Job "{job_id}" is no longer defined in the files. Use -prune to remove it.')
 

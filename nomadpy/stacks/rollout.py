@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import contextlib
 from abc import ABC, abstractmethod
+from collections import defaultdict
 from collections.abc import Iterator
+from functools import partial
 
 import msgspec
 
@@ -16,13 +18,15 @@ from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import View, view, views
 from nomadpy.importers.jobs.stack import JobText
 from nomadpy.models.allocations.allocation import AllocationListStub, TaskState
+from nomadpy.models.jobs.health import DEPLOYING, FAILED, HEALTHY, JobHealth
 from nomadpy.models.jobs.job import Job, JobListStub
 from nomadpy.models.replies import JobRegisterResponse
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import EVAL_TERMINAL
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import each_line, one_line
-from nomadpy.stacks.requests import Row
+from nomadpy.stacks.reporting.verdict import RECOVERY_S, HealthWatch, Verdict
+from nomadpy.stacks.requests import Row, find
 from nomadpy.stacks.selection import waits_of
 
 STOP_TIMEOUT_S = 60
@@ -48,8 +52,12 @@ class Rollout(ABC):
         """See `watch_job`. A front end can override this to limit the wait."""
         return watch_job(self.client, kind, job, part)
 
+    def explain(self, job: JobText, health: JobHealth) -> None:
+        """Report why a job fails the rollout. A front end can add the task's output."""
+        self.client.report(_describe(job, health))
+
     def follow(self, registered: list[tuple[JobText, Row]]) -> int:
-        """Return 0, or the result of the first job that does not come up, because later ones may wait for it."""
+        """Return 0 if every job works. Stops at the first that does not come up, because later ones may wait for it."""
         conditions = (wait for job, _ in registered for wait in waits_of(view(Job, job.job)))
         awaited = {wait.job for wait in conditions if wait.condition == "complete"}
         for job, document in registered:
@@ -58,9 +66,11 @@ class Rollout(ABC):
             status = self.monitor(_deciding_evaluation(self, job, response), response)
             if status is None:
                 status = _started(self, job, response, to_end=job.id in awaited)
+                if status and (health := _health(self.client, job)):
+                    self.explain(job, health)
             if status:
                 return status
-        return 0
+        return _confirm(self, registered)
 
 
 def stop_and_wait(client: Client, jobs: list[JobListStub]) -> None:
@@ -89,6 +99,53 @@ def watch_job(
             f"/v1/job/{escaped(job.id)}/{part}", query, doing=f"listing {part}"
         )
         yield views(kind, rows)
+
+
+def _confirm(rollout: Rollout, registered: list[tuple[JobText, Row]]) -> int:
+    """Wait until all jobs are healthy together. A rollout says nothing about an unchanged job, or about later crashes."""
+    watched = [
+        (job, HealthWatch(response.eval_create_index))
+        for job, document in registered
+        # A periodic job has no evaluation, and its health is that of an earlier version's run.
+        if (response := view(JobRegisterResponse, document)).eval_id
+    ]
+    client, clock, announced = rollout.client, SystemClock(), set[str]()
+    began_s = clock.monotonic()
+    for _ in rollout.watch(Evaluation, watched[0][0], "evaluations") if watched else ():
+        verdicts: dict[Verdict, list[tuple[JobText, JobHealth]]] = defaultdict(list)
+        for job, watch in watched:
+            allocs = next(watch_job(client, AllocationListStub, job, "allocations"))
+            if health := _health(client, job):
+                verdict = watch.observe(health, allocs, clock.monotonic() - began_s)
+                verdicts[verdict].append((job, health))
+        for failure in verdicts["fails"]:
+            rollout.explain(*failure)
+        if verdicts["fails"]:
+            return 1
+        if not verdicts["wait"]:
+            for problem in verdicts["warn"]:
+                client.report(_describe(*problem), "job", problem[0].id)
+            break
+        for job, health in verdicts["wait"]:
+            if job.id not in announced and health.state != DEPLOYING:
+                announced.add(job.id)
+                text = f"{_describe(job, health)}. Waiting up to {RECOVERY_S}s for it to recover."
+                if health.state == HEALTHY:
+                    text = f'Watching job "{job.id}" for longer, because its last version crashed.'
+                client.report(one_line(text))
+    return 0
+
+
+def _health(client: Client, job: JobText) -> JobHealth | None:
+    """Return None if the job has been purged, or the servers are too old to report health."""
+    read = partial(find, client, f"/v1/job/{escaped(job.id)}/health", job.namespace)
+    document = SteadyReader(client, client.warn).retry(read)
+    return view(JobHealth, document) if document else None
+
+
+def _describe(job: JobText, health: JobHealth) -> str:
+    verb = "has" if health.state == FAILED else "is"
+    return one_line(f'Job "{job.id}" {verb} {health.state}: {health.reason}'.removesuffix(": "))
 
 
 def _deciding_evaluation(

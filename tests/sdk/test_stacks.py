@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import sys
 from datetime import timedelta
 
 import pytest
@@ -12,6 +13,8 @@ from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import Options
 from nomadpy.cli.main import main
 from nomadpy.sdk.testing import dev_agent
+from tests.support.cli.screen import TerminalProcess
+from tests.support.waiting import wait
 
 pytestmark = pytest.mark.real_time
 
@@ -141,3 +144,27 @@ def test_a_program_can_still_deploy_with_the_clis_former_classes(client, plan, c
     call.client.close()
     assert 'former: create\nRegistered job "former"' in capsys.readouterr().out
     assert client.stack_history("former")[0].status == "deployed"
+
+
+def test_up_fails_while_an_unchanged_service_is_crashing(client, tmp_path, capsys):
+    broken, file = tmp_path / "broken", tmp_path / "worker.nomad.hcl"
+    text = JOB % ("worker", "service", UPDATE % "10ms")
+    restart = 'restart {\n attempts = 999\n delay = "100ms"\n }'
+    file.write_text(text.replace("restart { attempts = 0 }", restart))
+    script = f"until [ -e {broken} ]; do sleep 0.1; done; echo no broker >&2; sleep 1; exit 1"
+    words = ["up", "-address", client.settings.address, "-f", str(file), "-name=queue"]
+    words += ["-var", f"script={script}"]
+    terminal = TerminalProcess(sys.executable, "-m", "nomadpy", *words)
+    screen = terminal.until("", limit_s=120)
+    assert terminal.close() == 0
+    assert "+ worker: create" in screen
+    assert screen.count("✓ worker healthy   1/1") == 1
+    assert "valuation" not in terminal.raw
+
+    broken.touch()
+    wait(lambda: client.health("worker").state == "failing", "the crash")
+    assert main(words) == 1
+    broken.unlink()
+    output = capsys.readouterr().out
+    assert 'Job "worker" is failing: task "t" exited with code 1' in output
+    assert "  | no broker" in output

@@ -8,7 +8,13 @@ from nomadpy.cli.commands.importing import ALLOW_DATA_LOSS, LOCKING, deploy_lock
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many
 from nomadpy.cli.core.output import age, say, section, table, warn
-from nomadpy.cli.progress.stacks import conclude, follow_stack, services_table
+from nomadpy.cli.progress.stacks import (
+    conclude,
+    follow_stack,
+    services_table,
+    show_plan,
+    with_stack_screen,
+)
 from nomadpy.stacks.operations.rollback import plan_rollback
 from nomadpy.stacks.operations.status import list_releases, require_history
 from nomadpy.stacks.plan import StackPlan
@@ -55,6 +61,7 @@ def history(call: Call) -> int:
     ),
     operands=(1, 2),
 )
+@with_stack_screen
 def rollback(call: Call) -> int:
     """Roll a stack back to an earlier release."""
     options, number = call.options, None
@@ -76,7 +83,7 @@ def rollback(call: Call) -> int:
 
 def _roll_back(call: Call, plan: StackPlan) -> int:
     options = call.options
-    say(plan.describe(verbose=options.on("verbose")))
+    show_plan(call, plan)
     if options.on("dry-run"):
         plan.verify(call.client.settings, allow_data_loss=options.on("allow-data-loss"))
         say("This was a dry run, so no changes were made.")

@@ -8,16 +8,20 @@ from nomadpy.cli.commands.importing import (
     deploy_lock,
     single_namespace,
     sources_of,
-    warn_about,
 )
 from nomadpy.cli.core.command import VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.cli.core.hints import proposed
-from nomadpy.cli.core.output import parse_duration, say, table, warn
+from nomadpy.cli.core.output import parse_duration, say
 from nomadpy.cli.files.variable_flags import VARIABLES
-from nomadpy.cli.progress.stacks import conclude, follow_stack
+from nomadpy.cli.progress.stacks import (
+    conclude,
+    follow_stack,
+    show_plan,
+    show_urls,
+    with_stack_screen,
+)
 from nomadpy.local.application import application_files
-from nomadpy.stacks.addresses import addresses_of
 from nomadpy.stacks.building import previews
 from nomadpy.stacks.building.project import identify, plan_project
 from nomadpy.stacks.jobs import stack_jobs
@@ -77,6 +81,7 @@ _SELECTION_FLAGS = (
     operands=(0, None),
     examples=("nomadpy up", "nomadpy up -f compose.yaml -f compose.prod.yaml"),
 )
+@with_stack_screen
 def up(call: Call) -> int:
     """Build and deploy the application in the current directory."""
     options, branch = call.options, call.options.text("preview")
@@ -97,18 +102,19 @@ def up(call: Call) -> int:
 
 def _deploy(call: Call, plan: StackPlan) -> int:
     stack, deployer = plan.checked.stack, Deployer(call.client, plan)
-    say(plan.describe(verbose=call.options.on("verbose")))
+    show_plan(call, plan)
     applied = deployer.submit(allow_data_loss=call.options.on("allow-data-loss"))
-    warn_about(applied)
+    applied.report_warnings(call.client.warn)
     status = 0 if call.options.on("detach") else follow_stack(call, applied.registered)
     hint = proposed(call.client.settings, "stack ps", [stack.name], namespace=plan.state.namespace)
     if status := conclude(call, deployer, status):
         label = f" release {deployer.number}" if deployer.number else ""
-        warn(f'\nStack "{stack.name}" did not deploy{label}. To list its allocations, run: {hint}')
+        call.client.warn(
+            f'\nStack "{stack.name}" did not deploy{label}. To list its allocations, run: {hint}'
+        )
         return status
     say(f'\nStack "{stack.name}" is {"submitted" if call.options.on("detach") else "up"}.')
-    if addresses := addresses_of(call.client, stack):
-        say(table("Job|URL", addresses))
+    show_urls(call, plan)
     say(f"To list its allocations, run: {hint}")
     return 0
 

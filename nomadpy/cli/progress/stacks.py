@@ -2,18 +2,29 @@
 
 from __future__ import annotations
 
+import contextlib
+import functools
+import sys
+from collections.abc import Callable
+
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import Call
-from nomadpy.cli.core.output import say, table
+from nomadpy.cli.core.output import each_line, say, table, warn
+from nomadpy.cli.core.terminal import is_terminal, wants_color
 from nomadpy.cli.progress.follow import INTERRUPTED, Follower
+from nomadpy.cli.progress.stack_screen import QuietFollower, StackScreen
+from nomadpy.cli.progress.stderr_tail import stderr_tail
 from nomadpy.importers.jobs.stack import JobText
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.replies import JobRegisterResponse
 from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.statuses import NOT_PLACED
+from nomadpy.stacks.addresses import addresses_of
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.history import History
 from nomadpy.stacks.operations.status import read_history, running_releases
+from nomadpy.stacks.plan import StackPlan
 from nomadpy.stacks.release import Deployer
 from nomadpy.stacks.requests import Row
 from nomadpy.stacks.rollout import Rollout
@@ -25,14 +36,74 @@ class _PrintedRollout(Rollout):
         self._call = call
 
     def monitor(self, evaluation: Evaluation, _response: JobRegisterResponse) -> int | None:
-        follower = Follower.of(self._call)
-        return follower.evaluation(evaluation.id) or (0 if follower.saw_deployment else None)
+        screen = _screen(self._call)
+        follower = QuietFollower(self.client, screen) if screen else Follower.of(self._call)
+        status = follower.evaluation(evaluation.id)
+        if status and screen:
+            text = "no node can run it" if status == NOT_PLACED else "failed"
+            screen.failures.setdefault(evaluation.job_id, text)
+        return status or (0 if follower.saw_deployment else None)
+
+    def explain(self, job: JobText, health: JobHealth) -> None:
+        super().explain(job, health)
+        if screen := _screen(self._call):
+            screen.failures[job.id] = f"{health.state}: {health.reason}"
+        for line in stderr_tail(self.client, health.alloc_id, health.task) if health.task else ():
+            say(line)
+
+
+def with_stack_screen(run: Callable[[Call], int]) -> Callable[[Call], int]:
+    """Make a command show its deployment on a `StackScreen`, in a terminal and without -verbose."""
+
+    @functools.wraps(run)
+    def decorated(call: Call) -> int:
+        if call.options.on("verbose") or not is_terminal(sys.stdout):
+            return run(call)
+        from nomadpy.cli.progress.board import Board
+
+        with contextlib.closing(Board(color=wants_color(call.options, sys.stdout))) as board:
+            call.client.listener = StackScreen(call.client, board)
+            return run(call)
+
+    return decorated
+
+
+def _screen(call: Call) -> StackScreen | None:
+    return call.client.listener if isinstance(call.client.listener, StackScreen) else None
+
+
+def show_plan(call: Call, plan: StackPlan) -> None:
+    """Print a plan."""
+    if screen := _screen(call):
+        screen.show_plan(plan)
+    else:
+        say(plan.describe(verbose=call.options.on("verbose")))
+
+
+def show_urls(call: Call, plan: StackPlan) -> None:
+    """Print a stack's URLs. Unless the rollout was not followed, check them first."""
+    if not (urls := addresses_of(call.client, plan.checked.stack)):
+        return
+    from nomadpy.stacks.reporting.url_checks import check_urls
+
+    checks = (
+        [] if call.options.on("detach") else check_urls(call.client, plan.state.namespace, urls)
+    )
+    if checks and (screen := _screen(call)):
+        screen.show_urls(checks)
+        return
+    say(table("Job|URL", urls))
+    for check in (check for check in checks if check.notes):
+        verdict = "is not reachable yet" if check.reachable is False else "may not work"
+        warn(each_line([f"Warning: {check.url} {verdict}.", *(f"  {n}" for n in check.notes)]))
 
 
 def follow_stack(call: Call, registered: list[tuple[JobText, Row]]) -> int:
     """Return the exit code of `job run` for the first job that does not come up."""
+    screen, job_ids = _screen(call), [job.id for job, _ in registered]
     try:
-        return _PrintedRollout(call).follow(registered)
+        with screen.watching(job_ids) if screen else contextlib.nullcontext():
+            return _PrintedRollout(call).follow(registered)
     except KeyboardInterrupt as cause:
         raise CliError("Stopped monitoring. The rollout continues.", status=INTERRUPTED) from cause
 
@@ -42,9 +113,13 @@ def conclude(call: Call, deployer: Deployer, status: int) -> int:
     if status := deployer.finish(status, is_detached=call.options.on("detach")):
         state = read_stack(call.client, deployer.plan.state.namespace, deployer.plan.state.name)
         history = read_history(call.client, state)
-        say("\n" + services_table(call.client, state, history))
+        if screen := _screen(call):
+            releases = running_releases(call.client, state, history)
+            say("\n" + table("Service|Release", ((screen.name(j.id), n) for j, n in releases)))
+        else:
+            say("\n" + services_table(call.client, state, history))
         if advice := deployer.recovery_advice(history):
-            say(advice)
+            call.client.report(advice)
     return status
 
 

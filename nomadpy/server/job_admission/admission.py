@@ -192,7 +192,7 @@ def admit(
         *datacenter_warnings,
         *port_warnings,
         *network_warnings,
-        *isolation_warnings(job, snapshot, strict=strict),
+        *isolation_warnings(job, snapshot, strict=strict, may_name_jobs=may_read(job.namespace)),
         *unclaimed,
         *route_warnings(snapshot, job, settings.ingress_tags),
         *(traefik_warnings(job, has_acme=has_acme) if "traefik" in settings.ingress_tags else ()),

@@ -27,7 +27,9 @@ def network_escapes(job: Job, namespace: Namespace, *, strict: bool) -> tuple[li
     return (problems, []) if strict else ([], problems)
 
 
-def isolation_warnings(job: Job, reads: Reads, *, strict: bool) -> Iterator[str]:
+def isolation_warnings(
+    job: Job, reads: Reads, *, strict: bool, may_name_jobs: bool = False
+) -> Iterator[str]:
     """Yield the paths on which other jobs can reach a job with `isolate`."""
     if job.network_policy is None or not job.network_policy.isolate:
         return
@@ -46,13 +48,15 @@ def isolation_warnings(job: Job, reads: Reads, *, strict: bool) -> Iterator[str]
         for namespace in reads.namespaces()
         if namespace.name not in (job.namespace, DEFAULT_NAMESPACE)
     )
-    if others_allowed or any(
-        other.id != job.id and other.status != "dead" and any(_escapes(other))
+    neighbors = (
+        f'those of job "{other.id}"' if may_name_jobs else "some in this namespace"
         for other in reads.jobs(job.namespace)
-    ):
+        if other.id != job.id and other.status != "dead" and any(_escapes(other))
+    )
+    if example := next(neighbors, "those that other namespaces may run" * others_allowed):
         yield (
-            "network_policy: isolate cannot block tasks that have no group network. To rule them "
-            'out, set disabled_network_modes = ["host"] in each namespace that you do not trust'
+            f"network_policy: isolate cannot block tasks that have no group network, such as {example}. "
+            'To rule them out, set disabled_network_modes = ["host"] in each namespace that you do not trust'
         )
 
 

@@ -84,7 +84,7 @@ async def test_an_isolated_job_is_warned_about_the_paths_that_stay_open(strict):
         await disable_host_mode(world)
         assert "no group network" not in await warnings(world, spec)
         await world.register(job("neighbor"))
-        assert "no group network" in await warnings(world, spec)
+        assert 'no group network, such as those of job "neighbor"' in await warnings(world, spec)
 
 
 async def test_other_nodes_learn_when_a_port_closes_and_reopens():

@@ -36,6 +36,8 @@ class Screen:
                 self.rows[self.row] = self.rows[self.row][: self.column]
             elif letter == "H":
                 self.row = self.column = 0
+            elif word == "\x1b[2K":
+                self.rows[self.row] = ""
             elif letter == "K":
                 self.rows[self.row] = self.rows[self.row][: self.column]
             elif letter == "m":

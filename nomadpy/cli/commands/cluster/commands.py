@@ -15,7 +15,7 @@ from nomadpy.cli.commands.cluster.machine import (
     configuration,
     defaults_text,
 )
-from nomadpy.cli.commands.cluster.remote.commands import INIT_FLAGS
+from nomadpy.cli.commands.cluster.remote.commands import INIT_FLAGS, VERBOSE_INSTALL
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
 from nomadpy.cli.core.output import now_ns, say, warn
@@ -57,6 +57,7 @@ _SHARED = (
     text("node", "Node name. Defaults to the hostname.", "name"),
     Flag("no-service", "Run the agent in the background instead of as a systemd service."),
     Flag("raw-exec", "Enable the raw_exec driver. This is the default for users other than root."),
+    VERBOSE_INSTALL,
 )
 
 
@@ -215,6 +216,7 @@ def join(call: Call) -> int:
 def _install_packages(call: Call, machine: Machine) -> None:
     if not call.options.on("install-packages"):
         return
+    from nomadpy.cli.progress.installation import InstallationProgress
     from nomadpy.provisioning.host import packages
     from nomadpy.provisioning.host.process import HostError
 
@@ -228,7 +230,10 @@ def _install_packages(call: Call, machine: Machine) -> None:
     if os.geteuid() != 0:
         raise CliError("-install-packages requires root. Rerun this command with sudo.")
     try:
-        for warning in packages.install(say, names):
+        progress = InstallationProgress(call.options)
+        with progress.step("this host", "Finished installing packages", say) as report:
+            warnings = packages.install(report, names)
+        for warning in warnings:
             warn(f"Warning: {warning}")
     except HostError as error:
         raise CliError(str(error)) from error

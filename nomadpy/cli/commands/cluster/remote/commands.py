@@ -24,6 +24,7 @@ _USER = text(
     "The user for hosts that were not set up from this machine. Defaults to root.",
     "user",
 )
+VERBOSE_INSTALL = Flag("verbose", "Print each step of the installation, even in a terminal.")
 INIT_FLAGS = (
     text(
         "context", "With -ssh, the name of the context to save. Defaults to the node name.", "name"
@@ -60,6 +61,7 @@ become clients unless you pass -server. It is safe to rerun. Requires a manageme
         Flag("install-packages", "Install missing distribution packages. Defaults to true."),
         _DRY_RUN,
         _WHEELS,
+        VERBOSE_INSTALL,
         *_SSH,
     ),
     operands=(1, None),
@@ -89,6 +91,7 @@ token.""",
         _DRY_RUN,
         _USER,
         _WHEELS,
+        VERBOSE_INSTALL,
         *_SSH,
     ),
     operands=(0, None),

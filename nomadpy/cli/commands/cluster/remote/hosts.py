@@ -6,9 +6,9 @@ import base64
 import sys
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager, nullcontext
 from pathlib import PurePosixPath
 from typing import Any
 
@@ -17,6 +17,7 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.output import agreed, say, warn
 from nomadpy.cli.core.ssh_options import ssh_arguments
+from nomadpy.cli.progress.installation import InstallationProgress
 from nomadpy.provisioning import inventory
 from nomadpy.provisioning.bundle import Bundle
 from nomadpy.provisioning.inventory import Login, Member
@@ -33,6 +34,21 @@ class Host(Session):
     """A connected host. facts: the result of its `inspect` operation."""
 
     facts: Json
+    progress: InstallationProgress | None = None
+    _report_step: Callable[[str], None] | None = None
+
+    def report(self, text: str) -> None:
+        """Show progress under this host's name."""
+        (self._report_step or super().report)(text)
+
+    @contextmanager
+    def _step(self, result: str) -> Iterator[None]:
+        step = self.progress and self.progress.step(self.destination, result, super().report)
+        try:
+            with step or nullcontext() as self._report_step:
+                yield
+        finally:
+            self._report_step = None
 
     def inspect(self) -> None:
         """Update the facts."""
@@ -59,13 +75,19 @@ class Host(Session):
 
     def install_packages(self, names: list[str]) -> None:
         """Install distribution packages, with a warning for each that cannot be."""
-        for warning in self.call("install_packages", names=names):
+        with self._step("Finished installing packages") if names else nullcontext():
+            warnings = self.call("install_packages", names=names)
+        for warning in warnings:
             warn(f"Warning: {self.destination}: {warning}")
 
     def install(self, bundle: Bundle) -> str:
         """Install a version next to any others, and return its path."""
         if existing := self.environment(bundle.name):
             return existing
+        with self._step(f"Installed nomadpy {bundle.version}"):
+            return self._install(bundle)
+
+    def _install(self, bundle: Bundle) -> str:
         self.report(f"Uploading nomadpy {bundle.version}")
         for file, content in bundle.files():
             encoded = base64.b64encode(content).decode()
@@ -83,10 +105,12 @@ class Connections(ExitStack):
         super().__init__()
         self._user = call.options.text("ssh-user") or "root"
         self._options = ssh_arguments(call.options)
+        self._progress = InstallationProgress(call.options)
 
     def open(self, login: Login) -> Host:
         """Connect to a host and inspect it. Raises CliError."""
         host = Host(login.destination, self._options or login.options, _print_line)
+        host.progress = self._progress
         self.callback(host.close)
         host.inspect()
         return host

@@ -1,0 +1,192 @@
+"""Show a stack's deployment in a terminal: its images, its plan, one live line per service, and its URLs."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import sys
+import textwrap
+import threading
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.progress import Meter, ProgressEvent
+from nomadpy.cli.core.output import each_line, say, warn
+from nomadpy.cli.core.terminal import size_of
+from nomadpy.cli.progress.follow import ROLLED_BACK, Follower
+from nomadpy.models.jobs.health import JobHealth
+from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY
+from nomadpy.runtime.printable import one_line
+from nomadpy.stacks.jobs import stack_jobs
+from nomadpy.stacks.plan import StackPlan
+from nomadpy.stacks.reporting.plan_summary import summarize
+
+if TYPE_CHECKING:
+    from nomadpy.cli.progress.board import Board, State
+    from nomadpy.stacks.reporting.url_checks import UrlCheck
+
+_POLL_S = 1.0
+_POLL_TIMEOUT_S = 5.0
+_ROUTINE = ("Building ", "Uploaded ", "Created volume ", "Stored variable ", "Registered job ")
+_ALLOCATION = re.compile(r"allocation [0-9a-f]{8} (and \d+ more )?(is|are) | \(deadline .*")
+_STILL_STARTING = re.compile(r"is not healthy yet: .*not listening on any TCP port")
+_SIGNS = {"create": "+", "remove": "-", "unchanged": " "}
+_STATES: dict[str, State] = {
+    "healthy": "good",
+    "succeeded": "good",
+    "stopped": "good",
+    "failed": "bad",
+}
+
+
+class StackScreen(Meter):
+    """The client's listener while a stack deploys."""
+
+    def __init__(self, client: Client, board: Board) -> None:
+        self._client, self.board = client, board
+        self._stack = self._namespace = ""
+        self._names: dict[str, str] = {}
+        self._warned: set[str] = set()
+        self._watched: list[str] = []
+        self.failures: dict[str, str] = {}
+        """By job. They replace its health, which is good again after an automatic rollback."""
+
+    def __call__(self, event: ProgressEvent) -> None:
+        """Print an event, unless the plan or a live line already shows it."""
+        if event.kind == "warning":
+            if event not in self._warned:
+                self._warned.add(event)
+                warn(wrapped(event))
+        elif event.subject not in self._watched and not event.startswith(_ROUTINE):
+            say(wrapped(event))
+
+    def advance(self, subject: str, text: str, fraction: float | None = None) -> None:
+        """See Meter."""
+        self.board.update(subject, text, fraction=fraction)
+
+    def finish(self, subject: str, text: str) -> None:
+        """See Meter."""
+        self.board.update(subject, text, "good")
+
+    def name(self, job_id: str) -> str:
+        """Return the name that a job has in the user's files."""
+        return self._names.get(job_id, job_id)
+
+    def show_plan(self, plan: StackPlan) -> None:
+        """Print what changes in each service."""
+        self.board.close()
+        self._stack, self._namespace = plan.state.name, plan.state.namespace
+        jobs = plan.state.jobs | {job.id: job.job for job in plan.checked.stack.jobs}
+        self._names = {
+            job_id: job_id.removeprefix(f"{self._stack}-")
+            for job_id, job in jobs.items()
+            if JOB_FILE_KEY not in (job.get("Meta") or {})
+        }
+        lines = ["", f'Plan for stack "{self._stack}":']
+        for change in plan.changes:
+            lines.append(
+                f"{_SIGNS.get(change.action, '~')} {self.name(change.job)}: {change.action}"
+            )
+            is_compose = change.job in self._names
+            details = summarize(change.diff, is_compose=is_compose) if change.diff else []
+            lines += [f"    {line}" for line in (*details, *change.notes, *change.losses)]
+        say(wrapped(each_line(lines)) + "\n")
+
+    @contextlib.contextmanager
+    def watching(self, job_ids: list[str]) -> Iterator[None]:
+        """Show these jobs' health until the block ends."""
+        self.board.close()
+        self._watched, ended = job_ids, threading.Event()
+        client = Client(self._client.settings, answer_s=_POLL_TIMEOUT_S)
+
+        def poll() -> None:
+            while not ended.wait(_POLL_S):
+                self._show_health(client)
+
+        self._show_health(client)
+        thread = threading.Thread(target=poll, name="stack-health", daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            ended.set()
+            thread.join()
+            self._show_health(client, unsettled="warning")
+            client.close()
+            self._watched = []
+            self.board.close()
+
+    def show_urls(self, checks: list[UrlCheck]) -> None:
+        """Print each URL with the result of its check."""
+        width = max(len(self.name(check.job)) for check in checks)
+        for check in checks:
+            label = {True: "", False: " (not reachable yet)", None: " (not verified)"}
+            text = f"{self.name(check.job).ljust(width)} {check.url}{label[check.reachable]}"
+            self.board.print(text, "good" if check.reachable and not check.notes else "warning")
+            for note in check.notes:
+                say(wrapped(one_line(f"    {note}")))
+
+    def _show_health(self, client: Client, unsettled: State = "busy") -> None:
+        try:
+            jobs = {job.id: job.health for job in stack_jobs(client, self._stack, self._namespace)}
+        except CliError:  # The rollout's own requests report the cause.
+            jobs = {}
+        for job_id in self._watched:
+            name, health = self.name(job_id), jobs.get(job_id) or JobHealth(state="unknown")
+            if job_id in self.failures:
+                self.board.update(name, self.failures[job_id], "bad")
+                continue
+            count = f"{health.running}/{health.desired}" if health.desired else ""
+            reason = _ALLOCATION.sub("", health.reason).replace(f'task "{name}" ', "")
+            text = f"{health.state:9} {count} {reason}"
+            self.board.update(name, text, _STATES.get(health.state, unsettled))
+
+
+class QuietFollower(Follower):
+    """Reaches the same result as `job run`, but prints only problems."""
+
+    def __init__(self, client: Client, screen: StackScreen) -> None:
+        super().__init__(client)
+        self._screen = screen
+
+    def _headline(self, text: str) -> None:
+        pass
+
+    def _event(self, text: str, *, keep: bool = False) -> None:
+        if keep and not _STILL_STARTING.search(text):
+            say(wrapped(one_line(text)))
+
+    def _deployed(self, deployment: dict[str, Any]) -> int:
+        failures, reason = self._screen.failures, deployment["StatusDescription"]
+        if deployment["Status"] == "successful":
+            if self._job in failures:
+                failures[self._job] = "failed, and was rolled back"
+            return 0
+        failures[self._job] = reason[:1].lower() + reason[1:]
+        if ROLLED_BACK in reason:
+            failures[self._job] = "failed, and is rolling back"
+            self._rollback(deployment)
+        return 1
+
+
+def wrapped(text: str) -> str:
+    """Break long lines between words. A suggested command or DNS record, and a task's output, stay in one piece."""
+    width, lines = max(40, size_of(sys.__stdout__ or sys.stdout)[0] - 1), []
+    for line in text.split("\n"):
+        if len(line) <= width or line.lstrip().startswith(("|", "nomadpy ")):
+            lines.append(line)
+            continue
+        indent = " " * (len(line) - len(line.lstrip()) + 2)
+        marker = next((word for word in ("run: ", "record: ") if word in line), "run: ")
+        prose, marker, literal = line.partition(marker)
+        lines += textwrap.wrap(
+            prose + marker,
+            width,
+            subsequent_indent=indent,
+            break_long_words=False,
+            break_on_hyphens=False,
+        )
+        lines += [indent + literal] if literal else []
+    return "\n".join(lines)

@@ -1,0 +1,110 @@
+"""Look up names and request URLs from the user's machine, with short timeouts."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import socket
+import ssl
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import NamedTuple, TypeVar
+from urllib.parse import SplitResult, quote
+
+from nomadpy.pki.pem import system_context
+from nomadpy.runtime.error_text import without_errno
+
+DNS_TIMEOUT_S = 2.0
+_CONNECT_TIMEOUT_S = 2.0
+_RESPONSE_TIMEOUT_S = 5.0
+_CLOSE_WAIT_S = 0.3
+
+T = TypeVar("T")
+
+
+class Probe(NamedTuple):
+    """error: why the request failed, or "". untrusted: why this machine rejects the certificate, or ""."""
+
+    error: str = ""
+    untrusted: str = ""
+    connected: bool = True
+
+
+def in_background(work: Callable[[], T]) -> Future[T]:
+    """Run blocking work on a thread that, unlike an executor's, does not delay the program's exit."""
+    future: Future[T] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(work())
+        except Exception as error:  # noqa: BLE001 - `result` raises it
+            future.set_exception(error)
+
+    threading.Thread(target=run, name="url-check", daemon=True).start()
+    return future
+
+
+def resolve(host: str) -> list[str] | None:
+    """Return a name's addresses, or None if DNS is unavailable."""
+    lookup = in_background(lambda: socket.getaddrinfo(host, None, type=socket.SOCK_STREAM))
+    try:
+        return list(dict.fromkeys(str(record[4][0]) for record in lookup.result(DNS_TIMEOUT_S)))
+    except socket.gaierror as error:
+        return None if error.errno in (socket.EAI_AGAIN, socket.EAI_FAIL) else []
+    except (OSError, UnicodeError):
+        return None
+
+
+def probe_port(address: str, port: int) -> Probe:
+    """Connect without sending anything, because the protocol is unknown."""
+    try:
+        connection = socket.create_connection((address, port), _CONNECT_TIMEOUT_S)
+    except OSError as error:
+        return _not_connected(address, port, error)
+    # The proxy accepts every connection, and closes it if the task does not.
+    with connection, contextlib.suppress(ConnectionError):
+        connection.settimeout(_CLOSE_WAIT_S)
+        try:
+            if connection.recv(1):
+                return Probe()
+        except TimeoutError:
+            return Probe()
+    return Probe("The connection was closed immediately. Does the service listen on 0.0.0.0?")
+
+
+def probe_url(url: SplitResult, address: str, context: ssl.SSLContext | None = None) -> Probe:
+    """Send a HEAD request to an address, whatever DNS says. It has no credentials, and follows no redirect."""
+    port = url.port or (443 if url.scheme == "https" else 80)
+    try:
+        sock = socket.create_connection((address, port), _CONNECT_TIMEOUT_S)
+    except OSError as error:
+        return _not_connected(address, port, error)
+    try:
+        sock.settimeout(_RESPONSE_TIMEOUT_S)
+        if url.scheme == "https":
+            sock = (context or system_context()).wrap_socket(sock, server_hostname=url.hostname)
+        connection = http.client.HTTPConnection(address, port)
+        connection.sock = sock
+        headers = {"Host": url.netloc, "User-Agent": "nomadpy-up"}
+        connection.request("HEAD", quote(url.path or "/", safe="/%"), headers=headers)
+        with connection.getresponse() as response:
+            status = response.status
+    except ssl.SSLCertVerificationError as error:
+        unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
+        return probe_url(url, address, unverified)._replace(untrusted=error.verify_message)
+    except ssl.SSLError:
+        return Probe("The TLS handshake failed.")
+    except (OSError, ValueError, http.client.HTTPException) as error:
+        return Probe(f"The request failed: {without_errno(error)[:200]}.")
+    finally:
+        sock.close()
+    # 501 is from an application that does not implement HEAD.
+    return Probe(f"The response has status {status}." if status >= 500 and status != 501 else "")
+
+
+def _not_connected(address: str, port: int, error: OSError) -> Probe:
+    cause = without_errno(error).lower()
+    advice = " Check that firewalls allow this port." * (not isinstance(error, ConnectionError))
+    return Probe(f"Cannot connect to {address} on port {port}: {cause}.{advice}", connected=False)

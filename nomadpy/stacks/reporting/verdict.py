@@ -1,0 +1,65 @@
+"""Decide from a job's health whether deploying it succeeded. Pure: times are inputs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Literal
+
+from nomadpy.models.allocations.allocation import AllocationListStub
+from nomadpy.models.allocations.task_failure import last_failure
+from nomadpy.models.jobs import health as states
+from nomadpy.models.jobs.health import JobHealth
+from nomadpy.runtime.units import SECOND
+
+RECOVERY_S = 90
+"""How long a job gets to recover. After a crash, the servers list it as failing for a minute."""
+_MAX_CRASHES = 2
+"""A service may crash once more while a dependency that was just replaced is starting."""
+_CRASH_LOOP_S = 60
+
+Verdict = Literal["works", "warn", "wait", "fails"]
+
+
+class HealthWatch:
+    """Follows one job after its rollout. since_index: when this deployment registered it."""
+
+    def __init__(self, since_index: int) -> None:
+        self._since_index = since_index
+        self._first_restarts: dict[str, int] = {}
+
+    def observe(
+        self, health: JobHealth, allocs: Sequence[AllocationListStub], elapsed_s: float
+    ) -> Verdict:
+        """Return the verdict so far. `warn` is a problem that the job's own tasks do not cause."""
+        crashes = max(map(self._new_restarts, allocs), default=0)
+        is_on_probation = elapsed_s < _probation_s(allocs, self._since_index)
+        if health.state == states.HEALTHY:
+            return "wait" if is_on_probation else "works"
+        if health.state in (states.SUCCEEDED, states.STOPPED):
+            return "works"
+        if health.state == states.DEGRADED and not health.task:
+            return "wait" if is_on_probation else "warn"
+        if health.state == states.FAILED or crashes >= _MAX_CRASHES:
+            return "fails"
+        return "wait" if elapsed_s < RECOVERY_S else "fails"
+
+    def _new_restarts(self, alloc: AllocationListStub) -> int:
+        restarts = max((task.restarts for task in (alloc.task_states or {}).values()), default=0)
+        return restarts - self._first_restarts.setdefault(alloc.id, restarts)
+
+
+def _probation_s(allocs: Sequence[AllocationListStub], since_index: int) -> float:
+    """Return how long to watch the replacement for a crash loop: longer than its predecessor used to last."""
+    updated = [alloc.modify_time for alloc in allocs if alloc.modify_index >= since_index]
+    if not updated:
+        return 0
+    lifetimes_s = [0.0]
+    for alloc in (alloc for alloc in allocs if alloc.create_index < since_index):
+        for task in (alloc.task_states or {}).values():
+            failure = last_failure(task)
+            if failure and failure.time_ns > min(updated) - 2 * _CRASH_LOOP_S * SECOND:
+                starts = (event.time for event in task.events or () if event.type == "Started")
+                started_ns = max((time for time in starts if time <= failure.time_ns), default=0)
+                lifetimes_s.append((failure.time_ns - started_ns) / SECOND)
+    longest_s = max(lifetime_s for lifetime_s in lifetimes_s if lifetime_s < _CRASH_LOOP_S)
+    return min(1.5 * longest_s, _CRASH_LOOP_S)

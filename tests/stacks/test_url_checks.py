@@ -1,0 +1,114 @@
+"""URL checks, against a local TLS server. No name is sent to a DNS server."""
+
+import contextlib
+import http.server
+import socket
+import ssl
+import subprocess
+import threading
+
+import msgspec
+import pytest
+
+from nomadpy.api_client.client import Client, Settings
+from nomadpy.models.network.certificates import IngressCertificate
+from nomadpy.stacks.reporting import probes, url_checks
+from tests.support.cli.faking import fake_agent
+
+HERE = "127.0.0.1"
+
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_HEAD(self):
+        is_routed = self.headers["Host"].startswith("shop.test")
+        self.send_response(int(self.path[1:]) if is_routed else 500)
+        self.end_headers()
+
+
+@pytest.fixture
+def check(tmp_path, monkeypatch):
+    pem, key = tmp_path / "site.pem", tmp_path / "key.pem"
+    command = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=shop -addext subjectAltName=DNS:shop.test"
+    subprocess.run([*command.split(), "-keyout", key, "-out", pem], check=True, capture_output=True)
+    monkeypatch.setattr(url_checks, "SETTLE_S", 0)
+
+    def check(status=200, dns=(HERE,), trusted=True, error=""):
+        context, trust = (
+            ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER),
+            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
+        )
+        if not error:
+            context.load_cert_chain(pem, key)
+        if trusted:
+            trust.load_verify_locations(pem)
+        monkeypatch.setattr(probes, "system_context", lambda: trust)
+        monkeypatch.setattr(url_checks, "resolve", lambda _: None if dns is None else list(dns))
+        row = IngressCertificate(
+            namespace="default",
+            name="shop.test",
+            source="acme",
+            status="failing" if error else "valid",
+            host_names=[],
+            jobs=["web"],
+            expiry_time=int(not error),
+            retry_time=0,
+            error=error,
+            certificate="",
+            modify_index=1,
+        )
+        routes = {"GET /v1/ingress/certificates": [msgspec.to_builtins(row)]}
+        with (
+            http.server.HTTPServer((HERE, 0), Handler) as server,
+            fake_agent(routes, monkeypatch) as agent,
+            contextlib.closing(Client(Settings(agent.address))) as client,
+        ):
+            server.socket = context.wrap_socket(server.socket, server_side=True)
+            threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+            url = f"https://shop.test:{server.server_port}/{status}"
+            try:
+                [result] = url_checks.check_urls(client, "default", [("web", url)])
+            finally:
+                server.shutdown()
+        return result
+
+    monkeypatch.setattr(url_checks, "_entrances", lambda _: url_checks.Entrances([HERE], {HERE}))
+    return check
+
+
+@pytest.mark.parametrize("status", [200, 302, 401, 404, 501])
+def test_a_site_that_responds_has_no_notes(check, status):
+    assert check(status)[2:] == (True, [])
+
+
+@pytest.mark.parametrize(
+    ("site", "reachable", "note"),
+    [
+        ({"status": 503}, False, "status 503"),
+        ({"error": "the CA is down"}, False, "certificate could not be issued: the CA is down"),
+        ({"trusted": False}, True, "does not trust the certificate"),
+        ({"dns": []}, False, "Create this DNS record: shop.test A 127.0.0.1"),
+        ({"dns": None}, None, "DNS is unavailable"),
+        ({"dns": ["127.0.0.9"]}, None, "resolves to 127.0.0.9"),
+        ({"dns": [HERE, "::1"]}, True, "resolves to ::1,"),
+    ],
+)
+def test_a_problem_is_reported_with_its_cause(check, site, reachable, note):
+    result = check(**site)
+    assert result.reachable is reachable
+    assert note in " ".join(result.notes)
+
+
+def test_a_resolver_that_hangs_is_not_awaited(monkeypatch):
+    released = threading.Event()
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: released.wait())
+    monkeypatch.setattr(probes, "DNS_TIMEOUT_S", 0.01)
+    assert probes.resolve("shop.test") is None
+    released.set()
+
+
+def test_a_port_must_accept_connections():
+    with socket.socket() as server:
+        server.bind((HERE, 0))
+        assert "refused" in probes.probe_port(*server.getsockname()).error
+        server.listen()
+        assert not probes.probe_port(*server.getsockname()).error
