@@ -66,6 +66,7 @@ class JobRollbackPlan(Wire, frozen=True, kw_only=True):
     current_release_stable: bool = False
     target_version: int | None = None
     diff: JobDiff | None = None
+    warnings: str = ""
 
 
 class JobVersionsResponse(Wire, frozen=True, kw_only=True):

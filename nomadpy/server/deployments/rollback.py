@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
+from nomadpy.jobspec.data_mounts import detached_mounts
 from nomadpy.jobspec.multiregion import given_back
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs.job import Job
@@ -71,6 +72,8 @@ def rollback(
         return Rollback(
             f"{reason} - not rolling back to stable job version {stable.version} as {clashes[0]}"
         )
+    if detached := dict.fromkeys(mount.label for mount in detached_mounts(current, stable)):
+        reason += f" - detaching {', '.join(detached)}, whose data is kept"
     return Rollback(f"{reason} - rolling back to job version {stable.version}", stable)
 
 

@@ -9,6 +9,7 @@ import msgspec
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import encode_entry
 from nomadpy.fsm.commands import Entry, JobRegister
+from nomadpy.jobspec.data_mounts import detach_warnings
 from nomadpy.jobspec.diff import annotate, diff_jobs
 from nomadpy.jobspec.schedules.periodic import is_launched, launch_after
 from nomadpy.jobspec.validation.error_list import format_warnings
@@ -105,7 +106,7 @@ class JobPlan:
         return written(
             JobPlanResponse(
                 job_modify_index=index,
-                warnings=format_warnings(notes),
+                warnings=format_warnings([*notes, *detach_warnings(present, job)]),
                 index=index,
                 **fields,
             ),

@@ -9,6 +9,7 @@ import msgspec
 
 from nomadpy.hcl.durations import go_quote
 from nomadpy.jobspec import releases
+from nomadpy.jobspec.data_mounts import detach_warnings
 from nomadpy.jobspec.diff import diff_jobs
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import terminal
@@ -247,6 +248,7 @@ class JobReads:
                 current_release_stable=any(job.stable for job in history[0]),
                 target_version=target.version if target else None,
                 diff=diff_jobs(current, restored) if restored else None,
+                warnings="\n".join(detach_warnings(current, restored)) if restored else "",
             )
             return Found(index=max(job.modify_index for job in versions), value=plan)
 

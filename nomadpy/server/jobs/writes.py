@@ -9,6 +9,7 @@ import msgspec
 
 from nomadpy.fsm import commands
 from nomadpy.jobspec import releases
+from nomadpy.jobspec.data_mounts import detach_warnings
 from nomadpy.jobspec.findings.report import has_templates
 from nomadpy.jobspec.schedules.periodic import is_periodic
 from nomadpy.jobspec.validation.error_list import format_errors, format_warnings
@@ -87,13 +88,16 @@ class JobWrites:
         )
         if self._changed_since(snapshot, job):
             return await self.register(context, request)
+        detached = detach_warnings(snapshot.job(job.namespace, job.id), job)
         return await self._put(
             job,
             request.options,
             submission=request.submission,
             enforce_index=request.enforce_index,
             eval_priority=request.eval_priority,
-            warnings=format_warnings([*admitted.notes, *findings, *counted.lost, *unmet]),
+            warnings=format_warnings(
+                [*admitted.notes, *findings, *counted.lost, *unmet, *detached]
+            ),
         )
 
     async def _admit(
@@ -331,7 +335,7 @@ class JobWrites:
             revived,
             request.options,
             submission=snapshot.job_submission(job.namespace, job.id, version),
-            warnings=format_warnings(unmet),
+            warnings=format_warnings([*unmet, *detach_warnings(job, revived)]),
             enforce_index=job.job_modify_index if prior is not None else None,
         )
 
@@ -346,6 +350,7 @@ class JobWrites:
             )
         restored, warnings = releases.with_current_counts(target, job)
         restored = self._revive(restored, snapshot)
+        warnings += detach_warnings(job, restored)
         warnings += await self._enforcement.check(snapshot, restored, context.principal)
         response = await self._put(
             restored,
