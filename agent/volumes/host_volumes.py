@@ -52,6 +52,7 @@ from nomadpy.runtime.errors import DefiniteError, InvalidRequestError, NomadErro
 log = logs.get(__name__)
 
 LOOK_INTERVAL_S = 60.0
+RELEASE_WAIT_S = 30.0
 RESTORE_WAIT_S = 5.0
 LOOKS_AT_ONCE = 16
 
@@ -338,7 +339,7 @@ class HostVolumes:
             if record is None:
                 await self._delete_unknown(request)
             elif record.arrival_time >= request.arrival_time:
-                users = self._users_of(record)
+                users = await self._lasting_users(record)
                 if users:
                     raise VolumeInUseError(
                         f"volume {record.name!r} is in use by allocation {users[0]}"
@@ -486,6 +487,14 @@ class HostVolumes:
         if plugin is None:
             raise NotFoundError(f"no such host volume plugin on this node: {plugin_id!r}")
         return plugin
+
+    async def _lasting_users(self, record: VolumeRecord) -> list[str]:
+        """The servers see an allocation as complete while the client is still cleaning up after it."""
+        for _ in range(int(RELEASE_WAIT_S * 10)):
+            if not self._users_of(record):
+                break
+            await asyncio.sleep(0.1)
+        return self._users_of(record)
 
     def _users_of(self, record: VolumeRecord) -> list[str]:
         return [

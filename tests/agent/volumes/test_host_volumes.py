@@ -229,6 +229,21 @@ async def test_a_volume_without_a_local_record_is_still_removed(tmp_path: Path) 
     assert not (tmp_path / "volumes" / VOLUME_ID).exists()
 
 
+@pytest.fixture(autouse=True)
+def short_release_wait(monkeypatch):
+    monkeypatch.setattr(host_volumes, "RELEASE_WAIT_S", 0.2)
+
+
+async def test_a_deletion_waits_for_an_allocation_that_is_being_cleaned_up(tmp_path):
+    node = Node(tmp_path)
+    async with node.agent() as volumes:
+        await volumes.create(None, create())
+        node.users["data"] = ["alloc-1"]
+        asyncio.get_running_loop().call_later(0.05, node.users.clear)
+        await volumes.delete(None, delete())
+        assert "data" not in volumes.offered()
+
+
 async def test_a_volume_in_use_is_not_deleted(tmp_path: Path) -> None:
     node = Node(tmp_path)
     async with node.agent() as volumes:
