@@ -70,6 +70,7 @@ from nomadpy.models.cluster.settings import APPLIED_ATTRIBUTE, LOCAL
 from nomadpy.models.nodes.node import (
     FEATURES,
     FEATURES_ATTRIBUTE,
+    KILL_TIMEOUT_ATTRIBUTE,
     PRESSURE_ATTRIBUTE,
     VERSION_ATTRIBUTE,
     Node,
@@ -181,6 +182,7 @@ class Agent:
             node=lambda: self.registration.node,
             region=config.region,
             max_kill_timeout_s=config.max_kill_timeout_s,
+            limits_imported_jobs=config.limits_imported_jobs,
             hooks=hooks,
             guard_volumes=partial(wait_for_stale_writers, orphans) if orphans else None,
             unhealthy_check=self.services.unhealthy,
@@ -567,6 +569,11 @@ class Agent:
                 },
                 VERSION_ATTRIBUTE: __version__,
                 FEATURES_ATTRIBUTE: FEATURES,
+                **(
+                    {KILL_TIMEOUT_ATTRIBUTE: f"{config.max_kill_timeout_s:g}"}
+                    if config.limits_imported_jobs
+                    else {}
+                ),
                 **self._full(),
             },
             host_volumes={**static, **self.volumes.offered()},

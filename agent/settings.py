@@ -53,6 +53,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True):
     node_max_allocs: int = 0
     options: dict[str, str] = {}
     max_kill_timeout_s: float = 30.0
+    limits_imported_jobs: bool = False
+    """Whether `max_kill_timeout_s` is the operator's choice. Nomad's default applies only to Nomad's job files."""
     fingerprint_interval_s: float = 60.0
     garbage: GarbageLimits = GarbageLimits()
     task_certificates: bool = True

@@ -164,7 +164,8 @@ class AllocLease:
         return None if self._renew is None else lease_s(self._runner.alloc)
 
     def _grace_s(self) -> float:
-        return max(map(self._context.kill_timeout_ns, self._runner.definitions()), default=0) / 1e9
+        job, tasks = self._runner.alloc.job, self._runner.definitions()
+        return max((self._context.kill_timeout_ns(task, job) for task in tasks), default=0) / 1e9
 
     def _deadline_after(self, duration_s: float) -> Deadline:
         signal_s = self._context.clock.monotonic() + duration_s

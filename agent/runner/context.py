@@ -14,6 +14,8 @@ from nomadpy.agent.runner.observers import TaskObserver
 from nomadpy.agent.services.cluster_reads import ClusterReads
 from nomadpy.agent.state.local_state import LocalState
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY, MAX_GRACE_PERIOD_S, STACK_KEY
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.nodes.node import Node
 from nomadpy.runtime.clock import Clock
@@ -49,7 +51,11 @@ class RunnerContext:
     exhausted_check: Callable[[Allocation], str] = lambda _: ""
     guard_volumes: Callable[[str, list[str], Callable[[str], None]], Awaitable[None]] | None = None
     watchdogs: Watchdogs | None = None
+    limits_imported_jobs: bool = False
 
-    def kill_timeout_ns(self, task: Task) -> int:
+    def kill_timeout_ns(self, task: Task, job: Job | None = None) -> int:
         """How long the task has to exit after its kill signal."""
-        return min(task.kill_timeout, int(self.max_kill_timeout_s * 1_000_000_000))
+        meta = (job.meta if job else None) or {}
+        is_exempt = STACK_KEY in meta and JOB_FILE_KEY not in meta and not self.limits_imported_jobs
+        limit_s = MAX_GRACE_PERIOD_S if is_exempt else self.max_kill_timeout_s
+        return min(task.kill_timeout, int(limit_s * 1_000_000_000))

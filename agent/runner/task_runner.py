@@ -619,7 +619,7 @@ class TaskRunner:
             restart_on_success=restarts.restarts_on_success(job.type if job else "", task),
             # "" leaves it to the driver: an image may name the signal that its program expects.
             kill_signal=task.kill_signal,
-            kill_timeout_ns=self._context.kill_timeout_ns(task),
+            kill_timeout_ns=self._context.kill_timeout_ns(task, job),
             shutdown_delay_ns=task.shutdown_delay,
             restart_on_interruption=interruptions.policy_of(self._setup.alloc)
             != interruptions.FAIL,

@@ -292,7 +292,7 @@ class TaskSetup:
             log_max_files=log_config.max_files if log_config else 10,
             log_max_file_mb=log_config.max_file_size_mb if log_config else 10,
             log_disabled=log_config.disabled if log_config else False,
-            kill_timeout_s=self._context.kill_timeout_ns(task) / 1_000_000_000,
+            kill_timeout_s=self._context.kill_timeout_ns(task, alloc.job) / 1_000_000_000,
             kill_signal=task.kill_signal,
         )
 

@@ -341,6 +341,9 @@ COMMANDS: dict[str, Entry] = {
         "simulate", "nodes", "Register simulated nodes to load test the servers"
     ),
     "stack deploy": Entry("stack", "deploy", "Deploy or update a Compose stack"),
+    "stack env list": Entry("stack_env", "list_", "List a stack's stored Compose variables"),
+    "stack env set": Entry("stack_env", "set_", "Store Compose variables in the cluster"),
+    "stack env unset": Entry("stack_env", "unset", "Remove stored Compose variables"),
     "stack exec": Entry("stack_services", "exec_", "Run a command in a running service"),
     "stack history": Entry("stack_releases", "history", "List a stack's releases"),
     "stack logs": Entry("stack_services", "logs", "Show the logs of a stack's services"),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 
 from nomadpy.importers.source import Field
+from nomadpy.models.jobs.stack_meta import MAX_GRACE_PERIOD_S
 
 SHELL = ["/bin/sh", "-c"]
 NEEDS_VOLUMES = "this is a host path, so the client's docker plugin needs it in volumes { allowed_paths }, or volumes { enabled = true }"
@@ -46,8 +47,8 @@ def privileged(field: Field) -> bool:
 def grace_period(field: Field, usual_s: float, *, with_unit: bool = False) -> float:
     """Return a task's stop timeout in seconds, and report if it exceeds what nodes allow."""
     wait_s = field.seconds(usual_s) if with_unit else field.number(usual_s)
-    if wait_s > MAX_KILL_TIMEOUT_S:
+    if wait_s > MAX_GRACE_PERIOD_S:
         field.differs(
-            f"clients kill the task after {MAX_KILL_TIMEOUT_S}s unless you raise client.max_kill_timeout"
+            f"clients kill the task after {MAX_GRACE_PERIOD_S // 3600}h unless you raise client.max_kill_timeout"
         )
     return wait_s

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from nomadpy.hcl.text_files import read_text
 from nomadpy.importers.model import slug
+from nomadpy.importers.service_inputs import Fallbacks
 from nomadpy.importers.source import Field, field_of
 from nomadpy.importers.stack_storage import StackStorage
 from nomadpy.importers.target import Cluster, ImageSource
@@ -56,6 +57,7 @@ class Inputs:
     """Compose services that are active whatever their profiles are."""
     joins_network: Callable[[str, tuple[str, ...]], bool] = lambda _name, _namespaces: False
     """Returns whether the Kubernetes or Swarm stack with this name and these namespaces uses the cluster network."""
+    fallbacks: Fallbacks = field(default_factory=Fallbacks, repr=False)
 
     def stack_name(self, first_job: str) -> str:
         """Return the stack's name, which defaults to that of the first file or job."""

@@ -98,6 +98,8 @@ class Mount(NamedTuple):
     """The one file to mount from an `image`."""
     size_bytes: int = 0
     """The disk space that an `image` takes in the allocation."""
+    subpath: str = ""
+    """The part of a volume to mount."""
 
 
 class CsiVolume(NamedTuple):

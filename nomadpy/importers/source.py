@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from nomadpy.hcl.durations import parse_duration
 from nomadpy.jobspec.parsing.document import Items, Node, Scalar
@@ -20,6 +20,14 @@ MAX_NUMBER = 2**31 - 1
 _NUMBER = re.compile(r"[-+]?(\d{1,18}(\.\d*)?|\.\d+)([eE][-+]?\d{1,2})?", re.ASCII)
 _UNWRITABLE = re.compile("[\0\ud800-\udfff]")
 _FLAGS = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
+
+
+class Lookup(NamedTuple):
+    """A reference to a variable. value: None if it is not set. default: what it then expands to, if that is known."""
+
+    name: str
+    value: str | None
+    default: str | None = None
 
 
 class Field:
@@ -44,6 +52,9 @@ class Field:
         """Its custom YAML tag, such as `!override`."""
         self.has_variables = False
         """Whether its text in the file refers to variables."""
+        self.written = value if isinstance(value, str) else ""
+        """Its text before variables are substituted."""
+        self.lookups: list[Lookup] = []
         self.remarks: list[tuple[str, str]] = []
         if isinstance(value, str) and _UNWRITABLE.search(value):
             raise self.error("contains a null character or an unpaired surrogate")

@@ -12,6 +12,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, Protocol
 
+from nomadpy.importers.service_inputs import Checkout, ProjectIdentity
+
 INCOMPLETE = "incomplete"
 """The origin of a volume whose seeding has not finished. Such a volume is never mounted."""
 FROM_DOCKER = "docker"
@@ -137,6 +139,17 @@ class StackStorage:
     definitions: list[str] = field(default_factory=list)
     """A digest of the mounts in each file, before variables are substituted."""
     private_values: PrivateValues | None = None
+    project: ProjectIdentity | None = None
+    checkouts: dict[str, Checkout] = field(default_factory=dict, repr=False)
+    """By task."""
+    compose_files: list[str] = field(default_factory=list)
+    """The top-level files, relative to the project directory."""
+    loaded_files: set[str] = field(default_factory=set)
+    """Those, and the files that they extend or include."""
+    kept: set[str] = field(default_factory=set)
+    """The variables that only the running release has."""
+    unsupported: dict[str, list[str]] = field(default_factory=dict)
+    """The options that each task's new mounts would lose."""
 
     def volume(self, name: str, seed: Seed | None = None, *, replace: bool = False) -> str:
         """Return the generation to mount. A new one is filled from `seed`."""

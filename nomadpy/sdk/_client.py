@@ -201,6 +201,9 @@ class Client(BaseClient):
         profiles: Strings = (),
         variables: Mapping[str, object] | None = None,
         prune: bool = False,
+        keep_missing: bool = False,
+        clear_missing: bool = False,
+        ignore_mount_options: bool = False,
         progress: Listener | None = None,
     ) -> StackPlan:
         """Return what `nomadpy up` would change. This builds and uploads images, but changes no job or volume."""
@@ -220,6 +223,9 @@ class Client(BaseClient):
                 profiles=string_list(profiles, "profiles"),
                 variables=Variables({k: flag_value(v) for k, v in (variables or {}).items()}),
                 prune=prune,
+                keep_missing=keep_missing,
+                clear_missing=clear_missing,
+                ignore_mount_options=ignore_mount_options,
             )
             return plan_project(client, sources)
 

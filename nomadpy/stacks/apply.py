@@ -24,11 +24,19 @@ from nomadpy.models.nodes.host_volume import HostVolumeStub, index_of
 from nomadpy.models.nodes.node import NodeListStub
 from nomadpy.models.replies import JobRegisterResponse
 from nomadpy.runtime.printable import one_line
-from nomadpy.stacks.cluster import check_nodes
+from nomadpy.stacks.cluster import check_nodes, warn_of_short_grace
 from nomadpy.stacks.jobs import listed_jobs, stack_name
 from nomadpy.stacks.release_files import release_variables
 from nomadpy.stacks.reporting.job_warnings import combined_warnings
-from nomadpy.stacks.requests import Row, create_namespace, find, host_volumes, job_versions
+from nomadpy.stacks.requests import (
+    Row,
+    create_namespace,
+    find,
+    host_volumes,
+    job_versions,
+    readable,
+)
+from nomadpy.stacks.stored_inputs import inputs_path
 
 Report = Callable[[ProgressEvent], object]
 Preview = Callable[[list[tuple[JobText, Row]]], None]
@@ -92,6 +100,7 @@ def check_stack(
     pruned = remaining if prune else []
     _check_secrets(client, stack, new)
     check_nodes(client, stack, lambda text: report(ProgressEvent(text)))
+    warn_of_short_grace(client, stack)
     plans = [
         (job, {} if job.namespace in new else _plan(client, job, pruned)) for job in stack.jobs
     ]
@@ -198,6 +207,8 @@ def _imported_variables(client: Client, stub: JobListStub) -> list[str]:
         path = Variables(stub.namespace, stub.id, group.name).imported_path
         if path in msgspec.json.encode(group.tasks).decode():
             paths.add(path)
+    if readable(client, f"/v1/var/{inputs_path(stub.id)}", namespace=stub.namespace):
+        paths.add(inputs_path(stub.id))
     return sorted(paths)
 
 

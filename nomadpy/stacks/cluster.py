@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.views import view, views
+from nomadpy.importers.docker import MAX_KILL_TIMEOUT_S
 from nomadpy.importers.docker_needs import (
     ALLOW_LISTS,
     ALLOWED_PATHS,
@@ -19,13 +20,20 @@ from nomadpy.importers.docker_needs import (
     needs_of,
 )
 from nomadpy.importers.host_paths import why_not_data
-from nomadpy.importers.jobs.stack import Stack
+from nomadpy.importers.jobs.stack import JOB_FILE_KEY, Stack
 from nomadpy.importers.target import Cluster
 from nomadpy.models.images import PREFIX
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.network.overlay import NO_TUNNEL, NOT_JOINED
-from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE, DriverInfo, NodeListStub
+from nomadpy.models.nodes.node import (
+    FEATURES_ATTRIBUTE,
+    KILL_TIMEOUT_ATTRIBUTE,
+    LONG_GRACE_PERIODS,
+    DriverInfo,
+    NodeListStub,
+)
 from nomadpy.runtime.printable import one_line
+from nomadpy.stacks.jobs import job_tasks
 from nomadpy.stacks.requests import Row, readable
 
 _REJOIN_WAIT_S = 30
@@ -141,6 +149,32 @@ def all_nodes_have(client: Client, feature: str) -> bool:
         for node in nodes
         if node
     )
+
+
+def warn_of_short_grace(client: Client, stack: Stack) -> None:
+    """Warn if a node would kill an imported job's task before its grace period ends. Raises CliError."""
+    graces = {
+        job.id: max((task.kill_timeout for _, task in job_tasks(job.job)), default=0) / 1e9
+        for job in stack.jobs
+        if JOB_FILE_KEY not in (job.job.get("Meta") or {})
+    }
+    if max(graces.values(), default=0) <= MAX_KILL_TIMEOUT_S:
+        return
+    for stub in _docker_nodes(client) or ():
+        attributes = (readable(client, f"/v1/node/{stub.id}") or {}).get("Attributes") or {}
+        is_current = LONG_GRACE_PERIODS in attributes.get(FEATURES_ATTRIBUTE, "").split(",")
+        limit_s = float(
+            attributes.get(KILL_TIMEOUT_ATTRIBUTE, "inf" if is_current else MAX_KILL_TIMEOUT_S)
+        )
+        if jobs := [job for job, grace_s in graces.items() if grace_s > limit_s]:
+            remedy = "Raise" if is_current else "Upgrade the node, or raise"
+            client.warn(
+                one_line(
+                    f'Node "{stub.name}" may kill {", ".join(jobs)} after {limit_s:g}s, before the grace period '
+                    f"ends. {remedy} its client.max_kill_timeout."
+                )
+            )
+            return
 
 
 def check_nodes(client: Client, stack: Stack, report: Callable[[str], object]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import posixpath
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from nomadpy.api_client.client import Client
@@ -13,11 +13,13 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JOB_FILE_KEY
 from nomadpy.importers.model import identifier
-from nomadpy.importers.stack_storage import Backing, StackStorage
+from nomadpy.importers.stack_storage import Backing, StackStorage, base_name
+from nomadpy.jobspec.data_mounts import data_mounts, detached_mounts
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.replies import JobPlanResponse
 from nomadpy.stacks.deployed import StackState, mounts_of
+from nomadpy.stacks.record import Record, WrittenMounts, mount_key
 from nomadpy.stacks.release_files import imported_paths
 from nomadpy.stacks.requests import Row, find, live_allocations
 
@@ -50,16 +52,64 @@ class Discarded(NamedTuple):
 
 def detached(old: Job | Row, new: Job | Row | None) -> list[Detached]:
     """Return what `old` mounts and `new` does not. new: None if the job is removed."""
-    kept = {
-        backing.source for mounts in mounts_of(new or {}).values() for backing in mounts.values()
-    }
+    old = view(Job, old)
     return [
-        Detached(view(Job, old).id, target, backing)
-        for mounts in mounts_of(old).values()
-        for target, backing in mounts.items()
-        if backing.source not in kept
-        and (backing.kind == "volume" or (backing.kind == "host" and not backing.read_only))
+        Detached(old.id, mount.target, Backing(mount.kind, mount.location, mount.read_only))
+        for mount in detached_mounts(old, view(Job, new or {}))
     ]
+
+
+def returns_to_earlier_data(loss: Detached, new: Job, versions: Sequence[Job]) -> bool:
+    """Whether `new` mounts what an earlier version had at that path. Data that the user reseeded does not count."""
+    earlier = {(mount.target, mount.location) for job in versions for mount in data_mounts(job)}
+    return any(
+        mount.target == loss.target
+        and (mount.target, mount.location) in earlier
+        and base_name(mount.location) != base_name(loss.backing.source)
+        for mount in data_mounts(new)
+    )
+
+
+def was_edited(loss: Detached, old: Job, record: Record, storage: StackStorage) -> bool:
+    """Whether the user rewrote or removed this very mount, as opposed to changing a variable or the set of files."""
+    place = loss.target, loss.backing.source
+    task = next(mount.task for mount in data_mounts(old) if (mount.target, mount.location) == place)
+    checkout = storage.checkouts.get(task)
+    if checkout is None:
+        return True  # The service is gone from a job that it shared.
+    new, key = checkout.mounts.get(loss.target), mount_key(task, *place)
+    written = record.written_mounts.get(old.id, WrittenMounts(set(), {}))
+    if key not in written.mounts:
+        # Only whole files can be compared, so rule out the other causes.
+        digests = record.definitions.get(old.id, [])
+        is_anonymous = base_name(loss.backing.source) in record.anonymous
+        return (
+            bool(set(storage.definitions) - set(digests))
+            and len(digests) in (0, len(storage.definitions))
+            and not (new.has_variables if new else is_anonymous)
+        )
+    before = written.mounts[key]
+    if (new and not written.files.issuperset(new.files)) or (
+        before and not storage.loaded_files.issuperset(before.files)
+    ):
+        return False
+    if before is None:
+        return new is not None
+    return all(mount.digest != before.digest for mount in checkout.mounts.values())
+
+
+def remember_mounts(record: Record, old: Job, new: Job, storage: StackStorage) -> None:
+    """Record how the mounts of `new` are written. Those of `old` stay, because a failed update returns to it."""
+    written = record.written_mounts.pop(new.id, WrittenMounts(set(), {}))
+    previous = {mount_key(mount.task, mount.target, mount.location) for mount in data_mounts(old)}
+    mounts = {key: mount for key, mount in written.mounts.items() if key in previous}
+    for mount in data_mounts(new):
+        if checkout := storage.checkouts.get(mount.task):
+            mounts[mount_key(mount.task, mount.target, mount.location)] = checkout.mounts.get(
+                mount.target
+            )
+    if mounts:
+        record.written_mounts[new.id] = WrittenMounts(storage.loaded_files, mounts)
 
 
 def replaces_allocations(plan: JobPlanResponse | Row) -> bool:

@@ -14,6 +14,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JobText, Stack
+from nomadpy.importers.service_inputs import ProjectIdentity
 from nomadpy.importers.stack_storage import StackStorage, base_name
 from nomadpy.jobspec.data_mounts import DataMount, data_mounts
 from nomadpy.jobspec.diff_text import diff_lines
@@ -30,11 +31,13 @@ from nomadpy.stacks.data_changes import (
     detached,
     discarded,
     replaces_allocations,
+    returns_to_earlier_data,
+    was_edited,
 )
 from nomadpy.stacks.deployed import StackState, mounts_of, volume_sources
 from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.release_files import FileChange, changed_files
-from nomadpy.stacks.requests import readable
+from nomadpy.stacks.requests import job_versions, readable
 
 _RELEASE = re.compile(r"/~[0-9a-f]{12}(`|$)")
 _HIDDEN = ("env[", "args", "command", "entrypoint", "labels", "embeddedtmpl")
@@ -52,6 +55,7 @@ class Scope(NamedTuple):
     reruns: bool = False
     rollback_to: int = 0
     lock: DeployLock | None = None
+    project: ProjectIdentity | None = None
 
     def removed(self, state: StackState, stack: Stack) -> list[str]:
         """Return the IDs of the jobs to remove."""
@@ -65,6 +69,7 @@ class StoredData(NamedTuple):
     discarded: list[Discarded]
     files: dict[str, list[FileChange]]
     backed_up: set[str]
+    returns: Sequence[Detached] = ()
 
 
 class JobChange(NamedTuple):
@@ -85,6 +90,8 @@ class StackPlan:
     scope: Scope
     state: StackState = field(repr=False)
     checked: CheckedStack = field(repr=False)
+    returns: Sequence[Detached] = ()
+    """The mounts that give way to data that their service had before, which needs no consent."""
 
     @property
     def changed(self) -> bool:
@@ -124,6 +131,7 @@ class StackPlan:
         """Raise CliError unless the user asked for every loss."""
         losses = [loss for job in self.changes if job.action != "remove" for loss in job.losses]
         losses = [loss for loss in losses if not (from_files and self._was_requested(loss))]
+        losses = [loss for loss in losses if loss not in self.returns]
         if not losses:
             return
         lines = ["No changes were made, because services would lose data or access to it:"]
@@ -139,7 +147,7 @@ class StackPlan:
                 )
         if from_files and any(isinstance(loss, Detached) for loss in losses):
             lines.append(
-                "The mounts in the files have not changed. Check for a missing variable, -env-file "
+                "These mounts were not edited. Check for a different variable, -env-file "
                 "or -f, and for an image whose VOLUME has moved."
             )
         raise CliError(each_line([*lines, "To proceed anyway, add -allow-data-loss."]))
@@ -195,8 +203,10 @@ class StackPlan:
             [job] = (job for job, _ in self.checked.plans if job.id == loss.job)
             new = mounts_of(job.job).get(loss.task, {}).get(loss.target)
             return new is None or new.read_only or base_name(new.source) in storage.replaced
-        edited = set(storage.definitions) - set(self.state.record.definitions.get(loss.job, ()))
-        return bool(edited) or base_name(loss.backing.source) in storage.replaced
+        source = loss.backing.source
+        if base_name(source.partition("/")[0] or source) in storage.replaced:
+            return True
+        return was_edited(loss, view(Job, self.state.jobs[loss.job]), self.state.record, storage)
 
 
 def plan_stack(client: Client, state: StackState, stack: Stack, scope: Scope) -> StackPlan:
@@ -233,7 +243,23 @@ def inspect_data(
                 volume = readable(client, f"/v1/volume/host/{stub.id}", namespace=stub.namespace)
                 if volume and view(HostVolume, volume).backup:
                     data.backed_up.add(name)
-    return data
+    return data._replace(returns=list(_returns(client, state, stack)))
+
+
+def _returns(client: Client, state: StackState, stack: Stack) -> Iterator[Detached]:
+    for job in stack.jobs:
+        if losses := detached(state.jobs.get(job.id, {}), job.job):
+            new, versions = (
+                view(Job, job.job),
+                views(Job, job_versions(client, state.namespace, job.id)),
+            )
+            # A volume that was deleted in the meantime would start empty.
+            created = {name.partition("[")[0] for group in stack.volumes for name in group.names}
+            created -= state.deployed().volumes
+            empty = {mount.target for mount in data_mounts(new) if mount.source in created}
+            for loss in losses:
+                if loss.target not in empty and returns_to_earlier_data(loss, new, versions):
+                    yield loss
 
 
 def make_plan(
@@ -255,7 +281,7 @@ def make_plan(
         changes.append(JobChange(job.id, action, losses(old, new), notes, diff))
     removed = (deployed[job_id] for job_id in scope.removed(state, checked.stack))
     changes += [JobChange(old.id, "remove", losses(old, None)) for old in removed]
-    return StackPlan(changes, scope, state, checked)
+    return StackPlan(changes, scope, state, checked, data.returns)
 
 
 def _action(old: Job, diff: JobDiff | None, files: list[FileChange]) -> Action:

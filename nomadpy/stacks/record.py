@@ -10,6 +10,7 @@ import msgspec
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.importers.jobs.stack import MAX_VARIABLE_BYTES
+from nomadpy.importers.service_inputs import MountDefinition, ProjectIdentity
 from nomadpy.importers.stack_storage import Backing
 from nomadpy.stacks.requests import Row, find
 
@@ -42,6 +43,18 @@ class Intent(msgspec.Struct, frozen=True, omit_defaults=True):
     jobs: tuple[str, ...] = ()
 
 
+class WrittenMounts(msgspec.Struct, frozen=True):
+    """A job's Compose files, and its mounts by `mount_key`. A mount that only the image declares is None."""
+
+    files: set[str]
+    mounts: dict[str, MountDefinition | None]
+
+
+def mount_key(task: str, target: str, location: str) -> str:
+    """Identify a mount along with its data, so that its definition still applies after a rollback."""
+    return f"{task}:{target}:{location}"
+
+
 class Record(msgspec.Struct, omit_defaults=True):
     """Stored as JSON, so new fields need defaults. For `paths`, `attached` and `origins`, see `Deployed`."""
 
@@ -58,6 +71,11 @@ class Record(msgspec.Struct, omit_defaults=True):
     protected_tasks: set[str] = set()
     """The tasks that are known to have a volume at each of their image's VOLUME paths."""
     unfinished: Intent | None = None
+    written_mounts: dict[str, WrittenMounts] = {}
+    """By job. Earlier versions of the CLI drop this, and go by `definitions`."""
+    without_inputs: set[str] = set()
+    """The jobs that were deployed from nothing but a Compose file."""
+    project: ProjectIdentity | None = None
 
 
 def record_path(stack: str) -> str:

@@ -10,13 +10,14 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
+from nomadpy.importers.service_inputs import ServiceInputs
 from nomadpy.importers.stack_storage import base_name
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.statuses import AUTO_REVERTED, NOT_PLACED
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.stacks.apply import Applied, write_stack
-from nomadpy.stacks.data_changes import detached
+from nomadpy.stacks.data_changes import detached, remember_mounts
 from nomadpy.stacks.deployed import attached_volumes, volume_sources
 from nomadpy.stacks.history import History, abandon_after, add_release, digest, same_jobs
 from nomadpy.stacks.jobs import task_names
@@ -35,6 +36,7 @@ from nomadpy.stacks.release_files import delete_unused_variables
 from nomadpy.stacks.requests import Row, find, job_versions
 from nomadpy.stacks.seeding import Seeding
 from nomadpy.stacks.stopping import await_migrations, stop_in_order
+from nomadpy.stacks.stored_inputs import JobInputs, save_inputs
 
 
 class Deployer:
@@ -159,7 +161,9 @@ class Deployer:
         if not record.releases and self._state.jobs and record.unfinished is None:
             time_ns = max(job.submit_time for job in self._state.specs)
             add_release(record, list(self._state.jobs.values()), time_ns, "already deployed")
+        record.project = self.plan.scope.project or record.project
         if storage := self._stack.storage:
+            record.project = storage.project or record.project
             record.paths |= storage.paths
             record.anonymous |= {base_name(name): task for name, task in storage.anonymous.items()}
             record.origins = {
@@ -168,6 +172,12 @@ class Deployer:
                 if name in storage.deployed.origins or name in storage.seeds
             }
             for job in self._stack.jobs:
+                old = view(Job, self._state.jobs.get(job.id, {}))
+                remember_mounts(record, old, view(Job, job.job), storage)
+                if any(inputs != ServiceInputs() for inputs in self._inputs_of(job.job).values()):
+                    record.without_inputs.discard(job.id)
+                else:
+                    record.without_inputs.add(job.id)
                 record.volumes.pop(job.id, None)
                 if names := set(map(base_name, volume_sources(job.job))) & storage.chosen.keys():
                     record.volumes[job.id] = sorted(names)
@@ -193,15 +203,24 @@ class Deployer:
             for job_id in self._removed:
                 record.volumes.pop(job_id, None)
                 record.definitions.pop(job_id, None)
+                record.written_mounts.pop(job_id, None)
+                record.without_inputs.discard(job_id)
             self._record_definitions(record, only_new=True)
 
         releases = self.save(change).releases
         self.number = releases[-1].number if releases else 0
         try:
+            for stored in self._registered if self._can_record else ():
+                if inputs := self._inputs_of(stored):
+                    save_inputs(self._client, stored, inputs)
             for stored in jobs.values():
                 delete_unused_variables(self._client, stored, SystemClock.now_ns())
         except CliError as error:
             self._client.warn(f"{error}\nThe next deployment tries again.")
+
+    def _inputs_of(self, job: Row) -> JobInputs:
+        checkouts = self._stack.storage.checkouts if self._stack.storage else {}
+        return {task: checkouts[task].inputs for task in sorted(task_names(job) & checkouts.keys())}
 
     def _record_definitions(self, record: Record, *, only_new: bool = False) -> None:
         storage = self._stack.storage

@@ -6,6 +6,7 @@ would let anyone who can read the job test guesses at a password.
 
 from __future__ import annotations
 
+import base64
 import copy
 import dataclasses
 import json
@@ -103,6 +104,21 @@ def with_revealed_values(client: Client, job: Row) -> Row:
         return json.dumps(items[match[1]].replace("${", "$${"))[1:-1]
 
     return dict(json.loads(_VALUE.sub(value, json.dumps(job))))
+
+
+def uploaded_files(client: Client, job: Job) -> dict[tuple[str, str], bytes]:
+    """Return the small files and secrets that the token can read, by task and container path. Raises CliError."""
+    documents = {
+        path: readable(client, f"/v1/var/{path}", namespace=job.namespace)
+        for path in imported_paths(job)
+    }
+    templates = msgspec.json.encode([task.templates for _, task in job_tasks(job)]).decode()
+    files = {}
+    for mount, (path, item) in _imported_files(job).items():
+        if (text := (documents[path] or {}).get("Items", {}).get(item)) is not None:
+            is_binary = f"`{item}`).Value | base64Decode" in templates
+            files[mount] = base64.b64decode(text) if is_binary else text.encode()
+    return files
 
 
 def changed_files(

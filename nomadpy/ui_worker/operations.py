@@ -5,6 +5,7 @@ They run as the agent's user, so none may read or write local files.
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable
 
 import msgspec
@@ -62,12 +63,16 @@ def _stack_rollback(client: Client, request: OperationRequest) -> Row:
         if plan is None:
             return {}
         client.report(plan.describe())
+        # Consent covers the losses that the user saw, and no others.
+        consent = hashlib.sha256(repr(plan.losses).encode()).hexdigest()[:16] if plan.losses else ""
         if is_dry_run:
-            plan.verify(client.settings, allow_data_loss=False)
+            plan.verify(client.settings, allow_data_loss=True)
+            for loss in plan.losses:
+                client.warn(f"{loss.job}: the rollback {loss}.")
             client.report("This was a dry run, so no changes were made.")
-            return {}
+            return {"Consent": consent}
         deployer = Deployer(client, plan)
-        deployer.submit()
+        deployer.submit(allow_data_loss=bool(consent) and request.query.get("consent") == consent)
         deployer.finish(0, is_detached=True)
     client.report(f'\nStack "{plan.state.name}" is rolling back to release {release}.')
     return {}
@@ -76,16 +81,22 @@ def _stack_rollback(client: Client, request: OperationRequest) -> Row:
 def _job_rollback_plan(client: Client, request: OperationRequest) -> Row:
     from nomadpy.stacks.operations.job_rollback import describe_job_rollback, plan_job_rollback
 
-    plan = plan_job_rollback(client, request.subject, client.settings.namespace)
-    return {"Output": describe_job_rollback(plan)}
+    plan = plan_job_rollback(client, request.subject, client.settings.namespace, allow_detach=True)
+    if plan.warnings:
+        client.warn(f"Warning: {plan.warnings}")
+    return {"Output": describe_job_rollback(msgspec.structs.replace(plan, warnings=""))}
 
 
 def _job_releases(client: Client, request: OperationRequest) -> Row:
+    from nomadpy.jobspec.data_mounts import detach_warnings
     from nomadpy.jobspec.releases import releases
 
     response = client.get(f"/v1/job/{escaped(request.subject)}/versions")
-    grouped = releases(msgspec.convert(response["Versions"], list[Job]))
-    return {"Releases": [[job.version for job in release] for release in grouped]}
+    versions = msgspec.convert(response["Versions"], list[Job])
+    return {
+        "Releases": [[job.version for job in release] for release in releases(versions)],
+        "Detaches": {str(job.version): detach_warnings(versions[0], job) for job in versions},
+    }
 
 
 def _job_urls(client: Client, request: OperationRequest) -> Row:

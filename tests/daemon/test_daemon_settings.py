@@ -124,6 +124,7 @@ def test_client_settings_follow_the_configuration() -> None:
     assert settings.servers == ["10.0.0.2:4647"]
     assert settings.http_addr == "127.0.0.1:4646"
     assert settings.max_kill_timeout_s == 60
+    assert settings.limits_imported_jobs
     assert settings.reserved.cpu.cpu_shares == 100
     assert settings.reserved.memory.memory_mb == 200
     assert settings.reserved.disk.disk_mb == 300

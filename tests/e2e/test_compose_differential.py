@@ -2,10 +2,13 @@
 
 After each step, every instance writes a new row to each of its directories. Every row that Compose still has after the
 next step must also be in the corresponding instance on nomadpy. NOMADPY_COMPOSE_SEEDS="4 5" selects other seeds.
+
+Mistakes are made only on nomadpy. After each, and before anything is deployed again, the same comparison must hold.
 """
 
 import os
 import random
+import shutil
 
 import pytest
 
@@ -17,6 +20,8 @@ pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
 SEEDS = [int(seed) for seed in os.environ.get("NOMADPY_COMPOSE_SEEDS", "1 2").split()]
 EDITS = ("code", "environment", "config", "file", "file", "clear", "volume", "volume", "volume", "scale", "scale", "down", "down -v", "nothing")  # fmt: skip
+MISTAKES = ("clone", "no file", "no flag", "other volume", "rename", "concurrent", "killed")
+ENV_FILE = ("--env-file", "prod.env")
 DIRECTORIES = ("empty", "small", "large")
 MOUNTS = (*(f"./{name}:/mnt/{name}" for name in DIRECTORIES), "named:/mnt/named", "/mnt/anonymous")
 
@@ -34,7 +39,7 @@ def site(compose_program):
 
 class ComposeApp(App):
     def cli(self, *words):
-        options = ("--detach", "--build") if words[0] == "up" else ()
+        options = ("--detach", "--build") if "up" in words else ()
         return self.run(partner("docker-compose"), *words, *options)
 
     def sh(self, name, script, index=0):
@@ -56,6 +61,10 @@ class ProjectPair:
             name: service("./app.conf:/app.conf:ro", *mounts, build="image", scale=1)
             for name, mounts in (("a", MOUNTS), ("b", self.random.sample(MOUNTS, 2)))
         }
+        for definition in self.services.values():
+            definition["volumes"].append("${DATA:-development}:/mnt/database")
+            definition["environment"] = {"PASSWORD": "${PASSWORD}"}
+        self.write("prod.env", "PASSWORD=secret\nDATA=production\n")
         self.write("image/Dockerfile", f"FROM {IMAGE}\nCOPY code /\nVOLUME /mnt/image\n")
         for name in ("image/code", "app.conf", "small/local", "small/row-seed"):
             self.write(name, "0\n")
@@ -71,7 +80,7 @@ class ProjectPair:
         if kind in ("code", "config"):
             self.write("image/code" if kind == "code" else "app.conf", f"{self.step}\n")
         elif kind == "environment":
-            chosen["environment"] = {"STEP": str(self.step)}
+            chosen["environment"]["STEP"] = str(self.step)
         elif kind == "file":
             self.write(f"{directory}/local", self.random.choice(("text", "\0", "x" * 50_000)))
         elif kind == "clear":
@@ -84,21 +93,66 @@ class ProjectPair:
         elif kind.startswith("down"):
             self.cli(*kind.split())
 
+    def define(self, app, services):
+        app.define(services, volumes={"named": {}, "production": {}, "development": {}})
+
     def cli(self, *words):
         for app in self.apps:
-            app.define(self.services, volumes={"named": {}})
-            app.cli(*words)
+            self.define(app, self.services)
+        self.apps[0].cli(*ENV_FILE, *words)
+        self.apps[1].cli(*words, *ENV_FILE)
 
-    def lost_rows(self):
+    def make_mistake(self, kind):
+        """Deploy from a faulty copy of the project. `up` must fail and name the cause."""
+        app = self.apps[1]
+        clone = App(app.site, app.directory.parent / f"clone{self.step}" / app.name)
+        shutil.copytree(app.directory, clone.directory, dirs_exist_ok=True)
+        services, flags, cause = dict(self.services), ENV_FILE, "PASSWORD"
+        if self.random.random() < 0.5:
+            services["unrelated"] = service("/cache")
+        if kind == "clone":
+            shutil.rmtree(clone.directory / "small")
+            (clone.directory / "prod.env").unlink()
+            flags = ()
+        elif kind == "no flag":
+            flags = ()
+        elif kind == "no file":
+            cause = self.random.choice(("app.conf", "app.conf", "prod.env"))
+            (clone.directory / cause).unlink()
+        elif kind == "other volume":
+            clone.write("prod.env", "PASSWORD=secret\nDATA=development\n")
+            cause = f'{app.name}-production" from /mnt/database'
+        else:
+            services["renamed"], cause = services.pop(self.random.choice("ab")), "-prune"
+        self.define(clone, services)
+        assert cause in clone.cli("up", *flags, status=1).rpartition("No changes were made")[2]
+        if kind == "clone":
+            self.define(clone, self.services)
+            clone.cli("up", "-keep-missing")
+
+    def overlap_deployments(self, kill):
+        """Deploy new code while another `up` of it is under way, or has just been killed."""
+        self.edit("code")
+        self.apps[0].cli(*ENV_FILE, "up")
+        stage = self.random.choice(("Building", "Plan for", "Registered"))
+        with self.apps[1].started("up", *ENV_FILE) as first:
+            assert any(stage in line for line in first.stdout)
+            if kill:
+                first.kill()
+            self.apps[1].cli("up", *ENV_FILE)
+            assert kill or first.wait(300) == 0
+
+    def lost_rows(self, deploy=True):
         """Deploy, compare, and write the next rows."""
-        self.cli("up")
+        if deploy:
+            self.cli("up")
         self.step += 1
         lost = set()
         for name, definition in self.services.items():
             for index in range(definition["scale"]):
                 row = f"row-{self.step}-{name}{index}"
                 script = (
-                    "echo $(cat /code /app.conf) $STEP; grep -sH . /mnt/*/row-*; "
+                    "echo $(cat /code /app.conf) $STEP $PASSWORD; grep -sH . /mnt/*/row-*; "
                     f"for path in /mnt/*; do echo {row} > $path/{row}; done"
                 )
                 theirs, ours = (app.sh(name, script, index).splitlines() for app in self.apps)
@@ -111,12 +165,17 @@ class ProjectPair:
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_edit_loses_data_that_compose_keeps(site, tmp_path, seed):
     twins = ProjectPair(site, tmp_path, seed)
-    edits = twins.random.sample(EDITS, len(EDITS))
+    edits = twins.random.sample(EDITS + MISTAKES, len(EDITS + MISTAKES))
     try:
         assert not twins.lost_rows()
         for number, kind in enumerate(edits, 1):
-            twins.edit(kind)
-            assert not twins.lost_rows(), f"after {edits[:number]}"
+            if kind in EDITS:
+                twins.edit(kind)
+            elif kind in ("concurrent", "killed"):
+                twins.overlap_deployments(kill=kind == "killed")
+            else:
+                twins.make_mistake(kind)
+            assert not twins.lost_rows(deploy=kind in EDITS), f"after {edits[:number]}"
         print(f"Seed {seed} compared {twins.compared} rows")
     finally:
         twins.cli("down", "-v")
@@ -126,7 +185,12 @@ def test_the_comparison_notices_a_lost_volume(site, tmp_path):
     twins = ProjectPair(site, tmp_path, 0)
     assert not twins.lost_rows()
     twins.apps[1].cli("down", "-v")
-    assert {row.split("/")[2] for row in twins.lost_rows()} == {"named", "anonymous", "image"}
+    assert {row.split("/")[2] for row in twins.lost_rows()} == {
+        "named",
+        "anonymous",
+        "image",
+        "database",
+    }
     twins.cli("down", "-v")
 
 

@@ -222,7 +222,7 @@ def test_only_the_variables_of_retained_releases_are_kept(app):
     # Unused variables are kept for an hour.
     later = "from nomadpy.stacks import release_files as r; r._UNUSED_NS = 0; import runpy; runpy.run_module('nomadpy', run_name='__main__')"
     app.run(sys.executable, "-c", later, "up", KEY="13")
-    stored = app.site.api.get("/v1/vars", prefix=f"nomad/jobs/{app.name}")
+    stored = app.site.api.get("/v1/vars", prefix=f"nomad/jobs/{app.name}-a/a/")
     assert len(stored) == 10
     app.cli("stack", "rollback", app.name, "5")
     app.cli("job", "scale", f"{app.name}-a", "1")
@@ -252,7 +252,8 @@ def test_a_forgotten_env_file_does_not_detach_a_mapped_directory(app):
     app.write("prod.env", f"DATA={app.directory.parent}/srv\r\n")
     app.cli("up", "--env-file", "prod.env", "-map-host-dirs")
     app.sh("a", "echo row > /data/row")
-    assert "detaches the volume" in app.cli("up", status=1)
+    assert "the variable DATA" in app.cli("up", status=1)
+    assert "detaches the volume" in app.cli("up", "-clear-missing", status=1)
     app.cli("down", "-v")
     app.cli("up", "--env-file", "prod.env")
     assert app.sh("a", "cat /data/row") == "row"
@@ -375,3 +376,46 @@ def test_plain_values_are_reported_cause_no_restart_and_can_be_cleared(app):
     assert "Anyone" not in app.cli("up") + app.cli("up", NOMAD_TOKEN=token)
     assert app.sh("a", "echo $KEY") == "hunter1"
     assert "hunter1" not in viewer_sees(app, "a")
+
+
+@pytest.mark.long
+def test_a_migration_finishes_even_if_its_up_is_killed(app):
+    script = "echo begin$V >> /data/log; until [ $V != 2 -o -e /data/go ]; do sleep 1; done; echo end$V >> /data/log"
+    services = {
+        "migrate": service(
+            "data:/data", command=["sh", "-c", script], restart="no", healthcheck={}
+        ),
+        "a": service(
+            "data:/data", depends_on={"migrate": {"condition": "service_completed_successfully"}}
+        ),
+    }
+    app.define(services, volumes={"data": {}})
+    app.cli("up", V="1")
+    with app.started("up", V="2") as first:
+        wait(lambda: "begin2" in app.sh("a", "cat /data/log"), "the migration")
+        with app.started("up", V="3") as second:
+            assert any("is locked by" in line for line in second.stdout)
+            first.kill()
+            assert any("is still running" in line for line in second.stdout)
+            app.sh("a", "touch /data/go")
+            assert second.wait(300) == 0
+    assert app.sh("a", "xargs < /data/log") == "begin1 end1 begin2 end2 begin3 end3"
+
+
+@pytest.mark.long
+def test_renames_and_down_wait_for_each_service_to_exit(app):
+    def slow(name, exit_s, **fields):
+        script = f"trap 'sleep {exit_s}; echo -{name} >> /data/log; exit' TERM; echo +{name} >> /data/log; while sleep 1; do :; done"
+        return service("data:/data", command=["sh", "-c", script], stop_grace_period="2m", **fields)
+
+    app.define({"old": slow("old", 35)}, volumes={"data": {}})
+    app.cli("up")
+    app.define(
+        {"db": slow("db", 0), "worker": slow("worker", 5, depends_on=["db"])}, volumes={"data": {}}
+    )
+    app.cli("up", "-prune")
+    app.cli("down")
+    app.cli("up", "db")
+    assert app.sh("db", "xargs < /data/log") == "+old -old +db +worker -worker -db +db"
+    app.cli("down", "-v")
+    assert app.volumes() == []

@@ -73,5 +73,5 @@ def test_deployed_stacks_keep_their_mounts_and_data(tmp_path, monkeypatch):
                 "sh", "-c", f"mkdir -p {name}; {sys.executable} -m nomadpy {save} | tar -xC {name}"
             )
         exposed.define({"a": service(*mounts, "./db:/db", build=".")})
-        exposed.cli("up", "-reseed", "./db", "-reseed", "./written")
+        exposed.cli("up", "-reseed", "./db", "-reseed", "./written", V="2")
         assert exposed.sh("a", "cat /db/row /written/file") == "kept\ntwo"

@@ -178,8 +178,8 @@ POD = "{apiVersion: v1, kind: Pod, metadata: {name: p}, spec: {containers: [{nam
     ],
 )
 def test_capped_grace_period_is_reported(format_: str, text: str) -> None:
-    assert "max_kill_timeout" not in str(imported(format_, text).report)
-    assert "max_kill_timeout" in str(imported(format_, text.replace("30", "31")).report)
+    assert "max_kill_timeout" not in str(imported(format_, text.replace("30", "86400")).report)
+    assert "max_kill_timeout" in str(imported(format_, text.replace("30", "86401")).report)
 
 
 @pytest.mark.parametrize(

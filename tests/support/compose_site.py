@@ -85,6 +85,23 @@ class App:
     def cli(self, *words, **options):
         return self.run(sys.executable, "-um", "nomadpy", *words, **options)
 
+    @contextlib.contextmanager
+    def started(self, *words, **variables):
+        """Run a command in the background, and kill it after the block."""
+        with subprocess.Popen(
+            [sys.executable, "-um", "nomadpy", *words],
+            cwd=self.directory,
+            env={**os.environ, **self.site.environment, **variables},
+            text=True,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+        ) as process:
+            try:
+                yield process
+            finally:
+                process.kill()
+
     def allocations(self, name):
         """Return the IDs of a service's running allocations, in the order of their indexes."""
         running = self.site.host.running(f"{self.name}-{name}")

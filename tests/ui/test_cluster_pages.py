@@ -8,6 +8,7 @@ import re
 import pytest
 from playwright.sync_api import Page, expect
 
+from nomadpy.cli.main import main
 from nomadpy.demo.client import ApiClient, until
 from tests.support.real_cluster import group, job, shell
 from tests.support.ui.ui_stage import SECRET, Stage, deploy_stack
@@ -269,3 +270,44 @@ def test_operations_have_only_the_callers_permissions(stage, tmp_path):
     assert "already on release 1" in deployer.put(rollback)["Output"]
     assert stage.api.get("/v1/job/paint")["Meta"]["color"] == "blue"
     stage.api.delete("/v1/job/paint", purge="true")
+
+
+def test_a_revert_and_a_rollback_name_the_volume_before_they_detach_it(stage, page, tmp_path):
+    volume = (
+        'volume "v" {\ntype = "host"\nsource = "orders"\n}',
+        'volume_mount {\nvolume = "v"\ndestination = "/orders"\n}',
+    )
+    path = tmp_path / "ledger.nomad.hcl"
+    for request, mount in (("", ""), volume):
+        task = f'task "t" {{\ndriver = "exec"\nconfig {{ command = "true" }}\n{mount}\n}}'
+        path.write_text(f'job "ledger" {{\ngroup "g" {{\ncount = 0\n{request}\n{task}\n}}\n}}')
+        assert (
+            main(
+                [
+                    "up",
+                    "-detach",
+                    "-name=ledger",
+                    f"-f={path}",
+                    f"-address={stage.api.address}",
+                    f"-token={stage.api.token}",
+                ]
+            )
+            == 0
+        )
+    assert (
+        "No changes were made"
+        in stage.api.send("PUT", "/ui/api/stack-rollback/ledger?release=1").body
+    )
+    for url, button in (
+        ("/jobs/ledger/versions", "Revert to version 0"),
+        ("/applications/ledger", "Restore release 1"),
+    ):
+        page.goto(stage.at(url))
+        page.get_by_role("button", name=button).click()
+        expect(page.get_by_role("dialog").locator(".failure").first).to_contain_text(
+            'detaches the volume "orders"'
+        )
+    _confirm(page, "Roll back")
+    page.get_by_text("Rolling back ledger").wait_for()
+    assert not stage.api.get("/v1/job/ledger")["TaskGroups"][0]["Volumes"]
+    stage.api.send("DELETE", "/v1/job/ledger?purge=true")

@@ -63,6 +63,7 @@ from nomadpy.agent.drivers.docker.logs import LogFollower
 from nomadpy.agent.drivers.docker.network import driver_network, port_map
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
 from nomadpy.agent.drivers.docker.seeding import Seeder
+from nomadpy.agent.drivers.docker.subpaths import with_subpaths
 from nomadpy.agent.drivers.docker.user import give_secrets
 from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.drivers.isolation.cpu_control import CpuControl
@@ -304,12 +305,15 @@ class DockerDriver:
     async def _start_in(
         self, task: TaskConfig, config: DockerTaskConfig, image: str, network_of: str
     ) -> Started:
-        spec = self._spec(task, image, network_of)
+        mounted, seeded = task, config.seed_volumes
+        if config.volume_subpath:
+            mounted, seeded = await asyncio.to_thread(with_subpaths, task, config)
+        spec = self._spec(mounted, image, network_of)
         if parent := await self._parent():
             spec.body["HostConfig"]["CgroupParent"] = parent
-        sources = self._sources(task)
+        sources = self._sources(mounted)
         body = await asyncio.to_thread(sources.secure, spec.body)
-        await self._seeder.seed(task, config.seed_volumes, body)
+        await self._seeder.seed(mounted, seeded, body)
         if config.image_mount:
             label = self._policy.volumes.selinuxlabel
             await asyncio.to_thread(add_image_binds, body, task, config, label)

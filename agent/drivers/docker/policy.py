@@ -229,6 +229,13 @@ class ImageMount(_Block, frozen=True, kw_only=True):
     file: str = ""
 
 
+class VolumeSubpath(_Block, frozen=True, kw_only=True):
+    """`volume_subpath`: the part of its volume that the `volume_mount` at `target` shows."""
+
+    target: str
+    path: str
+
+
 class Healthchecks(_Block, frozen=True, kw_only=True):
     """`healthchecks`: settings for the image's built-in health check."""
 
@@ -297,6 +304,7 @@ class DockerTaskConfig(msgspec.Struct, frozen=True, kw_only=True):
     userns_mode: str = ""
     uts_mode: str = ""
     volume_driver: str = ""
+    volume_subpath: list[VolumeSubpath] = []
     volumes: list[str] = []
     work_dir: str = ""
     attach: bool = False

@@ -63,6 +63,16 @@ APPLYING = (
         "Replace the absolute host data directories in a Compose file with volumes. Sockets, devices, "
         "single files and system directories stay host paths.",
     ),
+    Flag(
+        "keep-missing",
+        "Use the deployed value of each Compose variable or file that this checkout lacks.",
+    ),
+    Flag(
+        "clear-missing", "Deploy without the Compose variables and files that this checkout lacks."
+    ),
+    Flag(
+        "ignore-mount-options", "Create new mounts even if some of their options are unsupported."
+    ),
     ALLOW_DATA_LOSS,
     STRICT,
     *LOCKING,
@@ -163,6 +173,7 @@ def converted(
         conversion = ComposeConversion(call.client, sources_of(call, paths, name), inputs, lock)
         draft, report = conversion.draft()
         show_report(call, report)
+        conversion.check(draft)
         return conversion.finish(draft)
     try:
         stack, report = convert(format_, inputs)
@@ -205,6 +216,9 @@ def sources_of(call: Call, paths: list[str], name: str, services: Sequence[str] 
         strict=options.on("strict"),
         prune=options.on("prune"),
         attach_builds=True,
+        keep_missing=options.on("keep-missing"),
+        clear_missing=options.on("clear-missing"),
+        ignore_mount_options=options.on("ignore-mount-options"),
     )
 
 

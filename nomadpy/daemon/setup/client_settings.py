@@ -66,6 +66,7 @@ def agent_config(config: Config, http: str, servers: list[str]) -> AgentConfig:
         node_max_allocs=client.node_max_allocs,
         options=client.options,
         max_kill_timeout_s=client.max_kill_timeout / 1e9,
+        limits_imported_jobs="client.max_kill_timeout" in config.origins,
         garbage=GarbageLimits(
             interval_s=client.gc_interval / 1e9,
             max_allocs=client.gc_max_allocs,

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.docker import NEEDS_VOLUMES
 from nomadpy.importers.host_paths import why_not_data
+from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.model import File, Mount, Secret, identifier, slug
 from nomadpy.importers.report import NOT_TAKEN
 from nomadpy.importers.source import Field
@@ -140,8 +141,7 @@ class Bind:
             return self._as_copy(files)
         if self._remains_volume():
             return self._as_volume()
-        names = self._inputs.list_files(self._path)
-        is_empty = names is not None and PLACEHOLDERS.issuperset(names)
+        is_empty = is_absent(self._inputs, self._path)
         if storage.uploader is None or (self._is_written and not storage.creates_volumes):
             return self._as_volume() if is_empty else self._as_copy(self._small_copy())
         if self._is_written:
@@ -315,6 +315,12 @@ class Bind:
     def _reseed_hint(self) -> str:
         path = self._path if self._path.startswith((".", "/")) else f"./{self._path}"
         return f"`nomadpy up -reseed {shlex.quote(path)}`"
+
+
+def is_absent(inputs: Inputs, path: str) -> bool:
+    """Whether a local path is missing, or is a directory with nothing in it but placeholders."""
+    names = inputs.list_files(path)
+    return names is not None and PLACEHOLDERS.issuperset(names)
 
 
 def stored_bytes(files: list[File]) -> int:

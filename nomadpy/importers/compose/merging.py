@@ -36,6 +36,7 @@ def _make_map(field: Field) -> None:
             path = below(field.path, name) if PLAIN_NAME.fullmatch(name) else item.path
             entries[name] = Field(value if equals else None, item.file, item.line, path)
             entries[name].remarks = item.remarks
+            entries[name].lookups = item.lookups
             entries[name].has_variables = item.has_variables
         field.value = entries
 

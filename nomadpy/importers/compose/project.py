@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import dataclasses
 import functools
 import hashlib
 import os.path
@@ -12,28 +13,77 @@ from nomadpy.importers.compose.merging import TAGS, content_of, drop_reset, merg
 from nomadpy.importers.compose.variables import has_variables, read_env, substitute
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.model import slug
-from nomadpy.importers.source import Field
+from nomadpy.importers.service_inputs import Checkout
+from nomadpy.importers.source import Field, Lookup
 
 MAX_EXTENDS = 20
 MAX_INCLUDE_DEPTH = 10
 _SECTIONS = ("services", "volumes", "networks", "secrets", "configs")
 
 
-class Project:
-    """The merged Compose document. `services` contains only services whose profiles are active."""
+class _Variables:
+    """A project's variables. By precedence: the shell, -env-file, the stack's, `.env`, and the running release's."""
 
     def __init__(self, inputs: Inputs) -> None:
         self.inputs = inputs
         self.folder = os.path.dirname(inputs.paths[0]) or "."
+        self.derived: dict[str, list[Lookup]] = {}
+        """What the value of each variable in `.env` refers to."""
+        stored = inputs.fallbacks.stored
+        self._fallback = inputs.fallbacks.variables | stored
+        overrides = {**({} if inputs.env_files else stored), **inputs.environment}
+        self._use(overrides)
+        dotenv, defaults = os.path.join(self.folder, ".env"), dict[str, str]()
+        first = len(inputs.reported)
+        for path in inputs.env_files or ([dotenv] if inputs.size(dotenv) else []):
+            defaults |= self.env_file(path)
+            self._use(defaults | overrides)
+        for line in inputs.reported[first:]:
+            if line.path not in overrides:
+                self.derived[line.path] = line.lookups
+            elif line.path not in inputs.environment and stored[line.path] != defaults[line.path]:
+                line.differs(
+                    "the stack's value in the cluster is used; change it with `nomadpy stack env set`"
+                )
+
+    def env_file(self, path: str, named_by: Field | None = None) -> dict[str, str]:
+        """The variables in a file."""
+        text = self.inputs.text(path, named_by)
+        return read_env(text, path, self._local, self.inputs.reported, self._fallback)
+
+    def _use(self, local: dict[str, str]) -> None:
+        self._local, self.variables = local, self._fallback | local
+
+
+def project_name(inputs: Inputs) -> str:
+    """Return a project's name without requiring its other variables. Raises InvalidRequestError."""
+    if inputs.name:
+        return inputs.name
+    scope, name = _Variables(dataclasses.replace(inputs, reported=[])), ""
+    for document in (
+        document for path in inputs.paths for document in scope.inputs.parse(path, None, TAGS)
+    ):
+        if "name" in document.entries():
+            field = document["name"]
+            name = "" if field.tag == "!reset" else substitute(field.text(), scope.variables, field)
+    return (
+        scope.variables.get("COMPOSE_PROJECT_NAME")
+        or name
+        or os.path.basename(os.path.abspath(scope.folder))
+    )
+
+
+class Project(_Variables):
+    """The merged Compose document. `services` contains only services whose profiles are active."""
+
+    def __init__(self, inputs: Inputs) -> None:
+        super().__init__(inputs)
         self._extended: dict[str, Field] = {}
         self._included: dict[str, str] = {}
         """The project directory of each included file."""
-        self.variables = dict(inputs.environment)
         self._mount_definitions: list[str] = []
-        dotenv, defaults = os.path.join(self.folder, ".env"), dict[str, str]()
-        for path in inputs.env_files or ([dotenv] if inputs.size(dotenv) else []):
-            defaults |= self.env_file(path)
-            self.variables = defaults | dict(inputs.environment)
+        self._loaded: set[str] = set()
+        self._kept = inputs.fallbacks.variables.keys() - {*self._local, *inputs.fallbacks.stored}
         self.root = self._assemble(self._load(inputs.paths))
         drop_reset(self.root)
         inputs.reported.append(self.root)
@@ -49,6 +99,8 @@ class Project:
         }
         self.storage = inputs.storage(inputs.name)
         self.storage.definitions = self._mount_definitions
+        self.storage.compose_files = [self.relative(path) for path in inputs.paths]
+        self.storage.loaded_files, self.storage.kept = self._loaded, self._kept
 
     @functools.cached_property
     def in_cluster_network(self) -> bool:
@@ -71,11 +123,13 @@ class Project:
             name = self.variables.get("HOME", "~") + name[1:]
         return os.path.normpath(os.path.join(directory, name))
 
-    def env_file(self, path: str, named_by: Field | None = None) -> dict[str, str]:
-        """The variables in a file."""
-        return read_env(
-            self.inputs.text(path, named_by), path, self.variables, self.inputs.reported
-        )
+    def relative(self, path: str) -> str:
+        """Return a path in the form that is the same in every checkout."""
+        return os.path.relpath(path, self.folder)
+
+    def checkout(self, task: str) -> Checkout:
+        """Return the record of a service's inputs."""
+        return self.storage.checkouts.setdefault(task, Checkout())
 
     def declared(self, section: str, name: str, where: Field) -> Field:
         """The definition of a volume, secret or config that a service uses."""
@@ -92,6 +146,7 @@ class Project:
         for document in documents:
             for holder in (document, *document["services"].entries().values()):
                 holder.ignore(*(key for key in holder.entries() if key.startswith("x-")))
+            self._loaded.add(self.relative(document.file))
             self._mount_definitions.append(_mounts_digest(document))
             for field in document.walk():
                 if isinstance(field.value, str):
@@ -128,20 +183,22 @@ class Project:
         env_files = [self.path(name, entry) for name in options["env_file"].texts()]
         if not env_files and self.inputs.size(dotenv := os.path.join(directory, ".env")):
             env_files = [dotenv]
-        outer = self.variables
+        outer = self._local
         included_env: dict[str, str] = {}
         for path in env_files:
             included_env |= self.env_file(path, entry)
-        self.variables = included_env | outer
+        self._use(included_env | outer)
+        self._kept -= included_env.keys()
         try:
             root = self._assemble(self._load(paths, entry), depth)
             for service in root["services"].entries().values():
                 for name, value in service["environment"].entries().items():
                     if not value and name in included_env:
                         value.value, value.has_variables = self.variables[name], True
+                        value.lookups.append(Lookup(name, self.variables[name]))
             return root
         finally:
-            self.variables = outer
+            self._use(outer)
 
     def _combine(self, documents: list[Field]) -> Field:
         """Each file resolves its own `extends`; only then does it override the earlier files."""

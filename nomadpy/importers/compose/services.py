@@ -7,6 +7,7 @@ from typing import Any
 
 from nomadpy.importers.check_delay import capped_delay_s
 from nomadpy.importers.compose import preview, semantics
+from nomadpy.importers.compose.checkout import note_lookups, note_service
 from nomadpy.importers.compose.deploy import add_deployment
 from nomadpy.importers.compose.images import image_of
 from nomadpy.importers.compose.merging import PLAIN_NAME
@@ -159,7 +160,7 @@ def _container(project: Project, name: str, service: Field) -> Container:
         # An empty entrypoint clears the image's entrypoint, which Docker expects as [""].
         entrypoint=words(service["entrypoint"]) or ([""] if service["entrypoint"] else []),
         args=words(service["command"]),
-        env=_environment(project, service),
+        env=_environment(project, slug(name), service),
         user=service["user"].text(),
         work_dir=service["working_dir"].text(),
         options=_options(service),
@@ -176,15 +177,34 @@ def _container(project: Project, name: str, service: Field) -> Container:
             container.options["hostname"] = service["hostname"].text()
         container.options["devices"] = list(filter(None, map(_device, service["devices"])))
     add_storage(project, service, container)
+    note_service(project, service, container)
     return container
 
 
-def _environment(project: Project, service: Field) -> dict[str, str]:
+def _env_file(project: Project, task: str, entry: Field) -> dict[str, str]:
+    """The stack's variables in the cluster count as part of the project's `.env`."""
+    inputs, checkout = project.inputs, project.checkout(task)
+    path = project.path((entry if entry.is_text else entry["path"]).required(), entry)
+    key, is_required = project.relative(path), entry.is_text or entry["required"].flag(True)
+    stored = inputs.fallbacks.stored if key == ".env" else {}
+    kept = inputs.fallbacks.env_files.get(key)
+    if (not is_required or stored or kept is not None) and inputs.size(path) is None:
+        checkout.absent_env_files.add(key)
+        env = (kept or {}) | stored
+    else:
+        first = len(inputs.reported)
+        env = project.env_file(path, entry)
+        is_explicit = key in map(project.relative, inputs.env_files)
+        env = stored | env if is_explicit else env | stored
+        note_lookups(project, task, inputs.reported[first:])
+    checkout.inputs.env_files[key] = env
+    return env
+
+
+def _environment(project: Project, task: str, service: Field) -> dict[str, str]:
     env: dict[str, str] = {}
     for entry in service["env_file"].each():
-        path = project.path((entry if entry.is_text else entry["path"]).required(), entry)
-        if entry.is_text or entry["required"].flag(True) or project.inputs.size(path):
-            env |= project.env_file(path, entry)
+        env |= _env_file(project, task, entry)
     for name, entry in service["environment"].entries().items():
         if ".Task.Slot" in entry.text():
             entry.differs("instance indexes start at 0, while Swarm slots start at 1")

@@ -13,11 +13,14 @@ from nomadpy.importers.compose.binds import (
     MAX_COPIED_BYTES,
     Bind,
     Use,
+    is_absent,
     stored_bytes,
 )
+from nomadpy.importers.compose.checkout import note_lookups, note_mount
+from nomadpy.importers.compose.mount_options import note_unsupported, note_unsupported_volume
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.model import Container, File, Mount, Secret, identifier, slug
-from nomadpy.importers.source import Field
+from nomadpy.importers.source import Field, Lookup
 from nomadpy.importers.stack_storage import base_name
 from nomadpy.models.jobs.preview import is_preview
 from nomadpy.runtime.errors import InvalidRequestError
@@ -42,17 +45,21 @@ def add_storage(project: Project, service: Field, container: Container) -> None:
     """Add the service's mounts. If two share a path, the later one wins."""
     in_memory = {entry.partition(":")[0]: entry for entry in service["tmpfs"].texts()}
     container.options["tmpfs"] = list(in_memory.values())
+    for entry in service["tmpfs"].each():
+        note_mount(project, container.name, entry.text().partition(":")[0], [entry])
     files = {
         file.target: file
         for section in _DIRECTORIES
         for entry in _last_at_each_path(service, section)
-        for file in [_file(project, section, entry)]
+        for file in [_file(project, container.name, section, entry)]
     }
     for entry in _last_at_each_path(service, "volumes"):
         if _target("volumes", entry) in files:
             entry.read = True
             continue
-        for item in _volume(project, service, entry, container):
+        items = _volume(project, service, entry, container)
+        _note_volume(project, container.name, entry, items)
+        for item in items:
             if isinstance(item, File):
                 container.files.append(item)
             else:
@@ -126,16 +133,66 @@ def _volume(
         return Bind(project, entry, mount, uses=uses, used_bytes=used).convert()
     if kind == "tmpfs":
         size = size_bytes(entry["tmpfs"]["size"])
-        container.options["tmpfs"].append(f"{mount.target}:size={size}" if size else mount.target)
+        options = [f"size={size}"] if size else []
+        if mode := entry["tmpfs"]["mode"]:
+            bits = mode.file_mode(0) if mode.text().startswith("0") else mode.integer(most=0o7777)
+            options.append(f"mode={bits:o}")
+        options += ["ro"] * mount.read_only
+        container.options["tmpfs"].append(f"{mount.target}:{','.join(options)}".removesuffix(":"))
     elif kind != "volume":
         entry.skip("only volume, bind, and tmpfs mounts are supported")
     elif mount.source:
-        return [_named(project, entry, mount)]
+        return [_named(project, entry, mount)._replace(subpath=_subpath(entry))]
     elif project.inputs.compose_semantics:
         return _anonymous(project, service, container.name, mount)
     else:
         entry.skip("anonymous volumes are not created; the files stay in the container")
     return []
+
+
+def _note_volume(
+    project: Project, task: str, entry: Field, items: list[Mount] | list[File]
+) -> None:
+    (kind, mount), checkout = _parse(entry), project.checkout(task)
+    fields = (
+        [entry]
+        if entry.is_text
+        else [
+            entry["source"],
+            entry["target"],
+            entry["type"],
+            entry["read_only"],
+            entry["volume"]["subpath"],
+        ]
+    )
+    if kind == "volume" and mount.source:
+        volume = project.root["volumes"][mount.source]
+        fields += [volume["name"], volume["external"]]
+        if not _is_external(volume):
+            note_unsupported_volume(
+                project, task, _cluster_name(project, mount.source, volume), volume
+            )
+    note_mount(project, task, mount.target, fields)
+    note_unsupported(project, task, entry, kind, mount)
+    if kind == "bind" and not mount.source.startswith("/etc/"):
+        path, target = project.path(mount.source, entry), posixpath.normpath(mount.target)
+        if any(isinstance(item, File) for item in items):
+            checkout.inputs.mounted[target] = project.relative(path)
+        elif target in project.storage.deployed.mounts.get(task, {}) and is_absent(
+            project.inputs, path
+        ):
+            checkout.absent_mounts[target] = mount.source
+
+
+def _subpath(entry: Field) -> str:
+    if entry.is_text:
+        return ""
+    field = entry["volume"]["subpath"]
+    path = posixpath.normpath(field.text())
+    # An unset variable must not expose the whole volume.
+    if path.partition("/")[0] in ("", "..") or (field.has_variables and not field.text()):
+        raise field.invalid("a relative path inside the volume")
+    return "" if path == "." else path
 
 
 def _bind_uses(project: Project) -> list[Use]:
@@ -225,13 +282,18 @@ def _is_external(declared: Field) -> bool:
     return external.flag() if external.is_text else bool(external)
 
 
-def _file(project: Project, section: str, entry: Field) -> File:
+def _file(project: Project, task: str, section: str, entry: Field) -> File:
     name = (entry if entry.is_text else entry["source"]).required()
-    held = _content(project, project.declared(section, name, entry))
+    declared = project.declared(section, name, entry)
+    held = _content(project, declared)
+    note_lookups(project, task, [declared])
     content = (
         Secret(name, held, f"{section}.{name}") if section == "secrets" or held is None else held
     )
     target = _target(section, entry)
+    if (file := declared["file"]).read:
+        path = project.relative(project.path(file.text(), file))
+        project.checkout(task).inputs.mounted[target] = path
     if entry.is_text:
         return File(target, content, 0o444)
     uid, gid = (entry[key].integer() if entry[key] else None for key in ("uid", "gid"))
@@ -247,6 +309,7 @@ def _content(project: Project, declared: Field) -> bytes | None:
     if variable := declared["environment"].text():
         if variable not in project.variables:
             raise declared.error(f"requires the variable {variable}; set it or add it to .env")
+        declared.lookups.append(Lookup(variable, project.variables[variable]))
         return os.fsencode(project.variables[variable])
     file = declared["file"]
     return project.inputs.content(project.path(file.required(), file), file)

@@ -6,7 +6,7 @@ import re
 from collections import ChainMap
 from collections.abc import Mapping
 
-from nomadpy.importers.source import Field
+from nomadpy.importers.source import Field, Lookup
 
 MAX_NESTING = 20
 MAX_LENGTH = 1024 * 1024
@@ -63,6 +63,7 @@ def _value(expression: str, known: Mapping[str, str], where: Field, depth: int) 
         raise where.error(f"has variables nested more than {MAX_NESTING} levels deep")
     name, colon, operator, other = match.groups("")
     is_set = bool(known.get(name)) if colon else name in known
+    where.lookups.append(Lookup(name, known.get(name), other if operator == "-" else ""))
     if operator == "+":
         return substitute(other, known, where, depth + 1) if is_set else ""
     if is_set:
@@ -79,11 +80,15 @@ def _value(expression: str, known: Mapping[str, str], where: Field, depth: int) 
 
 
 def read_env(
-    text: str, path: str, known: Mapping[str, str], reported: list[Field]
+    text: str,
+    path: str,
+    known: Mapping[str, str],
+    reported: list[Field],
+    fallback: Mapping[str, str] | None = None,
 ) -> dict[str, str]:
-    """Parse an env file and add its lines to `reported`. Values may reference `known` and earlier lines."""
+    """Parse an env file and add its lines to `reported`. Values may reference `known`, earlier lines and `fallback`."""
     env: dict[str, str] = {}
-    visible = ChainMap(dict(known), env)
+    visible = ChainMap(dict(known), env, dict(fallback or {}))
     at, line = 0, 1
     while (blank := _BLANK.match(text, at)) and blank.end() < len(text):
         line += blank[0].count("\n")
@@ -112,4 +117,6 @@ def _entry_value(entry: re.Match[str], known: Mapping[str, str], where: Field) -
         return substitute(unescaped, known, where)
     if entry["bare"] is not None:
         return substitute(entry["bare"].partition(" #")[0].strip(), known, where)
+    if entry["name"].isupper():
+        where.lookups.append(Lookup(entry["name"], known.get(entry["name"])))
     return known.get(entry["name"])

@@ -125,7 +125,7 @@ def _health(unit: Unit, task: Field) -> Block:
 
 def _storage(unit: Unit, task: Field, project: Block) -> Block:
     files, binds = unit.storage(task)
-    volumes, configs = [], []
+    volumes, configs = list[str | Block](), []
     for target, content in files.items():
         name = slug(unit.name, len(project["configs"]))
         project["configs"][name] = {"content": content}
@@ -138,9 +138,12 @@ def _storage(unit: Unit, task: Field, project: Block) -> Block:
     for mount in task["VolumeMounts"]:
         name = unit.volume(mount)
         project["volumes"][name] = {"name": name}
-        volumes.append(
-            f"{name}:{unit.text(mount['Destination'])}{':ro' * mount['ReadOnly'].flag()}"
-        )
+        target, read_only = unit.text(mount["Destination"]), mount["ReadOnly"].flag()
+        if subpath := unit.subpath(task, mount):
+            entry = given(type="volume", source=name, target=target, read_only=read_only)
+            volumes.append({**entry, "volume": {"subpath": subpath}})
+        else:
+            volumes.append(f"{name}:{target}{':ro' * read_only}")
     return {"volumes": volumes, "configs": configs}
 
 

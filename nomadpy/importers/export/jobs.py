@@ -192,6 +192,14 @@ class Unit:
         kept = {path: data for path, data in files.items() if path not in moved.values()}
         return kept | {target: files[path] for target, path in moved.items()}, binds
 
+    def subpath(self, task: Field, mount: Field) -> str:
+        """The part of its volume that a mount shows, or "" for all of it."""
+        parts = task["Config"]["volume_subpath"].each()
+        paths = {
+            posixpath.normpath(part["target"].text()): self.text(part["path"]) for part in parts
+        }
+        return paths.get(posixpath.normpath(mount["Destination"].text()), "")
+
     def volume(self, mount: Field) -> str:
         """The name of the volume that a task mounts."""
         volume = self.group["Volumes"][mount["Volume"].text()]

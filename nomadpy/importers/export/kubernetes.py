@@ -220,6 +220,7 @@ class _Manifests:
             given(
                 name=self._claim(mount),
                 mountPath=unit.text(mount["Destination"]),
+                subPath=unit.subpath(task, mount),
                 readOnly=mount["ReadOnly"].flag(),
             )
             for mount in task["VolumeMounts"]

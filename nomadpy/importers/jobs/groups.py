@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import msgspec
 
+from nomadpy.importers.docker import MAX_KILL_TIMEOUT_S
 from nomadpy.importers.jobs.csi_volumes import ATTACHMENT
 from nomadpy.importers.jobs.hcl_text import Block, Verbatim, duration
 from nomadpy.importers.jobs.names import Names, member_service
@@ -34,6 +35,7 @@ from nomadpy.models.nodes.node import (
     ORDERED_PRESTART,
     REDIRECTED_UPSTREAMS,
     SEEDED_VOLUMES,
+    VOLUME_SUBPATHS,
 )
 
 _DEFAULT_DISK_MB = 300
@@ -99,6 +101,8 @@ def _agent_features(group: Group, workload: Workload, names: Names) -> list[Rule
     needed = [ORDERED_PRESTART] if any(container.after for container in group.containers) else []
     if any(mount.seeded for task in group.containers for mount in task.mounts):
         needed.append(SEEDED_VOLUMES)
+    if any(mount.subpath for task in group.containers for mount in task.mounts):
+        needed.append(VOLUME_SUBPATHS)
     if workload.in_cluster_network:
         needed.append(CLUSTER_NAMES)
     if names.upstreams:
@@ -142,6 +146,9 @@ def _update(update: Update, group: Group, *, everywhere: bool) -> Block:
         for check in task.checks
     )
     needed_s = update.healthy_s + max(graces, default=0) + 60
+    # A new instance may first have to wait for the old one to exit.
+    if (stop_s := max(task.stop_wait_s or 0 for task in group.containers)) > MAX_KILL_TIMEOUT_S:
+        needed_s = max(needed_s, 300) + stop_s
     if update.deadline_s or needed_s > 300:
         deadline_s = max(update.deadline_s, needed_s)
         block.attributes["healthy_deadline"] = duration(deadline_s - 10)

@@ -164,6 +164,8 @@ def _docker(container: Container, group: Group, hosts: list[str]) -> Block:
     for mount in container.mounts:
         if mount.kind == "image":
             config.add("image_mount", image=mount.source, target=mount.target, file=mount.file)
+        elif mount.subpath:
+            config.add("volume_subpath", target=mount.target, path=mount.subpath)
     return config
 
 

@@ -34,7 +34,12 @@ SHARED_DNS_PORT = "shared-dns-port"
 RESTORED_SECRETS = "restored-secrets"
 """Checks keep the values of `secret` blocks across agent restarts."""
 SHARED_VOLUME_NAMES = "shared-volume-names"
-FEATURES = f"{ORDERED_PRESTART},{REDIRECTED_UPSTREAMS},{CONNECT_LISTENERS},{CLUSTER_IMAGES},{SEEDED_VOLUMES},{IMAGE_MOUNTS},{CLUSTER_NAMES},{SHARED_DNS_PORT},{ATTACHED_TASKS},{FENCING},{RESTORED_SECRETS},{SHARED_VOLUME_NAMES}"
+VOLUME_SUBPATHS = "volume-subpaths"
+LONG_GRACE_PERIODS = "long-grace-periods"
+"""Imported jobs get their whole `kill_timeout`, unless the node has KILL_TIMEOUT_ATTRIBUTE."""
+KILL_TIMEOUT_ATTRIBUTE = "nomadpy.max_kill_timeout_s"
+"""Present if the operator has set `client.max_kill_timeout`."""
+FEATURES = f"{ORDERED_PRESTART},{VOLUME_SUBPATHS},{LONG_GRACE_PERIODS},{REDIRECTED_UPSTREAMS},{CONNECT_LISTENERS},{CLUSTER_IMAGES},{SEEDED_VOLUMES},{IMAGE_MOUNTS},{CLUSTER_NAMES},{SHARED_DNS_PORT},{ATTACHED_TASKS},{FENCING},{RESTORED_SECRETS},{SHARED_VOLUME_NAMES}"
 
 
 PRESSURE_ATTRIBUTE = "unique.pressure"

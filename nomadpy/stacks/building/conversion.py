@@ -10,18 +10,23 @@ from functools import cached_property
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.importers.compose.project import project_name
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.model import slug
 from nomadpy.importers.registry import convert
 from nomadpy.importers.report import Finding
+from nomadpy.importers.service_inputs import Fallbacks, ProjectIdentity
 from nomadpy.importers.stack_storage import PrivateValues, StackStorage, base_name
 from nomadpy.importers.target import ImageSource
+from nomadpy.models.jobs.preview import is_preview
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import NomadError
-from nomadpy.runtime.printable import one_line
+from nomadpy.runtime.printable import each_line, one_line
 from nomadpy.stacks.building import local_docker
 from nomadpy.stacks.building.data_images import DataImages
+from nomadpy.stacks.building.identity import check_identity
+from nomadpy.stacks.building.missing_inputs import RunningInputs
 from nomadpy.stacks.building.private_values import ValueHider
 from nomadpy.stacks.building.sources import Sources
 from nomadpy.stacks.cluster import may_mount, node_architecture, supports_release_files
@@ -32,12 +37,13 @@ from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.record import record_path
 from nomadpy.stacks.release_files import with_release_variables
 from nomadpy.stacks.selection import only
+from nomadpy.stacks.stored_inputs import read_variables, variables_path
 
 Provide = Callable[[ImageSource], str] | None
 
 
 class ComposeConversion:
-    """Call `draft`, which changes nothing, then build the images, then call `finish`. Both raise CliError."""
+    """Call `draft` and `check`, which change nothing, then build the images, then call `finish`. All raise CliError."""
 
     def __init__(
         self, client: Client, sources: Sources, inputs: Inputs, lock: DeployLock | None = None
@@ -50,6 +56,7 @@ class ComposeConversion:
         self._image_volumes: dict[str, Sequence[str] | None] = {}
         self._replaced_tasks: set[str] = set()
         self._creates_volumes = True
+        self.identity: ProjectIdentity | None = None
         self._warned: set[str] = set()
 
     @cached_property
@@ -63,6 +70,42 @@ class ComposeConversion:
         """Return the stack with placeholders for uploads, and the report."""
         self._images.dry_run = True
         return self._convert(provide)
+
+    def check(self, draft: Stack, whole: Stack | None = None) -> None:
+        """Reject a draft of another project, or one whose services lack inputs or whose new mounts lack options."""
+        self.identity = check_identity(self._client, self._sources, self.state, whole or draft)
+        _storage_of(draft).project = self.identity
+        storage, tasks = (
+            _storage_of(draft),
+            {task for job in draft.jobs for task in task_names(job.job)},
+        )
+        self._running.check(self._sources, storage, tasks & storage.checkouts.keys())
+        options = dict.fromkeys(
+            f"  {option}" for task in sorted(tasks) for option in storage.unsupported.get(task, ())
+        )
+        if options and not self._sources.ignore_mount_options:
+            head = "No changes were made, because new mounts have unsupported options, and would behave differently:"
+            tail = "For a network share, use an external volume. To mount them without these options, add -ignore-mount-options."
+            raise CliError(each_line([head, *options, tail]))
+
+    @cached_property
+    def _running(self) -> RunningInputs:
+        return RunningInputs(self._client, self.state)
+
+    @cached_property
+    def _supplied(self) -> Inputs:
+        """The inputs with what the cluster adds. Raises NomadError."""
+        self._project = owner = project_name(self.inputs)
+        running = self._running  # This waits for the lock, during which the variables can change.
+        if previews := is_preview(owner) and bool(self._sources.paths):
+            owner = project_name(self._sources.inputs())
+        stored = read_variables(
+            self._client, self._namespace, variables_path(slug(owner), previews=previews)
+        )
+        inputs = dataclasses.replace(self.inputs, name=self._project, fallbacks=Fallbacks(stored))
+        return (
+            running.supply(inputs, self._sources.services) if self._sources.keep_missing else inputs
+        )
 
     def finish(self, draft: Stack, provide: Provide = None) -> Stack:
         """Upload the mounted files, and return the final form of the draft's jobs."""
@@ -113,15 +156,18 @@ class ComposeConversion:
     ) -> tuple[Stack, list[Finding]]:
         created: list[StackStorage] = []
 
-        def new_storage(project: str) -> StackStorage:
-            self._project = project
+        def new_storage(_project: str) -> StackStorage:
             created.append(dataclasses.replace(self._new_storage(), private_values=values))
             return created[0]
 
-        inputs = dataclasses.replace(
-            self.inputs, reported=[], provide_image=provide, storage=new_storage
-        )
         try:
+            inputs = dataclasses.replace(
+                self._supplied,
+                services=self.inputs.services,
+                reported=[],
+                provide_image=provide,
+                storage=new_storage,
+            )
             stack, report = convert("compose", inputs)
         except NomadError as error:
             raise CliError(f"Error{'' if provide else ' importing'}: {error.message}") from error
@@ -142,7 +188,9 @@ class ComposeConversion:
 
     def _new_storage(self) -> StackStorage:
         options, state = self._sources, self.state
-        storage = StackStorage(state.deployed(), map_host_dirs=options.map_host_dirs)
+        storage = StackStorage(
+            state.deployed(), map_host_dirs=options.map_host_dirs, project=self.identity
+        )
         if not self.inputs.compose_semantics:
             return storage
         if not state.can_record and (options.reseed or options.copy_volumes):

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError, UsageError
-from nomadpy.importers.compose.project import Project
+from nomadpy.importers.compose.project import project_name
 from nomadpy.importers.model import slug
 from nomadpy.local.application import is_compose
 from nomadpy.models.jobs.preview import EXPIRES, MARKER_PREFIX, preview_name
@@ -37,7 +37,7 @@ def preview_stack(sources: Sources, branch: str) -> str:
     if not project:
         require_compose(sources.paths)
         try:
-            project = Project(sources.inputs()).inputs.name
+            project = project_name(sources.inputs())
         except NomadError as error:
             raise CliError(f"Error: {error.message}") from error
     return preview_name(slug(project), branch)

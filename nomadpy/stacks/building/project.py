@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import dataclasses
 import os
 import shlex
 from collections.abc import Callable
@@ -10,10 +12,14 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view
-from nomadpy.importers.compose.project import Project
+from nomadpy.importers.compose.project import Project, project_name
 from nomadpy.importers.compose.storage import named_volumes
+from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.jobs.stack import Stack
 from nomadpy.importers.model import slug
+from nomadpy.importers.registry import convert
+from nomadpy.importers.service_inputs import Fallbacks, ProjectIdentity
+from nomadpy.importers.stack_storage import StackStorage
 from nomadpy.importers.target import ImageSource
 from nomadpy.local.application import is_compose
 from nomadpy.local.builds import ImageBuilder
@@ -21,6 +27,8 @@ from nomadpy.local.job_file import read_job
 from nomadpy.models.jobs.job import Job
 from nomadpy.runtime.errors import NomadError
 from nomadpy.stacks.building.conversion import ComposeConversion
+from nomadpy.stacks.building.identity import check_identity
+from nomadpy.stacks.building.missing_inputs import RunningInputs
 from nomadpy.stacks.building.sources import Sources, report_findings
 from nomadpy.stacks.cluster import check_nodes, describe
 from nomadpy.stacks.deployed import read_stack
@@ -30,6 +38,7 @@ from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.operations.removal import ActiveServices
 from nomadpy.stacks.plan import Scope, StackPlan, plan_stack
 from nomadpy.stacks.selection import only, selected_jobs
+from nomadpy.stacks.stored_inputs import read_variables, variables_path
 
 _Provide = Callable[[ImageSource], str]
 
@@ -42,11 +51,16 @@ def plan_project(
     lock: acquired before the build, so that a slow build cannot overwrite a later deployment.
     """
     if is_compose(sources.paths):
-        stack, defined = _build_compose(client, sources, preview, lock)
+        stack, defined, identity = _build_compose(client, sources, preview, lock)
     else:
-        stack, defined = _build_jobs(client, sources, lock)
+        stack, defined, identity = _build_jobs(client, sources, lock)
     state = read_stack(client, stack.jobs[0].namespace, stack.name)
-    return plan_stack(client, state, stack, Scope(sources.prune, defined, reruns=True, lock=lock))
+    return plan_stack(
+        client,
+        state,
+        stack,
+        Scope(sources.prune, defined, reruns=True, lock=lock, project=identity),
+    )
 
 
 def identify(
@@ -57,9 +71,12 @@ def identify(
         return slug(sources.name), {""}, None
     if not is_compose(sources.paths):
         stack = _job_stack(client, sources, lambda source: source.tag)
+        check_identity(
+            client, sources, read_stack(client, stack.jobs[0].namespace, stack.name), stack
+        )
         return stack.name, {job.namespace for job in stack.jobs}, ActiveServices(set(), set())
     try:
-        project = Project(sources.inputs())
+        project = Project(_deployed_inputs(client, sources))
         volumes = named_volumes(project) if with_volumes else set()
         active = ActiveServices(set(map(slug, project.services)), volumes)
         return slug(project.inputs.name), {""}, active
@@ -67,10 +84,34 @@ def identify(
         raise CliError(f"{error.message}\nTo skip the files, use -name STACK.") from error
 
 
+def _deployed_inputs(client: Client, sources: Sources) -> Inputs:
+    """Return the files with the running release's values for what they lack. Raises CliError for another project's."""
+    inputs = sources.inputs()
+    inputs.name = project_name(inputs)
+    state = read_stack(client, sources.namespace or "default", slug(inputs.name))
+    inputs.fallbacks = Fallbacks(
+        read_variables(client, state.namespace, variables_path(state.name))
+    )
+    inputs, storage = RunningInputs(client, state).supply(inputs), StackStorage()
+    draft = dataclasses.replace(
+        inputs,
+        compose_semantics=True,
+        provide_image=lambda source: source.tag,
+        storage=lambda _: storage,
+        services=list(state.deployed().mounts),
+    )
+    # Files that cannot be deployed can still remove their stack.
+    with contextlib.suppress(NomadError):
+        check_identity(
+            client, sources, state, convert("compose", draft)[0]._replace(storage=storage)
+        )
+    return inputs
+
+
 def _build_compose(
     client: Client, sources: Sources, preview: str, lock: DeployLock | None
-) -> tuple[Stack, set[str]]:
-    """Return the jobs to deploy, and the IDs of all jobs that the files define."""
+) -> tuple[Stack, set[str], ProjectIdentity | None]:
+    """Return the jobs to deploy, the IDs of all jobs that the files define, and the project's identity."""
     if sources.variables and (sources.variables.flags or sources.variables.files):
         raise UsageError("-var and -var-file are for job files. Compose files use the environment.")
     inputs = sources.inputs()
@@ -93,20 +134,27 @@ def _build_compose(
                 f"{error}\nRunning services of other profiles may be cut off from the rest."
             )
     report_findings(report, client.warn, strict=sources.strict)
-    return conversion.finish(draft, images.build(client, sources, draft)), {
-        job.id for job in full_stack.jobs
-    }
+    conversion.check(draft, full_stack)
+    identity = conversion.identity
+    return (
+        conversion.finish(draft, images.build(client, sources, draft)),
+        {job.id for job in full_stack.jobs},
+        identity,
+    )
 
 
 def _build_jobs(
     client: Client, sources: Sources, lock: DeployLock | None
-) -> tuple[Stack, set[str]]:
+) -> tuple[Stack, set[str], ProjectIdentity | None]:
     """Like `_build_compose`, for job files."""
     options = {
         "env-file": sources.env_files,
         "profile": sources.profiles,
         "reseed": sources.reseed,
         "copy-volumes": sources.copy_volumes,
+        "keep-missing": sources.keep_missing,
+        "clear-missing": sources.clear_missing,
+        "ignore-mount-options": sources.ignore_mount_options,
         "map-host-dirs": sources.map_host_dirs,
     }
     if present := [name for name, value in options.items() if value]:
@@ -115,10 +163,14 @@ def _build_jobs(
     full_stack = _job_stack(client, sources, images.collect)
     if lock:
         lock.acquire(full_stack.jobs[0].namespace, full_stack.name)
+    state = read_stack(client, full_stack.jobs[0].namespace, full_stack.name)
+    identity = check_identity(client, sources, state, full_stack)
     provide = images.build(client, sources, _selected(sources, full_stack))
-    return _selected(sources, _job_stack(client, sources, provide)), {
-        job.id for job in full_stack.jobs
-    }
+    return (
+        _selected(sources, _job_stack(client, sources, provide)),
+        {job.id for job in full_stack.jobs},
+        identity,
+    )
 
 
 def _selected(sources: Sources, stack: Stack) -> Stack:

@@ -9,11 +9,13 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.importers.compose.variables import read_env
 from nomadpy.importers.inputs import MAX_FILE_BYTES, Inputs
-from nomadpy.importers.report import NOT_TAKEN, Finding, condensed
+from nomadpy.importers.report import NOT_TAKEN, Finding, condensed, findings
 from nomadpy.importers.stack_storage import StackStorage
 from nomadpy.local.hcl_job import Variables
 from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import each_line
 
 MAX_COPIED_ENTRIES = 100
@@ -37,6 +39,9 @@ class Sources:
     strict: bool = False
     prune: bool = False
     attach_builds: bool = False
+    keep_missing: bool = False
+    clear_missing: bool = False
+    ignore_mount_options: bool = False
 
     def __post_init__(self) -> None:
         if self.services and (self.reseed or self.copy_volumes):
@@ -44,14 +49,18 @@ class Sources:
                 "-reseed and -copy-volumes take no service names, because services can share a volume."
             )
 
+    @functools.cached_property
+    def _load(self) -> Callable[[str], bytes]:
+        """The files may be converted several times, and a pipe can be read only once."""
+        return functools.cache(_load)
+
     def inputs(self) -> Inputs:
         """Return what an importer needs to read the files."""
         if self.namespace == "*":
             raise UsageError("Specify a single namespace instead of *")
         return Inputs(
             self.paths,
-            # The files may be converted several times, and a pipe can be read only once.
-            functools.cache(_load),
+            self._load,
             SystemClock.now_ns(),
             self.name,
             self.namespace,
@@ -62,6 +71,18 @@ class Sources:
             env_files=list(self.env_files),
             profiles=list(self.profiles),
         )
+
+
+def read_env_files(paths: Sequence[str], warn: Callable[[str], None]) -> dict[str, str]:
+    """Return the variables in Compose env files. Raises CliError."""
+    inputs, values = Inputs(list(paths), _load), dict[str, str]()
+    try:
+        for path in paths:
+            values |= read_env(inputs.text(path), path, {**values, **os.environ}, inputs.reported)
+    except NomadError as error:
+        raise CliError(f"Error: {error.message}") from error
+    report_findings(findings(inputs.reported, {}), warn, strict=False)
+    return values
 
 
 def report_findings(report: list[Finding], warn: Callable[[str], None], *, strict: bool) -> None:

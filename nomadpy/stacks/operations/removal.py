@@ -117,7 +117,8 @@ def close_record(client: Client, state: StackState) -> list[str]:
     def change(record: Record) -> None:
         remember_generations(record, state.specs)
         record.releases, record.definitions, record.protected_tasks = [], {}, set()
-        record.unfinished = None
+        record.unfinished = record.project = None
+        record.written_mounts, record.without_inputs = {}, set()
         record.anonymous = {k: v for k, v in record.anonymous.items() if k in remaining}
         record.attached = {k: v for k, v in record.attached.items() if k in remaining}
         record.origins = {k: v for k, v in record.origins.items() if base_name(k) in remaining}

@@ -119,6 +119,7 @@ DOCKER = [
     Confined({"tmpfs": ["/x"]}, "Tmpfs"),
     # It writes only to volumes that the task may write to.
     Confined({"seed_volumes": ["/x"]}),
+    Confined({"volume_subpath": [{"target": "/x", "path": "y"}]}),
     # Only images of the task's namespace. test_image_mounts.py covers symlinks in them.
     Confined({"image_mount": [{"image": f"nomadpy.internal/x@sha256:{0:064}", "target": "/x", "file": "f"}]}),
     # The shared image cache. test_docker_images.py covers private_images against a registry.

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import msgspec
 import pytest
 
 from nomadpy.agent.drivers.base import ExitResult, TaskConfig, TaskPaths
 from nomadpy.agent.runner.alloc_runner import UnknownTaskError
 from nomadpy.agent.runner.task_runner import TaskNotRunningError
+from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY, STACK_KEY
 from nomadpy.models.jobs.task_blocks import DispatchPayloadConfig, Vault
 from nomadpy.runtime.errors import NomadError
 from nomadpy.simulator.real_agents.scripted_tasks import Script
@@ -99,6 +102,29 @@ async def test_a_crashing_task_restarts_by_its_policy_and_then_fails() -> None:
     assert seen.task_states is not None
     assert seen.task_states["task"].restarts == 2
     assert [c.attempt for c in world.driver.configs] == [1, 2, 3]
+
+
+@pytest.mark.parametrize(
+    ("meta", "is_limited", "timeout_s"),
+    [
+        ({STACK_KEY: "s"}, False, 120),
+        ({STACK_KEY: "s"}, True, 30),
+        ({STACK_KEY: "s", JOB_FILE_KEY: "true"}, False, 30),
+    ],
+)
+async def test_an_imported_job_gets_its_grace_period_unless_the_operator_limits_it(
+    meta, is_limited, timeout_s
+):
+    world, alloc = World(), allocation(task(kill_timeout=120 * SECOND))
+    world.driver.script("task", Script(stop_s=None))
+    alloc = msgspec.structs.replace(alloc, job=msgspec.structs.replace(alloc.job, meta=meta))
+    async with world.running(limits_imported_jobs=is_limited):
+        world.servers.want(alloc)
+        await world.servers.until(lambda: world.servers.status(alloc.id) == "running")
+        world.servers.change(alloc.id, desired_status="stop")
+        await asyncio.sleep(timeout_s - 1)
+        assert world.servers.status(alloc.id) == "running"
+        await world.servers.until(lambda: world.servers.status(alloc.id) == "complete", within_s=10)
 
 
 async def test_a_task_that_ignores_its_signal_is_killed_after_the_capped_timeout() -> None:

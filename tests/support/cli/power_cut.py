@@ -12,7 +12,12 @@ if __name__ == "__main__":
     send, writes = Client._send, itertools.count(1)
 
     def send_or_die(client, method, path, *rest):
-        if _is_write(method, path) and next(writes) == int(sys.argv[1]):
+        # The lock is renewed at arbitrary times, and released after the work is complete.
+        if (
+            _is_write(method, path)
+            and not path.endswith("/lock")
+            and next(writes) == int(sys.argv[1])
+        ):
             print(f"Cut before {method} {path}", flush=True)
             os.kill(os.getpid(), signal.SIGKILL)
         return send(client, method, path, *rest)

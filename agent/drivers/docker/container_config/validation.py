@@ -50,6 +50,11 @@ def config_errors(config: dict[str, Any]) -> list[str]:
             errors.append(
                 f"image_mount {files.target}: file must be a name without a slash or colon"
             )
+    errors += [
+        f"volume_subpath {part.target}: path must be relative and stay inside the volume"
+        for part in parsed.volume_subpath
+        if part.path[:1] in ("", "/") or ".." in part.path.split("/") or "\0" in part.path
+    ]
     for volume in parsed.volumes:
         if not 2 <= len(volume.split(":")) <= 3:
             errors.append(f"volume {volume!r} must be HOST:CONTAINER or HOST:CONTAINER:MODE")

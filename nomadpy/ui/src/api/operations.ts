@@ -5,7 +5,9 @@ import { path, withQuery } from "./client.ts";
 export interface Printed {
   Output: string;
   Warnings: string;
+  /** From a dry run that detaches or deletes data. Send it back to accept that. */
+  Consent?: string;
 }
 
-export const operation = (name: string, subject: string, namespace: string, query: Record<string, number> = {}): string =>
+export const operation = (name: string, subject: string, namespace: string, query: Record<string, number | string | undefined> = {}): string =>
   withQuery(path`/ui/api/${name}/${subject}`, { namespace, ...query });

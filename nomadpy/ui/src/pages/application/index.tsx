@@ -48,8 +48,9 @@ export default function Application({ params }: PageProps) {
   const serviceOf = (job: JobStub) => live.data?.Services.find((service) => service.Job === job.ID);
   const rollBack = (release: number, primary = false) => {
     const url = operation("stack-rollback", name, namespace, { release });
-    const run = async () => {
-      const { Warnings: warnings } = await put<Printed>(url, undefined, { waitMs: 150_000 });
+    const run = async (plan?: Printed) => {
+      const confirmed = operation("stack-rollback", name, namespace, { release, consent: plan?.Consent });
+      const { Warnings: warnings } = await put<Printed>(confirmed, undefined, { waitMs: 150_000 });
       live.reload();
       if (warnings) announce(warnings, "bad");
       return `Rolling back ${name} to release ${release}`;

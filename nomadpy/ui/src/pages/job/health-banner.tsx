@@ -73,6 +73,7 @@ interface RollbackPlan {
   CurrentVersion: number;
   CurrentReleaseStable: boolean;
   TargetVersion: number | null;
+  Warnings?: string;
 }
 
 function RollBack({ job }: { job: Job }) {
@@ -86,8 +87,8 @@ function RollBack({ job }: { job: Job }) {
     return `Rolling back ${job.Name} to version ${plan.TargetVersion}`;
   };
   const label = `Roll back to version ${plan.TargetVersion}`;
-  if (!job.Meta?.[STACK_KEY]) return <Action primary label={label} run={run} />;
-  // A stack's job can also revert uploaded files or detach a volume, which the dry run checks.
+  if (!job.Meta?.[STACK_KEY] && !plan.Warnings) return <Action primary label={label} run={run} />;
+  // The dry run names the volumes that are detached and the uploaded files that are reverted.
   return <PlannedAction key={plan.CurrentVersion} primary label={label} ask={`${label}?`} confirm="Roll back" planUrl={operation("job-rollback", job.ID, job.Namespace)} run={run} />;
 }
 

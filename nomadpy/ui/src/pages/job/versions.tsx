@@ -4,13 +4,14 @@ import { useLive } from "../../api/live.ts";
 import { operation } from "../../api/operations.ts";
 import { topicOf } from "../../api/topics.ts";
 import type { Deployment, Job } from "../../api/types.ts";
+import { announce } from "../../components/announce.tsx";
 import { Action } from "../../components/dialog.tsx";
 import { Time } from "../../components/figures.tsx";
 import { Diff } from "../../components/job-diff.tsx";
 import { Box } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
-import { plural } from "../../format.ts";
+import { plural, sentence } from "../../format.ts";
 import type { JobDiff } from "../../job-diff.ts";
 import type { JobPartProps } from "./props.ts";
 
@@ -28,10 +29,11 @@ export function Versions({ job }: JobPartProps) {
   // Enforce the version that the user sees, so that a concurrent change is not overwritten.
   const revert = (version: number, newest: number) => async () => {
     const body = { JobID: id, JobVersion: version, EnforcePriorVersion: newest };
-    await put(withQuery(path`/v1/job/${id}/revert`, { namespace }), body);
+    const { Warnings: warnings } = await put<{ Warnings: string }>(withQuery(path`/v1/job/${id}/revert`, { namespace }), body);
+    if (warnings) announce(warnings, "bad");
     return `Reverting ${job.Name} to version ${version}`;
   };
-  const grouping = useLive<{ Releases: number[][] }>(operation("job-releases", id, namespace), [topicOf("Job", id)]);
+  const grouping = useLive<{ Releases: number[][]; Detaches: Record<number, string[]> }>(operation("job-releases", id, namespace), [topicOf("Job", id)]);
   if (!grouping.data && !grouping.error) return <p class="quiet loading">Loading…</p>;
   /** The first version of a version's release. */
   const releaseOf = ({ Version: version }: Job) => grouping.data?.Releases.find((release) => release.includes(version))?.at(-1) ?? version;
@@ -43,6 +45,11 @@ export function Versions({ job }: JobPartProps) {
           version !== newest && (
             <Action label="Revert" name={`Revert to version ${version}`} ask={`Revert to version ${version}?`} run={revert(version, newest)}>
               <p>This deploys a copy of it as a new version, including its counts.</p>
+              {grouping.data?.Detaches[version]?.map((warning) => (
+                <p key={warning} class="failure after">
+                  {sentence(warning)}
+                </p>
+              ))}
             </Action>
           );
         const changes = (version: Job) => {

@@ -1,0 +1,81 @@
+"""The `stack env` commands, which keep a stack's Compose variables in the cluster."""
+
+from __future__ import annotations
+
+from nomadpy.cli.commands.importing import single_namespace
+from nomadpy.cli.commands.variable import described
+from nomadpy.cli.core.command import JSON, Call, command
+from nomadpy.cli.core.flags import Flag, UsageError, many
+from nomadpy.cli.core.output import each_line, say, warn
+from nomadpy.importers.model import slug
+from nomadpy.stacks.building.sources import read_env_files
+from nomadpy.stacks.requests import find
+from nomadpy.stacks.stored_inputs import change_variables, variables_path
+
+_PREVIEWS = Flag("previews", "Use the variables of the stack's previews, which do not get its own.")
+
+
+@command(
+    "stack env set [options] <stack> [<name>=<value>...]",
+    "Store Compose variables in the cluster, so that teammates and CI can deploy without a .env file. They "
+    "override .env, and the shell and `up -env-file` override them. They take effect at the next deployment.\n\n"
+    "To read a value from a file, use name=@file, and to read it from stdin, use name=-.",
+    flags=(
+        many("env-file", "Store every variable in this file. Can be repeated.", "path"),
+        _PREVIEWS,
+    ),
+    operands=(1, None),
+    examples=("nomadpy stack env set -env-file .env shop",),
+)
+def set_(call: Call) -> int:
+    """Set some of a stack's variables."""
+    (namespace, path), pairs = _location(call), call.operands[1:]
+    # An argument may be a secret, so the error does not repeat it.
+    if not all(pair.find("=") > 0 for pair in pairs):
+        raise UsageError("Expected a stack name followed by NAME=VALUE arguments")
+    values = read_env_files(call.options.many("env-file"), warn)
+    values |= described(call, [path, *pairs]).get("Items", {})
+    if not values:
+        raise UsageError("Specify NAME=VALUE arguments, or an -env-file that has variables")
+    change_variables(call.client, namespace, path, values)
+    if "COMPOSE_PROJECT_NAME" in values:
+        warn(
+            "A stored COMPOSE_PROJECT_NAME cannot select the stack. Set `name` in the Compose file."
+        )
+    say(f"Stored {', '.join(values)}. The next deployment uses the new values.")
+    return 0
+
+
+@command(
+    "stack env unset [options] <stack> <name>...",
+    "Remove Compose variables from the cluster. Running services keep their values.",
+    flags=(_PREVIEWS,),
+    operands=(2, None),
+)
+def unset(call: Call) -> int:
+    """Remove some of a stack's variables."""
+    change_variables(call.client, *_location(call), dict.fromkeys(call.operands[1:]))
+    say(f"Removed {', '.join(call.operands[1:])}")
+    return 0
+
+
+@command(
+    "stack env list [options] <stack>",
+    "List the names of the Compose variables that the cluster stores for a stack.",
+    flags=(_PREVIEWS, JSON),
+    operands=(1, 1),
+)
+def list_(call: Call) -> int:
+    """List a stack's variables, without their values."""
+    namespace, path = _location(call)
+    names = sorted((find(call.client, f"/v1/var/{path}", namespace) or {}).get("Items") or ())
+    if not call.formatted(names):
+        say(each_line(names) or "No variables")
+    return 0
+
+
+def _location(call: Call) -> tuple[str, str]:
+    if "=" in call.operand() or not call.operand():
+        raise UsageError("The first argument must be the stack's name")
+    path = variables_path(slug(call.operand()), previews=call.options.on("previews"))
+    return single_namespace(call) or "default", path

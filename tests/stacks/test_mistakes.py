@@ -1,0 +1,342 @@
+"""Ordinary mistakes with `up` and `down` change nothing. A real agent stores the jobs, but has no Docker to run them."""
+
+import contextlib
+import json
+import re
+import subprocess
+
+import pytest
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.roles import ensure_policy
+from nomadpy.importers.jobs.volumes import VolumeSet
+from nomadpy.sdk.testing import dev_agent
+from nomadpy.stacks import lock as locking
+from nomadpy.stacks.lock import DeployLock, lock_path
+from nomadpy.stacks.release_files import with_revealed_values
+from tests.support.cli.faking import run
+from tests.support.waiting import wait
+
+pytestmark = pytest.mark.real_time
+CONFIG = 'acl { enabled = true }\nclient { options = { "driver.allowlist" = "raw_exec" } }'
+
+
+@pytest.fixture(scope="module")
+def api():
+    with dev_agent(CONFIG) as agent, contextlib.closing(Client(agent.settings)) as client:
+        yield client
+
+
+@pytest.fixture(scope="module")
+def deployer(api):
+    token = {
+        "Name": "ci",
+        "Type": "client",
+        "Policies": [ensure_policy(api, "deployer", "default")],
+    }
+    return api.put("/v1/acl/token", token)["SecretID"]
+
+
+class Checkout:
+    def __init__(self, api, directory, capsys):
+        self.api, self.directory, self.name, self.capsys = api, directory, directory.name, capsys
+        directory.mkdir(parents=True)
+
+    def clone(self):
+        other = Checkout(self.api, self.directory / "clone" / self.name, self.capsys)
+        other.write("compose.yaml", (self.directory / "compose.yaml").read_text())
+        return other
+
+    def write(self, name, text):
+        (self.directory / name).parent.mkdir(exist_ok=True)
+        (self.directory / name).write_text(text)
+
+    def define(self, sections=None, **services):
+        base = {"image": "app", "pull_policy": "always", "restart": "always"}
+        services = {name: base | fields for name, fields in services.items()}
+        self.write("compose.yaml", json.dumps({"services": services, **(sections or {})}))
+
+    def volumes(self, *names):
+        """Create them here, because `up` would look for a node with Docker."""
+        for name in names:
+            volume = VolumeSet("default", frozenset(), frozenset(), False).request(
+                f"{self.name}-{name}"
+            )
+            self.api.put("/v1/volume/host/create", {"Volume": volume})
+        return {"volumes": {name: {} for name in names}}
+
+    def cli(self, *words, status=0):
+        with contextlib.chdir(self.directory):
+            code, out, err = run(self.capsys, *words)
+        assert code == status, out + err
+        assert "hunter" not in out + err
+        return out + err
+
+    def up(self, *words):
+        return self.cli("up", "-detach", *words)
+
+    def rejects(self, *words, command=("up", "-detach")):
+        def versions():
+            return [job["JobModifyIndex"] for job in self.api.get("/v1/jobs")]
+
+        before, printed = versions(), self.cli(*command, *words, status=1)
+        assert versions() == before
+        return printed[printed.index("No changes were made") :]
+
+    def env(self, service="a"):
+        job = with_revealed_values(self.api, self.api.get(f"/v1/job/{self.name}-{service}"))
+        return job["TaskGroups"][0]["Tasks"][0]["Env"]
+
+    def forget(self):
+        """Leave the stack as an earlier release would have deployed it."""
+        path = f"/v1/var/nomad/jobs/~stack-{self.name}"
+        record = json.loads(self.api.get(path)["Items"]["record"])
+        for key in ("written_mounts", "without_inputs", "project"):
+            record.pop(key, None)
+        self.api.put(path, {"Items": {"record": json.dumps(record)}})
+        self.api.delete(f"/v1/var/nomad/jobs/{self.name}-a/~inputs")
+
+
+@pytest.fixture
+def app(api, deployer, tmp_path, capsys, monkeypatch):
+    monkeypatch.setenv("NOMAD_ADDR", api.settings.address)
+    monkeypatch.setenv("NOMAD_TOKEN", deployer)
+    monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/none")
+    return Checkout(api, tmp_path / re.sub(r"[^a-z0-9]", "", tmp_path.name)[4:], capsys)
+
+
+def test_a_clone_keeps_or_clears_each_missing_input_only_on_request(app):
+    service = {
+        "environment": [
+            "URL=db://${PASSWORD}",
+            "TOKEN",
+            "MODE=${MODE:-dev}",
+            "PORT=${PORT:-80}",
+            "NEVER",
+        ],
+        "env_file": [{"path": "extra.env", "required": False}],
+        "volumes": ["./key.pem:/key.pem:ro", "./certs:/certs:ro"],
+    }
+    app.define(a=service, b={})
+    app.write(".env", "PASSWORD=hunter1\nTOKEN=hunter2\nMODE=live\nPORT=80")
+    app.write("extra.env", "EXTRA=hunter3")
+    app.write("key.pem", "hunter4\0")
+    app.write("certs/site", "hunter5")
+    app.up()
+    clone = app.clone()
+    error = clone.rejects()
+    for name in ("PASSWORD", "TOKEN", "MODE", "extra.env", "./key.pem", "./certs"):
+        assert name in error
+    assert not re.search("PORT|NEVER", error)
+    clone.up("b")
+    assert f"{app.name}-a: unchanged" in clone.up("-keep-missing")
+    clone.up("-clear-missing")
+    assert app.env() == {"URL": "db://", "MODE": "dev", "PORT": "80"}
+    clone.up()
+
+
+def test_kept_values_follow_a_rollback_and_a_rename(app):
+    service = {"environment": ["KEY=${KEY:?}"], "secrets": ["key"]}
+    sections = {"secrets": {"key": {"file": "key"}}}
+    app.define(sections, a=service)
+    app.write("key", "hunter0")
+    for value in ("hunter1", "hunter2"):
+        app.write(".env", f"KEY={value}")
+        app.up()
+    app.cli("stack", "rollback", "-detach", app.name, "1")
+    clone = app.clone()
+    clone.define(sections, b=service)
+    clone.up("-keep-missing", "-prune", "-name", app.name)
+    assert app.env("b") == {"KEY": "hunter1"}
+    clone.cli("down")
+    assert not [row for row in app.api.get("/v1/vars") if app.name in row["Path"]]
+
+
+def test_indirect_variables_and_forgotten_files_are_named(app, monkeypatch):
+    app.define(a={"environment": ["URL"]})
+    app.write(".env", "URL=db://${FROM_SHELL}")
+    app.write("prod.yaml", "services: {a: {environment: {MODE: live}}}")
+    monkeypatch.setenv("FROM_SHELL", "hunter1")
+    app.up("-f", "compose.yaml", "-f", "prod.yaml")
+    monkeypatch.delenv("FROM_SHELL")
+    assert "a: the variable FROM_SHELL, the Compose file prod.yaml" in app.rejects()
+
+
+def test_stored_variables_replace_dotenv_but_do_not_reach_previews(app, monkeypatch):
+    app.define(a={"environment": ["URL=db://${KEY:?}"], "env_file": ".env"})
+    app.write(".env", "KEY=hunter1\nOTHER=hunter2")
+    app.cli("stack", "env", "set", "-env-file", ".env", app.name)
+    assert app.cli("stack", "env", "list", app.name) == "KEY\nOTHER\n"
+    clone = app.clone()
+    clone.up()
+    assert app.env() == {"URL": "db://hunter1", "KEY": "hunter1", "OTHER": "hunter2"}
+    app.write(".env", "KEY=development")
+    assert re.search("a: unchanged.*value in the cluster is used", app.up(), re.DOTALL)
+    assert "requires the variable KEY" in clone.cli("up", "-preview", "x", status=1)
+    app.cli("stack", "env", "unset", app.name, "OTHER")
+    assert "OTHER from .env" in clone.rejects()
+    monkeypatch.setenv("KEY", "hunter3")
+    clone.up("-clear-missing")
+    assert app.env()["URL"] == "db://hunter3"
+
+
+def test_consent_is_per_mount_and_returning_needs_none(app, monkeypatch):
+    volumes = app.volumes("live", "dev", "new")
+    app.define(volumes, a={"volumes": ["${DATA:-live}:/data"]})
+    app.up()
+    app.define(volumes, a={"volumes": ["new:/new", "${DATA:-live}:/data"]})
+    monkeypatch.setenv("DATA", "dev")
+    assert f'"{app.name}-live" from /data' in app.rejects()
+    app.up("-allow-data-loss")
+    monkeypatch.setenv("DATA", "live")
+    app.up()
+    app.write("mine.yaml", "services: {a: {volumes: ['dev:/new']}}")
+    assert "from /new" in app.rejects("-f", "compose.yaml", "-f", "mine.yaml")
+    app.define(volumes, a={"volumes": ["${DATA:-live}:/data"]})
+    app.up()
+
+
+def test_an_earlier_releases_stack_is_protected_too(app):
+    volumes, service = (
+        app.volumes("live", "dev"),
+        {"volumes": ["${DATA:-dev}:/data"], "environment": ["KEY"]},
+    )
+    app.define(volumes, a=service)
+    app.write(".env", "DATA=live\nKEY=hunter1")
+    app.up()
+    app.forget()
+    clone = app.clone()
+    clone.define(volumes, a=service, b={"tmpfs": ["/tmp"]})
+    assert "the variable KEY" in clone.rejects("-keep-missing")
+    assert "from /data" in clone.rejects("-clear-missing")
+
+
+def test_every_route_names_the_volume_that_it_detaches(app, api):
+    app.define(a={})
+    app.up()
+    path = f"/v1/job/{app.name}-a"
+    bare = api.get(path)
+    api.put(f"{path}/stable", {"JobID": bare["ID"], "JobVersion": 0, "Stable": True})
+    app.define(app.volumes("orders"), a={"volumes": ["orders:/orders"]})
+    app.up()
+    mounted, named = api.get(path), f'detaches the volume "{app.name}-orders" from /orders'
+    assert named in api.get(f"{path}/rollback")["Warnings"]
+    for route, body in (
+        ("/rollback", {}),
+        ("/plan", {"Job": bare}),
+        ("/revert", {"JobID": bare["ID"], "JobVersion": 0}),
+        ("", {"Job": bare}),
+    ):
+        assert named in api.put(path + route, body)["Warnings"]
+        assert "detaches" not in api.put(path, {"Job": mounted})["Warnings"]
+    mounted["TaskGroups"][0]["Update"]["AutoRevert"] = True
+    api.put(path, {"Job": mounted})
+    wait(lambda: api.get(f"{path}/deployment")["JobVersion"] == api.get(path)["Version"])
+    deployment = api.get(f"{path}/deployment")["ID"]
+    api.put(f"/v1/deployment/fail/{deployment}", {"DeploymentID": deployment})
+    assert f"{app.name}-orders" in api.get(f"/v1/deployment/{deployment}")["StatusDescription"]
+
+
+def test_a_renamed_writer_needs_prune_and_a_deployer_cannot_half_remove_a_stack(app):
+    volumes = app.volumes("data")
+    app.define(volumes, db={"volumes": ["data:/data"]})
+    app.up()
+    app.define(volumes, postgres={"volumes": ["data:/data"]})
+    assert "-prune" in app.rejects()
+    app.up("-prune")
+    assert "host-volume-delete" in app.rejects(command=("down", "-v"))
+    assert "Deleted volume" in app.cli("down", "-v", "-token", app.api.settings.token)
+
+
+def test_unsupported_options_stop_only_new_mounts(app):
+    volumes = app.volumes("data")
+    volumes["volumes"]["share"] = {"driver_opts": {"type": "nfs"}, "labels": ["a"]}
+    typo = {
+        "type": "volume",
+        "source": "data",
+        "target": "/data",
+        "readonly": True,
+        "consistency": "cached",
+    }
+    app.define(volumes, a={"volumes": [typo, "share:/share:z"]})
+    assert re.findall(r"(?m)^  .*\.(\w+)$", app.rejects()) == ["readonly", "driver_opts"]
+    app.define(volumes, a={"volumes": [typo]})
+    app.up("-ignore-mount-options")
+    app.up()
+
+
+def test_a_subpath_from_a_variable_cannot_swap_or_expose_data(app):
+    mount = {
+        "type": "volume",
+        "source": "data",
+        "target": "/data",
+        "volume": {"subpath": "${PART}"},
+    }
+    app.define(app.volumes("data"), a={"volumes": [mount]})
+    for part in ("", "a/../..", "/etc"):
+        app.write(".env", f"PART={part}")
+        assert "a relative path inside the volume" in app.cli("up", status=1)
+    app.write(".env", "PART=live")
+    app.up()
+    assert "subpath: live" in app.cli("export", "compose", f"{app.name}-a")
+    app.write(".env", "PART=dev")
+    assert f"{app.name}-data/live" in app.rejects()
+
+
+def test_another_project_of_the_same_name_neither_replaces_nor_removes_the_stack(app):
+    app.define(web={"image": "shop:1"})
+    app.up()
+    other = app.clone()
+    other.define(web={"image": "blog:1"})
+    assert "another project" in other.rejects()
+    assert "another project" in other.rejects(command=["down"])
+    assert "another project" in other.rejects(command=["stack", "deploy"])
+    other.define(web={"image": "shop:2"})
+    for checkout in (other, app):
+        commit = [
+            "-c",
+            "user.name=a",
+            "-c",
+            "user.email=a@example.org",
+            "commit",
+            "--allow-empty",
+            "-m",
+            str(checkout.directory),
+        ]
+        for words in (["init"], commit):
+            subprocess.run(["git", *words], cwd=checkout.directory, check=True, capture_output=True)
+    other.up()
+    assert "another project" in app.rejects()
+    app.up("-name", app.name)
+
+
+def test_a_second_command_waits_for_the_lock_and_names_its_holder(app, api):
+    app.define(a={})
+    app.up()
+    with contextlib.ExitStack() as first:
+        first.enter_context(DeployLock(api, origin="ann@laptop")).acquire("default", app.name)
+        for command in (["up"], ["down"], ["stack", "deploy"], ["stack", "rollback", app.name]):
+            assert "ann@laptop" in app.rejects("-lock-timeout=0s", command=command)
+        assert "Proceeding anyway" in app.up("-ignore-lock")
+        with DeployLock(api, origin="bob@ci", sleep=lambda _: first.close()) as second:
+            second.acquire("default", app.name)
+            assert "bob@ci" in app.rejects("-lock-timeout=0s")
+    assert not api.get("/v1/vars", {"prefix": lock_path(app.name)})
+
+
+def test_an_expired_lock_is_regained_unless_someone_else_has_had_it(api, monkeypatch):
+    def expire():
+        path = f"/v1/var/{lock_path('asleep')}"
+        api.put(path, {"Lock": api.get(path)["Lock"]}, {"lock-release": True})
+
+    monkeypatch.setattr(locking, "_RENEW_S", 3600)
+    with DeployLock(api) as lock:
+        lock.acquire("default", "asleep")
+        expire()
+        lock.confirm()
+        expire()
+        with DeployLock(api) as other:
+            other.acquire("default", "asleep")
+        with pytest.raises(CliError, match="out of date"):
+            lock.confirm()
