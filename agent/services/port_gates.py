@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from nomadpy.agent.services.check_rules import CheckSpec, Outcome
 from nomadpy.models.jobs.service import Service, ServiceCheck
-from nomadpy.models.network.service_tags import gated_ports
+from nomadpy.models.network.service_tags import PORT_UNUSED, gated_ports
 from nomadpy.runtime.units import SECOND
 
 OPTIONAL_WAIT_S = 60
@@ -36,5 +36,5 @@ def gate_outcome(spec: CheckSpec, probed: Outcome, uptime_s: float) -> Outcome:
         return probed
     if uptime_s < OPTIONAL_WAIT_S:
         return Outcome(status="pending", output=probed.output)
-    output = f"nomad: nothing listens on port {spec.port} after {OPTIONAL_WAIT_S}s; assuming that it is unused"
+    output = f"nomad: nothing listens on port {spec.port} after {OPTIONAL_WAIT_S}s; {PORT_UNUSED}"
     return Outcome(status="success", output=output)

@@ -75,7 +75,13 @@ def test_the_replacement_for_a_crash_loop_must_outlast_it(deployed_s, verdict):
         TaskEvent(type="Restarting", time=112 * SECOND, restart_reason="Restart within policy"),
     ]
     allocs = [
-        AllocationListStub(id="old", create_index=1, task_states={"t": TaskState(events=events)}),
+        AllocationListStub(
+            id="old",
+            create_index=1,
+            modify_index=6,
+            modify_time=deployed_s * SECOND,
+            task_states={"t": TaskState(events=events)},
+        ),
         AllocationListStub(
             id="new", create_index=6, modify_index=7, modify_time=deployed_s * SECOND
         ),

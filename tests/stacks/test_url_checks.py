@@ -12,6 +12,7 @@ import pytest
 
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.models.network.certificates import IngressCertificate
+from nomadpy.models.network.service_tags import PORT_UNUSED
 from nomadpy.stacks.reporting import probes, url_checks
 from tests.support.cli.faking import fake_agent
 
@@ -106,9 +107,19 @@ def test_a_resolver_that_hangs_is_not_awaited(monkeypatch):
     released.set()
 
 
-def test_a_port_must_accept_connections():
-    with socket.socket() as server:
-        server.bind((HERE, 0))
-        assert "refused" in probes.probe_port(*server.getsockname()).error
-        server.listen()
-        assert not probes.probe_port(*server.getsockname()).error
+def test_a_port_that_only_the_proxy_accepts_is_not_reachable(monkeypatch):
+    monkeypatch.setattr(probes, "_PORT_RESPONSE_S", 0.01)
+    routes = {
+        "GET /v1/job/web/allocations": [
+            {"ID": "a", "DesiredStatus": "run", "ClientStatus": "running"}
+        ],
+        "GET /v1/client/allocation/a/checks": {"c": {"Check": "port 80", "Output": PORT_UNUSED}},
+    }
+    with socket.socket() as proxy, fake_agent(routes, monkeypatch) as agent:
+        proxy.bind((HERE, 0))
+        assert "refused" in probes.probe_port(*proxy.getsockname()).error
+        proxy.listen()
+        urls = [("web", f"http://{HERE}:{proxy.getsockname()[1]}")]
+        [result] = url_checks.check_urls(Client(Settings(agent.address)), "default", urls)
+    assert result.reachable is False
+    assert "did not open port 80" in result.notes[-1]

@@ -97,7 +97,8 @@ class Board:
     def _table(self, rows: list[tuple[str, _Row]], busy: RenderableType) -> Table:
         overflow: Literal["crop", "ellipsis"] = "crop" if self._is_ascii else "ellipsis"
         table = Table.grid(padding=(0, 1), expand=True)
-        table.width = min(self._console.width - 1, 120)
+        # The terminal echoes ^C after the last row, and a wrapped row would not be erased.
+        table.width = min(self._console.width - 3, 120)
         table.add_column(no_wrap=True)
         table.add_column(no_wrap=True, overflow=overflow, style="bold", max_width=30)
         table.add_column(no_wrap=True, overflow=overflow, ratio=1)

@@ -21,6 +21,8 @@ AWAIT_PORT_TAG = "nomadpy.await-port="
 """Followed by a TCP port. A new instance gets no traffic until the port accepts connections, for up to a minute."""
 REQUIRE_PORT_TAG = "nomadpy.require-port="
 """The same without a time limit, so that a deployment fails if the port stays closed."""
+PORT_UNUSED = "assuming that it is unused"
+"""The end of a check's output after that minute."""
 MAX_GATED_PORTS = 10
 _GATE = re.compile(r"nomadpy\.(await|require)-port=([1-9][0-9]{0,4})")
 

@@ -18,7 +18,8 @@ from nomadpy.runtime.error_text import without_errno
 DNS_TIMEOUT_S = 2.0
 _CONNECT_TIMEOUT_S = 2.0
 _RESPONSE_TIMEOUT_S = 5.0
-_CLOSE_WAIT_S = 0.3
+_GREETING_WAIT_S = 0.3
+_PORT_RESPONSE_S = 2.0
 
 T = TypeVar("T")
 
@@ -29,6 +30,8 @@ class Probe(NamedTuple):
     error: str = ""
     untrusted: str = ""
     connected: bool = True
+    is_silent: bool = False
+    """Whether a port sent nothing. The proxy accepts connections even if the task does not."""
 
 
 def in_background(work: Callable[[], T]) -> Future[T]:
@@ -56,21 +59,19 @@ def resolve(host: str) -> list[str] | None:
         return None
 
 
-def probe_port(address: str, port: int) -> Probe:
-    """Connect without sending anything, because the protocol is unknown."""
+def probe_port(address: str, port: int, *, is_http: bool = False) -> Probe:
+    """Connect and wait for any data, because the protocol is only a guess."""
     try:
         connection = socket.create_connection((address, port), _CONNECT_TIMEOUT_S)
     except OSError as error:
         return _not_connected(address, port, error)
-    # The proxy accepts every connection, and closes it if the task does not.
-    with connection, contextlib.suppress(ConnectionError):
-        connection.settimeout(_CLOSE_WAIT_S)
-        try:
-            if connection.recv(1):
-                return Probe()
-        except TimeoutError:
+    with connection, contextlib.suppress(OSError):
+        connection.settimeout(_PORT_RESPONSE_S if is_http else _GREETING_WAIT_S)
+        if is_http:
+            connection.sendall(b"HEAD / HTTP/1.0\r\nUser-Agent: nomadpy-up\r\n\r\n")
+        if connection.recv(4096):
             return Probe()
-    return Probe("The connection was closed immediately. Does the service listen on 0.0.0.0?")
+    return Probe(is_silent=True)
 
 
 def probe_url(url: SplitResult, address: str, context: ssl.SSLContext | None = None) -> Probe:

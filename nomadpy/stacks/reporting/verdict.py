@@ -54,7 +54,9 @@ def _probation_s(allocs: Sequence[AllocationListStub], since_index: int) -> floa
     if not updated:
         return 0
     lifetimes_s = [0.0]
-    for alloc in (alloc for alloc in allocs if alloc.create_index < since_index):
+    for alloc in (
+        alloc for alloc in allocs if alloc.create_index < since_index <= alloc.modify_index
+    ):
         for task in (alloc.task_states or {}).values():
             failure = last_failure(task)
             if failure and failure.time_ns > min(updated) - 2 * _CRASH_LOOP_S * SECOND:
