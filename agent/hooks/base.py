@@ -148,6 +148,11 @@ class HookedTask(Protocol):
         ...
 
     @property
+    def restarts_for_user(self) -> bool:
+        """In `before_stop`: whether an operator requested a restart."""
+        ...
+
+    @property
     def started_at(self) -> str:
         """When the task last started, even if that was under an earlier agent process."""
         ...

@@ -137,14 +137,14 @@ class TaskServicesHook(TaskHook):
     async def before_stop(self, subject: HookedTask, state: HookState) -> None:  # noqa: ARG002
         """See Hook."""
         services = self._services.of(subject.alloc)
-        services.task_leaves(subject.task.name)
+        services.task_drains(subject.task.name, deregister=subject.restarts_for_user)
         if not services.leaving:
             # Otherwise, the allocation hook has already waited.
             await _wait_for_deregistration(services)
 
     async def stop(self, subject: HookedTask, state: HookState) -> None:  # noqa: ARG002
         """See Hook."""
-        self._services.of(subject.alloc).task_leaves(subject.task.name)
+        self._services.of(subject.alloc).task_exits(subject.task.name)
 
 
 async def _wait_for_deregistration(services: AllocServices) -> None:

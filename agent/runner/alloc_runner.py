@@ -244,19 +244,19 @@ class AllocRunner:
             runner = self.task(task)
             if not runner.is_running:
                 raise TaskNotRunningError("Task not running")
-            runner.post(messages.Restart(reason="User requested task to restart"))
+            runner.post(messages.Restart(reason="User requested task to restart", by_user=True))
             return
         if self.is_terminal or self._stop is not None:
             raise TaskNotRunningError("Task not running")
         if all_tasks:
             reason = "User requested all tasks to restart"
             for runner in self.tasks.values():
-                runner.post(messages.Restart(reason=reason, revive=True))
+                runner.post(messages.Restart(reason=reason, revive=True, by_user=True))
             return
         for runner in self.tasks.values():
             if runner.is_running:
                 reason = "User requested running tasks to restart"
-                runner.post(messages.Restart(reason=reason))
+                runner.post(messages.Restart(reason=reason, by_user=True))
 
     async def signal(self, signal: str, task: str = "") -> None:
         """Signal one task, or all running tasks. Raises UnknownTaskError, TaskNotRunningError, DriverError."""

@@ -2,7 +2,8 @@
 
 Phases: waiting (for its turn) -> preparing (directories, hooks) -> launching (the driver starts it) -> running ->
 backing off (before a restart) or dead. A kill goes through leaving (hooks take the task out of service), draining
-(shutdown_delay) and stopping. So does a restart, except that a failed task is not drained. After an agent restart,
+(shutdown_delay) and stopping. So does a restart, except that a failed task is not drained. A stop that
+the driver could not carry out is retried with the same signal and timeout. After an agent restart,
 a task with a stored handle starts in `recovering`. The runner (task_runner.py) persists every change to `record`
 before executing the accompanying instructions.
 """
@@ -51,11 +52,20 @@ from nomadpy.models.allocations import interruptions
 from nomadpy.models.allocations.allocation import TaskEvent, TaskState
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs.task_blocks import RestartPolicy
+from nomadpy.runtime.backoff import doubled
 from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.units import SECOND
+
+GRACEFUL_ATTEMPTS = 3
+"""After this many permanent errors, such as an unknown signal, a stop uses SIGKILL. Temporary errors do not count."""
+_MAX_STOP_RETRY_S = 8.0
 
 
 class TaskSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """The parts of a task definition that the state machine needs. kill_timeout_ns is already capped by the client."""
+    """The parts of a task definition that the state machine needs. kill_timeout_ns is already capped by the client.
+
+    group_delay_ns: the group's shutdown_delay, for restarts. Before a kill, the allocation waits for it once for all tasks.
+    """
 
     restart_policy: RestartPolicy = RestartPolicy()
     restart_on_success: bool = True
@@ -63,6 +73,7 @@ class TaskSpec(msgspec.Struct, frozen=True, kw_only=True):
     kill_timeout_ns: int = 5_000_000_000
     shutdown_delay_ns: int = 0
     restart_on_interruption: bool = True
+    group_delay_ns: int = 0
 
 
 class TaskRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -114,6 +125,7 @@ class TaskMachine:
         self._kill: Kill | None = None
         self._kill_error = ""
         self._restart: Restart | None = None
+        self._stop_errors = self._permanent_stop_errors = 0
         self.phase = Phase.WAITING
         if record.state.state == "dead":
             self.phase = Phase.DEAD
@@ -134,6 +146,11 @@ class TaskMachine:
     def ending(self) -> bool:
         """Whether a kill was requested or the task is dead."""
         return self._kill is not None or self.phase is Phase.DEAD
+
+    @property
+    def restarts_for_user(self) -> bool:
+        """Whether the task is being stopped for a restart that an operator requested."""
+        return self._restart is not None and self._restart.by_user
 
     def begin(self) -> list[Instruction]:
         """Return the initial instructions, which are empty unless the task was started before."""
@@ -164,14 +181,8 @@ class TaskMachine:
                 return [SendSignal(signal=signal)]
             case ReadyToStop():
                 return self._on_ready_to_stop(now_ns)
-            case StopFailed(message=message):
-                if not self._kill_error and self.phase in LIVE:
-                    text = (
-                        f"Failed to stop the task, which may still be running; retrying: {message}"
-                    )
-                    self._add(events.driver_message(now_ns, text))
-                self._kill_error = message
-                return []
+            case StopFailed():
+                return self._on_stop_failed(event, now_ns)
             case TimerFired():
                 return self._on_timer(now_ns)
             case _:
@@ -267,7 +278,9 @@ class TaskMachine:
     def _on_exit(self, result: ExitResult, now_ns: int) -> list[Instruction]:
         if self.phase not in LIVE:
             return []
-        timer: list[Instruction] = [CancelTimer()] if self.phase is Phase.DRAINING else []
+        has_timer = self.phase is Phase.DRAINING or self._stop_errors
+        timer: list[Instruction] = [CancelTimer()] if has_timer else []
+        self._stop_errors = self._permanent_stop_errors = 0
         self._add(events.terminated(now_ns, result))
         if self._kill is not None:
             return [*timer, *self._finish_kill(now_ns)]
@@ -374,6 +387,7 @@ class TaskMachine:
 
     def _leave(self) -> list[Instruction]:
         self.phase = Phase.LEAVING
+        self._kill_error = ""
         return [BeforeStop()]
 
     def _on_ready_to_stop(self, now_ns: int) -> list[Instruction]:
@@ -384,11 +398,12 @@ class TaskMachine:
             immediate = self._kill.no_delay
         else:
             immediate = self._restart is None or self._restart.failed
-        if immediate or self.spec.shutdown_delay_ns <= 0:
+        delay_ns = self.spec.shutdown_delay_ns + (0 if self._kill else self.spec.group_delay_ns)
+        if immediate or delay_ns <= 0:
             return self._end_drain(now_ns)
         self.phase = Phase.DRAINING
-        self._add(events.shutdown_delay(now_ns, self.spec.shutdown_delay_ns))
-        return [StartTimer(delay_ns=self.spec.shutdown_delay_ns)]
+        self._add(events.shutdown_delay(now_ns, delay_ns))
+        return [StartTimer(delay_ns=delay_ns)]
 
     def _end_drain(self, now_ns: int) -> list[Instruction]:
         return self._stop() if self._kill is None else self._kill_now(self._kill, now_ns)
@@ -399,9 +414,27 @@ class TaskMachine:
 
     def _stop(self) -> list[Instruction]:
         self.phase = Phase.STOPPING
+        if self._permanent_stop_errors >= GRACEFUL_ATTEMPTS:
+            return [Stop(signal="SIGKILL", timeout_ns=SECOND)]
         return [Stop(signal=self.spec.kill_signal, timeout_ns=self.spec.kill_timeout_ns)]
 
+    def _on_stop_failed(self, failure: StopFailed, now_ns: int) -> list[Instruction]:
+        if self.phase is not Phase.STOPPING:
+            return []
+        if not self._stop_errors:
+            text = (
+                f"Failed to stop the task, which may still be running; retrying: {failure.message}"
+            )
+            self._add(events.driver_message(now_ns, text))
+        delay_s = doubled(0.5, _MAX_STOP_RETRY_S, self._stop_errors)
+        self._kill_error = failure.message
+        self._stop_errors += 1
+        self._permanent_stop_errors += not failure.temporary
+        return [StartTimer(delay_ns=int(delay_s * SECOND))]
+
     def _on_timer(self, now_ns: int) -> list[Instruction]:
+        if self.phase is Phase.STOPPING and self._stop_errors:
+            return self._stop()
         if self.phase is Phase.BACKOFF:
             return self._prepare()
         if self.phase is Phase.DRAINING:

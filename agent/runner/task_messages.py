@@ -61,9 +61,10 @@ class Exited(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StopFailed(msgspec.Struct, frozen=True, kw_only=True):
-    """The driver failed to stop the task; the runner keeps retrying."""
+    """The driver failed to stop the task. temporary: the same request may succeed later."""
 
     message: str
+    temporary: bool = False
 
 
 class TimerFired(msgspec.Struct, frozen=True):
@@ -85,12 +86,13 @@ class Restart(msgspec.Struct, frozen=True, kw_only=True):
     """Stop the task and start it again. revive: restart it even if it is already dead.
 
     failed: applies only to a running task, and counts as a failure for the restart policy. Otherwise the policy is
-    bypassed.
+    bypassed. by_user: an operator requested it.
     """
 
     reason: str
     revive: bool = False
     failed: bool = False
+    by_user: bool = False
 
 
 class Signal(msgspec.Struct, frozen=True, kw_only=True):
@@ -165,7 +167,7 @@ class SendSignal(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Stop(msgspec.Struct, frozen=True, kw_only=True):
-    """Stop the task through the driver; reply with Exited, possibly after StopFailed."""
+    """Stop the task through the driver; reply with Exited or StopFailed."""
 
     signal: str
     timeout_ns: int

@@ -52,7 +52,6 @@ from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)
 
-_FORCE_TIMEOUT_S = 1.0
 _RECOVER_AGAIN = 5
 _END_WAIT_S = 10.0
 
@@ -524,27 +523,21 @@ class TaskRunner:
                 self.post(messages.Note(event=events.driver_message(now_ns, notice)))
 
     async def _stop(self, signal: str, timeout_s: float) -> None:
-        backoff = Backoff(self._context.entropy, first_s=1.0)
-        while True:
-            try:
-                await self._setup.driver().stop(self.task_id, signal=signal, timeout_s=timeout_s)
-            except TaskNotFoundError as cause:
-                self.post(messages.Exited(result=ExitResult(exit_code=-1, error=cause.message)))
-                return
-            except (NomadError, OSError) as cause:
-                reason = str(cause) or "the task did not exit in time"
-                self._log.error("failed to stop task; retrying", error=reason)
-                self.post(messages.StopFailed(message=reason))
-                await asyncio.sleep(backoff.next_s())
-                signal, timeout_s = "SIGKILL", _FORCE_TIMEOUT_S
-            else:
-                return
+        try:
+            await self._setup.driver().stop(self.task_id, signal=signal, timeout_s=timeout_s)
+        except TaskNotFoundError as cause:
+            self.post(messages.Exited(result=ExitResult(exit_code=-1, error=cause.message)))
+        except (NomadError, OSError) as cause:
+            reason = str(cause) or "the task did not exit in time"
+            self._log.error("failed to stop task; retrying", error=reason)
+            self.post(messages.StopFailed(message=reason, temporary=_is_temporary(cause)))
 
     async def _timer(self, delay_s: float) -> None:
         await asyncio.sleep(delay_s)
         self.post(messages.TimerFired())
 
     async def _before_stop(self) -> None:
+        self._setup.restarts_for_user = self.machine.restarts_for_user
         await self._setup.hooks.before_stop()
         self.post(messages.ReadyToStop())
 
@@ -612,7 +605,9 @@ class TaskRunner:
 
     def _spec(self) -> TaskSpec:
         task = self._setup.task
-        policy = task.restart_policy or task_env.group_of(self._setup.alloc).restart_policy
+        group = task_env.group_of(self._setup.alloc)
+        policy = task.restart_policy or group.restart_policy
+        has_services = group.services or any(member.services for member in group.tasks or ())
         job = self._setup.alloc.job
         return TaskSpec(
             restart_policy=policy or RestartPolicy(),
@@ -621,9 +616,17 @@ class TaskRunner:
             kill_signal=task.kill_signal,
             kill_timeout_ns=self._context.kill_timeout_ns(task, job),
             shutdown_delay_ns=task.shutdown_delay,
+            group_delay_ns=(group.shutdown_delay or 0) if has_services else 0,
             restart_on_interruption=interruptions.policy_of(self._setup.alloc)
             != interruptions.FAIL,
         )
+
+
+def _is_temporary(cause: NomadError | OSError) -> bool:
+    """A TimeoutError means that the task has already had its signal and its kill_timeout."""
+    return (
+        cause.recoverable if isinstance(cause, DriverError) else not isinstance(cause, TimeoutError)
+    )
 
 
 def _ignore_error(_message: str) -> None:

@@ -76,6 +76,7 @@ class TaskSetup:
         self.task = self._with_user(task)
         self.network: DriverNetwork | None = None
         self.started_at = ZERO_TIME
+        self.restarts_for_user = False
         self.updates = ChangeNotifier()
         self._shared = shared
         self._post = post

@@ -2,7 +2,7 @@
 
 A task service is registered while its task runs. A group service is registered once all main tasks have started, or
 earlier if a prestart task may be waiting for it. Both are deregistered when the allocation starts to stop, so
-traffic drains before the tasks exit.
+traffic drains before the tasks exit. A group service also gets no traffic while a task that serves it is being restarted.
 """
 
 from __future__ import annotations
@@ -73,6 +73,9 @@ class AllocServices:
         self._checks: dict[str, Check] = {}
         self._missing: list[str] = []
         self._stopping: set[str] = set()
+        # Tasks that are being restarted, and whether their group services were deregistered for that.
+        self._restarting: dict[str, bool] = {}
+        self._deregistered: set[str] = set()
         self._logged: set[str] = set()
         self._has_restarted = False
         self.leaving = False
@@ -112,7 +115,7 @@ class AllocServices:
         if self.leaving or name in self._stopping:
             return False
         if name not in self._tasks:
-            self._drop_strict_checks(name)
+            self._drop_checks(name, only_strict=not self._restarting.pop(name, False))
         uptime_s = max(0, self._clock.now_ns() - gotime.to_ns(task.started_at)) / 1e9
         self._tasks[name] = self._seen[name] = Running(
             task, environment, self._clock.monotonic() - uptime_s, task.built_in_health is not None
@@ -120,18 +123,40 @@ class AllocServices:
         self._refresh()
         return True
 
+    def task_drains(self, name: str, *, deregister: bool) -> None:
+        """A task is about to be signaled, so the group services that it serves are pending until it runs again.
+
+        deregister: also remove them until it exits. A restart by a template must not, because templates that list the service
+        would then restart their own tasks without end.
+        """
+        self._restarting[name] = deregister
+        if deregister:
+            self._deregistered.add(name)
+        self.task_leaves(name)
+
+    def task_exits(self, name: str) -> None:
+        """A task has exited. Its group services are listed again, because its next start may depend on them."""
+        self.task_leaves(name)
+        if name in self._deregistered:
+            self._deregistered.remove(name)
+            self._refresh()
+
     def task_leaves(self, name: str) -> None:
         """A task is about to stop or has exited."""
         self._stopping.add(name)
         if self._tasks.pop(name, None) is not None:
             self._has_restarted = True
-            self._drop_strict_checks(name)
+            self._drop_checks(name, only_strict=True)
             self._refresh()
 
-    def _drop_strict_checks(self, name: str) -> None:
-        """Their results apply to one run of a task. The next refresh starts them over."""
+    def _drop_checks(self, name: str, *, only_strict: bool) -> None:
+        """Discard results that apply to one run of a task. The next refresh starts the checks over."""
         for identity, check in list(self._checks.items()):
-            if check.spec.definition.strict and name in self._covered(check.spec.task):
+            # One that has not passed since the restart would otherwise wait out its interval.
+            is_stale = not only_strict and check.record.status != "success"
+            if (check.spec.definition.strict or is_stale) and name in self._covered(
+                check.spec.task
+            ):
                 check.wanted = False
                 del self._checks[identity]
 
@@ -255,12 +280,35 @@ class AllocServices:
         """Return the task that provides the service's environment, or None while it should not be registered."""
         if owner:
             return self._tasks.get(owner)
+        if self._deregistered and not self._deregistered.isdisjoint(self._serving_tasks(service)):
+            return None
         tasks = task_env.group_of(subject.alloc).tasks or ()
         main = [task.name for task in tasks if task.lifecycle is None]
         if not self._seen.keys() >= set(main) and not self._is_early(subject, service):
             return None
         names = (service.task_name, *main, *self._seen)
         return next((self._seen[name] for name in names if name in self._seen), None)
+
+    def _serving_tasks(self, service: Service) -> list[str]:
+        """The tasks behind a group service: the containers that publish its port, or else those that its checks would cover."""
+        publishers = [
+            task.name
+            for task in task_env.group_of(self._alloc).tasks or ()
+            if isinstance(ports := (task.config or {}).get("ports"), list)
+            and service.port_label in ports
+        ]
+        return publishers or self._covered(service.task_name)
+
+    def _awaits_restart(self, service: Service, owner: str) -> bool:
+        if owner or self._restarting.keys().isdisjoint(self._serving_tasks(service)):
+            return False
+        # A prestart task that runs again may be waiting for the service.
+        return not any(
+            (lifecycle := running.task.task.lifecycle)
+            and lifecycle.hook == "prestart"
+            and not lifecycle.sidecar
+            for running in self._tasks.values()
+        )
 
     def _is_early(self, subject: HookedAlloc, service: Service) -> bool:
         """Whether a group service is registered before all main tasks have started."""
@@ -387,6 +435,8 @@ class AllocServices:
             checks = [self._checks[check_id] for check_id in ids if check_id in self._checks]
             states = [consul_state(check.spec, check.record) for check in checks]
             statuses: list[str] = [check.record.status for check in checks]
+            if self._restarting and self._awaits_restart(*self._blocks[row.id]):
+                statuses.append("pending")
             reported.append(with_checks(with_status(row, statuses), states))
         self._reports.put(self._alloc.id, reported)
         if self._subject is not None:

@@ -154,6 +154,7 @@ async def test_a_failed_stop_is_retried() -> None:
         world.servers.change(alloc.id, desired_status="stop")
         await world.servers.until(lambda: world.servers.status(alloc.id) == "complete")
     assert world.driver.live() == []
+    assert [result.signal for (result,) in world.driver.exits.values()] == [2]
 
 
 async def test_one_task_all_running_tasks_and_all_tasks_can_be_restarted() -> None:

@@ -328,7 +328,7 @@ def test_invariants_hold_for_any_event_sequence(
     sequence: list[messages.Event], attempts: int, mode: str, on_success: bool, delay: int
 ) -> None:
     machine = new(attempts, mode, restart_on_success=on_success, shutdown_delay_ns=delay)
-    now = NOW
+    now, has_failed_stop = NOW, False
     for event in sequence:
         now += SECOND
         previous: TaskState = machine.state
@@ -340,7 +340,11 @@ def test_invariants_hold_for_any_event_sequence(
         )
         # Hooks always run before a stop.
         if any(isinstance(instruction, messages.Stop) for instruction in out):
-            assert phase in (Phase.LEAVING, Phase.DRAINING)
+            is_retry = phase is Phase.STOPPING and has_failed_stop
+            assert is_retry or phase in (Phase.LEAVING, Phase.DRAINING)
+        has_failed_stop = phase is Phase.STOPPING and (
+            has_failed_stop or isinstance(event, messages.StopFailed)
+        )
         # The reported state matches the phase.
         live = machine.phase in LIVE
         assert (machine.state.state == "running") == live
@@ -367,6 +371,19 @@ def test_a_restart_waits_for_the_shutdown_delay_unless_the_task_failed() -> None
     assert machine.handle(exited(), NOW)[-1] == messages.Prepare()
     failed = running(shutdown_delay_ns=SECOND)
     assert leave(failed, messages.Restart(reason="check", failed=True)) == [stop]
+
+
+@pytest.mark.parametrize("request_", [messages.Kill(), messages.Restart(reason="asked")])
+def test_only_repeated_permanent_errors_skip_the_kill_signal_and_timeout(request_):
+    machine = running(kill_signal="SIGTERM", kill_timeout_ns=30 * SECOND)
+    graceful = leave(machine, request_)
+    for temporary in [True] * 20 + [False] * 2:
+        (timer,) = machine.handle(messages.StopFailed(message="down", temporary=temporary), NOW)
+        assert isinstance(timer, messages.StartTimer)
+        assert machine.handle(messages.TimerFired(), NOW) == graceful
+    machine.handle(messages.StopFailed(message="unknown signal"), NOW)
+    assert machine.handle(messages.TimerFired(), NOW)[0].signal == "SIGKILL"
+    assert machine.handle(exited(), NOW)[0] == messages.CancelTimer()
 
 
 def test_a_task_that_exits_during_shutdown_delay_restarts_immediately() -> None:

@@ -155,16 +155,27 @@ async def test_a_stop_does_not_wait_for_unreachable_servers() -> None:
         assert 4 < asyncio.get_running_loop().time() - started_at < 6
 
 
-async def test_a_restart_reregisters_task_services_and_keeps_group_services() -> None:
+@pytest.mark.parametrize("requester", ["task", "", "template"])
+async def test_a_restart_withdraws_services_and_waits_for_the_groups_delay(requester) -> None:
     world = World()
-    world.driver.script("task", Script(stop_s=3.0))
-    alloc = placed(task(services=[service("own")]), group={"services": [service()]})
+    group = {"services": [service()], "shutdown_delay": 12 * SECOND}
+    alloc = placed(task(services=[service("own")]), group=group)
+
+    def statuses():
+        return {name: row.status for name, row in rows(world).items()}
+
     async with world.running() as agent:
         world.servers.want(alloc)
         await world.servers.until(lambda: len(rows(world)) == 2)
-        await agent.sync.runner(alloc.id).restart("task")
-        await world.servers.until(lambda: set(rows(world)) == {"web"})
-        await world.servers.until(lambda: set(rows(world)) == {"web", "own"})
+        runner = agent.sync.runner(alloc.id)
+        if requester == "template":
+            runner.task("task").hooked.restart("Template changed")
+        else:
+            await runner.restart(requester)
+        await asyncio.sleep(11)
+        assert statuses() == ({"web": "pending"} if requester == "template" else {})
+        assert "stop task" not in world.driver.calls
+        await world.servers.until(lambda: statuses() == {"web": "", "own": ""}, within_s=3)
 
 
 async def test_lost_registrations_are_resent() -> None:
