@@ -22,7 +22,14 @@ from nomadpy.rpc.streams import LocalStream, local_pair
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import NomadError, UnreachableError
 from nomadpy.simulator.real_agents.scripted_tasks import Script
-from tests.support.agent.agent_world import FakeServers, RunningAgent, World, allocation, task
+from tests.support.agent.agent_world import (
+    FakeServers,
+    RunningAgent,
+    World,
+    allocation,
+    host_alloc_id,
+    task,
+)
 
 STICKY = EphemeralDisk(sticky=True, size_mb=10)
 MIGRATE = EphemeralDisk(sticky=True, migrate=True, size_mb=10)
@@ -103,7 +110,12 @@ def shell(
 ) -> Allocation:
     task_spec = task(config={"command": "/bin/sh", "args": ["-c", script]})
     return allocation(
-        task_spec, number=number, kind="batch", group={"ephemeral_disk": disk}, **kwargs
+        task_spec,
+        id=host_alloc_id(number),
+        number=number,
+        kind="batch",
+        group={"ephemeral_disk": disk},
+        **kwargs,
     )
 
 

@@ -20,7 +20,7 @@ from nomadpy.models.nodes.node import HostVolumeInfo
 from nomadpy.rpc.methods import client
 from nomadpy.runtime.clock import SystemClock
 from tests.agent.test_endpoints import SERVER_CONTEXT, Node
-from tests.support.agent.agent_world import RunningAgent, World, allocation, task
+from tests.support.agent.agent_world import RunningAgent, World, allocation, host_alloc_id, task
 
 VOLUME_ID = "11111111-2222-4333-8444-555555555555"
 
@@ -32,7 +32,12 @@ def alloc_with_volume(script: str = "", *, source: str = "data", **kwargs: Any) 
         config = {"command": "/bin/sh", "args": ["-c", script]}
         task_spec = msgspec.structs.replace(task_spec, config=config)
     request = VolumeRequest(name="v", type="host", source=source)
-    return allocation(task_spec, group={"volumes": {"v": request}}, **kwargs)
+    return allocation(
+        task_spec,
+        id=host_alloc_id(kwargs.get("number", 1)),
+        group={"volumes": {"v": request}},
+        **kwargs,
+    )
 
 
 def create(volume_id: str = VOLUME_ID, name: str = "data") -> calls.ClientHostVolumeCreateRequest:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
@@ -42,6 +43,7 @@ from nomadpy.runtime.errors import NoLeaderError, NotFoundError, UnreachableErro
 from nomadpy.simulator.real_agents.scripted_tasks import ScriptedDriver
 
 SECOND = 1_000_000_000
+_WORKER_ID = secrets.token_hex(6)
 EPOCH_NS = 1_795_000_000 * SECOND
 
 
@@ -305,6 +307,14 @@ def allocation(
         "allocated_resources": resources,
     }
     return Allocation(**{**fields, **kwargs})
+
+
+def host_alloc_id(number: int = 1) -> str:
+    """An ID for an allocation with real processes.
+
+    Cgroups are named after it, so parallel test workers that used the same ID would kill each other's tasks.
+    """
+    return f"{number:08d}-0000-4000-8000-{_WORKER_ID}"
 
 
 class World:
