@@ -44,6 +44,7 @@ from nomadpy.scheduler.reconcile.groups import GroupReconciler
 from nomadpy.scheduler.reconcile.new_deployment import active_for
 from nomadpy.scheduler.reconcile.reconciled import Placement, Reconciled
 from nomadpy.scheduler.reconcile.reschedule import extended_tracker, penalty_nodes
+from nomadpy.scheduler.reconcile.unreplaced import keep_unreplaced
 from nomadpy.scheduler.settings import effective_config, may_preempt
 from nomadpy.scheduler.snapshot import Snapshot
 from nomadpy.scheduler.waiting_groups import holds, withhold
@@ -76,6 +77,7 @@ def schedule_groups(
     if launched_by(job):
         # The task of a framework is stopped like any allocation, but only its framework launches another.
         desired.placements, desired.destructive, desired.in_place = [], [], []
+    wanted = list(desired.placements)
     held = holds(job, allocs, snapshot)
     missing = withhold(desired, held.groups) if held.groups else {}
     outcome = Outcome(
@@ -103,6 +105,7 @@ def schedule_groups(
             contention,
             lane,
         ).run()
+        keep_unreplaced(outcome.stops, wanted, outcome.placements, snapshot)
     return conclude(
         evaluation, snapshot, job, outcome, now_ns=now_ns, entropy=entropy, dry_run=dry_run
     )

@@ -19,7 +19,7 @@ from tests.support.agent.plain_tasks import is_alive
 pytestmark = [pytest.mark.real_time]
 
 AGENT = """
-import asyncio, json, sys
+import asyncio, json, sys, uuid
 from pathlib import Path
 from tests.support.agent.agent_world import SECOND, FakeServers, LoopClock, NoLogs, allocation, task
 import msgspec
@@ -43,7 +43,9 @@ async def main():
     for number, (name, script, kind) in enumerate(PLAN["jobs"], start=1):
         it = task(name, config={"command": "/bin/sh", "args": ["-c", script]})
         it = msgspec.structs.replace(it, driver="raw_exec")
-        alloc = allocation(it, number=number, kind=kind)
+        # Cgroups are named after the ID, so parallel tests must not share it.
+        alloc_id = str(number).zfill(8) + str(uuid.uuid5(uuid.NAMESPACE_URL, str(BASE)))[8:]
+        alloc = allocation(it, id=alloc_id, number=number, kind=kind)
         if PLAN["stop"]:
             alloc = msgspec.structs.replace(alloc, desired_status="stop")
         servers.want(msgspec.structs.replace(alloc, client_status=done.get(alloc.id, "pending")))

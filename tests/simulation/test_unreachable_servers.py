@@ -54,7 +54,9 @@ def test_after_an_hour_without_servers_every_task_runs_once(keeps_running: bool)
             leader = cluster.leader()
             assert leader is not None
             assert leader.process is not None
-            job_spec = make_job("web", group=group if keeps_running else {})
+            job_spec = make_job(
+                "web", group=group if keeps_running else {"Disconnect": {"LostAfter": 60 * SECOND}}
+            )
             await leader.process.server.call(jobs.REGISTER, JobWrite(job=job_spec))
             await until(status_mismatch(("run", "running")), 30.0, "the task")
             tasks = host.running

@@ -15,6 +15,8 @@ from nomadpy.models.jobs.job import find_group
 
 NOT_NEEDED = "alloc not needed due to job update"
 UPDATING = "alloc is being updated due to job update"
+UNREPLACED = "alloc was kept since nothing could replace it while its node was down"
+DECLARED_LOST = "Node declared lost by an operator"
 DISK_LOST = "Started with an empty ephemeral disk"
 """The start of the client description of an allocation that could not inherit its disk."""
 UNPLACED_RETENTION_NS = 24 * 3600 * 10**9
@@ -37,6 +39,11 @@ def keeps_disk(alloc: Allocation) -> bool:
 def is_retired(alloc: Allocation) -> bool:
     """Whether its instance was removed, by stopping or scaling down the job. Nothing inherits its disk then."""
     return alloc.desired_description == NOT_NEEDED
+
+
+def is_unreplaced(alloc: Allocation) -> bool:
+    """Whether it would be lost, had the scheduler found a node for its replacement."""
+    return alloc.client_status == "unknown" and alloc.desired_description == UNREPLACED
 
 
 def must_wait(alloc: Allocation, previous: Allocation) -> bool:

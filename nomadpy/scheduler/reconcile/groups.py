@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from nomadpy.models import gotime
 from nomadpy.models.allocations import interruptions
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
+from nomadpy.models.allocations.serving import not_serving
 from nomadpy.models.allocations.terminal_status import client_terminal, terminal
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.scheduling.evaluation import Evaluation
@@ -143,7 +144,7 @@ class GroupReconciler:
         if running > count and reconcile_canaries.await_promotion(job, group, state, kept):
             # A lower count is part of the new version, so it applies once the canaries have proven that version.
             count = running
-        kept, migrating = self._shrink(count, kept, sets.migrating, canaries, updates)
+        kept, migrating = self._shrink(group, count, kept, sets.migrating, canaries, updates)
         unchanged, in_place, destructive = self._compare(
             job, group, kept, {alloc.id for alloc in waiting}
         )
@@ -184,9 +185,14 @@ class GroupReconciler:
                 if self._rollout.may_replace(placement)
             ]
         limit -= min(len(slots), limit)
+        if 0 < limit < len(destructive):
+            unhealthy = self._unhealthy(destructive)
+            ordered = sorted(destructive, key=lambda alloc: alloc.id not in unhealthy)
+        else:
+            ordered = destructive
         chosen, postponed = (
-            destructive[:limit] if ready else [],
-            destructive[limit:] if ready else destructive,
+            ordered[:limit] if ready else [],
+            ordered[limit:] if ready else destructive,
         )
 
         result = self._result
@@ -290,15 +296,16 @@ class GroupReconciler:
 
     def _shrink(
         self,
+        group: TaskGroup,
         count: int,
         kept: list[Allocation],
         migrating: list[Allocation],
         canaries: CanarySet,
         updates: dict[str, int],
     ) -> tuple[list[Allocation], list[Allocation]]:
-        """Stop allocations beyond the count: those replaced by promoted canaries, then useless ones, then the highest indexes.
+        """Stop allocations beyond the count: those replaced by promoted canaries, then unhealthy ones, then the highest indexes.
 
-        Canaries awaiting promotion are not counted or stopped.
+        Canaries awaiting promotion are not counted or stopped. Instances with their own data go strictly by index.
         """
         unpromoted = canaries.present if canaries.canarying else []
         if unpromoted:
@@ -321,12 +328,16 @@ class GroupReconciler:
             if index in seen:
                 duplicates.add(alloc.id)
             seen.add(index)
+        unhealthy = self._unhealthy([*kept, *migrating])
+        has_own_data = _has_own_data(group)
 
-        def keep_priority(alloc: Allocation) -> tuple[bool, bool, bool, bool, bool, int, str]:
+        def keep_priority(alloc: Allocation) -> tuple[int | str, ...]:
             status = alloc.deployment_status
             return (
                 alloc.id not in replaced,
+                not has_own_data or alloc_index(alloc) < count,
                 alloc.client_status not in ("failed", "unknown"),
+                alloc.id not in unhealthy,
                 alloc.id not in moving,
                 alloc_index(alloc) < count and alloc.id not in duplicates,
                 status is None or status.healthy is not False,
@@ -344,6 +355,12 @@ class GroupReconciler:
             sorted([*(a for a in kept if a.id not in stopped), *unpromoted], key=by_name),
             [alloc for alloc in migrating if alloc.id not in stopped],
         )
+
+    def _unhealthy(self, allocs: list[Allocation]) -> set[str]:
+        job = self._job
+        if job is None or job.type != "service":
+            return set()
+        return not_serving(allocs, self._snapshot.services_by_job(job.namespace, job.id))
 
     def _stop_duplicates(self, kept: list[Allocation], updates: dict[str, int]) -> list[Allocation]:
         """Stop allocations with duplicate names, which occur if a job changes after promotion but before the old one is stopped.
@@ -429,6 +446,14 @@ class GroupReconciler:
         )
         self._result.follow_ups.append(evaluation)
         return evaluation
+
+
+def _has_own_data(group: TaskGroup) -> bool:
+    """Whether each instance has a volume or disk that belongs to its index."""
+    disk = group.ephemeral_disk
+    if disk is not None and (disk.sticky or disk.migrate):
+        return True
+    return any(request.per_alloc or request.sticky for request in (group.volumes or {}).values())
 
 
 def _replace_exhausted(job: Job, group: TaskGroup, sets: AllocSets) -> None:

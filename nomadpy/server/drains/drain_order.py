@@ -14,6 +14,9 @@ import msgspec
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.allocations import interruptions
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.handover import has_started, is_retired
+from nomadpy.models.allocations.serving import not_serving
+from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.csi.plugin import plugin_blocks
 from nomadpy.models.gotime import to_ns
@@ -28,6 +31,7 @@ from nomadpy.server.scheduling import new_evaluations
 from nomadpy.state.engine.snapshot import Snapshot
 
 _FORCED = "migrating now because the drain deadline has passed"
+_DISK_POLL_NS = 2 * 10**9
 CSI_GRACE_NS = 120 * 10**9
 """How long after the deadline a CSI plugin stays to unmount the volumes of the allocations that were just stopped."""
 
@@ -86,7 +90,7 @@ def decide(snapshot: Snapshot, node: Node, *, now_ns: int) -> DrainStep:
 
 
 def remaining(snapshot: Snapshot, node: Node, *, now_ns: int) -> list[Remaining]:
-    """Return the non-terminal allocations that the drain is waiting for, with system jobs last."""
+    """Return the allocations that the drain is waiting for, with system jobs last."""
     strategy = node.drain_strategy
     if strategy is None:
         return []
@@ -106,6 +110,9 @@ def remaining(snapshot: Snapshot, node: Node, *, now_ns: int) -> list[Remaining]
         (system if alloc.job.type in new_evaluations.SYSTEM_TYPES else others).append(alloc)
     if strategy.ignore_system_jobs:
         system = []
+    services = (row for alloc in others for row in snapshot.services_by_alloc(alloc.id))
+    unhealthy = not_serving(others, services)
+    others.sort(key=lambda alloc: alloc.id not in unhealthy or is_moving(alloc))
     allowances: dict[tuple[str, str, str], _Allowance] = {}
     entries = [
         _moving(node, alloc) or _waiting(snapshot, alloc, allowances, forced=forced, now_ns=now_ns)
@@ -123,7 +130,29 @@ def remaining(snapshot: Snapshot, node: Node, *, now_ns: int) -> list[Remaining]
             _moving(node, alloc)
             or Remaining(alloc=alloc, leaves=leaves, reason="system", text=text)
         )
-    return entries + plugins
+    return entries + ([] if forced else _awaited_disks(snapshot, node, now_ns)) + plugins
+
+
+def _awaited_disks(snapshot: Snapshot, node: Node, now_ns: int) -> list[Remaining]:
+    """A completed drain tells the operator to power off, so it waits for placed replacements to copy their disks."""
+    entries = []
+    for alloc in snapshot.allocs_by_node(node.id) if node.status == "ready" else ():
+        if alloc.client_status not in CLIENT_TERMINAL or is_retired(alloc):
+            continue
+        heir = snapshot.alloc(alloc.next_allocation)
+        while heir is not None and terminal(heir) and not has_started(heir):
+            heir = snapshot.alloc(heir.next_allocation)
+        if heir is None or has_started(heir) or heir.node_id == node.id:
+            continue
+        group = find_group(heir.job, heir.task_group)
+        if group and group.ephemeral_disk and group.ephemeral_disk.migrate:
+            text = f"waiting for allocation {heir.id[:8]} to copy its ephemeral disk and start"
+            entries.append(
+                Remaining(
+                    alloc=alloc, reason="replacing", text=text, look_again_ns=now_ns + _DISK_POLL_NS
+                )
+            )
+    return entries
 
 
 def _plugins_in_use(snapshot: Snapshot, node: Node, now_ns: int) -> set[tuple[str, str]]:

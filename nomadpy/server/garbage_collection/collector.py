@@ -26,7 +26,7 @@ from nomadpy.fsm.commands import (
 )
 from nomadpy.jobspec.dependencies import targets
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.allocations.handover import is_awaited
+from nomadpy.models.allocations.handover import is_awaited, is_unreplaced
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.scheduling.deployment import Deployment
@@ -35,6 +35,7 @@ from nomadpy.models.statuses import CLIENT_TERMINAL, DESIRED_TERMINAL, EVAL_TERM
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.task_pacing import in_steps
+from nomadpy.server.allocations.unreplaced import abandon_unreplaced
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
@@ -160,7 +161,7 @@ def collect(
         for n in snapshot.nodes()
         if n.status in ("down", "disconnected")
         and old(n.status_updated_at * 1_000_000_000, settings.node_gc_s)
-        and all(_has_finished(a) for a in snapshot.allocs_by_node(n.id))
+        and all(_has_finished(a) or is_unreplaced(a) for a in snapshot.allocs_by_node(n.id))
     ]
     tokens = [
         token.accessor_id
@@ -348,9 +349,16 @@ class Garbage(Duty):
 
     async def _deregister(self, node_ids: list[str], seen_at: int) -> None:
         """Remove the nodes that have not changed since index `seen_at`: a sweep can take minutes, and nodes come back."""
-        nodes = map(self._core.snapshot().node, node_ids)
-        still_down = [node.id for node in nodes if node and node.modify_index <= seen_at]
-        if still_down:
+
+        def unchanged() -> list[str]:
+            nodes = map(self._core.snapshot().node, node_ids)
+            return [node.id for node in nodes if node and node.modify_index <= seen_at]
+
+        on_node = self._core.snapshot().allocs_by_node
+        await abandon_unreplaced(
+            self._core, [a.id for node_id in unchanged() for a in on_node(node_id)]
+        )
+        if still_down := unchanged():
             await self._core.propose(NodeDeregister(node_ids=still_down, evaluations=[]))
 
     @counted

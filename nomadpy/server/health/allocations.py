@@ -7,6 +7,7 @@ from typing import Literal, NamedTuple
 
 from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation, TaskEvent, TaskState
+from nomadpy.models.allocations.handover import is_unreplaced
 from nomadpy.models.allocations.health_events import IMAGE_CHECK_FAILED, last_image_result
 from nomadpy.models.allocations.task_failure import failing_check, last_failure, missing_input
 from nomadpy.models.jobs.health import DEGRADED, DEPLOYING, FAILING, HEALTHY
@@ -215,7 +216,7 @@ class Inspector:
 
 def end_of(alloc: Allocation) -> Cause:
     """Return why an allocation ended without finishing its work."""
-    if alloc.client_status == "lost":
+    if alloc.client_status == "lost" or is_unreplaced(alloc):
         return Cause(f'node "{alloc.node_name}" was lost', alloc.modify_time, alloc.id)
     if alloc.desired_status == "evict":
         return Cause("preempted by a job with a higher priority", alloc.modify_time, alloc.id)

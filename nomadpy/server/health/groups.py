@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from nomadpy.jobspec.dependencies import BATCH_TYPES, COMPLETE
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
+from nomadpy.models.allocations.handover import is_unreplaced
 from nomadpy.models.allocations.terminal_status import server_terminal
 from nomadpy.models.jobs import health as states
 from nomadpy.models.jobs.dependency_wait import SHOWN
@@ -113,7 +114,7 @@ def _conditions(
         conditions = [
             (alloc, inspector.condition(alloc, group))
             for alloc in allocs
-            if not (server_terminal(alloc) or _is_replaced(alloc))
+            if not (server_terminal(alloc) or _is_replaced(alloc) or is_unreplaced(alloc))
         ]
         conditions = [pair for pair in conditions if pair[1].kind != "finished"]
         if job.type == "system":
@@ -128,6 +129,8 @@ def _conditions(
         newest = {alloc.name: alloc for alloc in allocs if alloc_index(alloc) < group.count}
     conditions = []
     for alloc in newest.values():
+        if is_unreplaced(alloc):
+            continue
         if not server_terminal(alloc):
             condition = inspector.condition(alloc, group)
         elif has_finished(alloc):
@@ -197,7 +200,7 @@ def _displaced(job: Job, allocs: Sequence[Allocation]) -> str:
         if alloc.next_allocation or not same_version(alloc.job, job):
             continue
         lost = alloc.client_status == "lost" and job.type not in _EVERY_NODE
-        if lost or alloc.desired_status == "evict":
+        if lost or is_unreplaced(alloc) or alloc.desired_status == "evict":
             return f"{end_of(alloc).text}; "
         if alloc.desired_transition is not None and alloc.desired_transition.migrate:
             return f'migrating from node "{alloc.node_name}"; '

@@ -40,6 +40,7 @@ from nomadpy.runtime.errors import (
     NomadError,
     NotFoundError,
 )
+from nomadpy.server.allocations.unreplaced import abandon_unreplaced
 from nomadpy.server.endpoint_base import Services, written
 from nomadpy.server.forward import Router
 from nomadpy.server.host_volumes.rules import (
@@ -193,7 +194,9 @@ class HostVolumes:
         volume = core.snapshot().host_volume(namespace, request.id)
         if volume is None:
             raise NotFoundError("volume not found")
-        if not truth(request.flags, "force"):
+        if truth(request.flags, "force"):
+            await abandon_unreplaced(core, users_of(core.snapshot(), volume))
+        else:
             check_idle(volume)
         users = users_of(core.snapshot(), volume)
         if users:

@@ -14,6 +14,7 @@ import msgspec
 
 from nomadpy.fsm import commands
 from nomadpy.models import calls
+from nomadpy.models.allocations.handover import DECLARED_LOST
 from nomadpy.models.envelope import Answer
 from nomadpy.models.nodes.node import Node, is_suspect
 from nomadpy.rpc.dispatch import CallContext
@@ -23,6 +24,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConflictError, NomadError, NotFoundError
 from nomadpy.runtime.event_loop.task_owner import OneForEach
 from nomadpy.runtime.event_loop.task_pacing import in_steps
+from nomadpy.server.allocations.unreplaced import abandon_unreplaced
 from nomadpy.server.endpoint_base import Services, evaluations_of, written
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.nodes.endpoints import node_event
@@ -174,13 +176,15 @@ class FailureDetector(Duty):
         if node is None:
             raise NotFoundError("node not found")
         if node.status == "down":
+            allocs = core.snapshot().allocs_by_node(node.id)
+            await abandon_unreplaced(core, [alloc.id for alloc in allocs])
             return written({"EvalIDs": None, "Index": node.modify_index}, node.modify_index)
         now_ns = core.clock.now_ns()
         down = msgspec.structs.replace(node, status="down")
         evaluations = new_evaluations.for_node(
             core.snapshot(), down, entropy=core.entropy, now_ns=now_ns
         )
-        event = node_event("Node declared lost by an operator", "Cluster", now_ns)
+        event = node_event(DECLARED_LOST, "Cluster", now_ns)
         applied = await core.propose(
             commands.NodeStatus(
                 node_id=node.id, status="down", event=event, evaluations=evaluations

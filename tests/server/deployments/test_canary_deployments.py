@@ -89,11 +89,13 @@ async def test_replacing_the_only_node_before_promotion_restores_all_allocations
         node = await world.node()
         await canaries_are_healthy(world, node)
         await node.heartbeat("down")
-        await world.until(lambda: all(a.client_status == "lost" for a in node.allocs()))
+        expected = ["lost", "unknown", "unknown", "unknown"]
+        await world.until(lambda: sorted(a.client_status for a in node.allocs()) == expected)
         await world.settled()
         other = await world.node("n1")
         await world.sync_until([other], lambda: len(other.wanted()) == 4)
         assert sorted(a.job.version for a in other.wanted()) == [0, 0, 0, 1]
+        assert all(a.client_status == "lost" for a in node.allocs())
 
 
 @pytest.mark.parametrize("unlimited", [False, True])

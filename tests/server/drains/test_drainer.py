@@ -19,7 +19,7 @@ from nomadpy.models.allocations.allocation import (
 )
 from nomadpy.models.calls import NodeDrainWrite
 from nomadpy.models.gotime import from_ns
-from nomadpy.models.jobs.job import Availability, Job, MigrateStrategy, TaskGroup
+from nomadpy.models.jobs.job import Availability, EphemeralDisk, Job, MigrateStrategy, TaskGroup
 from nomadpy.models.jobs.lifecycle import TaskLifecycle
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.jobs.task import Task
@@ -539,3 +539,23 @@ async def test_failed_step_is_retried() -> None:
         await drain(world, drained)
         await world.sync_until(nodes, lambda: done(world, drained), "the drain to end")
         assert failures == 2
+
+
+def test_an_allocation_that_fails_its_check_migrates_first():
+    state = State()
+    web = state.job("web", count=2)
+    _, sick = state.alloc(web, "n"), state.alloc(web, "n")
+    row = ServiceRegistration(id="s", namespace="default", alloc_id=sick.id, status="failure")
+    state.rows.append((schema.SERVICES, ("default", "s"), row))
+    assert ids(decide(state.snapshot(), draining(), now_ns=NOW).migrate) == [sick.id]
+
+
+@pytest.mark.parametrize("status", ["pending", "running"])
+def test_a_drain_waits_for_a_disk_to_be_copied_until_its_deadline(status):
+    state = State()
+    web = state.job("web", ephemeral_disk=EphemeralDisk(migrate=True))
+    new = state.alloc(web, "other", status=status)
+    state.alloc(web, "n", status="complete", desired_status="stop", next_allocation=new.id)
+    node = msgspec.structs.replace(draining(), status="ready")
+    assert decide(state.snapshot(), node, now_ns=NOW).done == (status == "running")
+    assert decide(state.snapshot(), node, now_ns=NOW + 3600 * SECOND).done

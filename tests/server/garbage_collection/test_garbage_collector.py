@@ -177,6 +177,7 @@ async def test_long_down_node_is_collected_unless_it_may_still_run_tasks() -> No
         assert collected(world, hours=25).nodes == [node.id]
         await sweep(world)
         assert world.state.node(node.id) is None
+        assert [alloc.client_status for alloc in node.allocs()] == ["lost"]
 
 
 async def test_finished_deployment_is_collected_after_its_allocations() -> None:

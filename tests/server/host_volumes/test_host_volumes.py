@@ -443,6 +443,20 @@ async def test_a_volume_whose_node_does_not_remove_it_stays_unless_forced() -> N
         assert stored(world) == []
 
 
+async def test_forced_deletion_gives_up_on_an_allocation_that_was_kept_on_a_down_node() -> None:
+    async with running() as world, volume_node(world) as node:
+        created = await create(world, volume_request())
+        await node.report_volumes(created)
+        await world.register(job_with_volume())
+        await world.settled()
+        await node.node.obey()
+        await node.node.heartbeat("down")
+        await world.until(lambda: node.node.allocs()[0].client_status == "unknown")
+        await delete(world, created, force=True)
+        assert stored(world) == []
+        assert [alloc.client_status for alloc in node.node.allocs()] == ["lost"]
+
+
 async def test_a_volume_that_allocations_use_is_not_deleted_even_by_force() -> None:
     async with running() as world, volume_node(world) as node:
         created = await create(world, volume_request())

@@ -10,6 +10,7 @@ from nomadpy.models import calls
 from nomadpy.models.jobs.resources import DNSConfig
 from nomadpy.models.network.overlay import Endpoint
 from nomadpy.rpc.methods import jobs, overlay
+from nomadpy.rpc.methods.nodes import DECLARE_LOST
 from nomadpy.runtime.errors import (
     ConflictError,
     NotFoundError,
@@ -62,13 +63,17 @@ async def test_the_end_of_an_addresses_previous_owner_does_not_affect_the_next()
         assert first.view.endpoints["10.160.0.2"].alloc_id == new.id
 
 
-async def test_an_allocation_whose_agent_is_down_stays_reachable_but_leaves_its_service():
+@pytest.mark.parametrize("status", ["unknown", "lost"])
+async def test_an_allocation_whose_agent_is_down_stays_reachable_but_leaves_its_service(status):
     async with two_clients() as (world, first, second):
         await first.start("web", "10.160.0.2")
         db = await second.start("db", "10.160.1.2", services=[{"Name": "db"}])
         await second.serve(db, "db")
         await second.node.heartbeat("down")
-        await world.until(lambda: world.state.alloc(db.id).client_status == "lost")
+        await world.settled()
+        if status == "lost":
+            await world.write(DECLARE_LOST, second.node.id)
+        assert world.state.alloc(db.id).client_status == status
         await first.fetch()
         endpoint = first.view.endpoints["10.160.1.2"]
         assert (endpoint.alloc_id, endpoint.serves) == (db.id, ())

@@ -9,12 +9,20 @@ from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.monitoring.alloc_checks import (
+    read_services,
+    wait_for_checks,
+    watched_services,
+)
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.views import view
 from nomadpy.cli.core.command import VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.id_lookup import find_job, in_namespace
 from nomadpy.cli.core.output import agreed, duration, parse_duration, say, short, stamp, warn
+from nomadpy.models.allocations.serving import is_unready
+from nomadpy.models.jobs.job import Job
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.printable import one_line
 
@@ -25,7 +33,7 @@ _WAIT = "10s"
 @command(
     "job restart [options] <job>",
     "Restart a job's running tasks in place, one allocation at a time by default. "
-    "Each batch must be running again before the next one starts.\n\n"
+    "Unhealthy allocations go first, and each batch must be running and pass its health checks before the next one starts.\n\n"
     "The exit code is 0 if all allocations were restarted, and 1 on error.",
     flags=(
         Flag("all-tasks", "Also restart tasks that have exited, in lifecycle order."),
@@ -70,7 +78,12 @@ def restart(call: Call) -> int:
         raise CliError(
             "Allocations of sysbatch jobs cannot be rescheduled. Omit -reschedule to restart them in place."
         )
-    rows = _select_allocs(call, stub)
+    job = call.client.get(
+        f"/v1/job/{escaped(stub['ID'])}", in_namespace(stub), doing="querying job"
+    )
+    checked = {group.name for group in view(Job, job).task_groups or () if watched_services(group)}
+    rows = _select_allocs(call, stub, job)
+    rows.sort(key=lambda row: (row["TaskGroup"], _is_serving(call, row, checked)))
     if not rows:
         say("No allocations to restart")
         return 0
@@ -83,7 +96,7 @@ def restart(call: Call) -> int:
         if begin:
             wait_s = _pause(wait_s)
         try:
-            _batch(call, stub, rows[begin : begin + size])
+            _batch(call, stub, rows[begin : begin + size], checked)
         except KeyboardInterrupt as cause:
             raise CliError(
                 f"Restart interrupted: {begin} of {len(rows)} allocations were restarted, and the next "
@@ -128,10 +141,9 @@ def _seconds(text: str) -> float | None:
     return wait_ns / 1e9
 
 
-def _select_allocs(call: Call, stub: Row) -> list[Row]:
+def _select_allocs(call: Call, stub: Row, job: Row) -> list[Row]:
     """Return the selected running allocations. Raises CliError for an unknown group or task."""
     path, scope = f"/v1/job/{escaped(stub['ID'])}", in_namespace(stub)
-    job = call.client.get(path, scope, doing="querying job")
     groups, tasks = call.options.many("group"), call.options.many("task")
     tasks_by_group = {
         group["Name"]: [task["Name"] for task in group["Tasks"]] for group in job["TaskGroups"]
@@ -161,9 +173,16 @@ def _select_allocs(call: Call, stub: Row) -> list[Row]:
     )
 
 
-def _batch(call: Call, stub: Row, rows: list[Row]) -> None:
-    """Restart a batch of allocations and wait until they are running. Raises CliError."""
-    waits: list[Callable[[], None]] = []
+def _is_serving(call: Call, row: Row, checked: set[str]) -> bool:
+    if row["TaskGroup"] not in checked:
+        return True
+    services, _ = read_services(SteadyReader(call.client, warn), row["ID"])
+    return not any(map(is_unready, services))
+
+
+def _batch(call: Call, stub: Row, rows: list[Row], checked: set[str]) -> None:
+    """Restart a batch of allocations, and wait until they are running and those in `checked` groups are healthy. Raises CliError."""
+    waits: list[Callable[[], str]] = []
     for row in rows:
         name = f'allocation "{short(row["ID"], call.id_length)}" in group "{row["TaskGroup"]}"'
         if call.options.on("reschedule"):
@@ -172,12 +191,22 @@ def _batch(call: Call, stub: Row, rows: list[Row]) -> None:
         else:
             _event(f"Restarting tasks in {name}")
             waits.append(_restart(call, row))
-    for wait in waits:
-        wait()
+    for row, wait in zip(rows, waits, strict=True):
+        alloc_id = wait()
+        if row["TaskGroup"] not in checked:
+            continue
+        _event(f'Waiting for allocation "{short(alloc_id, call.id_length)}" to be healthy')
+        if problem := wait_for_checks(SteadyReader(call.client, warn), alloc_id):
+            details = proposed(
+                call.client.settings, "alloc status", [alloc_id], namespace=stub["Namespace"]
+            )
+            raise CliError(
+                f"Allocation {alloc_id} is not healthy: {problem}. For details, run: {details}"
+            )
 
 
-def _restart(call: Call, row: Row) -> Callable[[], None]:
-    """Restart tasks in place, and return a function that waits until they are running."""
+def _restart(call: Call, row: Row) -> Callable[[], str]:
+    """Restart tasks in place, and return a function that waits until they are running and returns the allocation ID."""
     client, all_tasks = call.client, call.options.on("all-tasks")
     path = f"/v1/allocation/{row['ID']}"
     before = client.get(path, doing="querying allocation")["TaskStates"] or {}
@@ -192,7 +221,7 @@ def _restart(call: Call, row: Row) -> Callable[[], None]:
             doing="restarting allocation",
         )
 
-    def wait() -> None:
+    def wait() -> str:
         index = 0
         while True:
             query = {"index": index, "wait": _WAIT} if index else None
@@ -201,7 +230,7 @@ def _restart(call: Call, row: Row) -> Callable[[], None]:
             )
             states = now["TaskStates"] or {}
             if all(_has_restarted(before[name], states[name]) for name in selected):
-                return
+                return str(row["ID"])
             if now["ClientStatus"] in CLIENT_TERMINAL:
                 raise CliError(
                     f"Allocation {row['ID']} did not come back up (status: {now['ClientStatus']}). For details, run: "
@@ -219,8 +248,8 @@ def _has_restarted(before: Row, now: Row) -> bool:
     return now["StartedAt"] != before["StartedAt"] and (now["State"] == "running" or succeeded)
 
 
-def _replace(call: Call, stub: Row, row: Row) -> Callable[[], None]:
-    """Stop an allocation, and return a function that waits until its replacement is running."""
+def _replace(call: Call, stub: Row, row: Row) -> Callable[[], str]:
+    """Stop an allocation, and return a function that waits until its replacement is running and returns its ID."""
     client, scope = call.client, in_namespace(stub)
     path = f"/v1/job/{escaped(stub['ID'])}/allocations"
     delay = {"no_shutdown_delay": call.options.on("no-shutdown-delay") or None}
@@ -228,7 +257,7 @@ def _replace(call: Call, stub: Row, row: Row) -> Callable[[], None]:
         f"/v1/allocation/{row['ID']}/stop", None, delay, doing="stopping allocation"
     )
 
-    def wait() -> None:
+    def wait() -> str:
         index, evaluated = 0, stub["Type"] != "system"
         while True:
             query = {**scope, "index": index, "wait": _WAIT} if index else scope
@@ -237,7 +266,7 @@ def _replace(call: Call, stub: Row, row: Row) -> Callable[[], None]:
             )
             new = _successor(rows, row, by_node=stub["Type"] == "system")
             if new is not None and new["ClientStatus"] == "running":
-                return
+                return str(new["ID"])
             if new is not None and new["ClientStatus"] in CLIENT_TERMINAL:
                 raise _not_replaced(client, stub, row, f"its replacement is {new['ClientStatus']}")
             old = next((alloc for alloc in rows if alloc["ID"] == row["ID"]), None)

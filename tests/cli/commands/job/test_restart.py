@@ -184,3 +184,25 @@ def test_history_shows_how_versions_differ(
         assert agent.requests_to(path)[-1][0]["diff_tag"] == "good"
         assert '"Datacenters": [' in run(capsys, "job", "history", "-full", "web")[1]
         assert run(capsys, "job", "history", "-diff-tag=a", "-diff-version=1", "web")[0] == 1
+
+
+@pytest.mark.parametrize("recovers", [True, False])
+def test_the_unhealthy_allocation_restarts_first_and_must_pass_its_checks(
+    capsys, monkeypatch, recovers
+):
+    update = {"HealthCheck": "checks", "HealthyDeadline": 60 * 10**9 if recovers else 1}
+    group = {**JOB["TaskGroups"][0], "Services": [{"Name": "web"}], "Update": update}
+    job = {**JOB, "TaskGroups": [group]}
+    healthy, sick = alloc(1, Job=job), alloc(3, Job=job)
+    failing, passing = [{"ServiceName": "web", "Status": "failure"}], [{"ServiceName": "web"}]
+    sick_services = f"GET /v1/allocation/{sick['ID']}/services"
+    responses = routes(healthy, sick) | {
+        "GET /v1/job/web": job,
+        f"GET /v1/allocation/{healthy['ID']}/services": passing,
+        sick_services: sequence(failing, failing, [], passing),
+    }
+    with fake_agent(responses, monkeypatch) as agent:
+        status, _, err = run(capsys, "job", "restart", "-on-error=fail", "web")
+    assert (status, restarted(agent)) == ((0, [3, 1]) if recovers else (1, [3]))
+    assert [name for name, _, _ in agent.requests].count(sick_services) == (4 if recovers else 2)
+    assert recovers or 'the checks of service "web" are not passing' in err

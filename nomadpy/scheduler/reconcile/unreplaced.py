@@ -1,0 +1,61 @@
+"""Keep the allocations on an unresponsive node for as long as nothing can replace them.
+
+Their tasks may still be running, as during a slow agent restart. Marking them lost would only make the returning agent kill them, so
+they become unknown instead. Every later pass tries to replace them again, and marks them lost when it succeeds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.handover import DECLARED_LOST, UNREPLACED
+from nomadpy.models.allocations.lease import lease_s
+from nomadpy.models.jobs.job import find_group
+from nomadpy.models.scheduling.plan import AllocStop
+from nomadpy.scheduler.availability import is_moving
+from nomadpy.scheduler.reconcile.alloc_sets import disconnect_rules
+from nomadpy.scheduler.reconcile.descriptions import LOST
+from nomadpy.scheduler.reconcile.reconciled import Placement
+from nomadpy.scheduler.snapshot import Snapshot
+
+
+def keep_unreplaced(
+    stops: dict[str, AllocStop],
+    wanted: Iterable[Placement],
+    placed: list[Allocation],
+    snapshot: Snapshot,
+) -> None:
+    """Withdraw the stops of lost allocations whose replacements were wanted but not placed."""
+    lost = {stop.alloc_id for stop in stops.values() if stop.description == LOST}
+    # Other placements may have used the quota that the stops release.
+    if not lost or (placed and snapshot.quota_of(placed[0].namespace) is not None):
+        return
+    lost -= {alloc.previous_allocation for alloc in placed}
+    for alloc in (placement.previous for placement in wanted):
+        if alloc is None or alloc.id not in lost or not _may_resume(alloc, snapshot):
+            continue
+        if alloc.client_status == "unknown":
+            del stops[alloc.id]
+        else:
+            stops[alloc.id] = msgspec.structs.replace(
+                stops[alloc.id],
+                desired_status="run",
+                client_status="unknown",
+                description=UNREPLACED,
+            )
+
+
+def _may_resume(alloc: Allocation, snapshot: Snapshot) -> bool:
+    group = find_group(alloc.job, alloc.task_group)
+    node = snapshot.node(alloc.node_id)
+    if group is None or node is None or alloc.client_status == "pending":
+        return False
+    if node.events and node.events[-1].message == DECLARED_LOST:
+        return False
+    if is_moving(alloc) or lease_s(alloc) or disconnect_rules(group).lost_after_ns:
+        return False
+    # A CSI volume is released only by a terminal allocation, and the replacement may be waiting for it.
+    return all(request.type != "csi" for request in (group.volumes or {}).values())
