@@ -58,6 +58,7 @@ async def test_a_job_that_stays_broken_after_its_host_returns_gets_its_own_messa
         await node.heartbeat("down")
         await asyncio.sleep(60)
         await node.register(datacenter="elsewhere")
+        await node.report(*node.allocs(), status="failed")
         await asyncio.sleep(240)
         assert outbox.titles()[1:] == ["CRITICAL: job unhealthy: job/web", BACK]
 

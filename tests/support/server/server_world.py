@@ -13,6 +13,7 @@ import msgspec
 from nomadpy.daemon.setup.server_process import ServerProcess
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.allocations.allocation import Allocation, AllocDeploymentStatus, TaskState
+from nomadpy.models.allocations.handover import is_unreplaced
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.calls import (
     IndexReply,
@@ -122,7 +123,12 @@ class FakeNode:
             health_pending = bool(alloc.deployment_id) and (
                 health is None or health.healthy is None
             )
-            starts = alloc.client_status == "pending" or (health_pending and not final)
+            # Like a real client, report an allocation again if the servers kept it while the node was down.
+            starts = (
+                alloc.client_status == "pending"
+                or is_unreplaced(alloc)
+                or (health_pending and not final)
+            )
             if alloc.desired_status == "run" and starts:
                 await self.report(alloc, status="running", healthy=True)
             elif alloc.desired_status != "run" and not final:
