@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import itertools
 import socket
 import struct
 from collections.abc import Iterable, Iterator
@@ -23,6 +24,7 @@ _NETLINK_NETFILTER = 12
 _NFTABLES_GROUP = 1 << 6
 _TABLE_DELETED = 10 << 8 | 2
 _HEADER = struct.Struct("=IH")
+_UNPINNED = (("-p", "udp"), ("-p", "tcp", "--state", "SYN_SENT"))
 
 
 class PolicyKernel:
@@ -97,10 +99,13 @@ class PolicyKernel:
         run("bridge", "-batch", "-", stdin="\n".join([*settings, ""]))
 
     def forget_udp_flows(self, flows: Iterable[tuple[str, str]]) -> None:
-        """Unpin UDP flows, each a virtual address and a former instance. A client that keeps sending would never move."""
-        for virtual, instance in flows:
+        """Unpin UDP flows, each a virtual address and a former instance. A client that keeps sending would never move.
+
+        The same goes for a TCP handshake that has had no response. Established connections are left to drain.
+        """
+        for (virtual, instance), selection in itertools.product(flows, _UNPINNED):
             try:
-                run("conntrack", "-D", "-p", "udp", "--orig-dst", virtual, "--reply-src", instance)
+                run("conntrack", "-D", *selection, "--orig-dst", virtual, "--reply-src", instance)
             except OverlayError as error:
                 # It also fails when nothing matches.
                 if "0 flow entries" not in error.message and not self._warned:

@@ -1,11 +1,13 @@
 """Connections are found and reset in a real kernel."""
 
 import contextlib
+import select
 import socket
 import subprocess
 
 import pytest
 
+from nomadpy.agent.policy.kernel import PolicyKernel
 from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.agent.proxy.table import Resident
 from nomadpy.agent.resets.connections import ConnectionFinder
@@ -58,3 +60,21 @@ def test_only_the_idle_connections_to_one_instance_get_an_error(tmp_path, family
                 accepted.sendall(b"x")
                 assert client.recv(1) == b"x"
         assert finished.recv(7) == b"unread"
+
+
+def test_an_unanswered_handshake_moves_to_another_instance(tmp_path):
+    namespace = tmp_path / "task"
+    with own_network(), contextlib.ExitStack() as stack:
+        stack.callback(Neighbor(namespace, "task", f"{ALIVE}/24", f"{TASK}/24").close)
+        for address in (GONE, VIRTUAL):
+            ip("address", "add", f"{address}/24", "dev", "task")
+        mute = f"table ip test {{ chain mute {{ type filter hook output priority -300; ip saddr {GONE} drop; }}; }}"
+        subprocess.run(["nft", "-f", "-"], input=f"{BALANCER}\n{mute}", text=True, check=True)
+        server = stack.enter_context(socket.create_server(("", 5432)))
+        kind = socket.SOCK_STREAM | socket.SOCK_NONBLOCK
+        client = stack.enter_context(socket_in(str(namespace), socket.AF_INET, kind))
+        client.connect_ex((VIRTUAL, 5432))
+        assert not select.select([server], [], [], 1.2)[0]
+        PolicyKernel().forget_udp_flows([(VIRTUAL, GONE)])
+        server.settimeout(30)
+        assert stack.enter_context(server.accept()[0]).getsockname()[0] == ALIVE
