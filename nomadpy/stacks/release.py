@@ -33,6 +33,7 @@ from nomadpy.stacks.record import (
     update_record,
 )
 from nomadpy.stacks.release_files import delete_unused_variables
+from nomadpy.stacks.reporting.declared_ports import closed_ports, open_ports
 from nomadpy.stacks.requests import Row, find, job_versions
 from nomadpy.stacks.seeding import Seeding
 from nomadpy.stacks.stopping import await_migrations, stop_in_order
@@ -49,6 +50,7 @@ class Deployer:
         self._can_record = plan.state.can_record
         self._registered: list[Row] = []
         self._is_overtaken = False
+        self._open_ports: dict[str, set[str]] = {}
         self.number = 0
         """0 until the release is recorded."""
 
@@ -56,6 +58,11 @@ class Deployer:
         """Verify the plan, create and seed its volumes, register its jobs, and record the release."""
         self.plan.verify(self._client.settings, allow_data_loss=allow_data_loss)
         prefetch_images(self._client, self.plan)
+        self._open_ports = {
+            change.job: open_ports(self._client, self._state.namespace, change.job)
+            for change in self.plan.changes
+            if change.action == "update"
+        }
         if lock := self.plan.scope.lock:
             changed = {change.job for change in self.plan.changes if change.action != "unchanged"}
             await_migrations(self._client, lock, self._state.specs, changed)
@@ -88,7 +95,9 @@ class Deployer:
         return applied
 
     def finish(self, status: int, *, is_detached: bool = False) -> int:
-        """Record the rollout's result. Returns `status`, or 1 if another deployment has overtaken this one."""
+        """Record the rollout's result. Returns `status`, or 1 if another deployment has overtaken this one or a port has closed."""
+        if not (status or is_detached) and self._has_closed_a_port():
+            status = 1
         replaced = [] if is_detached else self._replaced_jobs()
         if status:
             replaced = [job for job in replaced if not self._was_reverted(job)]
@@ -126,6 +135,17 @@ class Deployer:
                 f"{', '.join(running)} may still be writing to data that another service takes over. "
                 "Check that its node is reachable."
             )
+
+    def _has_closed_a_port(self) -> bool:
+        for job, before in self._open_ports.items():
+            closed = closed_ports(self._client, self._state.namespace, job) if before else []
+            if ports := ", ".join(port for port in closed if port in before):
+                self._client.warn(
+                    f'Job "{job}" no longer accepts connections on {ports}. Check that it listens on 0.0.0.0, '
+                    "or remove the port from the file."
+                )
+                return True
+        return False
 
     def _replaced_jobs(self) -> list[Job]:
         """Return the jobs whose specification is no longer the one that this command registered."""

@@ -1,5 +1,7 @@
 """The default drill: the README's commands and an ordinary Compose file. CI runs the steps that are marked `core`."""
 
+import json
+
 import pytest
 from jepsen_style.lab.host import Host
 from jepsen_style.lab.lab import on_each
@@ -68,3 +70,24 @@ def test_an_update_fails_no_request(default):
     with default.step("Update"):
         default.change_code()
         default.nomadpy("up")
+
+
+def test_a_release_that_closes_a_working_port_fails(default):
+    def deploy(address, **expected):
+        web = {
+            "build": ".",
+            "init": True,
+            "ports": ["7001:80"],
+            "command": f"httpd -f -p {address}",
+        }
+        (default.project / "port.yaml").write_text(
+            json.dumps({"name": "port", "services": {"site": web}})
+        )
+        return default.nomadpy("up -f port.yaml", **expected)
+
+    with default.step("Another stack's broken release"):
+        deploy("80")
+        printed = deploy("127.0.0.1:80", fails=True)
+        assert "no longer accepts connections on port 80" in printed
+        assert "nomadpy stack rollback port" in printed
+        default.nomadpy("down -f port.yaml")

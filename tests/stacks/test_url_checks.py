@@ -113,7 +113,9 @@ def test_a_port_that_only_the_proxy_accepts_is_not_reachable(monkeypatch):
         "GET /v1/job/web/allocations": [
             {"ID": "a", "DesiredStatus": "run", "ClientStatus": "running"}
         ],
-        "GET /v1/client/allocation/a/checks": {"c": {"Check": "port 80", "Output": PORT_UNUSED}},
+        "GET /v1/client/allocation/a/checks": {
+            "c": {"Check": "port 80", "Status": "success", "Output": PORT_UNUSED}
+        },
     }
     with socket.socket() as proxy, fake_agent(routes, monkeypatch) as agent:
         proxy.bind((HERE, 0))

@@ -18,15 +18,13 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
-from nomadpy.models.allocations.allocation import AllocationListStub
-from nomadpy.models.jobs.service import AllocCheckStatus
 from nomadpy.models.network.certificates import IngressCertificate
 from nomadpy.models.network.ingress import FLOATING_ATTRIBUTE, HAPROXY_ATTRIBUTE, IngressRoute
-from nomadpy.models.network.service_tags import PORT_UNUSED
 from nomadpy.models.nodes.node import Node, NodeListStub
 from nomadpy.runtime.clock import SystemClock
+from nomadpy.stacks.reporting.declared_ports import closed_ports
 from nomadpy.stacks.reporting.probes import Probe, in_background, probe_port, probe_url, resolve
-from nomadpy.stacks.requests import live_allocations, readable
+from nomadpy.stacks.requests import readable
 
 SETTLE_S = 2.0
 """How long nodes get to load a new route or certificate."""
@@ -134,20 +132,9 @@ def _check_port(client: Client, namespace: str, job: str, url: str) -> UrlCheck:
     if not probe.is_silent:
         return UrlCheck(job, url, not probe.error, [probe.error] if probe.error else [])
     notes = ["It did not respond to an HTTP request."] if is_http else []
-    if closed := _closed_ports(client, namespace, job):
+    if closed := closed_ports(client, namespace, job):
         notes.append(f"The container did not open {', '.join(closed)}. Does it listen on 0.0.0.0?")
     return UrlCheck(job, url, False if closed and is_http else None, notes)
-
-
-def _closed_ports(client: Client, namespace: str, job: str) -> list[str]:
-    """Return the names of the port gates that one of the job's instances gave up on."""
-    for alloc in views(AllocationListStub, live_allocations(client, namespace, job)):
-        if (alloc.desired_status, alloc.client_status) == ("run", "running"):
-            path = f"/v1/client/allocation/{alloc.id}/checks"
-            listed = readable(client, path, namespace=namespace) or {}
-            checks = views(AllocCheckStatus, listed.values())
-            return sorted({check.check for check in checks if check.output.endswith(PORT_UNUSED)})
-    return []
 
 
 def _settled(attempt: Callable[[], Probe]) -> Probe:
