@@ -40,6 +40,7 @@ def test_both_teams_run_one_project_with_their_own_data_and_a_process_limit(app)
     for name, cli in teams.items():
         cli("up")
         cli("stack", "exec", "shop", "db", "sh", "-c", f"echo {name} >> /data/owner")
+    assert "host-volume-delete" in teams["a"]("down", "-v", status=1)
     assert "shop-db: unchanged" in teams["a"]("up")
     script = "cat /data/owner $(find /sys/fs/cgroup -name pids.max)"
     for name, cli in teams.items():
