@@ -1,7 +1,8 @@
 """What an import knows about a stack's stored data, and what it decides to do with it.
 
 A volume is never emptied. Replacing its contents creates the next generation, such as `shop-db--2`, and leaves the
-previous one detached. `slug` never produces two hyphens in a row, so these names cannot collide with others.
+previous one detached. `slug` produces two hyphens in a row only before a digest of six characters, so these names cannot
+collide with others.
 """
 
 from __future__ import annotations
@@ -181,4 +182,4 @@ class StackStorage:
 
 def base_name(volume: str) -> str:
     """Return a volume's name without its generation and instance index."""
-    return re.sub(r"(--\d+)?(\[\d+\])?$", "", volume, count=1)
+    return re.sub(r"(--\d{1,5})?(\[\d+\])?$", "", volume, count=1)

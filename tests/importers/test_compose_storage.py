@@ -5,6 +5,7 @@ import os
 import pytest
 
 from nomadpy.importers.host_paths import why_not_data
+from nomadpy.importers.model import slug
 from nomadpy.importers.stack_storage import INCOMPLETE, Backing, Deployed, StackStorage, Tree
 from nomadpy.stacks.deployed import mounts_of
 from tests.support.import_samples import imported
@@ -141,3 +142,12 @@ def test_env_files_replace_dotenv_in_order_and_the_shell_wins():
     text = "services: {a: {image: i, environment: [A, B, C, D]}}"
     result = imported("compose", text, files=files, options={"env_files": ["one", "two"]}, C="3")
     assert result.env() == {"A": "1", "B": "21", "C": "3"}
+
+
+def test_the_digest_in_a_shortened_volume_name_is_not_a_generation():
+    names = (
+        slug("x" * length, "y" * 60, number) for length in range(30, 60) for number in range(100)
+    )
+    name = next(name for name in names if name.rpartition("--")[2].isdecimal())
+    assert StackStorage(Deployed(frozenset([name]))).volume(name) == name
+    assert Deployed(frozenset([name, f"{name}--2"])).generation(name) == f"{name}--2"
