@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { afterRestart } from "./restart.ts";
+import { afterRestart, isServing } from "./restart.ts";
 
 test("an allocation is back when each task that ran has restarted", () => {
   const task = (State: string, StartedAt: string, Failed = false) => ({ State, StartedAt, Failed });
@@ -13,4 +13,11 @@ test("an allocation is back when each task that ran has restarted", () => {
   assert.equal(now(task("dead", "2")), "runs");
   assert.equal(now(task("dead", "2", true), "failed"), "failed");
   assert.equal(now(task("running", "1"), "running", "stop"), "gone");
+});
+
+test("an allocation serves once its services are registered again and pass their checks", () => {
+  assert.equal(isServing("a", [{ AllocID: "b", Tags: [] }], 1), false);
+  assert.equal(isServing("a", [{ AllocID: "a", Status: "pending", Tags: [] }], 1), false);
+  assert.equal(isServing("a", [{ AllocID: "a", Tags: [] }], 1), true);
+  assert.equal(isServing("a", [{ AllocID: "a", Status: "failure", Tags: ["nomadpy.health=any"] }], 1), true);
 });

@@ -1,5 +1,6 @@
 /** Whether the tasks of an allocation have come back after a restart. Pure. */
 import type { Allocation, TaskState } from "./api/types.ts";
+import type { Registration } from "./pages/services/types.ts";
 
 type States = Record<string, Pick<TaskState, "State" | "Failed" | "StartedAt">> | null;
 type Known = Pick<Allocation, "DesiredStatus" | "ClientStatus"> & { TaskStates: States };
@@ -15,4 +16,12 @@ export function afterRestart(before: States, now: Known): "waits" | "runs" | "go
   });
   if (back) return "runs";
   return ["failed", "lost", "complete"].includes(now.ClientStatus) ? "failed" : "waits";
+}
+
+type Instance = Pick<Registration, "AllocID" | "Status" | "Tags">;
+
+/** Whether an allocation has at least `expected` services, and they pass their checks. Tagged ones, such as a database's primary, fail by design. */
+export function isServing(id: string, instances: Instance[], expected = 0): boolean {
+  const own = instances.filter((row) => row.AllocID === id);
+  return own.length >= expected && own.every((row) => !row.Status || row.Tags?.some((tag) => tag.startsWith("nomadpy.health=")));
 }

@@ -4,8 +4,9 @@ import { ApiError, get, path, put, remove, request, withQuery } from "../../api/
 import type { Allocation, AllocationStub, Job } from "../../api/types.ts";
 import { Action } from "../../components/dialog.tsx";
 import { where } from "../../filter.ts";
-import { afterRestart } from "../../restart.ts";
+import { afterRestart, isServing } from "../../restart.ts";
 import { go, jobLink } from "../../router.ts";
+import type { Registration } from "../services/types.ts";
 
 const RUNNING_AGAIN_MS = 180_000;
 
@@ -78,9 +79,14 @@ export function Restart({ job, label = "Restart" }: { job: Pick<Job, "ID" | "Nam
     const filter = where({ JobID: job.ID, ClientStatus: "running", DesiredStatus: "run" });
     const query = { namespace: job.Namespace, filter, task_states: false };
     const allocs = await get<AllocationStub[]>(withQuery("/v1/allocations", query));
+    const services = withQuery(path`/v1/job/${job.ID}/services`, { namespace: job.Namespace });
+    const instances = (await get<Registration[] | null>(services)) ?? [];
+    allocs.sort((a, b) => Number(isServing(a.ID, instances)) - Number(isServing(b.ID, instances)));
     for (const [at, alloc] of allocs.entries()) {
       progress.value = `Restarting ${at + 1} of ${allocs.length}: ${alloc.Name}`;
-      await restartAndWait(alloc.ID, signal);
+      const expected = instances.filter((row) => row.AllocID === alloc.ID).length;
+      const isRunning = await restartAndWait(alloc.ID, signal);
+      if (isRunning && expected) await waitForChecks(alloc, services, expected, signal);
     }
     progress.value = "";
     return allocs.length ? `Restarted ${job.Name}` : `${job.Name} has no running allocations`;
@@ -95,8 +101,8 @@ export function Restart({ job, label = "Restart" }: { job: Pick<Job, "ID" | "Nam
   );
 }
 
-/** Restart the running tasks and wait until they are running again. Throws if they fail or the signal is aborted. */
-async function restartAndWait(id: string, signal: AbortSignal): Promise<void> {
+/** Restart the running tasks and wait until they are running again. Returns false if the allocation has ended. Throws if they fail or the signal is aborted. */
+async function restartAndWait(id: string, signal: AbortSignal): Promise<boolean> {
   const where = path`/v1/allocation/${id}`;
   let { data: alloc, index } = await request<Allocation>(where, { signal });
   const before = alloc.TaskStates;
@@ -105,10 +111,19 @@ async function restartAndWait(id: string, signal: AbortSignal): Promise<void> {
   while (Date.now() < deadline) {
     ({ data: alloc, index } = await request<Allocation>(withQuery(where, { index, wait: "10s" }), { signal }));
     const state = afterRestart(before, alloc);
-    if (state === "runs" || state === "gone") return;
+    if (state === "runs" || state === "gone") return state === "runs" && alloc.ClientStatus === "running";
     if (state === "failed") break;
   }
   throw new Error(`${alloc.Name} is ${alloc.ClientStatus} after the restart. The remaining allocations were skipped.`);
+}
+
+async function waitForChecks(alloc: AllocationStub, url: string, expected: number, signal: AbortSignal): Promise<void> {
+  const deadline = Date.now() + RUNNING_AGAIN_MS;
+  let { data, index } = await request<Registration[] | null>(url, { signal });
+  while (!isServing(alloc.ID, data ?? [], expected)) {
+    if (Date.now() > deadline) throw new Error(`${alloc.Name} fails its checks after the restart. The remaining allocations were skipped.`);
+    ({ data, index } = await request<Registration[] | null>(withQuery(url, { index, wait: "10s" }), { signal }));
+  }
 }
 
 function Dispatch({ job }: { job: Job }) {
