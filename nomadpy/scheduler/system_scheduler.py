@@ -13,6 +13,7 @@ from nomadpy.models.allocations.allocation import (
     AllocDeploymentStatus,
     RescheduleTracker,
 )
+from nomadpy.models.allocations.serving import not_serving
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs.job import Job, TaskGroup, find_group
@@ -36,6 +37,7 @@ from nomadpy.scheduler.reconcile.descriptions import UPDATING
 from nomadpy.scheduler.reconcile.nodes import NodeWork, reconcile_nodes, stop_surplus
 from nomadpy.scheduler.reconcile.reschedule import delay, extended_tracker, next_attempt, policy_of
 from nomadpy.scheduler.reconcile.system_rollout import Rollout
+from nomadpy.scheduler.reconcile.unreplaced import keep_with_volumes
 from nomadpy.scheduler.reconcile.updates import same_version
 from nomadpy.scheduler.settings import effective_config, may_preempt
 from nomadpy.scheduler.snapshot import Snapshot
@@ -131,6 +133,7 @@ class _NodePass:
         if missing:
             self._outcome.hold(held, missing)
         self._stop(work)
+        keep_with_volumes(self._outcome.stops, job, live, self._snapshot)
         self._delay(job, work)
         if self._rollout.retried:
             self._adopt(job, work)
@@ -202,6 +205,11 @@ class _NodePass:
         chosen: list[Allocation] = []
         canaries: dict[str, int] = {}
         without_deployment: list[Allocation] = []
+        if len(work.destructive) > 1:
+            unhealthy = not_serving(
+                work.destructive, self._snapshot.services_by_job(job.namespace, job.id)
+            )
+            work.destructive.sort(key=lambda alloc: alloc.id not in unhealthy)
         for group in job.task_groups or ():
             name = group.name
             old = [alloc for alloc in work.destructive if alloc.task_group == name]

@@ -27,6 +27,7 @@ from nomadpy.scheduler.capacity.readiness import ready_for_placements
 from nomadpy.scheduler.placement.cluster import Cluster
 from nomadpy.scheduler.placement.group_placer import GroupPlacer
 from nomadpy.scheduler.placement.node_table import NodeRow, NodeTable
+from nomadpy.scheduler.placement.survivors import Survivors
 from nomadpy.scheduler.placement.volumes import keeps_data
 from nomadpy.scheduler.planned_allocs import new_allocation
 from nomadpy.scheduler.reconcile.updates import same_version
@@ -118,6 +119,7 @@ class _Search:
         self._now_ns = now_ns
         self._budgets: dict[tuple[str, str, str], Budget | None] = {}
         self._live: dict[tuple[str, str], list[Allocation]] = {}
+        self._survivors = Survivors(snapshot)
         self._spent: dict[tuple[str, str], int] = {}
 
     def moves(self, rows: list[NodeRow]) -> list[Move]:
@@ -163,6 +165,7 @@ class _Search:
             and (not request.job_id or alloc.job_id == request.job_id)
             and (not request.namespace or alloc.namespace == request.namespace)
             and self._at_rest(alloc)
+            and alloc not in self._survivors
         ]
         return sorted(chosen, key=lambda alloc: (alloc.create_index, alloc.id))
 

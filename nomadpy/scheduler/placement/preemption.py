@@ -6,7 +6,8 @@ preemption is allowed; service.py, system.py, and plan_applier.py record it.
 
 Harm is computed as in Nomad's scores: the highest evicted priority, plus the sum of all evicted priorities divided
 by that highest one. A placement may therefore use a node that scores lower than the one Nomad would choose. Ties go
-first to sets that respect each group's `migrate` limit, then to those that free the least surplus.
+first to sets that respect each group's `migrate` limit and spare the healthy instances of a degraded group,
+then to those that free the least surplus.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from nomadpy.scheduler.capacity.fit import Amount, usage
 from nomadpy.scheduler.placement.cluster import Cluster, NodeState
 from nomadpy.scheduler.placement.group_placer import Choice, GroupPlacer
 from nomadpy.scheduler.placement.ranking import PREEMPTION, combine
+from nomadpy.scheduler.placement.survivors import Survivors
 
 PRIORITY_GAP = 10
 """How much lower the priority of an allocation must be for it to be evicted."""
@@ -40,6 +42,7 @@ class Candidate(msgspec.Struct, frozen=True):
     """An allocation that can be preempted.
 
     group: its namespace, job, and group. parallel: how many of that group can be evicted at a time.
+    is_survivor: it is healthy, and another instance of its group is not.
     """
 
     alloc: Allocation
@@ -47,6 +50,7 @@ class Candidate(msgspec.Struct, frozen=True):
     amount: Amount
     group: tuple[str, str, str]
     parallel: int
+    is_survivor: bool = False
 
 
 class Harm(msgspec.Struct, frozen=True, order=True):
@@ -109,7 +113,7 @@ def harm(evicted: Sequence[Candidate], need: Amount, gone: dict[tuple[str, str, 
         count = groups[candidate.group] = (
             groups.get(candidate.group, gone.get(candidate.group, 0)) + 1
         )
-        excess += count > candidate.parallel
+        excess += count > candidate.parallel or candidate.is_survivor
     surplus = 0.0
     for freed, requested in (
         (sum(candidate.amount.cpu for candidate in evicted), need.cpu),
@@ -262,6 +266,7 @@ class Preemptor:
         self._offers: dict[int, _Offer | None] = {}
         self._read = len(cluster.log)
         self._evicted_per_group: dict[tuple[str, str, str], int] = {}
+        self._survivors = Survivors(cluster.snapshot)
 
     def choose(self, state: NodeState | None = None) -> Choice | None:
         """Return a choice whose victims are already removed from the cluster, or None. state: consider only this node."""
@@ -306,7 +311,10 @@ class Preemptor:
 
     def _offer(self, state: NodeState) -> tuple[_Offer | None, bool]:
         """Return what a node would evict, and whether finding that out took many trials."""
-        pool = candidates(self._job, state.wanted())
+        pool = [
+            msgspec.structs.replace(row, is_survivor=True) if row.alloc in self._survivors else row
+            for row in candidates(self._job, state.wanted())
+        ]
         if not pool:
             return None, False
         need, one_too_many = self._placer.lacks(state)

@@ -13,7 +13,7 @@ import msgspec
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.handover import DECLARED_LOST, UNREPLACED
 from nomadpy.models.allocations.lease import lease_s
-from nomadpy.models.jobs.job import find_group
+from nomadpy.models.jobs.job import Job, find_group
 from nomadpy.models.scheduling.plan import AllocStop
 from nomadpy.scheduler.availability import is_moving
 from nomadpy.scheduler.reconcile.alloc_sets import disconnect_rules
@@ -35,17 +35,37 @@ def keep_unreplaced(
         return
     lost -= {alloc.previous_allocation for alloc in placed}
     for alloc in (placement.previous for placement in wanted):
-        if alloc is None or alloc.id not in lost or not _may_resume(alloc, snapshot):
+        if alloc is not None and alloc.id in lost and _may_resume(alloc, snapshot):
+            _keep(stops, alloc)
+
+
+def keep_with_volumes(
+    stops: dict[str, AllocStop], job: Job, live: list[Allocation], snapshot: Snapshot
+) -> None:
+    """Withdraw the stops of a system job's lost allocations that have a volume.
+
+    Stateless ones are lost as in Nomad, so that nodes that never return hold no quota. One that its deployment
+    still waits for is lost too, so that the deployment can finish.
+    """
+    for alloc in live:
+        if alloc.id not in stops or stops[alloc.id].description != LOST:
             continue
-        if alloc.client_status == "unknown":
-            del stops[alloc.id]
-        else:
-            stops[alloc.id] = msgspec.structs.replace(
-                stops[alloc.id],
-                desired_status="run",
-                client_status="unknown",
-                description=UNREPLACED,
-            )
+        group, status = find_group(job, alloc.task_group), alloc.deployment_status
+        is_settled = not alloc.deployment_id or (status is not None and status.healthy)
+        if group and group.count and group.volumes and is_settled and _may_resume(alloc, snapshot):
+            _keep(stops, alloc)
+
+
+def _keep(stops: dict[str, AllocStop], alloc: Allocation) -> None:
+    if alloc.client_status == "unknown":
+        del stops[alloc.id]
+    else:
+        stops[alloc.id] = msgspec.structs.replace(
+            stops[alloc.id],
+            desired_status="run",
+            client_status="unknown",
+            description=UNREPLACED,
+        )
 
 
 def _may_resume(alloc: Allocation, snapshot: Snapshot) -> bool:

@@ -1,11 +1,14 @@
 """Which allocations the scheduler stops, keeps and links to their replacements."""
 
 import pytest
+from msgspec.structs import replace
 
 from nomadpy.models.allocations.handover import UNPLACED_RETENTION_NS, is_awaited
-from nomadpy.models.jobs.job import DisconnectStrategy, EphemeralDisk, UpdateStrategy
+from nomadpy.models.jobs.job import DisconnectStrategy, EphemeralDisk, UpdateStrategy, VolumeRequest
 from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.nodes.node import HostVolumeInfo
 from nomadpy.state import schema
+from tests.support.scheduler.preemption_world import evicted, make_world, sized
 from tests.support.scheduler.scheduling_world import (
     SECOND,
     cluster,
@@ -129,3 +132,45 @@ def test_a_disk_is_kept_for_a_replacement_that_is_placed_later():
     assert awaited(UNPLACED_RETENTION_NS)
     world.report(new)
     assert not awaited()
+
+
+def on_every_node(version="1", **fields):
+    return replace(web(version, **fields), type="system")
+
+
+@pytest.mark.parametrize("failing", [0, 1])
+def test_a_system_job_updates_its_unhealthy_instance_first(failing):
+    world, update = cluster("a", "b"), UpdateStrategy(max_parallel=1)
+    world.deploy(on_every_node(update=update))
+    world.healthy(*(allocs := world.live(web())))
+    fail_check(world, allocs[failing])
+    stops = world.deploy(on_every_node("2", update=update)).plan.stops
+    assert [stop.alloc_id for stop in stops] == [allocs[failing].id]
+
+
+def test_a_system_allocation_with_a_volume_outlasts_its_agent():
+    world = cluster()
+    world.add_nodes(
+        make_node("a", host_volumes={"data": HostVolumeInfo(name="data", path="/data")})
+    )
+    world.deploy(
+        on_every_node(volumes={"data": VolumeRequest(name="data", type="host", source="data")})
+    )
+    world.healthy(*(allocs := world.live(web())))
+    for status in ("down", "down", "ready"):
+        world.change_node("a", status=status)
+        world.run(web(), "node-update")
+        assert statuses(world) == [("run", "unknown")]
+    world.report(*allocs)
+    world.run(web(), "node-update")
+    assert statuses(world) == [("run", "running")]
+
+
+@pytest.mark.parametrize("failing", [0, 1])
+def test_preemption_takes_the_unhealthy_instance(failing):
+    world = make_world("a", "b")
+    world.deploy(sized("web", 20, 3000, count=2))
+    world.healthy(*(allocs := world.live(web())))
+    fail_check(world, allocs[failing])
+    world.deploy(sized("high", 70, 3000))
+    assert evicted(world) == [allocs[failing].name]
