@@ -56,6 +56,20 @@ def test_the_application_returns_after_docker_restarts(default):
         on_each(default.hosts, lambda host: host.run("systemctl restart docker"))
 
 
+def test_the_database_keeps_running_through_a_slow_agent_restart(default):
+    (host,) = default.hosts_of("db")
+    before = host.run("pgrep -ox postgres")
+
+    def statuses():
+        return {alloc["ClientStatus"] for alloc in default.get("/v1/job/notes-db/allocations")}
+
+    with default.step("Slow restart of the database's agent", outage=True):
+        host.run("systemctl stop nomadpy")
+        wait(lambda: "running" not in statuses(), "the servers to miss the database")
+        host.run("systemctl start nomadpy")
+    assert host.run("pgrep -ox postgres") == before
+
+
 def test_a_drain_moves_the_worker(default):
     (host,) = default.hosts_of("worker")
     (node,) = (node["ID"] for node in default.get("/v1/nodes") if node["Name"] == host.name)
@@ -91,3 +105,11 @@ def test_a_release_that_closes_a_working_port_fails(default):
         assert "no longer accepts connections on port 80" in printed
         assert "nomadpy stack rollback port" in printed
         default.nomadpy("down -f port.yaml")
+
+
+def test_a_checkout_without_the_password_changes_nothing(default):
+    dotenv = default.project / ".env"
+    with default.step("Deploy without .env"):
+        hidden = dotenv.rename(default.project.parent / "hidden.env")
+        assert "DB_PASSWORD" in default.nomadpy("up", fails=True)
+        hidden.rename(dotenv)
