@@ -82,8 +82,15 @@ class History:
         """Return a release's status. One that nobody followed is deployed once its services are stable."""
         if release.status != SUBMITTED:
             return release.status
-        jobs = (self.specs_in(release, job_id).values() for job_id in release.jobs)
-        is_stable = all(any(job.stable or job.type != "service" for job in specs) for specs in jobs)
+        # A rollback repeats a specification, and an earlier success proves nothing about this attempt.
+        is_stable = all(
+            any(
+                job.job_modify_index >= entry.job_modify_index
+                and (job.stable or job.type != "service")
+                for job in self.specs_in(release, job_id).values()
+            )
+            for job_id, entry in release.jobs.items()
+        )
         return DEPLOYED if is_stable else SUBMITTED
 
     def rollback_target(self) -> Release | None:

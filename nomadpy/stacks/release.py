@@ -270,7 +270,7 @@ class Deployer:
             return f"Every service of release {target.number} is back on that release."
         settings = self._client.settings
         hint = proposed(settings, "stack rollback", [state.name], namespace=state.namespace)
-        return f"To return every service to release {target.number}, run: {hint}"
+        return f"The failed changes are still in place.\nTo return every service to release {target.number}, run: {hint}"
 
 
 def rerun_exited(client: Client, plan: StackPlan) -> None:

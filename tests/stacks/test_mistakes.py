@@ -340,3 +340,17 @@ def test_an_expired_lock_is_regained_unless_someone_else_has_had_it(api, monkeyp
             other.acquire("default", "asleep")
         with pytest.raises(CliError, match="out of date"):
             lock.confirm()
+
+
+def test_a_rollback_does_not_restore_a_service_whose_dependency_is_gone(app):
+    for name in ("db", "pg"):
+        app.define(a={"depends_on": [name]}, **{name: {}})
+        app.up("-prune")
+    rollback = ("stack", "rollback", "-detach")
+    assert "-skip" not in app.rejects(app.name, "1", command=rollback)
+    printed = app.rejects("-prune", "-skip", f"{app.name}-db", app.name, "1", command=rollback)
+    assert f"it depends on {app.name}-db, which has been removed" in printed
+
+
+def test_down_warns_about_a_misspelled_name(app):
+    assert "Check its name" in app.cli("down", "-v", "-name", "shpo")

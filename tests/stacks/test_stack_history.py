@@ -70,6 +70,15 @@ def test_a_detached_release_is_good_once_it_is_stable():
     assert stack.history.rollback_target().number == 1
 
 
+def test_an_unfinished_rollback_is_not_good_because_its_target_was():
+    stack = Stack()
+    stack.up("a")
+    stack.versions[0]["Stable"] = True
+    stack.up("b")
+    stack.up("a", SUBMITTED)
+    assert stack.history.status(stack.record.releases[-1]) == SUBMITTED
+
+
 def test_a_task_can_only_read_the_release_variables_of_its_own_group():
     permissions = WorkloadRights(Workload("default", "j", "g", "t"), compile_rights([]))
     own = "nomad/jobs/j/g/~0123456789ab"

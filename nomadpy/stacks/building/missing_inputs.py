@@ -129,7 +129,7 @@ class RunningInputs:
             "Check for a missing .env, -env-file or -f.",
             "To keep the deployed values, add -keep-missing.",
             "To deploy without them, add -clear-missing.",
-            f"To share variables with your team and CI, run: {share}",
+            f"To share variables with your team and CI, run this in a checkout that has them: {share}",
         ]
 
 

@@ -42,6 +42,12 @@ def take_down(
     namespaces = {job.namespace for job in jobs} or {client.settings.namespace or "default"}
     states = [read_stack(client, namespace, name) for namespace in sorted(namespaces)]
     for state in states:
+        if volumes and not jobs and not _doomed_volumes(state, active):
+            client.warn(
+                one_line(
+                    f'Stack "{name}" has no jobs or volumes to delete in namespace "{state.namespace}". Check its name.'
+                )
+            )
         if volumes:
             _check_may_delete(client, _doomed_volumes(state, active))
         for job in state.jobs.values():

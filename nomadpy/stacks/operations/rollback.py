@@ -81,9 +81,17 @@ def _jobs_to_restore(
             problems += [
                 f"{job_id}: {obstacle}" for obstacle in _obstacles(client, state, versions[0])
             ]
-    if problems:
+    removed = target.jobs.keys() - state.jobs.keys()
+    stuck = [
+        f"{job_id}: it depends on {name}, which has been removed"
+        for job_id, job in jobs.items()
+        for name in sorted(removed.intersection(dependencies(job)))
+    ]
+    if problems := problems + stuck:
         head = f"No changes were made, because release {target.number} cannot be restored:"
         tail = "Deploy that release's files again, or leave these jobs as they are with -skip JOB."
+        if stuck:
+            tail = "Check out that release's files, and deploy them again."
         raise CliError(each_line([head, *(f"  {problem}" for problem in problems), tail]))
     order = TopologicalSorter({job_id: dependencies(job) for job_id, job in jobs.items()})
     return [

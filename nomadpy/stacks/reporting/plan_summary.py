@@ -106,7 +106,7 @@ def _values(fields: list[FieldDiff]) -> str:
     old = ", ".join(dict.fromkeys(_value(field.name, field.old) for field in fields if field.old))
     new = ", ".join(dict.fromkeys(_value(field.name, field.new) for field in fields if field.new))
     if old == new:
-        return "new build" if fields[0].new.startswith(PREFIX) else "changed"
+        return "different build" if fields[0].new.startswith(PREFIX) else "changed"
     if old and new:
         return f"{old} -> {new}"
     return f"added {new}" if new else f"removed {old}"
