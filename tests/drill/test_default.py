@@ -1,8 +1,7 @@
 """The default drill: the README's commands and an ordinary Compose file. CI runs the steps that are marked `core`."""
 
-import json
-
 import pytest
+import yaml
 from jepsen_style.lab.host import Host
 from jepsen_style.lab.lab import on_each
 
@@ -95,7 +94,7 @@ def test_a_release_that_closes_a_working_port_fails(default):
             "command": f"httpd -f -p {address}",
         }
         (default.project / "port.yaml").write_text(
-            json.dumps({"name": "port", "services": {"site": web}})
+            yaml.safe_dump({"name": "port", "services": {"site": web}})
         )
         return default.nomadpy("up -f port.yaml", **expected)
 

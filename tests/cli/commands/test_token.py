@@ -13,6 +13,7 @@ from tests.support.cli.faking import fake_agent, run
 
 METHOD = ("-type=JWT", "-max-token-ttl=1h", "-token-locality=local", "-config={}")
 EXTRA_ARGUMENTS = {
+    "stack env set": ("-env-file=.env",),
     "cluster set": ("a=b",),
     "cluster revoke": ("-serial=ab",),
     "acl auth-method create": ("-name=a", *METHOD),
@@ -80,6 +81,7 @@ def test_every_api_command_sends_the_token(
     monkeypatch.setenv("NOMAD_TOKEN", "another")
     (tmp_path / "abcd").write_text('{"ID": "a"}')
     (tmp_path / "compose.yaml").write_text("services: {a: {image: a}}")
+    (tmp_path / ".env").write_text("A=1")
     silent = set()
     with fake_agent({}, monkeypatch) as agent:
         for name, entry in COMMANDS.items():
