@@ -7,13 +7,20 @@ cannot be transferred, the allocation fails, and its replacement tries again.
 from __future__ import annotations
 
 import itertools
+from functools import partial
 
 from nomadpy.agent.alloc_dir.disk_migration import BringsDisk, DiskGoneError
 from nomadpy.agent.alloc_dir.task_dir import DirectoryError, TaskDirectories
 from nomadpy.agent.hooks.base import AllocHook, HookedAlloc, HookState, Prepared, SetupError
 from nomadpy.agent.task_env import group_of
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.allocations.handover import DISK_LOST, has_started, is_retired, keeps_disk
+from nomadpy.models.allocations.handover import (
+    DISK_LOST,
+    has_started,
+    is_retired,
+    keeps_disk,
+    may_inherit,
+)
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.runtime.errors import NomadError
 
@@ -52,7 +59,7 @@ class DiskHook(AllocHook):
         """Return a description of the data that is gone, or "". Raises SetupError."""
         chain = subject.handover.predecessors
         # Oldest first: a later one has the data only if it took it over and was then replaced before it started.
-        sources = list(itertools.takewhile(lambda previous: not is_retired(previous), chain))[::-1]
+        sources = list(itertools.takewhile(partial(may_inherit, subject.alloc), chain))[::-1]
         reasons: list[str] = []
         has_data = False
         for source in sources:
@@ -65,7 +72,7 @@ class DiskHook(AllocHook):
                 has_data = True
             except DiskGoneError as cause:
                 reasons.append(cause.message)
-        if has_data or len(sources) < len(chain):
+        if has_data or len(sources) < len(chain) or any(map(is_retired, chain)):
             return ""
         oldest = sources[0] if sources else subject.alloc
         if sources and has_started(oldest):

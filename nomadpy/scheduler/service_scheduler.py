@@ -368,7 +368,7 @@ class _GroupPass:
             self._record_failure(name, placer, reason=FAIR_SHARE)
             return
         choice = placer.select(
-            penalties=penalty_nodes(previous) if place.rescheduled and previous else (),
+            penalties=penalty_nodes(previous) if previous else (),
             preferred=_preferred_node(place),
             previous=previous,
             index=index_of(place.name) if has_own_volumes else None,

@@ -13,8 +13,9 @@ from nomadpy.models.allocations.allocation import (
     AllocDeploymentStatus,
     RescheduleTracker,
 )
+from nomadpy.models.allocations.handover import keeps_disk
 from nomadpy.models.allocations.serving import not_serving
-from nomadpy.models.allocations.terminal_status import terminal
+from nomadpy.models.allocations.terminal_status import stopping, terminal
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs.job import Job, TaskGroup, find_group
 from nomadpy.models.nodes.node import Node
@@ -66,6 +67,18 @@ def schedule_nodes(
     return conclude(
         evaluation, snapshot, job, outcome, now_ns=now_ns, entropy=entropy, dry_run=dry_run
     )
+
+
+def _predecessors(job: Job, allocs: list[Allocation]) -> dict[tuple[str, str], Allocation]:
+    """Return the last allocation by node and group, where a new one must wait for a task or inherit a disk."""
+    ordered = sorted(allocs, key=lambda alloc: (alloc.create_index, alloc.id))
+    latest = {(alloc.node_id, alloc.task_group): alloc for alloc in ordered}
+    occupied = {(alloc.node_id, alloc.task_group) for alloc in allocs if stopping(alloc)}
+    return {
+        key: alloc
+        for key, alloc in latest.items()
+        if key in occupied or (keeps_disk(alloc) and alloc.create_index > job.create_index)
+    }
 
 
 class _NodePass:
@@ -180,7 +193,9 @@ class _NodePass:
         """Return how many placements were tried for each group."""
         groups = {group.name: group for group in job.task_groups or ()}
         placed: dict[str, int] = {}
+        predecessors = _predecessors(job, self._allocs) if work.places else {}
         for placement in work.places:
+            previous = placement.previous or predecessors.get((placement.node_id, placement.group))
             placed[placement.group] = placed.get(placement.group, 0) + 1
             tracker = None
             if placement.rescheduled and placement.previous is not None:
@@ -192,7 +207,7 @@ class _NodePass:
                 job,
                 placement.group,
                 placement.node_id,
-                placement.previous.id if placement.previous is not None else "",
+                previous.id if previous is not None else "",
                 canary=placement.group in canaries,
                 tracker=tracker,
             )

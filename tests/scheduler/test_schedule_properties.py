@@ -10,6 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.handover import UNREPLACED
 from nomadpy.models.jobs.constraint import Spread
 from nomadpy.models.jobs.job import Job, ReschedulePolicy, TaskGroup
 from nomadpy.models.jobs.resources import NetworkResource, Port, Resources
@@ -289,7 +290,9 @@ def _check_invariants(world: World, job: Job) -> None:
     for alloc in live:
         node = world.snapshot.node(alloc.node_id)
         assert node is not None
-        assert node.status == "ready"
+        if node.status != "ready":
+            assert (alloc.client_status, alloc.desired_description) == ("unknown", UNREPLACED)
+            assert not alloc.next_allocation
 
 
 @settings(max_examples=60, deadline=None)

@@ -37,13 +37,21 @@ def keeps_disk(alloc: Allocation) -> bool:
 
 
 def is_retired(alloc: Allocation) -> bool:
-    """Whether its instance was removed, by stopping or scaling down the job. Nothing inherits its disk then."""
+    """Whether its instance was removed, by stopping or scaling down the job. Garbage collection may delete its disk then."""
     return alloc.desired_description == NOT_NEEDED
 
 
 def is_unreplaced(alloc: Allocation) -> bool:
     """Whether it would be lost, had the scheduler found a node for its replacement."""
     return alloc.client_status == "unknown" and alloc.desired_description == UNREPLACED
+
+
+def may_inherit(alloc: Allocation, previous: Allocation) -> bool:
+    """Whether an allocation gets a predecessor's disk. As in Nomad, a system job that starts again does, unless it was purged."""
+    job = alloc.job
+    if job is not None and job.type in ("system", "sysbatch"):
+        return previous.create_index >= job.create_index
+    return not is_retired(previous)
 
 
 def must_wait(alloc: Allocation, previous: Allocation) -> bool:
