@@ -99,6 +99,7 @@ class Overrides(msgspec.Struct, frozen=True, kw_only=True):
     connect_vault: Connect | None = None
     csi_host: PluginHost | None = None
     watchdogs: Watchdogs | None = None
+    disk_migration: type[DiskMigration] | None = None
 
 
 class Extensions(msgspec.Struct, frozen=True, kw_only=True):
@@ -168,7 +169,7 @@ class Agent:
         self._init_services(signed, extensions.inside)
         self._init_templates(signed, overrides.renderer, overrides.connect_vault)
         self._vault_listeners = extensions.vault_listeners
-        hooks = self._standard_hooks(signed)
+        hooks = self._standard_hooks(signed, overrides.disk_migration or DiskMigration)
         hooks = hooks if extensions.more_hooks is None else hooks.then(extensions.more_hooks)
         self._events = NodeEvents(caller, self.credentials)
         orphans = self._orphan_sweep(hooks)
@@ -319,7 +320,7 @@ class Agent:
             entropy=self._entropy,
         )
 
-    def _standard_hooks(self, signed: Credentials) -> HookOrder:
+    def _standard_hooks(self, signed: Credentials, migration: type[DiskMigration]) -> HookOrder:
         config = self.config
         disk_rule = client_options.ENFORCE_DISKS.read(config.options).lower()
         full_percent = (config.pressure.disk if config.pressure else 0.0) or FULL_PERCENT
@@ -336,7 +337,7 @@ class Agent:
             credentials=signed,
             devices=self.devices,
             directories=self._directories,
-            migration=DiskMigration(self._caller, self._directories, lambda: self._identity),
+            migration=migration(self._caller, self._directories, lambda: self._identity),
             node=lambda: self.registration.node,
             clock=self._clock,
             disk_enforced=disk_rule not in ("0", "false", "pressure"),

@@ -20,6 +20,7 @@ from nomadpy.simulator.csi.fencing import run_fencing_seed
 from nomadpy.simulator.csi.scenario import run_csi_seed
 from nomadpy.simulator.loop import START_NS
 from nomadpy.simulator.scenario import Verdict, run_seed
+from nomadpy.simulator.sequences.simulated import run_sequence_seed
 
 
 class _Scenario(msgspec.Struct, frozen=True, kw_only=True):
@@ -37,15 +38,18 @@ class _Scenario(msgspec.Struct, frozen=True, kw_only=True):
     graphs: bool
     kv: bool
     planners: bool
+    sequences: bool
     subnets: bool
     updates: bool
 
     def run(self, seed: int) -> Verdict:
+        if self.sequences:
+            return run_sequence_seed(seed)
         if self.csi or self.fencing:
             run = run_csi_seed if self.csi else run_fencing_seed
             return run(seed, servers=self.servers, clients=self.clients, trouble_s=self.trouble_s)
         options = msgspec.structs.asdict(self)
-        del options["csi"], options["fencing"]
+        del options["csi"], options["fencing"], options["sequences"]
         return run_seed(seed, **options)
 
 
@@ -81,6 +85,11 @@ def _parser() -> argparse.ArgumentParser:
         "--fencing",
         action="store_true",
         help="run only fenced databases on shared storage, with real agents, pauses and clock drift",
+    )
+    parser.add_argument(
+        "--sequences",
+        action="store_true",
+        help="run only a sequence of operations on one job, and check what its tasks experience",
     )
     parser.add_argument("--kv", action="store_true", help="add KV transactions, sessions and locks")
     parser.add_argument(
@@ -125,6 +134,11 @@ def _check(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None
         parser.error("--csi cannot be combined with other workloads")
     if options.fencing and any(getattr(options, name) for name in (*others, "csi")):
         parser.error("--fencing cannot be combined with other workloads")
+    fixed = (*others, "csi", "fencing", "clients", "seconds")
+    if options.sequences and (
+        options.servers != 3 or any(getattr(options, name) for name in fixed)
+    ):
+        parser.error("--sequences cannot be combined with other workloads or cluster options")
     if options.graphs and real:
         parser.error("--graphs needs --agents simulated, because only those run its scripted tasks")
 
@@ -177,7 +191,7 @@ def _run_seeds(seeds: Sequence[int], options: argparse.Namespace, *, real: bool)
         f"{evicted} allocations evicted, {restores} restores, "
         f"{virtual_s:.0f} virtual seconds in {elapsed_s:.1f} s"
     )
-    if len(settled_s) > 1:
+    if len(settled_s) > 1 and not options.sequences:
         cuts = statistics.quantiles(settled_s, n=100, method="inclusive")
         print(
             "virtual seconds from the end of the faults until every job was as wanted: "
@@ -201,6 +215,7 @@ def _replay_flags(options: argparse.Namespace) -> str:
         "graphs",
         "kv",
         "planners",
+        "sequences",
         "subnets",
         "updates",
     ):

@@ -10,6 +10,7 @@ from tests.compare import corpus, differences
 from tests.compare.programs import NOMADPY, VERSION, NomadUnavailableError, find_nomad
 from tests.compare.registry import Probe, select
 from tests.compare.sandbox import CRASHED, observe
+from tests.compare.sequences import command as sequences
 
 
 def main() -> int:
@@ -38,13 +39,20 @@ def main() -> int:
         metavar="SECONDS",
         help="with --corpus: start no probes after this time",
     )
+    sequences.add_arguments(parser)
     options = parser.parse_args()
+    if options.sequences and (options.probes or options.corpus):
+        parser.error("--sequences cannot be combined with probe names or --corpus")
+    if (options.simulated or options.no_shrink) and not options.sequences:
+        parser.error("--simulated and --no-shrink need --sequences")
     if options.corpus and options.probes:
         parser.error("--corpus takes no probe names")
     probes = select(options.probes)
     if not probes:
         parser.error(f"no probe matches; there are: {', '.join(probe.name for probe in select())}")
     try:
+        if options.sequences:
+            return 0 if sequences.run(options) else 1
         if options.corpus:
             clean = corpus.compare(
                 options.corpus,

@@ -23,7 +23,7 @@ PAUSE_IMAGE = "pause:local"
 WAIT_S = float(os.environ.get("NOMADPY_COMPARE_WAIT_S", "120"))
 _CNI_PLUGINS = Path("/usr/lib/cni")
 _OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-_ENVIRONMENT = {
+ENVIRONMENT = {
     "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
     "HOME": "/root",
     "LANG": "C.UTF-8",
@@ -190,7 +190,7 @@ class Agent:
             capture_output=True,
             text=True,
             cwd=cwd or self.folder,
-            env=_ENVIRONMENT | {"NOMAD_ADDR": ADDRESS, "NOMAD_TOKEN": self.token},
+            env=ENVIRONMENT | {"NOMAD_ADDR": ADDRESS, "NOMAD_TOKEN": self.token},
             timeout=WAIT_S,
         )
 
@@ -220,7 +220,7 @@ class Agent:
                 stdout=log,
                 stderr=log,
                 cwd=self.folder,
-                env=_ENVIRONMENT,
+                env=ENVIRONMENT,
                 start_new_session=True,
             )
         until(lambda: process.poll() is not None or self._is_ready(), "the agent to start")

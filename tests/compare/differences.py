@@ -52,11 +52,16 @@ def between(probe: str, nomad: Observations, nomadpy: Observations) -> list[Diff
     ]
 
 
+def table_subjects(text: str) -> set[str]:
+    """Return the first column of the table in the text's first section."""
+    rows = [line for line in text.partition("\n## ")[0].splitlines() if line.startswith("|")][2:]
+    return {row.split("|")[1].strip() for row in rows}
+
+
 def listed(manual: str | None = None, observations: str | None = None) -> list[str]:
     """Return the key patterns of all deliberate differences. Raises ValueError unless they match the manual's rows."""
     text = MANUAL.read_text(encoding="utf-8") if manual is None else manual
-    rows = [line for line in text.splitlines() if line.startswith("|")][2:]
-    subjects = {row.split("|")[1].strip() for row in rows}
+    subjects = table_subjects(text)
     by_subject = tomllib.loads(observations or DELIBERATE.read_text(encoding="utf-8"))
     if mismatched := subjects ^ {subject for subject, patterns in by_subject.items() if patterns}:
         raise ValueError(f"not in both {MANUAL.name} and {DELIBERATE.name}: {sorted(mismatched)}")

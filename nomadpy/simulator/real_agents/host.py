@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 import msgspec
 
 from nomadpy.agent.agent import Agent, Extensions, Overrides
+from nomadpy.agent.alloc_dir.disk_migration import DiskMigration
 from nomadpy.agent.csi.host import PluginHost
 from nomadpy.agent.drivers.base import TaskConfig
 from nomadpy.agent.garbage_collector import GarbageLimits
@@ -58,6 +59,13 @@ class RealClient(SimClient):
     def __init__(self, cluster: SimCluster, number: int) -> None:
         super().__init__(cluster, number)
         self.calm = False
+        self.config = AgentConfig(
+            name=self.name,
+            http_addr=self.node.http_addr,
+            fingerprint_interval_s=20.0,
+            garbage=GARBAGE,
+        )
+        self.disk_migration: type[DiskMigration] | None = None
         self.state = DamageableState()
         self.directories = HostDirectories()
         self.effects = SideEffects()
@@ -104,12 +112,7 @@ class RealClient(SimClient):
             return self.calm
 
         agent = Agent(
-            AgentConfig(
-                name=self.name,
-                http_addr=self.node.http_addr,
-                fingerprint_interval_s=20.0,
-                garbage=GARBAGE,
-            ),
+            self.config,
             caller=caller_of_servers(pool, servers),
             drivers={self.driver.name: self.driver},
             fingerprint=self._fingerprint,
@@ -123,6 +126,7 @@ class RealClient(SimClient):
                 directories=storage.directories,
                 credentials=NoCredentials(),
                 csi_host=self.csi_host,
+                disk_migration=self.disk_migration,
             ),
             extensions=Extensions(
                 servers=servers,

@@ -79,6 +79,7 @@ class ScriptedDriver:
         self.broken: list[str] = []
         self.refuse_stop = 0
         self.network: DriverNetwork | None = None
+        self.on_start: Callable[[Process], None] = lambda _: None
         self._choose = choose or self._next_script
 
     # -- simulation controls ----------------------------------------------------------------------
@@ -225,6 +226,7 @@ class ScriptedDriver:
         self.processes[task.id] = process
         self.started.append(task.task)
         self.configs.append(task)
+        self.on_start(process)
         if script.runs_s is not None:
             loop.call_later(script.runs_s, process.end, ExitResult(exit_code=script.exit_code))
 

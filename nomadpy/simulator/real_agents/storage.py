@@ -109,6 +109,10 @@ class HostDirectories(MemoryDirectories):
         """Allocations that have a directory."""
         return sorted(self._files)
 
+    def files(self, alloc_id: str) -> dict[str, bytes]:
+        """An allocation's files by path, which its tasks can change."""
+        return self._files.get(alloc_id, {})
+
 
 class DamageableState(MemoryState):
     """A MemoryState that can lose its contents."""

@@ -1,0 +1,1 @@
+"""Compare random sequences of operations on three nodes with Nomad."""

@@ -1,0 +1,55 @@
+"""What tasks experience during random sequences of operations, and broken builds that the checks must catch.
+
+Replay a seed with `./run sim --seeds SEED --sequences --log debug`. When it is fixed, add its shrunk form to FIXED.
+"""
+
+import pytest
+
+from nomadpy.agent.hooks import disk
+from nomadpy.models.allocations import handover
+from nomadpy.scheduler import system_scheduler
+from nomadpy.server.scheduling import new_evaluations
+from nomadpy.simulator.sequences import simulated
+from nomadpy.simulator.sequences.experience import violations
+from nomadpy.simulator.sequences.steps import parse
+from tests.support import selection
+
+FIXED = ("system: stop& run", "sysbatch: purge& run", "system migrate: scale=0& run update")
+
+
+def problems(*texts):
+    sequences = list(map(parse, texts))
+    played = zip(sequences, simulated.simulate(sequences), strict=True)
+    return [problem for pair in played for _, problem in violations(*pair)]
+
+
+@pytest.mark.slow
+@pytest.mark.seeded
+@pytest.mark.parametrize("seed", selection.seeds(300 if selection.LONG else 1))
+def test_a_random_sequence_keeps_every_property(seed):
+    verdict = simulated.run_sequence_seed(seed)
+    assert not verdict.violation, verdict
+
+
+def test_sequences_that_found_bugs_keep_every_property():
+    assert problems(*FIXED) == []
+
+
+@pytest.mark.parametrize(
+    ("sequence", "bug", "problem"),
+    [
+        ("service: move", (handover, "must_wait", lambda *_: False), "ran twice"),
+        ("system: stop& run", (system_scheduler, "_predecessors", lambda *_: {}), "ran twice"),
+        ("service migrate: update& move", (disk, "keeps_disk", lambda _: False), "lost data"),
+        ("service: update", (simulated, "KILL_TIMEOUT_S", 0.5), "killed before its timeout"),
+        (
+            "sysbatch periodic: launch finish-all join",
+            (new_evaluations, "_is_finished", lambda _: False),
+            "finished work ran again",
+        ),
+    ],
+)
+def test_a_broken_build_is_caught(monkeypatch, sequence, bug, problem):
+    assert problems(sequence) == []
+    monkeypatch.setattr(*bug)
+    assert problem in "\n".join(problems(sequence))
