@@ -8,6 +8,7 @@ can tell what may have happened.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from functools import partial
 from typing import Any
@@ -53,6 +54,8 @@ from nomadpy.runtime.units import SECOND
 log = logs.get(__name__)
 
 _RECOVER_AGAIN = 5
+_FIRST_CONTACT_S = 30.0
+"""How long a recovered task that exited waits to learn whether it was replaced. Without servers, it then restarts anyway."""
 _END_WAIT_S = 10.0
 
 
@@ -94,6 +97,7 @@ class TaskRunner:
         self.is_fetching = False
         # A task lost while the agent was down may have been rescheduled, so wait for the servers before restarting it.
         self._needs_server_contact = record is not None
+        self._is_restored = record is not None
         # An earlier agent process may have started an attempt that the record does not show.
         self._unverified = record is not None
         now_ns = context.clock.now_ns()
@@ -396,6 +400,11 @@ class TaskRunner:
             if self._needs_server_contact:
                 await self._context.contacted.wait()
                 self._needs_server_contact = False
+            elif self._is_restored:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(_FIRST_CONTACT_S):
+                        await self._context.contacted.wait()
+            self._is_restored = False
             if self._lease is not None:
                 await self._lease.wait()
             await self._remove_previous_attempts()

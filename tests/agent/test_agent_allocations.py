@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import msgspec
+import pytest
 
 from nomadpy.agent.garbage_collector import GarbageLimits
 from nomadpy.models.allocations.allocation import AllocDeploymentStatus, DesiredTransition
@@ -136,6 +139,26 @@ async def test_a_task_lost_in_a_reboot_restarts_only_after_server_contact() -> N
         world.servers.stop(up=True)
         await world.servers.until(lambda: world.driver.started == ["task", "task"])
         assert world.servers.index == start
+
+
+@pytest.mark.parametrize(("servers_return", "starts"), [(True, 1), (False, 2)])
+async def test_a_replaced_task_that_exited_unobserved_restarts_only_without_servers(
+    servers_return: bool, starts: int
+) -> None:
+    world = World()
+    world.driver.script("task", Script(runs_s=5.0, exit_code=4), Script())
+    alloc = allocation(task(attempts=1))
+    async with world.running():
+        world.servers.want(alloc)
+        await world.servers.until(lambda: world.servers.status(alloc.id) == "running")
+    await world.servers.until(lambda: world.driver.live() == [])
+    world.servers.change(alloc.id, desired_status="stop")
+    world.servers.stop(up=False)
+    async with world.running():
+        await asyncio.sleep(5)
+        world.servers.stop(up=servers_return)
+        await asyncio.sleep(60)
+        assert len(world.driver.started) == starts
 
 
 async def test_updates_from_a_server_outage_are_sent_afterward() -> None:
