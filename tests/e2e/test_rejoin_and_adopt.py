@@ -83,13 +83,12 @@ def test_an_expired_client_rejoins_with_its_configuration_and_identity(cluster, 
 def test_join_fails_while_the_servers_reject_the_node(cluster):
     server, host = cluster.server, cluster.add_host("gpu", 13)
     nomad = 'name = "gpu"\nclient {\n enabled = true\n node_pool = "gpus"\n}\n'
-    host.configure(nomad.replace("gpus", "gpus!"), "client.hcl")
+    host.configure(nomad, "client.hcl")
     output = host.join(server, "-adopt", host.config_dir, status=1)
-    assert 'rejected this node: node pool "gpus!" does not exist' in output
+    assert 'rejected this node: node pool "gpus" does not exist' in output
     assert "has joined" not in output
 
-    host.stop()
-    (host.config_dir / "client.hcl").write_text(nomad)
+    server.api().put("/v1/node/pools", {"Name": "gpus"})
     host.join(server, "-adopt", host.config_dir)
     assert server.node("gpu")["NodePool"] == "gpus"
     assert (host.config_dir / "client.hcl").read_text() == nomad
