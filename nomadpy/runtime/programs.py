@@ -58,15 +58,20 @@ async def run_async(
     import asyncio
 
     pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-    process = await asyncio.create_subprocess_exec(*command, **pipes | options)
+    # If this step were canceled, asyncio would kill only the program, and then wait for its children to close the pipes.
+    starting = asyncio.get_running_loop().create_task(
+        asyncio.create_subprocess_exec(*command, **pipes | options), name="start a program"
+    )
     try:
+        process = await asyncio.shield(starting)
         async with asyncio.timeout(timeout_s):
             stdout, stderr = (
                 (data or b"").decode(errors="replace") for data in await process.communicate()
             )
     finally:
-        # A process that is blocked on a dead disk does not exit.
-        with contextlib.suppress(ProcessLookupError, TimeoutError):
+        # A failed start has already raised. A process that is blocked on a dead disk does not exit.
+        with contextlib.suppress(OSError):
+            process = await starting
             if options.get("start_new_session"):
                 os.killpg(process.pid, signal.SIGKILL)
             if process.returncode is None:

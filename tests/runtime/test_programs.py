@@ -7,7 +7,7 @@ import pytest
 from nomadpy.demo.leftovers import is_alive
 from nomadpy.runtime import programs
 from nomadpy.runtime.backoff import Backoff, doubled
-from tests.support.waiting import until
+from tests.support.waiting import until, wait
 
 
 @pytest.mark.parametrize(
@@ -25,17 +25,20 @@ def test_every_failure_is_the_callers_error_with_its_cause(command, timeout_s, m
 
 
 @pytest.mark.real_time
-async def test_cancellation_kills_a_program_and_its_children(tmp_path):
+@pytest.mark.parametrize("loop_turns", [2, 100], ids=["starting", "running"])
+async def test_cancellation_kills_a_program_and_its_children(tmp_path, loop_turns):
     command = ["sh", "-c", "sleep 600 & echo $$ $! >new; mv new pids; wait"]
     async with asyncio.TaskGroup() as group:
         task = group.create_task(
             programs.run_async(command, None, cwd=tmp_path, start_new_session=True)
         )
-        await until((tmp_path / "pids").exists)
+        for _ in range(loop_turns):
+            await asyncio.sleep(0)
+        wait((tmp_path / "pids").exists, "the program, while the event loop is blocked")
         pids = list(map(int, (tmp_path / "pids").read_text().split()))
         assert all(map(is_alive, pids))
         task.cancel()
-    await until(lambda: not any(map(is_alive, pids)))
+        await until(lambda: not any(map(is_alive, pids)))
 
 
 def test_delays_double_up_to_the_limit_however_often_a_call_fails():
