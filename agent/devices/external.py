@@ -27,6 +27,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.programs import start_async
 
 log = logs.get(__name__)
 
@@ -118,7 +119,7 @@ class ExternalPlugin:
         """Run the plugin once and return why it stopped."""
         settings = self._settings
         try:
-            process = await asyncio.create_subprocess_exec(
+            process = await start_async(
                 settings.command,
                 *settings.args,
                 stdin=asyncio.subprocess.PIPE,

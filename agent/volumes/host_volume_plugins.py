@@ -26,6 +26,7 @@ from nomadpy.agent.state.local_state import VolumeRecord
 from nomadpy.runtime import logs
 from nomadpy.runtime.atomic_file import sync_path
 from nomadpy.runtime.errors import DefiniteError, InvalidRequestError
+from nomadpy.runtime.programs import start_async
 
 log = logs.get(__name__)
 
@@ -210,7 +211,7 @@ async def execute(
     """Run a plugin and return its stdout. Raises VolumePluginError with the plugin's error message."""
     inherited = {name: os.environ[name] for name in _KEPT_ENVIRONMENT if name in os.environ}
     try:
-        process = await asyncio.create_subprocess_exec(
+        process = await start_async(
             str(path),
             operation,
             stdin=asyncio.subprocess.DEVNULL,

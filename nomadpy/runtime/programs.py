@@ -7,7 +7,10 @@ import os
 import signal
 import subprocess
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from asyncio.subprocess import Process
 
 _SHOWN_WORDS = 6
 _SHOWN_CHARACTERS = 1000
@@ -48,6 +51,27 @@ def run(
     return done
 
 
+async def start_async(*command: str | os.PathLike[str], **options: Any) -> Process:
+    """Like `asyncio.create_subprocess_exec`, but a cancellation also kills the rest of a new session.
+
+    asyncio would kill only the program, and then wait for its children to close the pipes.
+    """
+    import asyncio
+
+    start = asyncio.create_subprocess_exec(*command, **options)
+    if not options.get("start_new_session"):
+        return await start
+    starting = asyncio.get_running_loop().create_task(start, name="start a program")
+    try:
+        return await asyncio.shield(starting)
+    except asyncio.CancelledError:
+        with contextlib.suppress(OSError):
+            process = await starting
+            os.killpg(process.pid, signal.SIGKILL)
+            await asyncio.wait_for(process.wait(), _KILL_WAIT_S)
+        raise
+
+
 async def run_async(
     command: Sequence[str], timeout_s: float | None, **options: Any
 ) -> subprocess.CompletedProcess[str]:
@@ -58,20 +82,15 @@ async def run_async(
     import asyncio
 
     pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-    # If this step were canceled, asyncio would kill only the program, and then wait for its children to close the pipes.
-    starting = asyncio.get_running_loop().create_task(
-        asyncio.create_subprocess_exec(*command, **pipes | options), name="start a program"
-    )
+    process = await start_async(*command, **pipes | options)
     try:
-        process = await asyncio.shield(starting)
         async with asyncio.timeout(timeout_s):
             stdout, stderr = (
                 (data or b"").decode(errors="replace") for data in await process.communicate()
             )
     finally:
-        # A failed start has already raised. A process that is blocked on a dead disk does not exit.
-        with contextlib.suppress(OSError):
-            process = await starting
+        # A process that is blocked on a dead disk does not exit.
+        with contextlib.suppress(ProcessLookupError, TimeoutError):
             if options.get("start_new_session"):
                 os.killpg(process.pid, signal.SIGKILL)
             if process.returncode is None:

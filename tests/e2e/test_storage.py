@@ -140,7 +140,9 @@ def test_a_drained_groups_disk_follows_it_to_the_other_node(cluster: RealCluster
         assert any("Migrated 3000007 bytes" in line for line in messages), messages
     finally:
         eligible = {"Eligibility": "eligible"}
-        cluster.any_api.put(f"/v1/node/{first['NodeID']}/eligibility", eligible)
+        node = f"/v1/node/{first['NodeID']}"
+    until(lambda: not cluster.any_api.get(node)["Drain"], seconds=30, what="the drain to end")
+    cluster.any_api.put(f"{node}/eligibility", eligible)
     cluster.stop_job("moving")
 
 

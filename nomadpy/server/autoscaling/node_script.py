@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 
 from nomadpy.runtime import logs
 from nomadpy.runtime.error_text import without_errno
+from nomadpy.runtime.programs import start_async
 
 log = logs.get(__name__)
 
@@ -22,7 +23,7 @@ async def run_script(command: Sequence[str], variables: Mapping[str, str], timeo
     try:
         # Not a pipe: a process that the script leaves running would hold it open.
         with tempfile.TemporaryFile() as errors:
-            process = await asyncio.create_subprocess_exec(
+            process = await start_async(
                 *command,
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=asyncio.subprocess.DEVNULL,
