@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from nomadpy.models import calls
 from nomadpy.models.calls import volume_backups as backups
+from nomadpy.models.calls import volume_replicas as replicas
 from nomadpy.models.calls.to_agents import PortForwardStart
 from nomadpy.rpc.authorization import exec_in_alloc, exec_in_every_task, on_alloc
 from nomadpy.rpc.method import AGENTS, SERVERS, Method, StreamMethod, on_node, stream_on_node
@@ -94,6 +95,27 @@ VOLUME_COPY = Method(
     name="ClientHostVolume.Copy",
     request=backups.VolumeCopyRequest,
     reply=calls.Empty,
+    where="node",
+    roles=SERVERS,
+)
+EXPECT_REPLICA = Method(
+    name="ClientHostVolume.ExpectReplica",
+    request=replicas.ReplicaTransfer,
+    reply=calls.Empty,
+    where="node",
+    roles=SERVERS,
+)
+SEND_REPLICA = Method(
+    name="ClientHostVolume.SendReplica",
+    request=replicas.ReplicaTransfer,
+    reply=replicas.ReplicaTransferReply,
+    where="node",
+    roles=SERVERS,
+)
+REPLICA = Method(
+    name="ClientHostVolume.Replica",
+    request=replicas.ReplicaRequest,
+    reply=replicas.ReplicaReply,
     where="node",
     roles=SERVERS,
 )
