@@ -117,7 +117,7 @@ fresh() {
         apt-get update
         mkdir -p /srv/apt/partial
         apt-get install -y --download-only --no-install-recommends -o Dir::Cache::archives=/srv/apt \
-            $needed conntrack haproxy keepalived restic
+            $needed conntrack haproxy keepalived restic rsync
         cd /srv/apt
         for download in *.deb; do
             # Decompressing is slow under emulation too.

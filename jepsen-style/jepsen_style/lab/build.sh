@@ -8,9 +8,9 @@ shift 2
 base="systemd systemd-sysv dbus libpam-systemd openssh-server sudo python3 iproute2 procps curl ca-certificates kmod tzdata jq git"
 # These are installed on provisioned.img. All but busybox are what `cluster init` would install.
 installed="docker.io runc containernetworking-plugins iptables nftables conntrack wireguard-tools haproxy keepalived restic
-    python3-pip-whl busybox-static"
+    rsync python3-pip-whl busybox-static"
 case $(apt-cache depends docker.io) in *docker-cli*) installed="$installed docker-cli" ;; esac
-available="$installed python3-venv rsync ufw nginx-light needrestart apparmor"
+available="$installed python3-venv ufw nginx-light needrestart apparmor"
 
 download="apt-get install -qqy --download-only --no-install-recommends -o Dir::Cache::archives=/srv/apt $(echo $available)"
 mmdebstrap --quiet --variant=minbase --include="$base" \

@@ -28,6 +28,7 @@ _CLIENT = {
     "haproxy": ("haproxy",),
     "keepalived": ("keepalived",),
     "restic": ("restic",),
+    "rsync": ("rsync",),
 }
 """Each package, and the programs that make it unnecessary, wherever they came from."""
 _RUN_BY_AGENT = ("haproxy", "keepalived")

@@ -59,6 +59,12 @@ def upgrade_hosts(call: Call) -> None:
     _report_next_step(client, {member_id for host in hosts for member_id in host.ids})
 
 
+def _missing_packages(host: Host) -> list[str]:
+    """Clients need rsync for volume replicas. An operator may have left out their other packages on purpose."""
+    needs_rsync = host.agent["node_id"] and "rsync" in host.facts["missing_for_client"]
+    return [*host.facts["missing_for_install"], *(["rsync"] if needs_rsync else [])]
+
+
 class _Rollout:
     """bundle: what to install, or None to use the copy of `version` that each host already has."""
 
@@ -102,7 +108,7 @@ class _Rollout:
             lines += [
                 f"{host.destination}: {packages.plan(missing, supported=host.facts['has_apt'])}"
                 for host in hosts
-                if (missing := host.facts["missing_for_install"])
+                if (missing := _missing_packages(host))
             ]
             lines.append(f"Install nomadpy {self._version} next to the running version")
         lines.append("Validate each host's configuration, and then restart one agent at a time:")
@@ -155,7 +161,12 @@ class _Rollout:
         host.remember()
         environment = self._installed_target(host)
         if self._bundle and not environment:
-            host.install_packages(host.facts["missing_for_install"])
+            try:
+                host.install_packages(_missing_packages(host))
+            except CliError as error:
+                if host.facts["missing_for_install"]:
+                    raise
+                host.report(f"Volume replicas are unavailable until you install rsync: {error}")
             environment = host.install(self._bundle)
         host.call("validate", environment=environment, log_format=log_format)
         return environment
