@@ -30,6 +30,8 @@ class VolumeTask(Call, frozen=True, kw_only=True, omit_defaults=True):
     """ClientHostVolume.Run: start a backup or restore, or with the same `id`, wait for it again or cancel it.
 
     keep: how many backups with this reason to retain, or 0 for all. unused: wait until no allocation uses the volume.
+    companions: the IDs of other volumes to capture at the same moment. Backups with one `capture_id` share that capture,
+    if they are requested within 5 minutes of it.
     """
 
     id: str
@@ -40,15 +42,21 @@ class VolumeTask(Call, frozen=True, kw_only=True, omit_defaults=True):
     keep: int = 0
     unused: bool = False
     backup_id: str = ""
+    companions: list[str] = []
+    capture_id: str = ""
 
 
 class VolumeTaskReply(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """`incomplete` means that a restore has replaced only part of the volume's files."""
+    """`incomplete` means that a restore has replaced only part of the volume's files.
+
+    `inconsistent` explains why a backup that was stored is not a point-in-time copy.
+    """
 
     done: bool = False
     backup_id: str = ""
     error: str = ""
     incomplete: bool = False
+    inconsistent: str = ""
 
 
 class VolumeBackupsRequest(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -65,12 +65,13 @@ class VolumeOperation(Wire, frozen=True, kw_only=True):
 
 
 class VolumeBackup(Wire, frozen=True, kw_only=True):
-    """A restic snapshot of a volume. `time` is in Unix nanoseconds."""
+    """A restic snapshot of a volume. `time` is in Unix nanoseconds. `consistent`: it is known to be a point-in-time copy."""
 
     id: str
     time: int
     volume_id: str
     reason: str
+    consistent: bool = False
 
 
 class VolumePlan(Wire, frozen=True, kw_only=True):
