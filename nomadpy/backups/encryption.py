@@ -23,13 +23,17 @@ MAX_KEY_FILE_BYTES = 64 << 10
 class BackupKeys:
     """The keys of one key file."""
 
-    def __init__(self, path: Path) -> None:
-        """Raises ConfigError if the file is unreadable, accessible to other users, or not a key file."""
+    def __init__(self, path: Path, text: str | None = None) -> None:
+        """Raises ConfigError if the file is unreadable, accessible to other users, or not a key file.
+
+        With `text`, nothing is read, and `path` only names the keys in errors.
+        """
         from pyrage import IdentityError, x25519
 
         self._path = path
         self._identities: list[Any] = []
-        for number, line in enumerate(_read_private(path).splitlines(), 1):
+        text = _read_private(path) if text is None else text
+        for number, line in enumerate(text.splitlines(), 1):
             if (key := line.strip()) and not key.startswith("#"):
                 try:
                     self._identities.append(x25519.Identity.from_str(key))

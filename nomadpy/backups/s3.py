@@ -13,6 +13,7 @@ import contextlib
 import hashlib
 import re
 import shutil
+import tempfile
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import IO, Any, NamedTuple
@@ -70,10 +71,24 @@ def directory_of(key_prefix: str) -> str:
     return f"{trimmed}/" if (trimmed := key_prefix.strip("/")) else ""
 
 
+@contextlib.contextmanager
+def as_file(ca_pem: str) -> Iterator[str]:
+    """Yield the path of a temporary file with these certificates, or "" if there are none."""
+    if not ca_pem:
+        yield ""
+        return
+    with tempfile.NamedTemporaryFile("w", prefix="nomadpy-ca-") as file:
+        file.write(ca_pem)
+        file.flush()
+        yield file.name
+
+
 class Bucket:
     """One bucket. Credentials are loaded for each operation, so rotated ones take effect without a restart."""
 
-    def __init__(self, settings: AwsStorage) -> None:
+    def __init__(self, settings: AwsStorage, ca_pem: str = "") -> None:
+        """`ca_pem` stands in for the CA file."""
+        self._ca_pem = ca_pem
         self._settings = settings
 
     def url(self, key: str) -> str:
@@ -143,13 +158,16 @@ class Bucket:
 
         expected = (exceptions.BotoCoreError, exceptions.ClientError, parsers.ResponseParserError)
         try:
-            with contextlib.closing(self._connect()) as client:
+            with (
+                as_file(self._ca_pem) as ca_file,
+                contextlib.closing(self._connect(ca_file)) as client,
+            ):
                 yield client
         except (*expected, ValueError) as error:
             # Not chained: the original can quote credentials.
             raise StorageError(f"failed to {action} {self.url(key)}: {_reason(error)}") from None
 
-    def _connect(self) -> Any:
+    def _connect(self, ca_file: str = "") -> Any:
         import botocore.config
         import botocore.session
 
@@ -171,7 +189,7 @@ class Bucket:
             "s3",
             region_name=settings.s3_region or session.get_config_variable("region") or "us-east-1",
             endpoint_url=settings.s3_endpoint or None,
-            verify=plain_path(settings.ca_file) or None,
+            verify=ca_file or plain_path(settings.ca_file) or None,
             aws_access_key_id=settings.access_key_id or None,
             aws_secret_access_key=settings.secret_access_key or None,
             aws_session_token=settings.session_token or None,

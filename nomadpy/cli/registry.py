@@ -71,6 +71,7 @@ COMMANDS: dict[str, Entry] = {
     "alloc stats": Entry("alloc.commands", "stats", "Show an allocation's resource usage"),
     "alloc status": Entry("alloc.commands", "status", "Show an allocation's status"),
     "alloc stop": Entry("alloc.commands", "stop", "Stop and reschedule an allocation"),
+    "backup verify": Entry("backup", "verify", "Check that a recovery file still works"),
     "chaos": Entry("chaos", "chaos", "Inject faults to test a service's resilience"),
     "completion": Entry("completion", "completion", "Print a shell completion script"),
     "config validate": Entry(

@@ -50,12 +50,13 @@ _CHUNK_BYTES = 1 << 20
 def main() -> None:
     """Read a snapshot from stdin, and print a JSON report or {"Error": ...}. argv[1]: the keyring's key file, or "".
 
-    NOMADPY_TRANSIT_KEYS holds the keyring's transit keys in hexadecimal, because other users can see arguments.
+    NOMADPY_TRANSIT_KEYS and NOMADPY_FILE_KEY hold the keyring's keys in hexadecimal, because other users can see arguments.
     """
     logging.disable()
     try:
         transit_keys = list(map(bytes.fromhex, os.environ.get("NOMADPY_TRANSIT_KEYS", "").split()))
-        file_key = load_key_file(Path(sys.argv[1])) if sys.argv[1] else None
+        passed_key = bytes.fromhex(os.environ.get("NOMADPY_FILE_KEY", "")) or None
+        file_key = load_key_file(Path(sys.argv[1])) if sys.argv[1] else passed_key
         keyring = Keyring(file_key, transit_keys=transit_keys)
         report = verify(sys.stdin.buffer, keyring)
     except NomadError as error:

@@ -9,7 +9,7 @@ COMMON = ("run", "plan", "status", "stop", "logs", "exec", "agent", "ui")
 # A top-level command that no section names is listed under "Other commands".
 SECTIONS = {
     "Workloads": "up down job alloc deployment eval service port-forward var volume image stack scaling recommendation",
-    "Cluster management": "cluster context node server namespace quota rebalance operator system",
+    "Cluster management": "cluster backup context node server namespace quota rebalance operator system",
     "Security": "acl login tls sentinel setup",
     "Monitoring and troubleshooting": "alerts top waste doctor monitor event agent-info",
     "Files and migration": "config fmt import export migrate-from",
@@ -21,6 +21,7 @@ SECTIONS = {
 GROUPS = {
     "acl": "Manage ACL policies, roles, tokens, and auth methods",
     "alloc": "Inspect and control allocations",
+    "backup": "Back up the whole cluster, and test restores",
     "cluster": "Create a cluster and add machines to it",
     "config": "Validate configuration and specification files",
     "context": "Save, select, and share access to clusters",

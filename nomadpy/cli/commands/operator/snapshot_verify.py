@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import json
 import os
-import subprocess
-import sys
-from typing import IO, Any
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.backups.encryption import generate_key
+from nomadpy.backups.verification import TIMEOUT_S as TIMEOUT_S
+from nomadpy.backups.verification import run_scratch_server
 from nomadpy.cli.commands.operator.snapshot import source_of
 from nomadpy.cli.commands.operator.snapshot_source import SOURCE_FLAGS, SOURCE_HELP
 from nomadpy.cli.core.command import JSON, Call, command
@@ -17,10 +15,6 @@ from nomadpy.cli.core.flags import text
 from nomadpy.cli.core.output import pairs, say
 from nomadpy.config.keyring import KeyringSettings, keyring_settings
 from nomadpy.runtime.errors import ConfigError
-from nomadpy.version import ROOT
-
-TIMEOUT_S = 3600
-_CHILD = "import sys; sys.path.insert(0, sys.argv.pop(1)); from nomadpy.simulator.scratch_restore import main; main()"
 
 
 @command(
@@ -49,7 +43,7 @@ def verify(call: Call) -> int:
     keyring_file = call.options.text("keyring-file") or settings.file
     transit_keys = _transit_keys(settings)
     with source.open() as file:
-        report = _run_scratch_server(file, keyring_file, transit_keys)
+        report = run_scratch_server(file, keyring_file, transit_keys)
     if "Error" in report:
         raise CliError(f"Verification of {source.location} failed: {report['Error']}")
     if call.formatted({"Snapshot": source.location, "Encrypted": source.is_encrypted, **report}):
@@ -106,28 +100,3 @@ def _transit_keys(settings: KeyringSettings) -> list[bytes]:
         return derive_keys(settings.transit)
     except ConfigError as error:
         raise CliError(f"Error opening the keyring: {error.message}") from error
-
-
-def _run_scratch_server(
-    snapshot: IO[bytes], keyring_file: str, transit_keys: list[bytes]
-) -> dict[str, Any]:
-    snapshot.flush()
-    os.lseek(snapshot.fileno(), 0, os.SEEK_SET)
-    try:
-        done = subprocess.run(
-            # -P: modules in the current directory must not see the decrypted snapshot.
-            [sys.executable, "-P", "-c", _CHILD, str(ROOT), keyring_file],
-            stdin=snapshot,
-            env={**os.environ, "NOMADPY_TRANSIT_KEYS": " ".join(key.hex() for key in transit_keys)},
-            capture_output=True,
-            timeout=TIMEOUT_S,
-            check=False,
-        )
-    except subprocess.TimeoutExpired:
-        return {"Error": f"the scratch server did not finish within {TIMEOUT_S} seconds"}
-    if done.returncode:
-        last_line = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-        reason = last_line or "it may have run out of memory"
-        return {"Error": f"the scratch server exited with status {done.returncode}: {reason}"}
-    report: dict[str, Any] = json.loads(done.stdout)
-    return report

@@ -1,0 +1,90 @@
+"""Where `backup enable` puts everything, below s3://BUCKET/PREFIX/.
+
+state/                       Snapshots of the cluster's state, encrypted with age
+volumes/NAMESPACE/           A restic repository of host volumes
+volumes/NAMESPACE.images/    A restic repository of pushed images
+postgres/NAMESPACE/          A pgBackRest repository, with one stanza per database
+checks/                      Short-lived objects with which hosts test their access
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from nomadpy.backups.s3 import CLUSTER_DIGITS, Bucket, StoredBackup, directory_of
+from nomadpy.config.blocks import AwsStorage
+from nomadpy.models.cluster.backups import Storage
+
+STATE, VOLUMES, POSTGRES, CHECKS = "state", "volumes", "postgres", "checks"
+SNAPSHOT_PREFIX = "nomad"
+DEFAULT_REGION = "us-east-1"
+
+_FIELDS = {
+    "url": (
+        r"s3://[a-z0-9][a-z0-9.-]{2,62}(/\w[\w.-]{0,63}){0,8}",
+        "the destination must be s3://BUCKET or s3://BUCKET/PREFIX, with only letters, digits, dots, hyphens and underscores",
+    ),
+    "endpoint": (
+        r"(https?://([\w.-]{1,253}|\[[0-9a-fA-F:]{2,39}\])(:\d{1,5})?)?",
+        "the endpoint must be https://HOST[:PORT] or http://HOST[:PORT]",
+    ),
+    "region": (r"[\w-]{0,64}", "the region must be a name such as us-east-1"),
+    "access_key_id": (r"[!-~]{1,256}", "set AWS_ACCESS_KEY_ID to the storage's access key"),
+    "secret_access_key": (r"[ -~]{1,256}", "set AWS_SECRET_ACCESS_KEY to the storage's secret key"),
+    "ca_pem": (
+        r"(?![\s\S]{16385})(-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]+-----END CERTIFICATE-----\s*)*",
+        "the storage's CA file must have only PEM certificates, and at most 16 KiB",
+    ),
+}
+
+
+def storage_errors(storage: Storage) -> Iterator[str]:
+    """Yield an error for each invalid field. Errors never quote a value, which could be a misplaced secret."""
+    for field, (pattern, message) in _FIELDS.items():
+        if not re.fullmatch(pattern, getattr(storage, field), re.ASCII):
+            yield message
+
+
+def bucket_name(storage: Storage) -> str:
+    """Return the bucket in the URL."""
+    return storage.url.split("/")[2]
+
+
+def directory(storage: Storage, *parts: str) -> str:
+    """Return a key prefix below the URL, with a trailing slash."""
+    return directory_of("/".join([*storage.url.split("/")[3:], *parts]))
+
+
+def endpoint(storage: Storage) -> str:
+    """Return the service's URL."""
+    return storage.endpoint or f"https://s3.{storage.region or DEFAULT_REGION}.amazonaws.com"
+
+
+def state_settings(storage: Storage) -> AwsStorage:
+    """Return the equivalent `aws_storage` block, without its key and CA files."""
+    return AwsStorage(
+        s3_bucket=bucket_name(storage),
+        s3_key_prefix=directory(storage, STATE),
+        s3_region=storage.region or DEFAULT_REGION,
+        s3_endpoint=storage.endpoint,
+        s3_force_path_style=True,
+        access_key_id=storage.access_key_id,
+        secret_access_key=storage.secret_access_key,
+    )
+
+
+def open_bucket(storage: Storage) -> Bucket:
+    """Return the bucket. This sends no request."""
+    return Bucket(state_settings(storage), storage.ca_pem)
+
+
+def state_snapshots(storage: Storage, cluster_id: str) -> list[StoredBackup]:
+    """Return one cluster's snapshots, oldest first. Blocks, and raises StorageError."""
+    snapshots = open_bucket(storage).backups(directory(storage, STATE))
+    return [snapshot for snapshot in snapshots if snapshot.cluster == cluster_id[:CLUSTER_DIGITS]]
+
+
+def restic_repository(storage: Storage) -> str:
+    """Return the value of `volume_backups.repository`."""
+    return f"s3:{endpoint(storage)}/{storage.url.removeprefix('s3://')}/{VOLUMES}"
