@@ -15,6 +15,7 @@ from nomadpy.fsm.codec import EntryCodec
 from nomadpy.jobspec.findings.cluster import BlockCheck
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.calls import ServerAddress, Write
+from nomadpy.models.cluster.settings import RESTORE_HOLD
 from nomadpy.pki.keyring import Keyring
 from nomadpy.rpc.acl_guard import Guard
 from nomadpy.rpc.caller import Stream
@@ -142,7 +143,9 @@ from nomadpy.server.volume_operations.repository_locks import RepositoryLocks
 from nomadpy.server.volume_operations.runner import VolumeOperations
 from nomadpy.server.web_certificates.endpoints import WebCertificates
 from nomadpy.server.web_certificates.manager import CertificateManager
+from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.store import StateStore
+from nomadpy.state.schema import CLUSTER_SETTINGS
 
 log = logs.get(__name__)
 
@@ -344,8 +347,12 @@ class Server:
         self._following.set()
         self._replaced = asyncio.Event()
         raft.on_leadership(self._leadership)
-        store.subscribe(lambda _restored: self._replaced.set(), tables=())
+        store.subscribe(self._restart_after_restore, tables=(CLUSTER_SETTINGS.name,))
         store.subscribe(lambda changes: self.events.note(changes, store.snapshot()))
+
+    def _restart_after_restore(self, changes: ChangeSet) -> None:
+        if changes.restored or any(change.key == RESTORE_HOLD for change in changes.changes):
+            self._replaced.set()
 
     def _add_autoscaling(self, settings: AutoscalerSettings, web: Web, clock: Clock) -> None:
         traffic = ProxyTraffic(self.duties.traffic, clock)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from nomadpy.agent.volumes.backups.restic import restic_version
+from nomadpy.agent.volumes.backups.restic import read_only, restic_version
 from nomadpy.agent.volumes.backups.tasks import BackupTasks
 from nomadpy.config.integrations import cluster_settings as rules
 from nomadpy.models.cluster.settings import APPLIED_ATTRIBUTE, ClientSettingsRequest
@@ -81,7 +81,7 @@ class BackupSettings:
         if error := next(rules.value_errors(reply.values), ""):
             raise ConfigError(error)
         block = rules.volume_backups_block(reply.values)
-        backups.configure(block)
+        backups.configure(read_only(block) if reply.is_rehearsal else block)
         self._is_configured = bool(block.repository)
         return reply.index
 

@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 LOCK_WAIT_S = 900.0
 _HAS_KEYS = "repository already contains keys"
 _LOCK_RETRY_S = 5.0
+_READ_ONLY = "NOMADPY_READ_ONLY"
+_READS = ("cat", "snapshots", "restore")
 _EXIT_GRACE_S = 10.0
 _ERROR_BYTES = 4096
 _INHERITED = ("PATH", "HOME", "TMPDIR", "SSL_CERT_FILE", "SSL_CERT_DIR")
@@ -64,6 +66,11 @@ async def restic_version() -> str:
     except BackupError:
         return ""
     return words[1].decode() if len(words) > 1 else ""
+
+
+def read_only(block: VolumeBackupsBlock) -> VolumeBackupsBlock:
+    """Return settings with which a repository is never changed, repaired or even locked."""
+    return msgspec.structs.replace(block, environment={**block.environment, _READ_ONLY: "1"})
 
 
 class Repository:
@@ -135,7 +142,12 @@ class Repository:
     def _repair(self) -> Repair:
         from nomadpy.agent.volumes.backups.repair import Repair
 
+        self._check_writable()
         return Repair(self._namespace, self._environment, self._attempt)
+
+    def _check_writable(self) -> None:
+        if _READ_ONLY in self._environment:
+            raise BackupError("a rehearsal never changes the original's backups")
 
     async def back_up(self, path: str, volume_id: str, reason: str) -> str:
         """Back up a directory, and return the backup's ID. An unreadable file fails the backup, unless it was deleted during the backup."""
@@ -208,6 +220,10 @@ class Repository:
 
     async def _attempt(self, *words: str, confine: str = "", wait_s: float = LOCK_WAIT_S) -> bytes:
         """Retry while another node has locked the repository."""
+        if words[0] not in _READS:
+            self._check_writable()
+        elif _READ_ONLY in self._environment:
+            words = ("--no-lock", *words)
         program = shutil.which("restic")
         if program is None:
             raise BackupError("restic is not installed on the volume's node")

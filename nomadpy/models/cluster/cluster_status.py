@@ -80,6 +80,7 @@ class ClusterStatus(Wire, frozen=True, kw_only=True):
     servers: list[ServerStatus] = always(list)
     clients: list[ClientStatus] | None = None
     backups: list[BackupStatus] = always(list)
+    restore_notice: str = ""
 
 
 class FinalizeResponse(Wire, frozen=True, kw_only=True):

@@ -13,6 +13,10 @@ SETTINGS_FORMAT = 11
 APPLIED_ATTRIBUTE = "unique.cluster_settings.applied"
 """The index of the settings that a client uses, or LOCAL if its files override them."""
 LOCAL = "local"
+RESTORE_HOLD = "restore.hold"
+"""The index of the snapshot whose restore is unfinished. It can be unset, but not set."""
+REHEARSAL = "restore.rehearsal"
+"""Marks a copy of a cluster, permanently."""
 
 
 class StoredSetting(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -62,6 +66,7 @@ class ClientSettings(Call, frozen=True, kw_only=True, omit_defaults=True):
     """The settings that apply to clients, decrypted."""
 
     index: int = 0
+    is_rehearsal: bool = False
     values: dict[str, str] = msgspec.field(default_factory=dict)
 
     def __repr__(self) -> str:

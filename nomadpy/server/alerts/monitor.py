@@ -63,6 +63,7 @@ class AlertMonitor(Duty):
     """Writes nothing while the cluster has no problems. The daemon sets `polls_hosts`, because it serves those checks."""
 
     name = "alerts"
+    waits_for_restore = True
     tables = (schema.ALERT_SILENCES.name,)
 
     def __init__(

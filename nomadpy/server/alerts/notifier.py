@@ -25,6 +25,7 @@ from nomadpy.server.leader.duty_activity import counted
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.table import select, values
 from nomadpy.state.schema import ALERT_CHANNELS, ALERT_NOTICES, ALERTS
+from nomadpy.state.tables import restore_mode
 
 log = logs.get(__name__)
 
@@ -52,6 +53,7 @@ class Notifier(Duty):
     """Idle while the cluster has no channels."""
 
     name = "alert-notifier"
+    is_external = True
     tables = (ALERT_CHANNELS.name,)
 
     def __init__(self, services: Services, is_monitoring: Callable[[], bool]) -> None:
@@ -96,6 +98,8 @@ class Notifier(Duty):
 
     async def send(self, channel: StoredChannel, delivery: Delivery) -> str:
         """Send a request within the channel's limits. Returns an error or ""."""
+        if restore_mode.is_isolated(self._core.snapshot()):
+            return restore_mode.notice(self._core.snapshot())
         if self.sender is None:
             return "this server cannot send notifications"
         if channel.restricted:

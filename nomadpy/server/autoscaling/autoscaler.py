@@ -94,6 +94,7 @@ class Autoscaler(Duty):
     """Evaluates all scaling policies."""
 
     name = "autoscaler"
+    is_external = True
     tables = ("jobs",)
 
     def __init__(

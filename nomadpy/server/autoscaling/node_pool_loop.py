@@ -42,6 +42,7 @@ class NodeScaler(Duty):
     """Runs one task per configured pool."""
 
     name = "node-scaler"
+    is_external = True
 
     def __init__(self, core: Core, pools: Sequence[PoolRules], long_work: LongWork) -> None:
         self._core = core

@@ -21,6 +21,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.schema import SERVICE_DETAILS
+from nomadpy.state.tables import restore_mode
 
 
 class CatalogProbes:
@@ -47,7 +48,7 @@ class CatalogProbes:
                 )
                 for row in select(snapshot.rows(SERVICE_DETAILS), "node", name)
                 for check in row.details.checks
-                if check.probe is not None
+                if check.probe is not None and not restore_mode.is_rehearsal(snapshot)
             ]
             mark = hashlib.sha256(msgspec.msgpack.encode(probes)).hexdigest()
             index = request.options.min_index + (mark != request.mark)

@@ -13,6 +13,7 @@ from nomadpy.models import calls
 from nomadpy.models.cluster.settings import (
     APPLIED_ATTRIBUTE,
     LOCAL,
+    RESTORE_HOLD,
     SETTINGS_FORMAT,
     ClientSettings,
     ClientSettingsRequest,
@@ -34,6 +35,7 @@ from nomadpy.server.reads.query import Found
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import CLUSTER_SETTINGS, NODES
+from nomadpy.state.tables import restore_mode
 from nomadpy.state.tables.cluster_settings import settings_index
 
 _MAX_UNSET = 100
@@ -95,7 +97,12 @@ class SettingsEndpoints:
                 settings_index(snapshot),
                 self._store.section(snapshot, "volume_backups."),
             )
-            return Found(index=index, value=ClientSettings(index=index, values=section))
+            return Found(
+                index=index,
+                value=ClientSettings(
+                    index=index, values=section, is_rehearsal=restore_mode.is_rehearsal(snapshot)
+                ),
+            )
 
         reply: ClientSettings = (await self._queries.find(request.options, [_WATCH], read)).value
         return reply
@@ -146,7 +153,7 @@ def _errors(change: ClusterSettingsChange, kept: list[str]) -> Iterator[str]:
     if not (change.set or change.unset):
         yield "specify at least one setting in Set or Unset"
     for prefix in change.unset:
-        if not any(_is_under(name, prefix) for name in rules.SETTINGS):
+        if prefix != RESTORE_HOLD and not any(_is_under(name, prefix) for name in rules.SETTINGS):
             yield rules.unknown_setting(prefix)
     yield from rules.value_errors(change.set)
     yield from rules.missing_errors([*change.set, *kept])

@@ -47,6 +47,7 @@ class Attacher(Duty):
     """Runs one task for each attachment that has work to do, so that a slow plugin delays no other volume."""
 
     name = "csi-attacher"
+    is_external = True
     tables = (CSI_ATTACHMENTS.name, CSI_VOLUMES.name, LEASES.name, "allocs", "jobs", "nodes")
 
     def __init__(self, services: Services) -> None:

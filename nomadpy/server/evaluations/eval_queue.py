@@ -34,6 +34,7 @@ from nomadpy.server.settings import ServerSettings
 from nomadpy.state.engine.changes import Change, ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import EVALS
+from nomadpy.state.tables import restore_mode
 
 log = logs.get(__name__)
 
@@ -57,9 +58,11 @@ class EvalQueue(Duty):
         """Notified when workers may find an evaluation in the broker."""
         self._broker_changed = asyncio.Event()
         self._held_back = asyncio.Event()
+        self._is_restoring = False
 
     def restore(self, snapshot: Snapshot) -> None:
         """Queue every evaluation that is not done, the oldest first."""
+        self._is_restoring = restore_mode.is_restoring(snapshot)
         self.broker.set_enabled(True)
         self.blocked.set_enabled(True)
         if self._core.settings.fair_share == "dominant":
@@ -164,6 +167,10 @@ class EvalQueue(Duty):
             self.job_waits.ended(evaluation)
 
     def _enqueue(self, evaluation: Evaluation) -> None:
+        if self._is_restoring and restore_mode.holds_job(
+            self._core.snapshot(), evaluation.namespace, evaluation.job_id
+        ):
+            return  # The duties restart when the hold ends, which queues it again.
         clock = self._core.clock
         self.broker.enqueue(evaluation, now=clock.monotonic(), now_ns=clock.now_ns())
         self._broker_changed.set()

@@ -44,6 +44,7 @@ from nomadpy.server.settings import ServerSettings
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import ALLOCS, EVALS, JobKey
+from nomadpy.state.tables import restore_mode
 
 log = logs.get(__name__)
 
@@ -95,6 +96,7 @@ def collect(
         for job in snapshot.jobs(None)
         if job.status == "dead"
         and (job.namespace, job.id) not in needed
+        and job.status_description != restore_mode.STOPPED_BY_RESTORE
         and (job.stop or (job.type in ("batch", "sysbatch") and not _is_scaled_to_zero(job)))
         and old(job.submit_time, settings.job_gc_s)
         and all(
@@ -198,7 +200,8 @@ def _needed(snapshot: Snapshot) -> set[JobKey]:
     """
     needed: set[JobKey] = set()
     for job in snapshot.jobs_with_dependencies():
-        for key in targets(job) if job.status != "dead" else ():
+        is_live = job.status != "dead" or job.status_description == restore_mode.STOPPED_BY_RESTORE
+        for key in targets(job) if is_live else ():
             needed.add(key)
             target = snapshot.job(*key)
             if target is not None and target.periodic is not None:

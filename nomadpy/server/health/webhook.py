@@ -38,6 +38,7 @@ class HealthWebhook(Duty):
     """Sends one POST per event, and retries with backoff until it gets a 2xx response."""
 
     name = "health-webhook"
+    is_external = True
     tables = (schema.HEALTH_WEBHOOK.name,)
 
     def __init__(self, core: Core, settings: WebhookSettings, web: Web) -> None:

@@ -17,6 +17,7 @@ from nomadpy.server.host_volumes.rules import backup_problem
 from nomadpy.server.job_admission.namespace_rules import allows
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import IMAGES
+from nomadpy.state.tables import restore_mode
 from nomadpy.state.tables.images import in_namespace, jobs_by_reference
 
 COPIES = 2
@@ -125,6 +126,8 @@ def decide(
 
 def due_backups(reads: Reads, now_ns: int, failed: Container[Copy]) -> Iterator[ImageBackupRequest]:
     """Yield a request for each image without a recent backup, except to the nodes where it recently failed."""
+    if restore_mode.is_isolated(reads):
+        return
     if reads.log_format() < IMAGE_BACKUP_FORMAT or all(map(backup_problem, reads.nodes())):
         return
     for namespace in dict.fromkeys(key[0] for key in reads.rows(IMAGES).keys()):  # noqa: SIM118

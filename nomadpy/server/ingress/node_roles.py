@@ -10,6 +10,7 @@ from nomadpy.state.engine.table import select
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import NODES
+from nomadpy.state.tables import restore_mode
 
 WATCHED: list[Key] = [("by", NODES.name, index, True) for index in ("drained", "floating_ip")]
 _HANDOVER_NS = 30 * 10**9
@@ -22,7 +23,8 @@ def drained_nodes(reads: Reads) -> list[str]:
 
 def floating_peers(reads: Reads) -> list[FloatingPeer]:
     """Return the nodes with a floating IP, including those that are down, which may return while the servers are away."""
-    members = _members(reads)
+    # A node claims the address only once it is listed here.
+    members = [] if restore_mode.is_rehearsal(reads) else _members(reads)
     taken = _node_addresses(reads) if members else set()
     return [peer for peer, _, _ in members if peer.floating_ip not in taken]
 

@@ -66,7 +66,7 @@ from nomadpy.server.job_admission.unsupported import refused, without_effect
 from nomadpy.server.settings import ServerSettings
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import CLUSTER_SETTINGS
-from nomadpy.state.tables import port_claims, proxies
+from nomadpy.state.tables import port_claims, proxies, restore_mode
 from nomadpy.state.tables.host_name_quota import host_name_quota_errors
 from nomadpy.state.tables.node_subnets import cluster_network
 
@@ -197,6 +197,7 @@ def admit(
         *route_warnings(snapshot, job, settings.ingress_tags),
         *(traefik_warnings(job, has_acme=has_acme) if "traefik" in settings.ingress_tags else ()),
         *policy_notes(job, settings.autoscaler),
+        *([restore_mode.notice(snapshot)] if restore_mode.is_restoring(snapshot) else ()),
     )
     return Admitted(job, notes)
 

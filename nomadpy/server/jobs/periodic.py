@@ -38,6 +38,7 @@ class PeriodicJobs(Duty):
     """Tracks the next launch of each periodic job."""
 
     name = "periodic-jobs"
+    waits_for_restore = True
     tables = ("jobs",)
 
     def __init__(self, core: Core) -> None:

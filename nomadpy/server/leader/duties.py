@@ -38,6 +38,7 @@ from nomadpy.server.scheduling.worker_pool import WorkerPool
 from nomadpy.server.variables.locks import VariableLocks
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.listeners import Listeners
+from nomadpy.state.tables import restore_mode
 
 
 class LeaderDuties:
@@ -118,7 +119,7 @@ class LeaderDuties:
         try:
             self._restore()
             async with asyncio.TaskGroup() as tasks:
-                for duty in self._duties:
+                for duty in filter(self._may_run, self._duties):
                     tasks.create_task(duty.run(), name=duty.name)
         finally:
             self.active = False
@@ -127,8 +128,17 @@ class LeaderDuties:
 
     def loops(self) -> list[LeaderLoop]:
         """Return each duty's latest activity, sorted by name."""
-        summaries = [duty.rounds.summary(duty.name, running=self.active) for duty in self._duties]
+        summaries = [
+            duty.rounds.summary(duty.name, running=self.active and self._may_run(duty))
+            for duty in self._duties
+        ]
         return sorted(summaries, key=lambda loop: loop.name)
+
+    def _may_run(self, duty: Duty) -> bool:
+        state = self._core.snapshot()
+        if duty.is_external:
+            return not restore_mode.is_isolated(state)
+        return not (duty.waits_for_restore and restore_mode.is_restoring(state))
 
     def _restore(self) -> None:
         # Use a separate call, because a snapshot held by `run` would stay in memory for the whole term.

@@ -21,6 +21,10 @@ class Duty:
     """The name of the duty's task."""
     tables: Collection[str] | None = None
     """The tables that `changed` follows, so that other entries skip it. None follows every entry."""
+    is_external = False
+    """Whether it acts outside the cluster. Such a duty does not run in a rehearsal, or during `cluster restore`."""
+    waits_for_restore = False
+    """Whether it must not run while `cluster restore` holds the jobs."""
 
     @functools.cached_property
     def rounds(self) -> Rounds:

@@ -30,6 +30,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import operator
 from nomadpy.server.endpoint_base import Services, written
 from nomadpy.server.peers.log_format import LogFormats
+from nomadpy.state.tables import restore_mode
 
 
 class ClusterStatuses:
@@ -59,6 +60,7 @@ class ClusterStatuses:
             servers=sorted(servers, key=lambda server: (server.name, server.id)),
             clients=clients,
             backups=self._backups(),
+            restore_notice=restore_mode.notice(snapshot),
         )
         return written(status)
 

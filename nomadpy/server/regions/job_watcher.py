@@ -44,6 +44,7 @@ class MultiregionWatcher(Duty):
     """Queries the other regions and responds to their queries."""
 
     name = "multiregion-watcher"
+    is_external = True
 
     def __init__(self, services: Services, peers: Peers) -> None:
         self._core = services.core

@@ -74,6 +74,7 @@ class Replication(Duty):
     """Keeps a non-authoritative region's replicas up to date."""
 
     name = "region-replication"
+    is_external = True
 
     def __init__(self, services: Services, peers: Peers, run_blocking: RunBlocking) -> None:
         self._core = services.core

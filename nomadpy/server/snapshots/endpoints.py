@@ -31,6 +31,7 @@ from nomadpy.server.scheduling.worker import RunBlocking
 from nomadpy.server.snapshots import kept_locks
 from nomadpy.server.snapshots.files import meta_of
 from nomadpy.state.persistence import archive, persist
+from nomadpy.state.tables import restore_mode
 
 log = logs.get(__name__)
 
@@ -138,6 +139,17 @@ class Snapshots:
             raise InvalidRequestError(
                 "cannot restore a redacted snapshot: it lacks the root keys needed to decrypt "
                 "variables and sign workload identities. Use an unredacted snapshot"
+            )
+        state = self._core.snapshot()
+        if restore_mode.is_rehearsal(state) and not contents.is_rehearsal:
+            raise InvalidRequestError(
+                "this cluster is a rehearsal, and that snapshot would let it act as the original. "
+                "Run `nomadpy cluster restore` on fresh hosts instead"
+            )
+        if contents.is_rehearsal and not restore_mode.is_rehearsal(state) and any(state.jobs(None)):
+            raise InvalidRequestError(
+                "the snapshot is from a rehearsal, and would turn off this cluster's backups and alerts. "
+                "Use a snapshot of the original cluster"
             )
         # Restoring it would finalize the upgrade behind the operator's back.
         current = self._core.log_format()

@@ -38,6 +38,7 @@ class SnapshotAgent(Duty):
     """Saves snapshots on a schedule. Its counters and errors persist across leadership terms."""
 
     name = "snapshots"
+    is_external = True
 
     def __init__(self, core: Core, settings: SnapshotSettings, run_blocking: RunBlocking) -> None:
         self._core = core

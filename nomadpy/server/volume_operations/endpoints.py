@@ -21,6 +21,7 @@ from nomadpy.server.host_volumes.rules import backup_problem, check_idle
 from nomadpy.server.jobs.reads import truth
 from nomadpy.server.volume_operations import progress, recovery
 from nomadpy.server.volume_operations.targets import Obstacles, choose_target, consumers
+from nomadpy.state.tables import restore_mode
 from nomadpy.state.tables.host_volumes import is_reachable
 
 log = logs.get(__name__)
@@ -64,6 +65,7 @@ class VolumeOperationEndpoints:
 
     async def delete_backup(self, context: CallContext, request: calls.Write) -> Answer:
         """Delete the backup in the `backup` flag."""
+        restore_mode.check_backups_writable(self._core.snapshot())
         volume = self._volume(request)
         check_idle(volume)
         if self._history_start(context, volume):
@@ -225,6 +227,7 @@ class VolumeOperationEndpoints:
         return volume
 
     def _intact(self, request: calls.Read | calls.Write) -> HostVolume:
+        restore_mode.check_backups_writable(self._core.snapshot())
         volume = self._volume(request)
         if volume.restore_incomplete:
             raise ConflictError("a restore of the volume did not finish; restore it again")

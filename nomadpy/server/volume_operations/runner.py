@@ -30,6 +30,7 @@ from nomadpy.server.volume_operations.targets import consumers
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import HOST_VOLUMES, VolumeKey
+from nomadpy.state.tables import restore_mode
 from nomadpy.state.tables.host_volumes import users_of
 
 log = logs.get(__name__)
@@ -101,6 +102,8 @@ class VolumeOperations(Duty):
         del self._wakes[key]
 
     async def _schedule(self, volume: HostVolume) -> float:
+        if restore_mode.is_isolated(self._core.snapshot()):
+            return MAX_SLEEP_S
         now_ns, due_ns = self._core.clock.now_ns(), progress.next_backup_ns(volume)
         if due_ns is None or due_ns > now_ns:
             return min(MAX_SLEEP_S, (due_ns - now_ns) / 1e9) if due_ns else MAX_SLEEP_S

@@ -65,6 +65,7 @@ class CertificateManager(Duty):
     """All progress is in the replicated state, so a new leader continues with the same account and backoff."""
 
     name = "ingress-certificates"
+    is_external = True
     tables = _INPUTS
 
     def __init__(

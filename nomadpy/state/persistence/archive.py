@@ -38,6 +38,7 @@ from nomadpy.state.schema import (
     ROOT_KEYS,
     TRUST,
 )
+from nomadpy.state.tables import restore_mode
 
 VERSION = 1
 META, STATE, SUMS = "meta.json", "state.bin", "SHA256SUMS"
@@ -78,6 +79,7 @@ class Contents(msgspec.Struct, frozen=True):
     state: IO[bytes]
     log_format: int = 1
     redacted: bool = False
+    is_rehearsal: bool = False
 
 
 def write(target: IO[bytes], meta: Meta, chunks: Iterable[bytes]) -> None:
@@ -182,6 +184,7 @@ def _read(source: IO[bytes], state: IO[bytes], present: Present | None) -> Conte
         state=state,
         log_format=snapshot.log_format(),
         redacted=bool(keys) and not any(_has_material(key) for key in keys),
+        is_rehearsal=restore_mode.is_rehearsal(snapshot),
     )
     decoded = [reader, restored]
     del reader, restored, snapshot

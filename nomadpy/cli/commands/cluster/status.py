@@ -32,6 +32,8 @@ def status(call: Call) -> int:
     cluster = _fetch(call)
     if call.formatted(cluster):
         return 0
+    if notice := cluster.get("RestoreNotice"):
+        say(f"{notice}.\n")
     agents = [*cluster["Servers"], *(cluster["Clients"] or [])]
     say(
         pairs(
