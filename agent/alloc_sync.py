@@ -26,7 +26,7 @@ from nomadpy.agent.volumes.volume_mounts import source_of
 from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.exclusive_resources import clash, followed
-from nomadpy.models.allocations.lease import stop_after_s as stop_after_s
+from nomadpy.models.allocations.lease import lease_s as lease_s
 from nomadpy.models.calls import (
     AllocsGetReply,
     AllocsGetRequest,
@@ -456,7 +456,7 @@ class AllocSync:
     def _report(self, update: Allocation) -> None:
         self.outbox.put(update)
         runner = self.runners.get(update.id)
-        if runner is not None and runner.is_terminal and stop_after_s(runner.group):
+        if runner is not None and runner.is_terminal and lease_s(runner.alloc):
             self._retire_watchdogs()
 
     def _retire_watchdogs(self) -> None:

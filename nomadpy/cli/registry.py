@@ -394,6 +394,14 @@ COMMANDS: dict[str, Entry] = {
     "volume move": Entry("volume_backup", "move", "Move a host volume to another node"),
     "volume recover": Entry("volume_recovery", "recover", "Recover a lost node's host volume"),
     "volume register": Entry("volume", "register", "Register existing storage as a volume"),
+    "volume replica disable": Entry("volume_replica", "disable", "Delete a volume's replica"),
+    "volume replica enable": Entry("volume_replica", "enable", "Keep a copy on another node"),
+    "volume replica list": Entry(
+        "volume_replica", "list_generations", "List a replica's generations"
+    ),
+    "volume replica restore": Entry(
+        "volume_replica", "restore", "Go back to an earlier generation"
+    ),
     "volume snapshot create": Entry("csi_snapshot", "snapshot_create", "Snapshot a CSI volume"),
     "volume snapshot delete": Entry("csi_snapshot", "snapshot_delete", "Delete a CSI snapshot"),
     "volume snapshot list": Entry("csi_snapshot", "snapshot_list", "List CSI snapshots"),

@@ -16,6 +16,7 @@ from typing import Any, Literal, NamedTuple
 from nomadpy.importers.source import Field
 from nomadpy.models.network.addresses import destination_of
 from nomadpy.models.network.middleware import REFUSE_ALL, Middleware
+from nomadpy.models.nodes.volume_replica import ReplicationPolicy
 
 MARK = "\0"
 """Delimits a reference. Inputs never contain this character."""
@@ -100,6 +101,8 @@ class Mount(NamedTuple):
     """The disk space that an `image` takes in the allocation."""
     subpath: str = ""
     """The part of a volume to mount."""
+    replication: ReplicationPolicy | None = None
+    """The volume's policy, if the files set one."""
 
 
 class CsiVolume(NamedTuple):
@@ -192,6 +195,7 @@ class Container:
     restart: Restart | None = None
     stop_signal: str = ""
     stop_wait_s: float | None = None
+    actions: dict[str, list[str]] = field(default_factory=dict)
 
     def reveal(self, secret: Secret) -> str:
         """Return a placeholder that resolves to the secret when the task starts."""

@@ -146,6 +146,7 @@ def _create(client: Client, database: Database, name: str, placement: Row) -> st
         "Namespace": database.namespace,
         "NodePool": database.node_pool,
         "PluginID": "mkdir",
+        "Replication": {"Enabled": False},
         "Parameters": {"uid": _UID, "gid": _UID},
         "RequestedCapabilities": [{"AccessMode": mode, "AttachmentMode": "file-system"}],
     }

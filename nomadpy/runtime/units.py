@@ -1,3 +1,12 @@
 """Units of time. As in Nomad's API, timestamps and durations are integers in nanoseconds."""
 
 SECOND = 1_000_000_000
+
+
+def duration_in_words(duration_ns: int) -> str:
+    """Format a duration for a sentence, such as "40 seconds" or "3 hours"."""
+    seconds = max(0, duration_ns // SECOND)
+    for unit_s, unit in ((86400, "days"), (3600, "hours"), (60, "minutes")):
+        if seconds >= 2 * unit_s:
+            return f"{round(seconds / unit_s)} {unit}"
+    return "1 second" if seconds == 1 else f"{seconds} seconds"

@@ -141,6 +141,8 @@ from nomadpy.server.volume_operations.copies import VolumeCopyEndpoints, VolumeR
 from nomadpy.server.volume_operations.endpoints import VolumeOperationEndpoints
 from nomadpy.server.volume_operations.repository_locks import RepositoryLocks
 from nomadpy.server.volume_operations.runner import VolumeOperations
+from nomadpy.server.volume_replicas.endpoints import ReplicationEndpoints
+from nomadpy.server.volume_replicas.keeper import ReplicaKeeper
 from nomadpy.server.web_certificates.endpoints import WebCertificates
 from nomadpy.server.web_certificates.manager import CertificateManager
 from nomadpy.state.engine.changes import ChangeSet
@@ -209,6 +211,7 @@ _ENDPOINTS = (
     Revocations,
     VolumeOperationEndpoints,
     VolumeCopyEndpoints,
+    ReplicationEndpoints,
     Policies,
     Roles,
     Namespaces,
@@ -310,6 +313,7 @@ class Server:
         self.duties.add(CaRotation(services))
         self.duties.add(VolumeOperations(self.core, self.router))
         self.duties.add(RepositoryLocks(services))
+        self.duties.add(ReplicaKeeper(self.core, self.router))
         self.duties.add(VolumeReconciler(self.core, self.router))
         self.duties.add(Attacher(services))
         self.duties.add(LeaseKeeper(services))

@@ -19,6 +19,7 @@ from nomadpy.runtime.clock import SystemClock
 from nomadpy.simulator.csi.fencing import run_fencing_seed
 from nomadpy.simulator.csi.scenario import run_csi_seed
 from nomadpy.simulator.loop import START_NS
+from nomadpy.simulator.replicas.scenario import run_replica_seed
 from nomadpy.simulator.scenario import Verdict, run_seed
 from nomadpy.simulator.sequences.simulated import run_sequence_seed
 
@@ -38,6 +39,7 @@ class _Scenario(msgspec.Struct, frozen=True, kw_only=True):
     graphs: bool
     kv: bool
     planners: bool
+    replicas: bool
     sequences: bool
     subnets: bool
     updates: bool
@@ -45,11 +47,13 @@ class _Scenario(msgspec.Struct, frozen=True, kw_only=True):
     def run(self, seed: int) -> Verdict:
         if self.sequences:
             return run_sequence_seed(seed)
-        if self.csi or self.fencing:
-            run = run_csi_seed if self.csi else run_fencing_seed
+        if self.csi or self.fencing or self.replicas:
+            run = (
+                run_csi_seed if self.csi else run_fencing_seed if self.fencing else run_replica_seed
+            )
             return run(seed, servers=self.servers, clients=self.clients, trouble_s=self.trouble_s)
         options = msgspec.structs.asdict(self)
-        del options["csi"], options["fencing"], options["sequences"]
+        del options["csi"], options["fencing"], options["replicas"], options["sequences"]
         return run_seed(seed, **options)
 
 
@@ -85,6 +89,11 @@ def _parser() -> argparse.ArgumentParser:
         "--fencing",
         action="store_true",
         help="run only fenced databases on shared storage, with real agents, pauses and clock drift",
+    )
+    parser.add_argument(
+        "--replicas",
+        action="store_true",
+        help="run only a database on replicated host volumes, with moves and failovers",
     )
     parser.add_argument(
         "--sequences",

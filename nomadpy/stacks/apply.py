@@ -13,6 +13,7 @@ from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.progress import ProgressEvent
 from nomadpy.api_client.views import view, views
+from nomadpy.api_client.volume_replicas import describe_policy, replication_status, set_replication
 from nomadpy.api_client.volumes import default_pool, finish_creation, wait_until_offered
 from nomadpy.importers.jobs.csi_volumes import MAX_MEMBERS, NeededVolume
 from nomadpy.importers.jobs.stack import JOB_FILE_KEY, JobText, Stack
@@ -20,8 +21,10 @@ from nomadpy.importers.jobs.tasks import Variables
 from nomadpy.importers.jobs.volumes import VolumeSet
 from nomadpy.importers.model import Rule
 from nomadpy.models.jobs.job import Job, JobListStub
+from nomadpy.models.jobs.preview import is_preview
 from nomadpy.models.nodes.host_volume import HostVolumeStub, index_of
 from nomadpy.models.nodes.node import NodeListStub
+from nomadpy.models.nodes.volume_replica import FAILOVER_COST, ReplicationPolicy
 from nomadpy.models.replies import JobRegisterResponse
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.cluster import check_nodes, warn_of_short_grace
@@ -195,7 +198,13 @@ def add_instance_volumes(
         first_new = max(indexes, default=-1) + 1
         for index in range(first_new, count):
             names = frozenset({*shared, *(f"{name}[{index}]" for name in per_alloc)})
-            _create_volumes(client, VolumeSet(job.namespace, names, rules, False), report)
+            _create_volumes(
+                client,
+                VolumeSet(
+                    job.namespace, names, rules, False, is_disposable=is_preview(stack_name(job))
+                ),
+                report,
+            )
 
 
 def _imported_variables(client: Client, stub: JobListStub) -> list[str]:
@@ -298,6 +307,8 @@ def _create_volumes(client: Client, volume_set: VolumeSet, report: Report) -> No
     for stub, volume in zip(stubs, listed, strict=True):
         if stub.name in volume_set.names and stub.node_id in nodes:
             finish_creation(client, volume)
+            if policy := volume_set.declared_policy(stub.name):
+                _update_replication(client, stub, policy, report)
     for node in nodes:
         # A second volume with the same name would let a task start without its data.
         existing = {
@@ -318,6 +329,20 @@ def _create_volumes(client: Client, volume_set: VolumeSet, report: Report) -> No
             node = created["Volume"]["NodeID"]
             wait_until_offered(client, created["Volume"])
             report(ProgressEvent(f'Created volume "{name}" on node {node[:8]}', "volume", name))
+            if volume_set.declared_policy(name) and (warnings := created.get("Warnings")):
+                client.warn(f'Warning: volume "{name}": {warnings}')
+
+
+def _update_replication(
+    client: Client, stub: HostVolumeStub, policy: ReplicationPolicy, report: Report
+) -> None:
+    if replication_status(client, stub).policy != policy:
+        set_replication(client, stub, policy)
+        report(
+            ProgressEvent(f'Volume "{stub.name}" is {describe_policy(policy)}', "volume", stub.name)
+        )
+        if policy.failover_max_age:
+            client.warn(FAILOVER_COST)
 
 
 def _create_csi_volume(client: Client, needed: NeededVolume, report: Report) -> None:

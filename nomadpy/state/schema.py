@@ -74,6 +74,7 @@ from nomadpy.models.nodes.node import (
     NodePool,
     is_drained,
 )
+from nomadpy.models.nodes.volume_replica import VolumeReplica
 from nomadpy.models.quotas import usage
 from nomadpy.models.quotas.quota import QuotaSpec
 from nomadpy.models.scheduling.deployment import Deployment
@@ -491,6 +492,13 @@ HOST_VOLUMES: TableSpec[VolumeKey, HostVolume] = TableSpec(
     ),
     first_index=1,
 )
+VOLUME_REPLICAS: TableSpec[tuple[str, str], VolumeReplica] = TableSpec(
+    "volume_replicas",
+    key_type=tuple[str, str],
+    row_type=VolumeReplica,
+    indexes={"volume": lambda row: row.volume_id, "node": lambda row: row.node_id},
+)
+"""By volume ID and node ID."""
 VOLUME_CLAIMS: TableSpec[str, TaskGroupHostVolumeClaim] = TableSpec(
     "task_group_host_volume_claims",
     key_type=str,

@@ -25,7 +25,7 @@ LONG = ("vault.md", *WITH_POSTGRES)
 # Skip only commands that run the entire test suite or need files outside the repository.
 NOT_RUN = {
     "docs/how-to/compose.md": 2,
-    "docs/how-to/volume-backups.md": 2,
+    "docs/how-to/volume-replicas.md": 2,
     "README.md": 2,
     "CONTRIBUTING.md": 1,
     "config/README.md": 1,

@@ -10,12 +10,14 @@ from nomadpy.api.request import body_of, flags, write_options
 from nomadpy.api.response import json_response, write_response
 from nomadpy.api.rpc_handlers import read, reader, write
 from nomadpy.models import calls
+from nomadpy.models.calls.volume_replicas import ReplicationWrite
 from nomadpy.models.envelope import Answer
+from nomadpy.models.nodes.volume_replica import ReplicationPolicy
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import csi, host_volumes
 from nomadpy.runtime.errors import InvalidRequestError
 
-_QUERY_PARAMETERS = ("backup", "node_id")
+_QUERY_PARAMETERS = ("backup", "node_id", "replica")
 NODE_WAIT_S = 90.0
 """The plugin's one-minute timeout, plus RPC forwarding."""
 
@@ -66,6 +68,16 @@ def _operation(method: Method[calls.Write, Answer], *switches: str) -> Handler:
     return handle
 
 
+async def set_replication(api: Api, request: Request) -> Reply:
+    """PUT or POST /v1/volume/host/:id/replication."""
+    call = ReplicationWrite(
+        id=request.match_info["id"],
+        policy=await body_of(api, request, ReplicationPolicy),
+        options=write_options(api, request),
+    )
+    return await write_response(request, await api.caller.call(host_volumes.SET_REPLICATION, call))
+
+
 async def list_claims(api: Api, request: Request) -> Reply:
     """GET /v1/volumes/claims; flags: job_id, task_group, volume_name."""
     words = ("job_id", "task_group", "volume_name")
@@ -112,6 +124,15 @@ ROUTES = [
         reader(host_volumes.PLAN_RECOVERY, words=_QUERY_PARAMETERS),
     ),
     Route("PUT POST", "/v1/volume/host/{id}/recover", _operation(host_volumes.RECOVER, "force")),
+    Route(
+        "GET", "/v1/volume/host/{id}/restore", reader(host_volumes.PLAN_RESTORE, words=("replica",))
+    ),
+    Route(
+        "GET",
+        "/v1/volume/host/{id}/replication",
+        reader(host_volumes.GET_REPLICATION, switches=("generations",)),
+    ),
+    Route("PUT POST", "/v1/volume/host/{id}/replication", set_replication),
     Route("GET", "/v1/volumes/copies", reader(host_volumes.LIST_COPIES)),
     Route("DELETE", "/v1/volumes/copy/{id}", _operation(host_volumes.DELETE_COPY)),
     Route("PUT POST", "/v1/volume/host/{id}/cancel", _operation(host_volumes.CANCEL)),

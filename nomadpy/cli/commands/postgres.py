@@ -8,7 +8,7 @@ import json
 import msgspec
 
 from nomadpy.cli.commands.alloc.exec import _TERMINAL_FLAGS, _connect
-from nomadpy.cli.commands.volume_recovery import _confirm
+from nomadpy.cli.commands.volume_recovery import confirm_loss
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, Options, UsageError, number, text
 from nomadpy.cli.core.id_lookup import say_none
@@ -92,7 +92,7 @@ def delete(call: Call) -> int:
     client, database = call.client, control.require(call.client, call.operand(), deployed=False)
     if call.options.on("data"):
         volumes.require_delete_permission(client)
-        _confirm(call, f'Permanently delete the data of database "{database.name}"?', [])
+        confirm_loss(call, f'Permanently delete the data of database "{database.name}"?', [])
     lifecycle.delete(client, database, data=call.options.on("data"), force=call.options.on("force"))
     return 0
 

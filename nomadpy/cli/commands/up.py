@@ -18,6 +18,7 @@ from nomadpy.cli.progress.stacks import (
     conclude,
     follow_stack,
     show_plan,
+    show_protection,
     show_urls,
     with_stack_screen,
 )
@@ -116,6 +117,7 @@ def _deploy(call: Call, plan: StackPlan) -> int:
     say(f'\nStack "{stack.name}" is {"submitted" if call.options.on("detach") else "up"}.')
     show_urls(call, plan)
     say(f"To list its allocations, run: {hint}")
+    show_protection(call, plan)
     return 0
 
 

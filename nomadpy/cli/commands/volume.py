@@ -8,6 +8,8 @@ from typing import Any
 
 from nomadpy.api_client.client import Client, Query
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.views import view
+from nomadpy.api_client.volume_replicas import replication_status
 from nomadpy.api_client.volumes import wait_until_offered
 from nomadpy.cli.commands import csi_volume
 from nomadpy.cli.commands.job.status import allocs_table
@@ -22,10 +24,13 @@ from nomadpy.cli.core.id_lookup import (
     in_namespace,
     say_none,
 )
-from nomadpy.cli.core.output import pairs, say, section, short, size, stamp, table, warn
+from nomadpy.cli.core.output import age, pairs, say, section, short, size, stamp, table, warn
 from nomadpy.cli.files import csi_spec
 from nomadpy.cli.files.volume_spec import EXAMPLE_HCL, EXAMPLE_JSON, read_spec
 from nomadpy.local.text_input import read_file, write_new
+from nomadpy.models.nodes.host_volume import HostVolumeStub
+from nomadpy.models.nodes.volume_replica import ReplicationStatus
+from nomadpy.runtime.units import duration_in_words
 
 _TYPE = text("type", "The volume type: host or csi.", "type")
 _COLUMNS = "ID|Name|Namespace|Plugin ID|Node ID|Node Pool|State"
@@ -116,7 +121,8 @@ def status(call: Call) -> int:
             return csi_volume.show(call, csi_row)
         volume = read_volume(call.client, find_volume(call.client, call.operand()))
         if not call.formatted(volume):
-            _show(volume, call.id_length, allocations=not call.options.on("short"))
+            replica = replication_status(call.client, view(HostVolumeStub, volume))
+            _show(volume, call.id_length, allocations=not call.options.on("short"), replica=replica)
         return 0
     kind, query = call.options.text("type"), _list_query(call)
     if kind == "csi":
@@ -369,7 +375,14 @@ def _size_rows(volume: Row) -> list[tuple[str, str]]:
     return rows
 
 
-def _show(volume: Row, length: int, *, allocations: bool, indent: str = "") -> None:
+def _show(
+    volume: Row,
+    length: int,
+    *,
+    allocations: bool,
+    indent: str = "",
+    replica: ReplicationStatus | None = None,
+) -> None:
     rows = [
         ("ID", volume["ID"] if not indent else short(volume["ID"], length)),
         ("Name", volume["Name"]),
@@ -398,6 +411,8 @@ def _show(volume: Row, length: int, *, allocations: bool, indent: str = "") -> N
             ],
         ),
     )
+    if replica is not None and volume["PluginID"]:
+        section("Replica", pairs(_replica_rows(replica)))
     if volume.get("Backup") or volume.get("Operation"):
         section("Backups", pairs(_backup_rows(volume)))
     if volume.get("Constraints"):
@@ -421,6 +436,31 @@ def _show(volume: Row, length: int, *, allocations: bool, indent: str = "") -> N
         )
 
 
+def _replica_rows(status: ReplicationStatus) -> Iterator[tuple[str, str]]:
+    if status.state == "off":
+        yield "State", "off; `nomadpy volume replica enable` keeps a copy on another node"
+        return
+    yield "State", status.state
+    yield (
+        "Last Copy",
+        f"{age(status.time)}, on {status.node_name} ({size(status.size_bytes)})"
+        if status.time
+        else "none",
+    )
+    yield "Interval", duration_in_words(status.interval)
+    if status.time:
+        yield "Last Pause", f"{status.pause / 1e6:.0f} ms" if status.pause else "none"
+    if status.volume_names[1:]:
+        yield "Along With", ", ".join(status.volume_names[1:])
+    failover = f"to a replica up to {duration_in_words(status.failover_max_age)} old"
+    if status.failover_blocker:
+        failover += f", but not possible now: {status.failover_blocker}"
+    yield "Failover", failover if status.failover_max_age else "off"
+    if status.problem:
+        yield "Problem", status.problem
+        yield "Remedy", status.remedy
+
+
 def _backup_rows(volume: Row) -> Iterator[tuple[str, str]]:
     if policy := volume.get("Backup"):
         yield "Schedule", f"{policy['Schedule']} ({policy['TimeZone']}), keep {policy['Keep']}"
@@ -433,6 +473,8 @@ def _backup_rows(volume: Row) -> Iterator[tuple[str, str]]:
             f"{operation['Kind']} {progress} (started {stamp(operation['StartTime'])})",
         )
         yield from ((name, operation[name]) for name in ("Waiting", "Error") if operation[name])
+    if cause := volume.get("BackupWarning"):
+        yield "Warning", f"The last backup is not a point-in-time copy: {cause}"
     if volume.get("RestoreIncomplete"):
         yield "Warning", "A restore did not finish. The volume is unavailable until one succeeds."
 

@@ -20,11 +20,17 @@ _STEPS = {
     "restore": "Restoring backup {backup}",
     "cleanup": "Deleting the copy on node {node}",
 }
+_REPLICA_STEPS = _STEPS | {
+    "backup": "Copying to node {node}",
+    "final-backup": "Copying the last changes",
+    "restore": "Switching to node {node}",
+    "cleanup": "Cleaning up on node {node}",
+}
 
 
 @command(
     "volume backup create [options] <volume>",
-    "Back up a host volume with restic. Tasks keep running. Their before-backup and after-backup actions run "
+    "Back up a host volume with restic. Its tasks are paused briefly, so that the backup is a point in time. Their before-backup and after-backup actions run "
     "around the backup.",
     flags=(_DETACH,),
     operands=(1, 1),
@@ -86,10 +92,16 @@ def list_backups(call: Call) -> int:
     rows = call.client.get(_path(volume, "backups"), in_namespace(volume), doing="listing backups")
     if not call.formatted(rows):
         cells = [
-            [row["ID"], stamp(row["Time"]), row["Reason"], short(row["VolumeID"], call.id_length)]
+            [
+                row["ID"],
+                stamp(row["Time"]),
+                row["Reason"],
+                short(row["VolumeID"], call.id_length),
+                "yes" if row.get("Consistent") else "no",
+            ]
             for row in rows
         ]
-        say(table("ID|Time|Reason|Volume ID", cells) if rows else "No backups")
+        say(table("ID|Time|Reason|Volume ID|Point in Time", cells) if rows else "No backups")
     return 0
 
 
@@ -123,8 +135,8 @@ def delete(call: Call) -> int:
 
 @command(
     "volume move [options] <volume>",
-    "Move a host volume and its data to another node, through the backup repository. The allocations that "
-    "use it are stopped during the final copy, and then start on the new node.",
+    "Move a host volume to another node, along with the other volumes that its jobs use. Their allocations "
+    "are stopped only while the last changes are copied, and then start on the new node.",
     flags=(
         text("node", "The target. Defaults to a node that can run the volume's jobs.", "node"),
         _DETACH,
@@ -168,6 +180,8 @@ def _operate(call: Call, kind: str, query: dict[str, str], success: str) -> int:
         return 0
     volume = follow_operation(call.client, volume, started)
     say(success.format(backup=volume["Operation"]["BackupID"], now=short(volume["NodeID"])))
+    if kind == "backup" and (cause := volume.get("BackupWarning")):
+        warn(f"Warning: the backup is not a point-in-time copy: {cause}")
     return 0
 
 
@@ -193,7 +207,9 @@ def follow_operation(client: Client, volume: Row, started: Row) -> Row:
             if operation["Error"]:
                 raise CliError(f"The {kind} failed: {operation['Error']}")
             return volume
-        line = _STEPS[operation["Step"]].format(**names)
+        line = (_REPLICA_STEPS if operation.get("VolumeIDs") else _STEPS)[operation["Step"]].format(
+            **names
+        )
         line += f": {operation['Waiting']}" if operation["Waiting"] else ""
         if line != last_printed:
             say(f"==> {line}")

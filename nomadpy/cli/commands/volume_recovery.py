@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterator
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
@@ -14,29 +15,30 @@ from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.id_lookup import Row, full_node_id, in_namespace
 from nomadpy.cli.core.output import age, agreed, pairs, say, short, stamp, table, warn
 
-_YES = Flag("yes", "Skip the confirmation prompt.")
+YES = Flag("yes", "Skip the confirmation prompt.")
 
 
 @command(
     "volume recover [options] [<volume>]",
-    "Restore the latest backup of a lost node's host volume on another node. Its jobs start there once the "
-    "restore is complete. Writes made after the backup are lost, so the command first shows the backup's age.\n\n"
+    "Recover a lost node's host volume on another node, from its newest replica or backup, and start its jobs "
+    "there. Writes made after that copy are lost, so the command first shows its age.\n\n"
     "The servers carry out the recovery. If you interrupt the command, run it again to follow the progress.",
     flags=(
         Flag("all", "Recover every lost volume, in all namespaces unless one is selected."),
-        text("backup", "The backup to restore. Defaults to the volume's latest.", "id"),
+        text("backup", "Use this backup instead of the newest copy.", "id"),
+        text("replica", "Use this generation from `volume replica list` instead.", "id"),
         text("node", "The target. Defaults to a node that can run the volume's jobs.", "node"),
         Flag(
             "force",
             "Confirm that the old host is powered off. Not needed if the volume's writers are fenced.",
         ),
-        _YES,
+        YES,
     ),
     operands=(0, 1),
     examples=("nomadpy volume recover database", "nomadpy volume recover -all -force"),
 )
 def recover(call: Call) -> int:
-    """Recover host volumes from their backups."""
+    """Recover host volumes from their replicas or backups."""
     client = call.client
     planned: list[tuple[Row, Row]] = []
     running: list[tuple[Row, Row]] = []
@@ -51,13 +53,13 @@ def recover(call: Call) -> int:
                 f"{_title(volume)} was recovered {age(operation['EndTime'])}, and is ready on "
                 f"node {short(volume['NodeID'])}. Nothing was changed."
             )
-        else:
+        elif not any(volume["ID"] in plan.get("VolumeIDs", ()) for _, plan in planned):
             try:
                 planned.append((volume, _plan(call, volume)))
             except CliError as error:
                 failures.append(f"{_title(volume)}: {error}")
     if planned:
-        _confirm(call, "Recover, and lose the writes made after the backup?", failures)
+        confirm_loss(call, "Recover, and lose the writes made after that copy?", failures)
     for volume, plan in planned:
         try:
             running.append((volume, _start(call, volume, plan)))
@@ -102,7 +104,7 @@ def list_copies(call: Call) -> int:
 @command(
     "volume copy delete [options] <copy>",
     "Delete a set-aside copy of a host volume, by ID or ID prefix. A registered volume's directory is kept.",
-    flags=(_YES,),
+    flags=(YES,),
     operands=(1, 1),
     examples=("nomadpy volume copy delete 5d0c7a12",),
 )
@@ -118,7 +120,7 @@ def delete_copy(call: Call) -> int:
     (copy,) = matches
     location = f"{copy['HostPath']} on node {copy['NodeName']}"
     if copy["PluginID"]:
-        _confirm(call, f"Delete {location}, including any writes that no backup has?", [])
+        confirm_loss(call, f"Delete {location}, including any writes that no other copy has?", [])
     call.client.delete(f"/v1/volumes/copy/{copy['ID']}", doing="deleting the copy")
     say(f"Deleted {location}" if copy["PluginID"] else f"Removed the record, and kept {location}")
     return 0
@@ -133,8 +135,9 @@ def _selected(call: Call) -> list[Row]:
     client, name = call.client, call.operand()
     if call.options.on("all") == bool(name):
         raise UsageError("Specify either a volume or -all")
-    if not name and call.options.text("backup"):
-        raise UsageError("-backup applies to a single volume")
+    for flag in ("backup", "replica"):
+        if not name and call.options.text(flag):
+            raise UsageError(f"-{flag} applies to a single volume")
     query = {"type": "host"} | ({} if name or client.settings.namespace else {"namespace": "*"})
     rows: list[Row] = client.get("/v1/volumes", query, doing="querying volumes")
     lost = [row for row in rows if row["State"] == "unavailable" and name in ("", row["Name"])]
@@ -150,13 +153,13 @@ def _plan(call: Call, volume: Row) -> Row:
     query = {
         **in_namespace(volume),
         "backup": call.options.text("backup"),
+        "replica": call.options.text("replica") or None,
         "node_id": full_node_id(call.client, call.options.text("node")),
     }
     plan: Row = call.client.get(_route(volume), query, doing="planning the recovery")
-    backup = plan["Backup"]
     rows = [
         ("Volume", f"{volume['Name']} ({short(volume['ID'])}) in namespace {volume['Namespace']}"),
-        ("Backup", f"{backup['ID']}, started {age(backup['Time'])} ({stamp(backup['Time'])})"),
+        *source_rows(plan),
         ("Old Writer", plan["WriterRisk"] or "stopped"),
         ("Jobs", ", ".join(plan["Jobs"]) or "none"),
     ]
@@ -173,12 +176,29 @@ def _plan(call: Call, volume: Row) -> Row:
     return plan
 
 
+def source_rows(plan: Row) -> Iterator[tuple[str, str]]:
+    """Describe the copy that a plan uses, and what that discards."""
+    if others := plan.get("VolumeNames", [])[1:]:
+        yield "Along With", ", ".join(others)
+    if replica := plan.get("Replica"):
+        yield (
+            "Replica",
+            f"{short(replica['ID'])} on {plan['NodeName']}, copied {age(replica['Time'])}",
+        )
+    else:
+        backup = plan["Backup"]
+        yield "Backup", f"{backup['ID']}, started {age(backup['Time'])} ({stamp(backup['Time'])})"
+    if plan.get("Loss"):
+        yield "Data Loss", plan["Loss"]
+
+
 def _start(call: Call, volume: Row, plan: Row) -> Row:
     # With -all, each target depends on where the previous volumes went.
+    source = "Replica" if plan.get("Replica") else "Backup"
     is_pinned = call.options.text("node") or not call.options.on("all")
     query = {
         **in_namespace(volume),
-        "backup": plan["Backup"]["ID"],
+        source.lower(): plan[source]["ID"],
         "node_id": plan["NodeID"] if is_pinned else None,
         "force": "true" if call.options.on("force") else None,
     }
@@ -187,16 +207,19 @@ def _start(call: Call, volume: Row, plan: Row) -> Row:
 
 
 def _report(client: Client, volume: Row) -> None:
+    backup_id = volume["Operation"]["BackupID"]
+    source = f"backup {backup_id}" if backup_id else "its replica"
     status = proposed(
         client.settings, "volume status", [short(volume["ID"])], namespace=volume["Namespace"]
     )
     say(
-        f'Recovered volume "{volume["Name"]}" on node {short(volume["NodeID"])} from backup '
-        f"{volume['Operation']['BackupID']}. To see its allocations start, run: {status}"
+        f'Recovered volume "{volume["Name"]}" on node {short(volume["NodeID"])} from {source}. '
+        f"To see its allocations start, run: {status}"
     )
 
 
-def _confirm(call: Call, question: str, warnings: list[str]) -> None:
+def confirm_loss(call: Call, question: str, warnings: list[str]) -> None:
+    """Raise CliError unless the user agrees, or has passed -yes."""
     if call.options.on("yes"):
         return
     for warning in warnings:

@@ -32,6 +32,7 @@ _SIZES = {
 }
 _CAPABILITY = {"access_mode": "AccessMode", "attachment_mode": "AttachmentMode"}
 _BACKUP = {"schedule": "Schedule", "time_zone": "TimeZone", "keep": "Keep"}
+_REPLICATION = {"enabled": "Enabled", "interval": "Interval", "failover_max_age": "FailoverMaxAge"}
 _CONSTRAINT = {"attribute": "LTarget", "value": "RTarget", "operator": "Operand"}
 FIELDS = {
     **_TEXT_FIELDS,
@@ -40,6 +41,7 @@ FIELDS = {
     "constraint": "Constraints",
     "parameters": "Parameters",
     "backup": "Backup",
+    "replication": "Replication",
 }
 """The wire name of each field of a host volume file, except `type`."""
 
@@ -116,6 +118,8 @@ def read_spec(text: str, *, name: str) -> Spec:
             ]
         elif key == "backup":
             volume[FIELDS[key]] = _backup(value, name)
+        elif key == "replication":
+            volume[FIELDS[key]] = _replication(value, name)
         elif key == "constraint":
             volume[FIELDS[key]] = [
                 _constraint(block, name) for block in as_blocks(value, name, key)
@@ -137,6 +141,23 @@ def _backup(value: Any, name: str) -> Spec:
     if "Keep" in backup and not re.fullmatch(r"[0-9]{1,9}", backup["Keep"]):
         raise CliError(f"{name}: backup.keep must be a number of backups")
     return backup | {"Keep": int(backup["Keep"])} if "Keep" in backup else backup
+
+
+def _replication(value: Any, name: str) -> Spec:
+    from nomadpy.hcl.durations import parse_duration
+
+    blocks = as_blocks(value, name, "replication")
+    if len(blocks) != 1:
+        raise CliError(f"{name}: a volume can have only one replication block")
+    given = named(blocks[0], _REPLICATION, name, "replication")
+    if (enabled := given.pop("Enabled", "true")) not in ("true", "false"):
+        raise CliError(f"{name}: replication.enabled must be true or false")
+    try:
+        return {"Enabled": enabled == "true"} | {
+            key: parse_duration(text) for key, text in given.items()
+        }
+    except ValueError as error:
+        raise CliError(f'{name}: replication: {error}; use a duration such as "5m"') from error
 
 
 def _constraint(block: Any, name: str) -> Spec:

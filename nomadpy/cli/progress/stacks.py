@@ -26,6 +26,7 @@ from nomadpy.stacks.history import History
 from nomadpy.stacks.operations.status import read_history, running_releases
 from nomadpy.stacks.plan import StackPlan
 from nomadpy.stacks.release import Deployer
+from nomadpy.stacks.reporting.protection import protection_summary
 from nomadpy.stacks.requests import Row
 from nomadpy.stacks.rollout import Rollout
 
@@ -96,6 +97,12 @@ def show_urls(call: Call, plan: StackPlan) -> None:
     for check in (check for check in checks if check.notes):
         verdict = "is not reachable yet" if check.reachable is False else "may not work"
         warn(each_line([f"Warning: {check.url} {verdict}.", *(f"  {n}" for n in check.notes)]))
+
+
+def show_protection(call: Call, plan: StackPlan) -> None:
+    """Print what a stack's data survives, and the commands for what is missing."""
+    if lines := protection_summary(call.client, plan.state.namespace, plan.checked.stack):
+        say(each_line(lines))
 
 
 def follow_stack(call: Call, registered: list[tuple[JobText, Row]]) -> int:

@@ -7,12 +7,14 @@ from collections.abc import Iterable
 
 from nomadpy.models.cluster.cluster_status import BackupStatus
 from nomadpy.models.gotime import to_ns
+from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import is_drained, is_suspect
 from nomadpy.models.nodes.volume_usage import limit_bytes, used_bytes
 from nomadpy.runtime.metrics import Registry
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import ALERTS, WEB_CERTIFICATES
+from nomadpy.state.tables.volume_replicas import usable_replica
 
 _NODE_STATES = ("initializing", "ready", "suspect", "drained", "disconnected", "down")
 
@@ -26,7 +28,12 @@ class AlertGauges:
         self._volumes = registry.table(
             *(
                 f"nomad.nomad.host_volume.{name}"
-                for name in ("used_bytes", "limit_bytes", "backup_age_seconds")
+                for name in (
+                    "used_bytes",
+                    "limit_bytes",
+                    "backup_age_seconds",
+                    "replica_age_seconds",
+                )
             )
         )
         self._snapshots = registry.table("nomad.nomad.snapshot_agent.age_seconds")
@@ -71,6 +78,7 @@ class AlertGauges:
                     used_bytes(state.node(volume.node_id), volume.id),
                     limit_bytes(volume) or None,
                     (now_ns - since_ns) // 10**9 if since_ns else None,
+                    _replica_age_s(state, volume, now_ns),
                 ],
             )
         for backup in backups:
@@ -86,3 +94,11 @@ class AlertGauges:
             if row.jobs and served.not_after_ns:
                 labels = {"namespace": row.namespace, "name": row.name, "source": served.kind}
                 self._certificates.put(row.key, labels, [(served.not_after_ns - now_ns) // 10**9])
+
+
+def _replica_age_s(state: Snapshot, volume: HostVolume, now_ns: int) -> int | None:
+    """Without a replica on a node that is up, every write since the volume's creation is at risk."""
+    if not volume.is_replicated:
+        return None
+    replica = usable_replica(state, volume)
+    return max(0, now_ns - (replica.time if replica else volume.create_time)) // 10**9

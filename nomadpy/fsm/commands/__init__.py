@@ -150,6 +150,9 @@ Command = (
     | AlertDelivery
     | AlertChannelSet
     | AlertSilenceSet
+    | HostVolumeOperationsSet
+    | VolumeReplicationSet
+    | VolumeReplicasWrite
 )
 
 

@@ -1,10 +1,11 @@
-"""The command for backups, restores and moves of host volumes."""
+"""The commands for backups, restores, moves and replicas of host volumes."""
 
 from __future__ import annotations
 
 import msgspec
 
 from nomadpy.models.nodes.volume_backup import VolumeOperation
+from nomadpy.models.nodes.volume_replica import ReplicationPolicy, VolumeReplica
 from nomadpy.models.scheduling.evaluation import Evaluation
 
 
@@ -26,3 +27,29 @@ class HostVolumeOperationSet(
     host_path: str = ""
     capacity_bytes: int = 0
     evaluations: list[Evaluation] = []
+    backup_warning: str | None = None
+
+
+class HostVolumeOperationsSet(
+    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=119
+):
+    """Change the operations of volumes that relocate together, all or none, and record the replicas that result."""
+
+    changes: list[HostVolumeOperationSet]
+    replicas: list[VolumeReplica] = []
+    evaluations: list[Evaluation] = []
+
+
+class VolumeReplicationSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=120):
+    """Replace the replication policies of volumes, by ID."""
+
+    namespace: str
+    policies: dict[str, ReplicationPolicy]
+
+
+class VolumeReplicasWrite(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=121):
+    """Change the records of replicas. An added or updated one must carry its volume's current epoch."""
+
+    added: list[VolumeReplica] = []
+    updated: list[VolumeReplica] = []
+    deleted: list[VolumeReplica] = []

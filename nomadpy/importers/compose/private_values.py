@@ -33,6 +33,10 @@ def hide_values(project: Project, workloads: dict[str, Workload]) -> None:
                 container, "entrypoint", container.entrypoint, service["entrypoint"]
             )
             container.args = _words(container, "command", container.args, service["command"])
+            for name, command in container.actions.items():
+                container.actions[name] = _words(
+                    container, name, command, service[f"x-nomadpy-{name}"]
+                )
             for check in container.checks:
                 test = service["healthcheck"]["test"]
                 if _has_variables(test):

@@ -8,6 +8,7 @@ from typing import Any
 from nomadpy.importers.check_delay import capped_delay_s
 from nomadpy.importers.compose import preview, semantics
 from nomadpy.importers.compose.checkout import note_lookups, note_service
+from nomadpy.importers.compose.data_protection import backup_commands
 from nomadpy.importers.compose.deploy import add_deployment
 from nomadpy.importers.compose.images import image_of
 from nomadpy.importers.compose.merging import PLAIN_NAME
@@ -171,6 +172,7 @@ def _container(project: Project, name: str, service: Field) -> Container:
         if not re.fullmatch(r"[A-Za-z_]\w*", key := entry.text(), re.ASCII):
             raise entry.invalid("the name of an environment variable, such as DATABASE_URL")
         container.env[key] = container.reveal(Secret(key))
+    container.actions = backup_commands(service)
     _health(service["healthcheck"], container, restarts=swarm)
     if not swarm:
         if service["network_mode"].value == "host":

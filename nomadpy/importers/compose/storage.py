@@ -17,6 +17,7 @@ from nomadpy.importers.compose.binds import (
     stored_bytes,
 )
 from nomadpy.importers.compose.checkout import note_lookups, note_mount
+from nomadpy.importers.compose.data_protection import REPLICATION, replication_of
 from nomadpy.importers.compose.mount_options import note_unsupported, note_unsupported_volume
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.model import Container, File, Mount, Secret, identifier, slug
@@ -215,6 +216,10 @@ def _named(project: Project, entry: Field, mount: Mount) -> Mount:
     name = volume["name"].text()
     if _is_external(volume):
         volume.differs("a node must have a host volume with this name")
+        if volume[REPLICATION]:
+            volume[REPLICATION].differs(
+                "an external volume keeps its own settings; change them with `nomadpy volume replica enable`"
+            )
         if not volume["external"].is_text:
             name = volume["external"]["name"].text(name)
         return Mount("external", name or mount.source, mount.target, mount.read_only)
@@ -222,7 +227,9 @@ def _named(project: Project, entry: Field, mount: Mount) -> Mount:
         _cluster_name(project, mount.source, volume), mount.source
     )
     return mount._replace(
-        source=volume_name, original=name or f"{project.inputs.name}_{mount.source}"
+        source=volume_name,
+        original=name or f"{project.inputs.name}_{mount.source}",
+        replication=replication_of(volume),
     )
 
 

@@ -21,6 +21,7 @@ from nomadpy.jobspec.hcl.job import parse_job
 from nomadpy.jobspec.parsing.decode import decode
 from nomadpy.jobspec.validation.job import check
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.preview import is_preview
 from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY, STACK_KEY
 from nomadpy.runtime.errors import InvalidRequestError, NomadError
 
@@ -71,7 +72,8 @@ def stack_of(name: str, workloads: list[Workload]) -> Stack:
         )
     _check_published(workloads)
     routes = routes_of(workloads)
-    stack = Stack(name, [], [], volume_sets(workloads), csi_volumes(workloads))
+    volumes = [needed._replace(is_disposable=is_preview(name)) for needed in volume_sets(workloads)]
+    stack = Stack(name, [], [], volumes, csi_volumes(workloads))
     ordered = _ordered(workloads)
     check_names(workloads)
     for workload in ordered:

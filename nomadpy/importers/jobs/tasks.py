@@ -115,6 +115,8 @@ def task_block(
         artifact = task.add("artifact", source=download.url, destination=destination, chown=True)
         if name or not download.unpack:
             artifact.add("options", archive="" if download.unpack else "false", filename=name)
+    for name, (program, *args) in container.actions.items():
+        task.add("action", name, command=program, args=args)
     if container.restart is not None:
         task.blocks.append(restart_block(container.restart))
     task.blocks.append(_resources(container))

@@ -34,12 +34,15 @@ class AllocationMetric(Wire, frozen=True, kw_only=True):
     score_meta_data: list[NodeScoreMeta] | None = None
 
 
-class DesiredTransition(Wire, frozen=True, kw_only=True):
-    migrate: bool | None = None
-    reschedule: bool | None = None
-    force_reschedule: bool | None = None
-    no_shutdown_delay: bool | None = None
-    migrate_disable_placement: bool | None = None
+class DesiredTransition(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """`fence` is an extension: the allocation needs a lease, because its volume can fail over."""
+
+    migrate: bool | None = always(lambda: None)
+    reschedule: bool | None = always(lambda: None)
+    force_reschedule: bool | None = always(lambda: None)
+    no_shutdown_delay: bool | None = always(lambda: None)
+    migrate_disable_placement: bool | None = always(lambda: None)
+    fence: bool | None = None
 
 
 class TaskEvent(Wire, frozen=True, kw_only=True, omit_defaults=True):

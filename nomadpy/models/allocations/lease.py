@@ -1,4 +1,4 @@
-"""The lease under which an allocation with `disconnect.stop_on_client_after` runs."""
+"""The lease under which an allocation with `disconnect.stop_on_client_after`, or a volume that can fail over, runs."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from nomadpy.models.jobs.job import TaskGroup, find_group
 LEASES_FORMAT = 11
 MIN_LEASE_S = 10.0
 """A shorter lease would expire during an ordinary leader election or agent restart."""
+FAILOVER_LEASE_S = 60.0
 
 
 class Lease(msgspec.Struct, frozen=True, kw_only=True):
@@ -42,7 +43,10 @@ def lease_s(alloc: Allocation) -> float | None:
     """Return the duration of the allocation's lease, or None if it needs none."""
     group = find_group(alloc.job, alloc.task_group)
     duration_s = None if group is None else stop_after_s(group)
-    return max(duration_s, MIN_LEASE_S) if duration_s else None
+    if duration_s:
+        return max(duration_s, MIN_LEASE_S)
+    transition = alloc.desired_transition
+    return FAILOVER_LEASE_S if transition is not None and transition.fence else None
 
 
 def has_exited(alloc: Allocation) -> bool:

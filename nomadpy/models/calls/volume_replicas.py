@@ -8,7 +8,18 @@ from __future__ import annotations
 from typing import Literal
 
 from nomadpy.models.calls.base import Call
-from nomadpy.models.nodes.volume_replica import Problem, ReplicaGeneration
+from nomadpy.models.envelope import WriteOptions
+from nomadpy.models.nodes.volume_replica import Problem, ReplicaGeneration, ReplicationPolicy
+
+ReplicaAction = Literal["list", "fence", "promote", "withdraw", "demote", "delete", "set-aside"]
+
+
+class ReplicationWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """HostVolume.SetReplication, which comes from a user."""
+
+    id: str
+    policy: ReplicationPolicy
+    options: WriteOptions = WriteOptions()
 
 
 class ReplicatedVolume(Call, frozen=True, kw_only=True, omit_defaults=True):
@@ -72,7 +83,7 @@ class ReplicaRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
 
     node_id: str
     volume: ReplicatedVolume
-    action: Literal["list", "fence", "promote", "withdraw", "demote", "delete", "set-aside"]
+    action: ReplicaAction
     generation: ReplicaGeneration | None = None
 
 

@@ -9,6 +9,7 @@ from nomadpy.models.base import Wire, always
 from nomadpy.models.jobs.constraint import Constraint
 from nomadpy.models.jobs.job import TaskGroup, VolumeRequest
 from nomadpy.models.nodes.volume_backup import BackupPolicy, VolumeOperation
+from nomadpy.models.nodes.volume_replica import ReplicationPolicy
 
 PENDING, READY, UNAVAILABLE = "pending", "ready", "unavailable"
 
@@ -35,7 +36,9 @@ class HostVolume(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
     Capacities are in bytes, with 0 for unlimited, and times are Unix nanoseconds. `allocations` appears only in responses.
     The fields from `deleting` on are extensions. `excess_bytes` is the measured usage beyond the volume's size, which
-    also counts against its quota. `used_bytes` and `size_enforcement` appear only in responses.
+    also counts against its quota. `used_bytes` and `size_enforcement` appear only in responses. `epoch` rises whenever
+    the volume or its replica is reassigned, so that nodes can reject outdated requests. `backup_warning` says why the last
+    backup is not a point-in-time copy.
     """
 
     namespace: str = always(str)
@@ -66,6 +69,20 @@ class HostVolume(Wire, frozen=True, kw_only=True, omit_defaults=True):
     excess_bytes: int = 0
     used_bytes: int = 0
     size_enforcement: str = ""
+    replication: ReplicationPolicy | None = None
+    epoch: int = 0
+    backup_warning: str = ""
+    last_failover: VolumeOperation | None = None
+
+    @property
+    def is_replicated(self) -> bool:
+        """Whether the volume should have a replica."""
+        return self.replication is not None and self.replication.enabled
+
+    @property
+    def is_being_replaced(self) -> bool:
+        """Whether a restore, move or recovery is in progress."""
+        return self.operation is not None and self.is_busy and self.operation.kind != "backup"
 
     @property
     def is_busy(self) -> bool:

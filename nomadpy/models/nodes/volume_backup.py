@@ -7,8 +7,9 @@ from typing import Literal
 
 import msgspec
 
-from nomadpy.models.base import Wire
+from nomadpy.models.base import Wire, always
 from nomadpy.models.nodes.node import Node
+from nomadpy.models.nodes.volume_replica import ReplicaGeneration
 
 BACKUP_FORMAT = 10
 RECOVERY_FORMAT = 11
@@ -35,23 +36,29 @@ class BackupPolicy(Wire, frozen=True, kw_only=True):
     keep: int = DEFAULT_KEEP
 
 
-class VolumeOperation(Wire, frozen=True, kw_only=True):
+class VolumeOperation(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """A volume's current or last operation. It has finished when `step` is empty, and failed if it has an `error`.
 
     `node_id` is the other node of a move or recovery: the target, and after the switch, the source. `waiting` says why the step is not
     progressing. Times are Unix nanoseconds.
+
+    An operation with `volume_ids` relocates those volumes together, through a replica instead of the backup repository.
+    `generation` is what becomes this volume's contents. `automatic` marks a failover.
     """
 
     id: str
     kind: Literal["backup", "restore", "move", "recover"]
     step: Step
-    scheduled: bool = False
-    backup_id: str = ""
-    node_id: str = ""
-    waiting: str = ""
-    error: str = ""
-    start_time: int = 0
-    end_time: int = 0
+    scheduled: bool = always(bool)
+    backup_id: str = always(str)
+    node_id: str = always(str)
+    waiting: str = always(str)
+    error: str = always(str)
+    start_time: int = always(int)
+    end_time: int = always(int)
+    volume_ids: tuple[str, ...] = ()
+    generation: ReplicaGeneration | None = None
+    automatic: bool = False
 
     @property
     def needs_volume_unused(self) -> bool:
@@ -75,7 +82,11 @@ class VolumeBackup(Wire, frozen=True, kw_only=True):
 
 
 class VolumePlan(Wire, frozen=True, kw_only=True):
-    """What a move or recovery would do. `writer_risk` explains why a recovery needs `force`, if it does."""
+    """What a move or recovery would do. `writer_risk` explains why a recovery needs `force`, if it does.
+
+    A recovery uses `replica` if it is set, and `backup` otherwise. `loss` is a sentence on what it discards. The
+    volumes in `volume_ids` relocate together, without the backup repository.
+    """
 
     node_id: str
     node_name: str
@@ -83,6 +94,10 @@ class VolumePlan(Wire, frozen=True, kw_only=True):
     warnings: list[str]
     backup: VolumeBackup | None = None
     writer_risk: str = ""
+    replica: ReplicaGeneration | None = None
+    loss: str = ""
+    volume_ids: tuple[str, ...] = ()
+    volume_names: tuple[str, ...] = ()
 
 
 class VolumeCopy(Wire, frozen=True, kw_only=True):

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from nomadpy.models import calls
 from nomadpy.models.calls.volume_backups import RepositoryLockReply, RepositoryLockRequest
+from nomadpy.models.calls.volume_replicas import ReplicationWrite
 from nomadpy.rpc.authorization import in_listed_namespaces, of_volume_claim
 from nomadpy.rpc.method import AGENTS, Method, read, write
 
@@ -37,6 +40,12 @@ CANCEL = write("HostVolume.Cancel", calls.Write, "namespace:host-volume-delete")
 RECOVER = write("HostVolume.Recover", calls.Write, "namespace:host-volume-delete", slow=True)
 PLAN_MOVE = read("HostVolume.PlanMove", "namespace:host-volume-delete")
 PLAN_RECOVERY = read("HostVolume.PlanRecovery", "namespace:host-volume-delete", where="leader")
+
+CHANGE_REPLICATION: Final = "namespace:host-volume-delete"
+"""Turning replication off deletes data, and failover stops allocations."""
+GET_REPLICATION = read("HostVolume.Replication", "namespace:host-volume-read")
+SET_REPLICATION = write("HostVolume.SetReplication", ReplicationWrite, CHANGE_REPLICATION)
+PLAN_RESTORE = read("HostVolume.PlanRestore", "namespace:host-volume-delete")
 
 # A copy can outlive its namespace, so it belongs to its node.
 LIST_COPIES = read("HostVolume.Copies", "node:read")

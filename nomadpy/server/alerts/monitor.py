@@ -14,7 +14,7 @@ from nomadpy.models.images import ImageKey
 from nomadpy.models.nodes.volume_usage import used_bytes
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
-from nomadpy.server.alerts import data_checks, host_checks, job_checks
+from nomadpy.server.alerts import copy_checks, data_checks, host_checks, job_checks
 from nomadpy.server.alerts.growth import Growth
 from nomadpy.server.alerts.host_poller import HostPoller
 from nomadpy.server.alerts.notices import notice_changes
@@ -48,6 +48,8 @@ CHECKS: dict[Check, TableSpec[Any, Any] | None] = {
     host_checks.tunnels: schema.NODES,
     data_checks.snapshots: None,
     data_checks.volumes: schema.HOST_VOLUMES,
+    copy_checks.replicas: schema.HOST_VOLUMES,
+    copy_checks.volume_events: schema.HOST_VOLUMES,
     data_checks.images: schema.IMAGES,
     job_checks.health: schema.JOB_HEALTH,
     job_checks.deployments: schema.DEPLOYMENTS,

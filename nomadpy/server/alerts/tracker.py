@@ -24,6 +24,7 @@ _CONSEQUENCES = (
     "job-unhealthy",
     "deployment-failed",
     "ingress-errors",
+    "volume-replica-behind",
     "volume-backup-failed",
     "image-backup-failed",
 )

@@ -52,6 +52,8 @@ TYPES = {
     "DeploymentPromote": "DeploymentPromotion",
     "HostVolumeUpsert": "HostVolumeRegistered",
     "HostVolumeOperationSet": "HostVolumeOperationUpdated",
+    "HostVolumeOperationsSet": "HostVolumeOperationUpdated",
+    "VolumeReplicationSet": "HostVolumeRegistered",
     "HostVolumeDelete": "HostVolumeDeleted",
     "CSIVolumeSet": "CSIVolumeRegistered",
     "CSIVolumeDelete": "CSIVolumeDeregistered",

@@ -15,6 +15,7 @@ from functools import partial
 import msgspec
 
 from nomadpy.fsm import commands
+from nomadpy.fsm.formats import needs_finalization
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.nodes.host_volume import (
@@ -28,10 +29,13 @@ from nomadpy.models.nodes.host_volume import (
     size_of,
 )
 from nomadpy.models.nodes.volume_names import SHARED_NAMES_FORMAT
+from nomadpy.models.nodes.volume_replica import FAILOVER_COST, REPLICA_FORMAT
 from nomadpy.models.nodes.volume_usage import enforcement, used_bytes
 from nomadpy.models.statuses import CLIENT_TERMINAL
+from nomadpy.rpc.authorization import require
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import client, host_volumes
+from nomadpy.rpc.methods.host_volumes import CHANGE_REPLICATION
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import (
     ConflictError,
@@ -48,8 +52,10 @@ from nomadpy.server.host_volumes.rules import (
     check_backup_policy,
     check_change,
     check_idle,
+    check_replication,
     place,
 )
+from nomadpy.server.host_volumes.sets import policy_change
 from nomadpy.server.jobs.reads import truth
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
@@ -75,6 +81,7 @@ _NOT_WANTED = (
     "last_scheduled_time",
     "excess_bytes",
     "used_bytes",
+    "epoch",
 )
 
 
@@ -172,19 +179,20 @@ class HostVolumes:
 
     # -- writes ---------------------------------------------------------------------------------------
 
-    async def create(self, _: CallContext, request: calls.HostVolumeWrite) -> Answer:
+    async def create(self, context: CallContext, request: calls.HostVolumeWrite) -> Answer:
         """Create a volume on a suitable node. Given an existing volume's ID, have its plugin update
         it.
         """
         return await self._provision(
+            context,
             request,
             partial(create_on_node, self._router, log_format=self._core.log_format()),
             registering=False,
         )
 
-    async def register(self, _: CallContext, request: calls.HostVolumeWrite) -> Answer:
+    async def register(self, context: CallContext, request: calls.HostVolumeWrite) -> Answer:
         """Register a volume that an operator created on its node."""
-        return await self._provision(request, self._register_on_node, registering=True)
+        return await self._provision(context, request, self._register_on_node, registering=True)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete a volume from its node, then deregister it. The `force` flag deregisters it even
@@ -247,6 +255,7 @@ class HostVolumes:
 
     async def _provision(
         self,
+        context: CallContext,
         request: calls.HostVolumeWrite,
         call_node: Callable[[HostVolume], Awaitable[HostVolume]],
         *,
@@ -258,6 +267,17 @@ class HostVolumes:
         before = self._known(volume)
         check_backup_policy(self._core.snapshot(), volume, before)
         warning = "" if before or registering else _duplicate_warning(self._core.snapshot(), volume)
+        policy = volume.replication
+        if policy is None or (before and before.replication == policy):
+            policy = None
+        elif (log_format := self._core.log_format()) < REPLICA_FORMAT:
+            reason = needs_finalization("replication", REPLICA_FORMAT, log_format)
+            warning = f"{warning}\nthe replication settings were not saved: {reason}".strip()
+            volume, policy = msgspec.structs.replace(volume, replication=None), None
+        else:
+            check_replication(volume, policy)
+            if policy.failover_max_age:
+                warning = f"{warning}\n{FAILOVER_COST}".strip()
         if before is None:
             if not registering:
                 # The node reports the actual capacity.
@@ -272,10 +292,14 @@ class HostVolumes:
             volume = _changed(before, volume, registering=registering)
             _check_unused(self._core.snapshot(), before, volume)
             _check_growth(self._core.snapshot(), before, volume, registering=registering)
+            if policy:
+                require((CHANGE_REPLICATION,), context.principal.rights, volume.namespace)
         try:
             provisioned = await call_node(volume)
         except NomadError as error:
             raise await self._roll_back(volume, error, new=before is None, tried=tried) from error
+        if before and policy:
+            await self._core.propose(policy_change(self._core.snapshot(), before, policy))
         return await self._complete(provisioned, warning)
 
     async def _register_on_node(self, volume: HostVolume) -> HostVolume:
@@ -461,6 +485,8 @@ def _requested_volume(request: calls.HostVolumeWrite) -> HostVolume:
         allocations=None,
         deleting=False,
         operation=None,
+        last_failover=None,
+        backup_warning="",
         restore_incomplete=False,
         size_enforcement="",
         **dict.fromkeys(_NOT_WANTED, 0),

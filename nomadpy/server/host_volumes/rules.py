@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from nomadpy.fsm.formats import needs_finalization
 from nomadpy.jobspec.schedules import cron
@@ -16,11 +16,13 @@ from nomadpy.models.nodes.host_volume import (
 from nomadpy.models.nodes.node import ALL_POOL, FEATURES_ATTRIBUTE, SHARED_VOLUME_NAMES, Node
 from nomadpy.models.nodes.volume_backup import BACKUP_FORMAT, MAX_KEEP, RESTIC_ATTRIBUTE
 from nomadpy.models.nodes.volume_names import SHARED_NAMES_FORMAT, can_share_name, find_volume
+from nomadpy.models.nodes.volume_replica import REPLICA_FORMAT, RSYNC_ATTRIBUTE, ReplicationPolicy
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.scheduler.capacity.readiness import not_ready
 from nomadpy.scheduler.operators import DISTINCT_HOSTS, DISTINCT_PROPERTY
 from nomadpy.scheduler.placement.feasibility import failed_constraint
 from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.tables.volume_replicas import stored_bytes
 
 MAX_NAME = 128
 _MIB = 1 << 20
@@ -149,6 +151,26 @@ def check_backup_policy(snapshot: Snapshot, volume: HostVolume, before: HostVolu
         raise InvalidRequestError(f"invalid backup block: {format_errors(problems)}")
 
 
+def check_replication(volume: HostVolume, policy: ReplicationPolicy) -> None:
+    """Raise InvalidRequestError for a policy that could not work."""
+    if problem := policy.problem():
+        raise InvalidRequestError(f"invalid replication settings: {problem}")
+    if policy.enabled and not volume.plugin_id:
+        raise InvalidRequestError(
+            "a registered volume cannot be replicated, because it has no plugin to create it on "
+            "another node; copy its files into a volume from `nomadpy volume create`"
+        )
+
+
+def replica_problem(snapshot: Snapshot, node: Node | None) -> str:
+    """Return why a node cannot send or store replicas, or ""."""
+    if (current := snapshot.log_format()) < REPLICA_FORMAT:
+        return needs_finalization("copying a volume between nodes", REPLICA_FORMAT, current)
+    if node is None or RSYNC_ATTRIBUTE not in (node.attributes or {}):
+        return "it needs rsync, and a current agent that runs as root"
+    return ""
+
+
 def check_idle(volume: HostVolume) -> None:
     """Raise ConflictError while a backup, restore or move is in progress."""
     if volume.operation is not None and volume.is_busy:
@@ -227,11 +249,34 @@ def why_not(
     attribute = PLUGIN_ATTRIBUTE.format(volume.plugin_id)
     if needs_plugin and attribute not in (node.attributes or {}):
         return f'it has no host volume plugin "{volume.plugin_id}"'
-    if (moving_from or volume.backup is not None) and (problem := backup_problem(node)):
+    is_direct = moving_from and can_copy_directly(snapshot, volume.id, moving_from, node)
+    needs_repository = volume.backup is not None or (moving_from and not is_direct)
+    if needs_repository and (problem := backup_problem(node)):
         return problem
     problem = failed_constraint(tuple(volume.constraints or ()), node)
     if problem:
         return f"constraint {problem} is not satisfied"
+    if problem := name_conflict(snapshot, volume, node):
+        return problem
+    requested = volume.requested_capacity_min_bytes
+    if requested and requested > free_bytes(snapshot, node, {volume.id}):
+        return f"it has less than {requested} bytes of free disk space"
+    return ""
+
+
+def can_copy_directly(snapshot: Snapshot, volume_id: str, source_id: str, target: Node) -> bool:
+    """Whether a volume can move without the backup repository."""
+    source = snapshot.node(source_id)
+    return (
+        source is not None
+        and source.status == "ready"
+        and any(offered.id == volume_id for offered in (source.host_volumes or {}).values())
+        and not (replica_problem(snapshot, source) or replica_problem(snapshot, target))
+    )
+
+
+def name_conflict(snapshot: Snapshot, volume: HostVolume, node: Node) -> str:
+    """Return why the volume's name is not available on a node, or ""."""
     others = snapshot.host_volumes_by_node(node.id)
     namesakes = [
         other
@@ -252,9 +297,6 @@ def why_not(
             and other.id != volume.id
         ):
             return f'it already has a volume "{volume.name}" in namespace "{volume.namespace}"'
-    requested = volume.requested_capacity_min_bytes
-    if requested and requested > _free_bytes(node, others):
-        return f"it has less than {requested} bytes of free disk space"
     return ""
 
 
@@ -270,13 +312,14 @@ def _sharing_problem(
     return ""
 
 
-def _free_bytes(node: Node, volumes: Iterable[HostVolume]) -> int:
-    """Return the node's disk space that is not assigned to other volumes."""
+def free_bytes(snapshot: Snapshot, node: Node, arriving: Collection[str]) -> int:
+    """Return the node's disk space that neither its volumes nor the replicas of other volumes than `arriving` take."""
     total, reserved = node.node_resources, node.reserved_resources
     if total is None:
         return 0
     disk_mb = total.disk.disk_mb - (reserved.disk.disk_mb if reserved is not None else 0)
-    return disk_mb * _MIB - sum(volume.capacity_bytes for volume in volumes)
+    assigned = sum(volume.capacity_bytes for volume in snapshot.host_volumes_by_node(node.id))
+    return disk_mb * _MIB - assigned - stored_bytes(snapshot, node.id, excluding=arriving)
 
 
 def _describe_reasons(

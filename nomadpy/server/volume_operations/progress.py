@@ -5,16 +5,22 @@ changed, restores on the target, switches the volume's node, and deletes the sou
 a move that fails before it only deletes the target.
 
 A recovery creates the target, restores on it and switches. It never touches the source, which its node sets aside if it returns.
+
+relocation.py describes the same steps for the operations that use a replica instead of the repository.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import HostVolumeOperationSet
+from nomadpy.fsm.commands import HostVolumeOperationSet, HostVolumeOperationsSet
 from nomadpy.jobspec.schedules.cron import next_launch
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import Step, VolumeOperation
+from nomadpy.models.nodes.volume_replica import ReplicaGeneration
+from nomadpy.state.reads import Reads
 
 CANCELED = "canceled"
 _MOVE: dict[Step, Step] = {
@@ -25,7 +31,33 @@ _MOVE: dict[Step, Step] = {
     "restore": "cleanup",
     "cleanup": "",
 }
-_NEXT: dict[str, dict[Step, Step]] = {"move": _MOVE, "recover": {"create": "restore"}}
+_NEXT: dict[str, dict[Step, Step]] = {
+    "move": _MOVE,
+    "recover": {"create": "restore"},
+    "restore": {"create": "stop", "stop": "restore"},
+}
+
+
+class WaitingError(Exception):
+    """The step cannot progress yet, for the reason given."""
+
+
+def participants(state: Reads, volume: HostVolume) -> list[HostVolume]:
+    """Return the volumes that share this one's operation. The first one drives it."""
+    assert volume.operation is not None
+    members = (state.host_volume(volume.namespace, key) for key in volume.operation.volume_ids)
+    return [
+        member
+        for member in members
+        if member and member.operation and member.operation.id == volume.operation.id
+    ] or [volume]
+
+
+def as_command(
+    changes: Sequence[HostVolumeOperationSet],
+) -> HostVolumeOperationSet | HostVolumeOperationsSet:
+    """Return one command for the changes. Every log format with operations has the one for a single volume."""
+    return changes[0] if len(changes) == 1 else HostVolumeOperationsSet(changes=list(changes))
 
 
 def step_node_id(volume: HostVolume, operation: VolumeOperation) -> str:
@@ -46,20 +78,34 @@ def change(volume: HostVolume, operation: VolumeOperation) -> HostVolumeOperatio
     )
 
 
-def succeeded(volume: HostVolume, *, backup_id: str = "") -> HostVolumeOperationSet:
+def succeeded(
+    volume: HostVolume, *, backup_id: str = "", generation: ReplicaGeneration | None = None
+) -> HostVolumeOperationSet:
     """Return the command that follows a successful step. A move's switch needs the target's details added."""
     assert volume.operation is not None
     operation = volume.operation
     step = _NEXT.get(operation.kind, {}).get(operation.step, "")
-    after = replace(operation, step=step, waiting="", backup_id=backup_id or operation.backup_id)
+    after = replace(
+        operation,
+        step=step,
+        waiting="",
+        backup_id=backup_id or operation.backup_id,
+        generation=generation or operation.generation,
+    )
     if operation.step != "restore":
         return change(volume, after)
-    if operation.kind == "restore":
+    if not operation.node_id:
         return replace(change(volume, after), restore_incomplete=False)
     switched = change(volume, replace(after, node_id=volume.node_id))
-    if operation.kind == "recover":
+    if operation.kind != "move":
         switched = replace(switched, restore_incomplete=False)
     return replace(switched, node_id=operation.node_id)
+
+
+def waiting(volume: HostVolume, reason: str) -> HostVolumeOperationSet:
+    """Return the command that records why the step is not progressing."""
+    assert volume.operation is not None
+    return change(volume, replace(volume.operation, waiting=reason))
 
 
 def failed(volume: HostVolume, error: str, *, incomplete: bool) -> HostVolumeOperationSet:
@@ -73,9 +119,9 @@ def failed(volume: HostVolume, error: str, *, incomplete: bool) -> HostVolumeOpe
             if operation.error
             else f"the volume moved, but {warning}"
         )
-    has_target = operation.kind in _NEXT and operation.step not in ("backup", "cleanup")
+    has_target = operation.node_id and operation.step not in ("backup", "cleanup")
     after = replace(operation, step="cleanup" if has_target else "", waiting="", error=error)
-    if incomplete and operation.kind == "restore":
+    if incomplete and operation.kind == "restore" and not operation.node_id:
         return replace(change(volume, after), restore_incomplete=True)
     return change(volume, after)
 

@@ -1,16 +1,19 @@
-"""Decide whether a volume may be recovered from a backup, and from which one. Pure."""
+"""Decide whether a volume may be recovered, and from which backup. Pure."""
 
 from __future__ import annotations
 
 from nomadpy.fsm.formats import needs_finalization
+from nomadpy.models.gotime import from_ns
 from nomadpy.models.nodes.host_volume import PENDING, HostVolume
 from nomadpy.models.nodes.volume_backup import RECOVERY_FORMAT, VolumeBackup
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
+from nomadpy.runtime.units import duration_in_words
 from nomadpy.server.fencing.rules import fence_of
 from nomadpy.server.host_volumes.rules import check_idle
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import LEASES
 from nomadpy.state.tables.host_volumes import in_use, is_reachable, users_of, uses
+from nomadpy.state.tables.volume_replicas import replicas_of
 
 
 def check_recoverable(snapshot: Snapshot, volume: HostVolume) -> None:
@@ -66,6 +69,21 @@ def writer_risk(snapshot: Snapshot, volume: HostVolume) -> str:
         ):
             return f"{risk} until its lease expires (up to {fence.wait_s:.0f}s)"
     return ""
+
+
+def loss_since(time_ns: int, now_ns: int) -> str:
+    """State what going back to a copy from this time discards."""
+    moment = from_ns(time_ns)[:19].replace("T", " ")
+    return f"Writes made after {moment} UTC ({duration_in_words(now_ns - time_ns)} ago) are lost."
+
+
+def unreachable_replicas(snapshot: Snapshot, volume: HostVolume, since_ns: int) -> list[str]:
+    """Describe the replicas that are newer than a time, but whose nodes are down."""
+    return [
+        f"node {node.name}, which is {node.status}, has a replica from {from_ns(row.time)[:19]}Z"
+        for row in replicas_of(snapshot, volume.id)
+        if row.time > since_ns and (node := snapshot.node(row.node_id)) and node.status != "ready"
+    ]
 
 
 def choose_backup(volume: HostVolume, backups: list[VolumeBackup], backup_id: str) -> VolumeBackup:

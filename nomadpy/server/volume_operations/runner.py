@@ -10,41 +10,40 @@ import contextlib
 
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import AllocTransition, HostVolumeOperationSet
-from nomadpy.models.allocations.allocation import DesiredTransition
+from nomadpy.fsm.commands import HostVolumeOperationSet, HostVolumeOperationsSet
 from nomadpy.models.calls.volume_backups import VolumeBackupsRequest, VolumeTask
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import DEFAULT_KEEP, Reason, VolumeOperation
-from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.nodes.volume_replica import REPLICA_FORMAT
 from nomadpy.rpc.methods import client
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NomadError
+from nomadpy.runtime.units import SECOND
 from nomadpy.server.core import Core
 from nomadpy.server.forward import Router
 from nomadpy.server.host_volumes.endpoints import NODE_TIMEOUT_S, create_on_node, delete_on_node
+from nomadpy.server.host_volumes.sets import VolumeSets
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
-from nomadpy.server.scheduling import new_evaluations
 from nomadpy.server.volume_operations import progress
-from nomadpy.server.volume_operations.targets import consumers
+from nomadpy.server.volume_operations.progress import WaitingError
+from nomadpy.server.volume_operations.relocation import Relocation
+from nomadpy.server.volume_operations.users import evaluations_of_users, stop_users
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import HOST_VOLUMES, VolumeKey
 from nomadpy.state.tables import restore_mode
-from nomadpy.state.tables.host_volumes import users_of
 
 log = logs.get(__name__)
 
 RETRY_S = 2.0
+_STOP_POLL_S = 0.2
+_SAME_CAPTURE_NS = 2 * SECOND
 MAX_SLEEP_S = 600.0
 """Bounds how long a jump of the wall clock can delay a backup."""
 MAX_ERROR = 1000
 _FAILURES = ("volume-backup", "volume-plugin", "volume-name-taken", "invalid", "not-found")
 """The codes of the errors that fail an operation. After any other error, its step is repeated."""
-
-
-class _WaitingError(Exception):
-    """The step cannot progress yet, for the reason given."""
 
 
 class VolumeOperations(Duty):
@@ -116,23 +115,32 @@ class VolumeOperations(Duty):
     @counted
     async def _advance(self, volume: HostVolume) -> float:
         assert volume.operation is not None
-        operation = volume.operation
+        operation, members = volume.operation, progress.participants(self._core.snapshot(), volume)
+        if members[0].id != volume.id:
+            return RETRY_S
+        command: HostVolumeOperationSet | HostVolumeOperationsSet
         try:
-            command = await self._step(volume, operation)
-        except (_WaitingError, NomadError) as error:
-            reason = str(error)[:MAX_ERROR]
-            if isinstance(error, _WaitingError) or error.code not in _FAILURES:
-                command = progress.change(volume, replace(operation, waiting=reason))
+            if operation.volume_ids:
+                command = await Relocation(self._core, self._router, members).step()
             else:
-                command = progress.failed(volume, reason, incomplete=operation.step == "restore")
-        if command.after != operation:
+                command = await self._step(volume, operation)
+        except (WaitingError, NomadError) as error:
+            reason, incomplete = str(error)[:MAX_ERROR], operation.step == "restore"
+            if isinstance(error, WaitingError) or error.code not in _FAILURES:
+                changes = [progress.waiting(member, reason) for member in members]
+            else:
+                changes = [
+                    progress.failed(member, reason, incomplete=incomplete) for member in members
+                ]
+            command = progress.as_command(changes)
+        changes = command.changes if isinstance(command, HostVolumeOperationsSet) else [command]
+        if any(change.after != change.before for change in changes):
             await self._core.propose(command)
-            if command.after.error != operation.error:
-                log.warning(
-                    "volume operation failed", volume_id=volume.id, error=command.after.error
-                )
+            if (failure := changes[0].after.error) != operation.error:
+                log.warning("volume operation failed", volume_id=volume.id, error=failure)
                 self._core.metrics.count("nomad.nomad.host_volume.operation_failed")
-        return RETRY_S
+        # The service is down during these steps.
+        return _STOP_POLL_S if operation.step in ("stop", "final-backup") else RETRY_S
 
     async def _step(self, volume: HostVolume, operation: VolumeOperation) -> HostVolumeOperationSet:
         node_id = progress.step_node_id(volume, operation)
@@ -142,13 +150,13 @@ class VolumeOperations(Duty):
             raise InvalidRequestError("that node has left the cluster")
         if node is None or node.status != "ready":
             state = f"{node.name} is {node.status}" if node else f"{node_id} is not registered"
-            raise _WaitingError(f"node {state}; cancel the operation if it will not return")
+            raise WaitingError(f"node {state}; cancel the operation if it will not return")
         on_node = replace(volume, node_id=node_id)
         match operation.step:
             case "create":
                 await self._create_target(on_node, operation)
             case "stop":
-                await self._stop_users(volume)
+                await stop_users(self._core, [volume])
             case "cleanup":
                 # After a failure, delete only what this operation created.
                 arrival_time = operation.start_time if operation.error else 0
@@ -169,34 +177,23 @@ class VolumeOperations(Duty):
                 "volume_backups repository"
             )
 
-    async def _stop_users(self, volume: HostVolume) -> None:
-        core, snapshot = self._core, self._core.snapshot()
-        users = [
-            alloc for alloc_id in users_of(snapshot, volume) if (alloc := snapshot.alloc(alloc_id))
-        ]
-        running = [
-            alloc
-            for alloc in users
-            if alloc.desired_status == "run"
-            and not (alloc.desired_transition and alloc.desired_transition.migrate)
-        ]
-        if running:
-            job_ids = sorted({alloc.job_id for alloc in running})
-            jobs = filter(None, (snapshot.job(volume.namespace, job_id) for job_id in job_ids))
-            now_ns = core.clock.now_ns()
-            await core.propose(
-                AllocTransition(
-                    transitions={alloc.id: DesiredTransition(migrate=True) for alloc in running},
-                    evaluations=[
-                        new_evaluations.for_job(
-                            job, "alloc-stop", entropy=core.entropy, now_ns=now_ns
-                        )
-                        for job in jobs
-                    ],
-                )
-            )
-        if users:
-            raise _WaitingError(f"allocation {users[0].id} has not stopped yet")
+    async def _with_companions(self, volume: HostVolume, request: VolumeTask) -> VolumeTask:
+        """Let the backups of a service's volumes share one capture, if they start together."""
+        assert volume.operation is not None
+        if len(VolumeSets(self._core.snapshot()).of(volume)) == 1:
+            return request
+        await asyncio.sleep(_SAME_CAPTURE_NS / SECOND)
+        started = {
+            member.id: member.operation.id
+            for member in VolumeSets(self._core.snapshot()).of(volume)
+            if member.operation
+            and member.operation.kind == "backup"
+            and abs(member.operation.start_time - volume.operation.start_time) <= _SAME_CAPTURE_NS
+        }
+        companions = sorted(started.keys() - {volume.id})
+        return replace(
+            request, companions=companions, capture_id=min(started.values()) if companions else ""
+        )
 
     async def _run_task(
         self, volume: HostVolume, operation: VolumeOperation, on_node: HostVolume, node_pool: str
@@ -215,32 +212,25 @@ class VolumeOperations(Duty):
             unused=operation.needs_volume_unused,
             backup_id=operation.backup_id,
         )
+        if operation.kind == "backup":
+            request = await self._with_companions(volume, request)
         reply = await self._router.call(client.RUN_VOLUME_TASK, request, timeout_s=NODE_TIMEOUT_S)
         if not reply.done:
             return progress.change(volume, replace(operation, waiting=""))
         if reply.error:
             return progress.failed(volume, reply.error[:MAX_ERROR], incomplete=reply.incomplete)
         command = progress.succeeded(volume, backup_id=reply.backup_id)
+        if operation.kind == "backup" and self._core.log_format() >= REPLICA_FORMAT:
+            command = replace(command, backup_warning=reply.inconsistent[:MAX_ERROR])
         if not command.node_id:
             return command
         # The volume exists, so this only returns its path and size.
         target = await create_on_node(self._router, on_node, log_format=self._core.log_format())
         if operation.kind == "recover":
-            command = replace(command, evaluations=self._evaluations(volume))
+            command = replace(command, evaluations=evaluations_of_users(self._core, [volume]))
         return replace(
             command,
             node_pool=node_pool,
             host_path=target.host_path,
             capacity_bytes=target.capacity_bytes,
         )
-
-    def _evaluations(self, volume: HostVolume) -> list[Evaluation]:
-        core, now_ns = self._core, self._core.clock.now_ns()
-        jobs = {consumer.job.id: consumer.job for consumer in consumers(core.snapshot(), volume)}
-        return [
-            new_evaluations.for_job(job, "node-update", entropy=core.entropy, now_ns=now_ns)
-            for job in jobs.values()
-            if job.status != "dead"
-            and job.periodic is None
-            and (job.parameterized_job is None or job.dispatched)
-        ]

@@ -21,6 +21,7 @@ from nomadpy.scheduler.placement.feasibility import (
 from nomadpy.server.host_volumes.rules import place, why_not
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.host_volumes import uses
+from nomadpy.state.tables.volume_replicas import usable_replica
 
 
 class Consumer(NamedTuple):
@@ -46,14 +47,16 @@ def choose_target(snapshot: Snapshot, volume: HostVolume, node_id: str = "") -> 
     for other in snapshot.host_volumes(volume.namespace):
         names_by_node.setdefault(_destination(other), set()).add(other.name)
     companions, obstacles = _companions(snapshot, volume), Obstacles(snapshot, volume)
+    replica = usable_replica(snapshot, volume)
 
-    def rank(node: Node) -> tuple[bool, int, int, int, str]:
+    def rank(node: Node) -> tuple[bool, int, int, bool, int, str]:
         names = names_by_node.get(node.id, set())
         static = {name for name, info in (node.host_volumes or {}).items() if not info.id}
         return (
             volume.name in names,
             -len(companions & (names | static)),
             len(obstacles.on(node)),
+            replica is None or replica.node_id != node.id,
             len(snapshot.host_volumes_by_node(node.id)),
             node.id,
         )

@@ -102,7 +102,7 @@ class RealClient(SimClient):
         cluster = self._cluster
         entropy = SeededEntropy(f"{cluster.seed}-{self.name}-{self.boots}")
         servers = ServerList([server.address for server in cluster.servers], entropy)
-        dispatcher = Dispatcher()
+        dispatcher = self._new_dispatcher()
         pool = Pool(cluster.network.host(self.name, role="client"), dispatcher, entropy)
         storage = self.storage = ProcessStorage(entropy, self.state, self.directories)
         clock = cluster.clock_of(self.name)
@@ -142,6 +142,9 @@ class RealClient(SimClient):
             self._task = cluster.tasks.start(
                 self._live(agent, pool, servers), name=f"{self.name}-{self.boots}"
             )
+
+    def _new_dispatcher(self) -> Dispatcher:
+        return Dispatcher()
 
     async def _live(self, agent: Agent, pool: Pool, servers: ServerList) -> None:
         try:

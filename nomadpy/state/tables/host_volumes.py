@@ -36,12 +36,18 @@ from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundE
 from nomadpy.state import schema
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables import quotas
+from nomadpy.state.tables import quotas, volume_replicas
 
 CLAIMS_SINCE = 3
 """The first log format in which placements create claims."""
 
-_OPERATION = ("operation", "last_backup_time", "last_scheduled_time", "restore_incomplete")
+_OPERATION = (
+    "operation",
+    "last_backup_time",
+    "last_scheduled_time",
+    "restore_incomplete",
+    "backup_warning",
+)
 _UNREACHABLE_STATUSES = ("down", "disconnected")
 _NODE_RETURNED = "the volume's node has returned, so the volume stays there with all of its writes"
 
@@ -76,6 +82,8 @@ def upsert(tx: Transaction, volumes: Iterable[HostVolume]) -> list[str]:
             modify_index=tx.index,
             modify_time=tx.now_ns,
         )
+        if existing is not None:
+            stored = volume_replicas.keeping_replication(stored, existing)
         tx.put(schema.HOST_VOLUMES, key, _keeping_operation(stored, existing))
         ids.append(volume.id)
     return ids
@@ -115,11 +123,13 @@ def with_operation(
         ):
             raise in_use(volume, users)
         after = msgspec.structs.replace(after, start_time=tx.now_ns)
+        if after.kind != "backup":
+            volume = volume_replicas.with_next_epoch(tx, volume)
     if not after.step:
         after = msgspec.structs.replace(after, end_time=tx.now_ns)
         if after.scheduled:
             times["last_scheduled_time"] = tx.now_ns
-        if after.kind in ("backup", "move") and not after.error:
+        if after.kind in ("backup", "move") and not (after.error or after.volume_ids):
             times["last_backup_time"] = after.start_time
     return msgspec.structs.replace(volume, operation=after, **times)
 
@@ -184,6 +194,7 @@ def delete(tx: Transaction, namespace: str, ids: Sequence[str]) -> None:
             raise in_use(volume, users)
         for claim in tx.volume_claims_by_volume(volume_id):
             tx.delete(schema.VOLUME_CLAIMS, claim.id)
+        volume_replicas.retire_all(tx, volume)
         tx.delete(schema.HOST_VOLUMES, (namespace, volume_id))
 
 

@@ -187,6 +187,9 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (c.LogFormatSet(version=2), ""),
     (sample_command(c.HostVolumeUpsert), "HostVolumeRegistered: HostVolume/v1"),
     (sample_command(c.HostVolumeOperationSet), "HostVolumeOperationUpdated: HostVolume/v1"),
+    (sample_command(c.HostVolumeOperationsSet), "HostVolumeOperationUpdated: HostVolume/v1"),
+    (sample_command(c.VolumeReplicationSet), "HostVolumeRegistered: HostVolume/v1"),
+    (sample_command(c.VolumeReplicasWrite), ""),
     (sample_command(c.HostVolumeDelete), "HostVolumeDeleted: HostVolume/v1"),
     (sample_command(c.VolumeClaimDelete), ""),
     (

@@ -8,7 +8,6 @@ import pytest
 from nomadpy.models.nodes.volume_backup import BackupPolicy
 from nomadpy.rpc.methods import host_volumes, nodes
 from nomadpy.runtime.errors import NomadError
-from nomadpy.server.volume_operations.runner import VolumeOperations
 from tests.support.server.server_world import body, job
 from tests.support.server.volume_storage import storage
 
@@ -44,7 +43,7 @@ async def test_control_a_move_that_does_not_stop_the_writer_is_caught(monkeypatc
     async def skip(*_):
         pass
 
-    monkeypatch.setattr(VolumeOperations, "_stop_users", skip)
+    monkeypatch.setattr("nomadpy.server.volume_operations.runner.stop_users", skip)
     with pytest.raises((AssertionError, ExceptionGroup)) as caught:
         await moves_under_faults(0)
     assert "stale data" in str(caught.getrepr())

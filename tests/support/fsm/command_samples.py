@@ -65,6 +65,7 @@ from nomadpy.models.network.overlay import ClusterNetwork, Endpoint
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeCapability
 from nomadpy.models.nodes.node import DrainStrategy, NodeEvent, NodePool
 from nomadpy.models.nodes.volume_backup import VolumeOperation
+from nomadpy.models.nodes.volume_replica import ReplicaGeneration, ReplicationPolicy, VolumeReplica
 from nomadpy.models.quotas.quota import QuotaLimit, QuotaResources, QuotaSpec, QuotaStorage
 from nomadpy.models.scheduling.plan import AllocStop, DeploymentStatusUpdate
 from tests.support.fsm.fsm_samples import alloc, deployment, evaluation, job, node, plan
@@ -711,6 +712,26 @@ COMMANDS: list[c.Command] = [
     c.ClusterSettingsWrite(rows=[StoredSetting(name="acme.accept_terms", value="true")]),
     c.NodeSuspicion(suspect={"n1": True}),
     *sorted(ALERT_COMMANDS, key=lambda command: command.__struct_config__.tag),
+    c.HostVolumeOperationsSet(
+        changes=[
+            c.HostVolumeOperationSet(
+                namespace="default",
+                id="v1",
+                before=None,
+                after=VolumeOperation(
+                    id="o2",
+                    kind="recover",
+                    step="create",
+                    node_id="n2",
+                    volume_ids=("v1",),
+                    generation=ReplicaGeneration(id="g1", epoch=1, time=2, size_bytes=3),
+                    automatic=True,
+                ),
+            )
+        ]
+    ),
+    c.VolumeReplicationSet(namespace="default", policies={"v1": ReplicationPolicy()}),
+    c.VolumeReplicasWrite(added=[VolumeReplica(namespace="default", volume_id="v1", node_id="n2")]),
 ]
 
 

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from nomadpy.api_client import contexts
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.volume_replicas import wait_for_replicas_to_leave
 from nomadpy.cli.commands.cluster.remote.hosts import (
     Connections,
     Host,
@@ -223,6 +224,8 @@ def _evacuate(call: Call, client: Client, node_id: str) -> None:
             f"Rerun this command, or keep the host with: nomadpy node drain -disable {node_id}"
         )
     check_volumes("They were created during the drain. Rerun this command to move them.")
+    if must_move:
+        wait_for_replicas_to_leave(client, node_id)
 
 
 def _revoke(client: Client, host: Host, roles: Sequence[Member]) -> None:

@@ -16,6 +16,7 @@ export interface BackedUpVolume {
   Namespace: string;
   State: string;
   Backup?: { Schedule: string; TimeZone: string; Keep: number };
+  BackupWarning?: string;
   RestoreIncomplete?: boolean;
   /** It has finished when Step is empty. */
   Operation?: { ID: string; Kind: string; Step: string; Waiting: string; Error: string; EndTime: number };
@@ -27,16 +28,20 @@ interface Backup {
   Reason: string;
 }
 
-interface RecoveryPlan {
+export interface RecoveryPlan {
   NodeID: string;
   NodeName: string;
   Jobs: string[] | null;
   Warnings: string[] | null;
-  Backup: Backup;
+  Backup: Backup | null;
+  /** Takes precedence over the backup. */
+  Replica: { ID: string; Time: number } | null;
+  Loss: string;
+  VolumeNames: string[];
   WriterRisk: string;
 }
 
-const urlOf = (volume: BackedUpVolume, action: string, query: Record<string, string | boolean> = {}) =>
+export const urlOf = (volume: BackedUpVolume, action: string, query: Record<string, string | boolean> = {}) =>
   withQuery(path`/v1/volume/host/${volume.ID}/${action}`, { namespace: volume.Namespace, ...query });
 
 export function Backups({ volume }: { volume: BackedUpVolume }) {
@@ -61,6 +66,7 @@ export function Backups({ volume }: { volume: BackedUpVolume }) {
       <p class="facts">{policy ? `Scheduled at ${policy.Schedule} (${policy.TimeZone}), keeping ${policy.Keep}` : "No schedule. To set one, add a backup block to the volume's specification."}</p>
       {volume.Operation && <Progress operation={volume.Operation} />}
       {volume.RestoreIncomplete && !busy && <p class="failure">A restore did not finish. The volume is unavailable until another one succeeds.</p>}
+      {volume.BackupWarning && <p class="failure">The last backup is not a point-in-time copy: {volume.BackupWarning}</p>}
       {live.error ? (
         <p class="notice">
           <Mark tone="warning" />
@@ -110,15 +116,17 @@ function Progress({ operation: { Kind, Step, Waiting, Error, EndTime } }: { oper
 function Recover({ volume }: { volume: BackedUpVolume }) {
   const planned = useSignal<RecoveryPlan | undefined>(undefined);
   const plan = planned.value;
+  const kind = plan?.Replica ? "replica" : "backup";
+  const copy = plan?.Replica ?? plan?.Backup;
   const load = async (signal: AbortSignal) => (planned.value = await get<RecoveryPlan>(urlOf(volume, "recover"), { signal, waitMs: 120_000 }));
   // Recover exactly what the user reviewed. The form requires the checkbox whenever `force` is needed.
-  const run = async () => void (await put(urlOf(volume, "recover", { backup: plan!.Backup.ID, node_id: plan!.NodeID, force: Boolean(plan!.WriterRisk) })));
+  const run = async () => void (await put(urlOf(volume, "recover", { [kind]: copy!.ID, node_id: plan!.NodeID, force: Boolean(plan!.WriterRisk) })));
   return (
     <Action label="Recover on another node" danger ask={`Recover ${volume.Name}?`} confirm="Recover" load={load} run={run}>
       {plan && (
         <div class="form">
           <p>
-            This restores the backup from <Time ns={plan.Backup.Time} /> on {plan.NodeName}. <b>Writes made after that backup are lost.</b> If the host can be
+            This restores the {kind} of {plan.VolumeNames.join(", ") || volume.Name} from <Time ns={copy!.Time} /> on {plan.NodeName}. <b>Writes made after that {kind} are lost.</b> If the host can be
             repaired soon, wait for it instead.
           </p>
           {Boolean(plan.Jobs?.length) && <p>Jobs that use it: {plan.Jobs?.join(", ")}</p>}

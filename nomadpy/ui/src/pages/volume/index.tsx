@@ -15,6 +15,7 @@ import { bytes, shortId } from "../../format.ts";
 import { splitNamespace } from "../../match.ts";
 import { BASE, go, type PageProps } from "../../router.ts";
 import { type BackedUpVolume, Backups } from "./backups.tsx";
+import { Replica } from "./replica.tsx";
 
 interface Volume extends BackedUpVolume {
   PluginID: string;
@@ -47,7 +48,7 @@ export default function VolumePage({ params }: PageProps) {
         actions={
           volume && (
             <Action label="Delete" danger ask={`Delete ${volume.Name}?`} run={delete_}>
-              <p>{volume.PluginID ? "All of its data will be permanently deleted." : "The volume will be deregistered, but its directory will stay on the node."}</p>
+              <p>{volume.PluginID ? "All of its data, including its replica, will be permanently deleted." : "The volume will be deregistered, but its directory will stay on the node."}</p>
             </Action>
           )
         }
@@ -57,6 +58,7 @@ export default function VolumePage({ params }: PageProps) {
       <Loaded live={live}>
         {(found) => (
           <div class="roomy">
+            {found.PluginID && <Replica volume={found} />}
             <Backups key={found.ID} volume={found} />
             <Box title="Volume">
               <Facts

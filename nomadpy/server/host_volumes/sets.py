@@ -1,0 +1,92 @@
+"""Find the host volumes that are used together, and must therefore be captured, moved and recovered together. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from nomadpy.fsm.commands import VolumeReplicationSet
+from nomadpy.models.jobs.job import VolumeRequest
+from nomadpy.models.nodes.host_volume import HostVolume, host_requests, index_of, source_of
+from nomadpy.models.nodes.volume_replica import ReplicationPolicy
+from nomadpy.state.engine.snapshot import Snapshot
+
+_Links = dict[str, list[list[VolumeRequest]]]
+"""By source, the requests of each task group that uses it along with other volumes."""
+
+
+class VolumeSets:
+    """Groups the volumes of one snapshot. It reads each namespace's jobs at most once."""
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self._snapshot = snapshot
+        self._links: dict[str, _Links] = {}
+        self._by_name: dict[tuple[str, str], dict[str, HostVolume]] = {}
+
+    def of(self, volume: HostVolume) -> list[HostVolume]:
+        """Return the volume, then those on its node that share a task group with it, directly or through another."""
+        neighbors = self._neighbors(volume)
+        members, names = [volume], {volume.name}
+        for member in members if len(neighbors) > 1 else ():
+            for requests in self._links_in(volume.namespace).get(_base(member.name), ()):
+                for name in _used_with(member.name, requests, neighbors):
+                    if name in neighbors and name not in names:
+                        names.add(name)
+                        members.append(neighbors[name])
+        return members
+
+    def replicated(self) -> list[list[HostVolume]]:
+        """Return every set of replicated volumes once, without its members that are not replicated."""
+        sets: list[list[HostVolume]] = []
+        seen: set[str] = set()
+        for volume in self._snapshot.host_volumes():
+            if volume.is_replicated and not volume.deleting and volume.id not in seen:
+                sets.append([member for member in self.of(volume) if member.is_replicated])
+                seen.update(member.id for member in sets[-1])
+        return sets
+
+    def _neighbors(self, volume: HostVolume) -> dict[str, HostVolume]:
+        key = (volume.node_id, volume.namespace)
+        if key not in self._by_name:
+            self._by_name[key] = {
+                other.name: other
+                for other in self._snapshot.host_volumes_by_node(volume.node_id)
+                if other.namespace == volume.namespace and not other.deleting
+            }
+        return self._by_name[key]
+
+    def _links_in(self, namespace: str) -> _Links:
+        if namespace not in self._links:
+            links = self._links[namespace] = {}
+            for job in self._snapshot.jobs(namespace):
+                # Child jobs repeat their parent's requests.
+                for group in () if job.parent_id else job.task_groups or ():
+                    requests = list(host_requests(group))
+                    for request in requests if len(requests) > 1 else ():
+                        links.setdefault(_base(request.source), []).append(requests)
+        return self._links[namespace]
+
+
+def policy_change(
+    snapshot: Snapshot, volume: HostVolume, policy: ReplicationPolicy
+) -> VolumeReplicationSet:
+    """Return the command that sets a volume's policy.
+
+    A set is copied and fails over as a whole, so the policy also applies to the members that have not opted out.
+    """
+    policies = {volume.id: policy}
+    for member in VolumeSets(snapshot).of(volume)[1:]:
+        if policy.enabled and member.plugin_id and (member.is_replicated or not member.replication):
+            policies[member.id] = policy
+    return VolumeReplicationSet(namespace=volume.namespace, policies=policies)
+
+
+def _base(name: str) -> str:
+    return name.partition("[")[0]
+
+
+def _used_with(name: str, requests: list[VolumeRequest], present: Iterable[str]) -> list[str]:
+    """Return the volumes of each of the group's allocations that uses the named one."""
+    has_instances = any(request.per_alloc for request in requests)
+    indexes = sorted({index_of(other) for other in present}) if has_instances else [0]
+    by_instance = ([source_of(request, index) for request in requests] for index in indexes)
+    return [other for names in by_instance if name in names for other in names]

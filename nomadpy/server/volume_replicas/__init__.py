@@ -1,0 +1,1 @@
+"""Keep a recent copy of each replicated host volume on another node."""

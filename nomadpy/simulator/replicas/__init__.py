@@ -1,0 +1,1 @@
+"""The scenario for replicated host volumes."""

@@ -1,0 +1,141 @@
+"""Summarize what a stack's data survives. The summary reports copies that exist, not settings."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from nomadpy.api_client.client import Client, Settings
+from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.views import view, views
+from nomadpy.api_client.volume_replicas import replication_status
+from nomadpy.importers.jobs.stack import Stack
+from nomadpy.jobspec.data_mounts import data_mounts
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.preview import is_preview
+from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeStub
+from nomadpy.models.nodes.volume_replica import ONLY_NODE, ReplicationStatus
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.units import duration_in_words
+from nomadpy.stacks.requests import host_volumes
+
+
+class Protection(NamedTuple):
+    """A volume and the state of its replica."""
+
+    volume: HostVolume
+    replica: ReplicationStatus
+
+
+def protection_summary(client: Client, namespace: str, stack: Stack) -> list[str]:
+    """Return the summary and the next steps, or nothing if the stack stores no lasting data."""
+    mounts = [mount for job in stack.jobs for mount in data_mounts(view(Job, job.job))]
+    names = {mount.source for mount in mounts if mount.kind == "volume"}
+    if not names or is_preview(stack.name):
+        return []
+    try:
+        stubs = views(HostVolumeStub, host_volumes(client, namespace))
+        volumes = [
+            _read(client, stub)
+            for stub in stubs
+            if names & {stub.name, stub.name.partition("[")[0]}
+        ]
+    except CliError as error:
+        # The deployment has succeeded regardless.
+        return [f"Data: its copies could not be checked. {error}"]
+    names -= {
+        name for volume, _ in volumes for name in (volume.name, volume.name.partition("[")[0])
+    }
+    unmanaged = {
+        mount.source
+        for mount in mounts
+        if not mount.read_only
+        and (
+            mount.source in names
+            if mount.kind == "volume"
+            else not mount.source.endswith((".sock", "/localtime"))
+        )
+    }
+    return summarize(volumes, sorted(unmanaged), client.settings, SystemClock().now_ns())
+
+
+def summarize(
+    volumes: Sequence[Protection], unmanaged: Sequence[str], settings: Settings, now_ns: int
+) -> list[str]:
+    """Describe the least protected volumes. unmanaged: the host paths and other storage that the cluster cannot copy. Pure."""
+    others = f"nomadpy does not copy {', '.join(unmanaged)}" if unmanaged else ""
+    if not volumes:
+        return [f"Data: {others}."] if others else []
+    namespace, steps = volumes[0].volume.namespace, []
+
+    def suggest(purpose: str, command: str, *operands: str, scope: str = "") -> None:
+        steps.append(
+            f"  To {purpose}, run: {proposed(settings, command, operands, namespace=scope)}"
+        )
+
+    for volume, replica in volumes:
+        if replica.problem == ONLY_NODE:
+            suggest("add a host for a second copy", "cluster add", "-client", "USER@HOST")
+        elif replica.problem:
+            steps.append(f"  {replica.problem}. {replica.remedy}")
+        elif replica.policy is None and volume.plugin_id:
+            suggest(
+                "copy it to another host", "volume replica enable", volume.name, scope=namespace
+            )
+    sentences = ["; ".join(filter(None, (*_replica_clauses(volumes, now_ns), others)))]
+    missing = [volume for volume, _ in volumes if not volume.last_backup_time]
+    if not missing:
+        oldest_ns = min(volume.last_backup_time for volume, _ in volumes)
+        sentences.append(f"Backed up {duration_in_words(now_ns - oldest_ns)} ago")
+    elif all(map(_is_scheduled, missing)):
+        sentences.append("The first off-site backup is pending")
+    else:
+        sentences.append(
+            "No off-site backup" + f" of {_names(missing)}" * (len(missing) < len(volumes))
+        )
+    if not all(_is_scheduled(volume) for volume, _ in volumes):
+        suggest("back it up", "backup enable", "URL")
+    if not volumes[0].replica.has_alert_channel:
+        sentences.append("No alert channel")
+        suggest("hear about problems", "alerts channel add", "NAME", "URL")
+    return [f"Data: {'. '.join(sentences)}.", *dict.fromkeys(steps)]
+
+
+def _read(client: Client, stub: HostVolumeStub) -> Protection:
+    row = client.get(
+        f"/v1/volume/host/{stub.id}", {"namespace": stub.namespace}, doing="querying a volume"
+    )
+    return Protection(view(HostVolume, row), replication_status(client, stub))
+
+
+def _replica_clauses(volumes: Sequence[Protection], now_ns: int) -> list[str]:
+    copied = [entry for entry in volumes if entry.replica.time]
+    pending = [
+        entry
+        for entry in volumes
+        if entry.replica.state == "pending" and not entry.replica.is_stalled
+    ]
+    alone = [entry for entry in volumes if entry not in copied and entry not in pending]
+    nodes = " and ".join(sorted({entry.replica.node_name for entry in copied}))
+    age = duration_in_words(now_ns - min((entry.replica.time for entry in copied), default=now_ns))
+    clauses = (
+        (copied, f"copied to {nodes} {age} ago"),
+        (pending, "the first copy to another host is pending"),
+        (alone, "on one host only"),
+    )
+    return [
+        text
+        if len(entries) == len(volumes)
+        else f"{text} ({_names([entry.volume for entry in entries])})"
+        for entries, text in clauses
+        if entries
+    ]
+
+
+def _is_scheduled(volume: HostVolume) -> bool:
+    return volume.backup is not None
+
+
+def _names(volumes: Sequence[HostVolume]) -> str:
+    return ", ".join(sorted({volume.name for volume in volumes}))

@@ -1,0 +1,118 @@
+"""Reads and writes for the replicas of host volumes, and for the epochs that order requests about them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from msgspec.structs import replace
+
+from nomadpy.models.nodes.host_volume import HostVolume
+from nomadpy.models.nodes.volume_replica import REPLICA_FORMAT, ReplicationPolicy, VolumeReplica
+from nomadpy.runtime.errors import ConflictError, NotFoundError
+from nomadpy.state.engine.table import select
+from nomadpy.state.engine.transaction import Transaction
+from nomadpy.state.reads import Reads
+from nomadpy.state.schema import HOST_VOLUMES, VOLUME_REPLICAS
+
+
+def replica_on(state: Reads, volume_id: str, node_id: str) -> VolumeReplica | None:
+    """Return one record, even if it is retired."""
+    return state.rows(VOLUME_REPLICAS).get((volume_id, node_id))
+
+
+def replicas_of(state: Reads, volume_id: str) -> list[VolumeReplica]:
+    """Return a volume's replicas that are not retired, newest first."""
+    rows = select(state.rows(VOLUME_REPLICAS), "volume", volume_id)
+    return sorted(
+        (row for row in rows if not row.retired), key=lambda row: (-row.time, row.node_id)
+    )
+
+
+def usable_replica(state: Reads, volume: HostVolume) -> VolumeReplica | None:
+    """Return the newest complete replica on another node that is up."""
+    for row in replicas_of(state, volume.id):
+        node = state.node(row.node_id)
+        if row.generation and node and node.status == "ready" and node.id != volume.node_id:
+            return row
+    return None
+
+
+def stored_bytes(state: Reads, node_id: str, *, excluding: Collection[str] = ()) -> int:
+    """Return the size of the newest generations on a node. It gives up older ones when it needs the space."""
+    return sum(
+        row.generation.size_bytes
+        for row in select(state.rows(VOLUME_REPLICAS), "node", node_id)
+        if row.generation and row.volume_id not in excluding
+    )
+
+
+def with_next_epoch(tx: Transaction, volume: HostVolume) -> HostVolume:
+    """Return the volume with a higher epoch. Unlike a counter, the log index also rises across a snapshot restore."""
+    if tx.log_format() < REPLICA_FORMAT:
+        return volume
+    return replace(volume, epoch=max(volume.epoch + 1, tx.index), modify_index=tx.index)
+
+
+def keeping_replication(volume: HostVolume, existing: HostVolume) -> HostVolume:
+    """Return an updated volume with the fields that only this module and operations change."""
+    return replace(
+        volume,
+        replication=existing.replication,
+        epoch=existing.epoch,
+        last_failover=existing.last_failover,
+    )
+
+
+def set_policy(tx: Transaction, namespace: str, volume_id: str, policy: ReplicationPolicy) -> None:
+    """Store a policy. The new epoch makes a copy due. Raises NotFoundError and ConflictError."""
+    volume = with_next_epoch(tx, _settled_volume(tx, namespace, volume_id))
+    tx.put(
+        HOST_VOLUMES,
+        (namespace, volume_id),
+        replace(volume, replication=policy, modify_time=tx.now_ns),
+    )
+
+
+def write(
+    tx: Transaction,
+    *,
+    added: Sequence[VolumeReplica],
+    updated: Sequence[VolumeReplica],
+    deleted: Sequence[VolumeReplica],
+) -> None:
+    """Change records, unless their volumes have changed since the decision. Raises NotFoundError and ConflictError."""
+    for row in (*added, *updated):
+        volume = _settled_volume(tx, row.namespace, row.volume_id)
+        existing = replica_on(tx, row.volume_id, row.node_id)
+        is_expected = existing is None if row in added else existing and not existing.retired
+        if volume.epoch != row.epoch or not is_expected:
+            raise ConflictError("the volume or its replica has been reassigned")
+        put(tx, row)
+        if existing is None:
+            # A delayed request to delete an earlier replica on that node must not affect this one.
+            tx.put(HOST_VOLUMES, (volume.namespace, volume.id), with_next_epoch(tx, volume))
+    for row in deleted:
+        if replica_on(tx, row.volume_id, row.node_id) == row:
+            tx.delete(VOLUME_REPLICAS, (row.volume_id, row.node_id))
+
+
+def put(tx: Transaction, row: VolumeReplica) -> None:
+    """Store a record."""
+    tx.put(VOLUME_REPLICAS, (row.volume_id, row.node_id), row)
+
+
+def retire_all(tx: Transaction, volume: HostVolume) -> None:
+    """Mark the replicas of a deleted volume for deletion."""
+    for row in replicas_of(tx, volume.id):
+        put(tx, replace(row, retired=True, epoch=with_next_epoch(tx, volume).epoch))
+
+
+def _settled_volume(tx: Transaction, namespace: str, volume_id: str) -> HostVolume:
+    volume = tx.host_volume(namespace, volume_id)
+    if volume is None:
+        raise NotFoundError("volume not found")
+    if volume.is_being_replaced:
+        raise ConflictError(
+            f'volume "{volume.name}" is being moved, restored or recovered; try again when that has finished'
+        )
+    return volume
