@@ -38,6 +38,7 @@ from nomadpy.agent.orphans.sweep import OrphanSweep
 from nomadpy.agent.orphans.volume_guard import wait_for_stale_writers
 from nomadpy.agent.proxy.listen_addresses import peer_attribute
 from nomadpy.agent.rpc_registry import AfterRestore
+from nomadpy.agent.runner.alloc_runner import AllocRunner
 from nomadpy.agent.runner.context import RunnerContext
 from nomadpy.agent.runner.observers import TaskObserver
 from nomadpy.agent.servers.home_cluster import HomeCluster
@@ -60,6 +61,7 @@ from nomadpy.agent.volumes.backups.cluster_settings import BackupSettings
 from nomadpy.agent.volumes.backups.repository_lock import RepositoryLock
 from nomadpy.agent.volumes.backups.tasks import BackupTasks
 from nomadpy.agent.volumes.host_volumes import HostVolumes
+from nomadpy.agent.volumes.replication import Replication
 from nomadpy.agent.volumes.volume_mounts import uses
 from nomadpy.config import client_options
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
@@ -249,13 +251,16 @@ class Agent:
             namespace_of=lambda alloc_id: self.sync.runners[alloc_id].alloc.namespace,
             enforce_sizes=self._enforce_sizes,
         )
+        self._replication = Replication(
+            config, self._caller, self.volumes, self._runners_using, self.publish_attributes
+        )
         publish = functools.partial(self.publish_attributes, "volume backups")
         self._backup_settings = BackupSettings(self._caller, self.credentials, publish)
         self._backups = BackupTasks(
             config.volume_backups or VolumeBackupsBlock(),
             self.volumes,
             cache_dir=Path(config.data_dir) / "restic-cache",
-            users=lambda name: [self.sync.runners[user] for user in self._users_of_volume(name)],
+            users=self._runners_using,
             publish=publish if config.volume_backups else self._backup_settings.on_attributes,
             lock=RepositoryLock(self._caller, self.credentials, self._entropy).hold,
         )
@@ -453,6 +458,7 @@ class Agent:
         restored = AfterRestore(registry, self.sync.restored, RESTORE_WAIT_S)
         self.volumes.serve(restored)
         self._backups.serve(restored)
+        self._replication.serve(restored)
         registry.register(csi.CONTROLLER, self.csi.call_controller)
         registry.register(csi.UNMOUNT, self.csi.mounts.release)
         registry.register(csi.EXPAND, self.csi.mounts.expand)
@@ -483,6 +489,7 @@ class Agent:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self.volumes.run(), name="host-volumes")
                 group.create_task(self.volumes.meter.run(), name="host-volume-usage")
+                group.create_task(self._replication.run(), name="volume-replicas")
                 group.create_task(self.devices.run(self._changed), name="devices")
                 group.create_task(self._templates.watches.run(), name="template inputs")
                 group.create_task(self._vaults.run(), name="vault")
@@ -521,6 +528,7 @@ class Agent:
         self.registration.identify(self._identity)
         await self.volumes.load()
         await self.registration.fingerprint_host()
+        await self._replication.load()
         log.info("agent starting", node_id=self.node_id, name=self.config.name)
 
     async def _close(self) -> None:
@@ -627,6 +635,9 @@ class Agent:
             for alloc_id, runner in runners
             if not runner.is_terminal and uses(runner.alloc, name)
         ]
+
+    def _runners_using(self, volume: str) -> list[AllocRunner]:
+        return [self.sync.runners[user] for user in self._users_of_volume(volume)]
 
     def _proof(self) -> NodeProof:
         return NodeProof(node_id=self._identity.id, secret_id=self._identity.secret)

@@ -31,6 +31,7 @@ from nomadpy.agent.drivers.base import (
     TaskPaths,
     TaskVolume,
 )
+from nomadpy.agent.runner.pause import TaskPause
 from nomadpy.agent.task_env import TaskEnvironment
 from nomadpy.models.allocations.allocation import Allocation, AllocNetworkStatus
 from nomadpy.models.calls import Read
@@ -126,6 +127,7 @@ class HookedTask(Protocol):
     """A hook's view of its task. Values reflect in-place updates, and `updates` yields each one."""
 
     updates: ChangeNotifier
+    pause: TaskPause
 
     @property
     def alloc(self) -> Allocation:

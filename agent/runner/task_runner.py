@@ -124,6 +124,11 @@ class TaskRunner:
         return self.machine.phase in LIVE
 
     @property
+    def is_steady(self) -> bool:
+        """Whether the workload is running and is not being stopped."""
+        return self.machine.phase is Phase.RUNNING
+
+    @property
     def hooked(self) -> HookedTask:
         """The task as its hooks see it."""
         return self._setup
@@ -207,7 +212,9 @@ class TaskRunner:
         """Run a command in the task's environment. Raises TaskNotRunningError."""
         if not self.is_running:
             raise TaskNotRunningError(f'task "{self.name}" is not running.')
-        return self._setup.driver().exec(self.task_id, command, tty=tty, inputs=inputs)
+        return self._setup.pause.deferred(
+            lambda: self._setup.driver().exec(self.task_id, command, tty=tty, inputs=inputs)
+        )
 
     async def action(self, name: str) -> list[str]:
         """The command of one of the task's actions, in the task's environment. Raises NotFoundError."""
@@ -274,6 +281,8 @@ class TaskRunner:
         instructions = self.machine.handle(event, self._context.clock.now_ns())
         self._setup.network = self.machine.record.network
         self._setup.started_at = self.state.started_at
+        if phase_before is Phase.RUNNING and self.machine.phase is not Phase.RUNNING:
+            self._setup.pause.interrupt()
         self._notify_observers(event, phase_before, before)
         if self.machine.record is not before:
             await self._save()
@@ -294,7 +303,7 @@ class TaskRunner:
             phase=self.machine.phase,
             before=before,
             record=self.machine.record,
-            cgroups=self._cgroups,
+            cgroups=self.cgroups,
             stats=self.stats,
         )
         for observer in self._context.observers:
@@ -303,7 +312,8 @@ class TaskRunner:
             except Exception:  # noqa: BLE001 - a bug in monitoring must not stop the task
                 self._log.exception("task observer failed")
 
-    def _cgroups(self) -> list[str]:
+    def cgroups(self) -> list[str]:
+        """Return the cgroup directories of the running task, or [] if it has none."""
         driver = self._setup.driver()
         return driver.cgroups_of(self.task_id) if isinstance(driver, UsesCgroups) else []
 

@@ -35,6 +35,7 @@ from nomadpy.agent.hooks.executor import HookWalk
 from nomadpy.agent.runner import events
 from nomadpy.agent.runner import task_messages as messages
 from nomadpy.agent.runner.context import RunnerContext
+from nomadpy.agent.runner.pause import TaskPause
 from nomadpy.agent.task_env import TaskEnvironment
 from nomadpy.agent.variable_access import explain_denial
 from nomadpy.models.allocations.allocation import Allocation
@@ -71,6 +72,7 @@ class TaskSetup:
         post: sends an event to the task's state machine.
         """
         self._context = context
+        self.pause = TaskPause()
         self.alloc = alloc
         self._names_user = bool(task.user)
         self.task = self._with_user(task)
@@ -169,7 +171,9 @@ class TaskSetup:
     ) -> AsyncIterator[ExecOutput]:
         """See HookedTask."""
         task_id = f"{self.alloc.id}/{self.task.name}"
-        return self.driver().exec(task_id, command, tty=False, inputs=inputs)
+        return self.pause.deferred(
+            lambda: self.driver().exec(task_id, command, tty=False, inputs=inputs)
+        )
 
     def signal(self, signal: str, reason: str = "") -> None:
         """See HookedTask."""

@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 import msgspec
 
+from nomadpy.agent.runner.pause import TaskPause
 from nomadpy.agent.services.addresses import Network, Place, may_connect
 from nomadpy.agent.services.check_rules import (
     CheckSpec,
@@ -47,6 +48,7 @@ _EARLY_NETWORK_S = 0.05
 EARLY_SHARE = 0.25
 """The gap between extra runs grows to this fraction of the check's age, so a check that never passes gets few."""
 JITTER = 0.05
+_PROBE_ATTEMPTS = 3
 MAX_REPORTED = 200
 """The maximum number of output characters in an event."""
 
@@ -57,6 +59,7 @@ class Check:
     changed: called when the status changes. restart: restarts the check's target. has_target: whether the target is
     running; failures count toward a restart only then. started_s: when the target last started, if that is not
     `began_s`. read: returns the result of a check that the driver runs. diagnose: describes what the target listens on.
+    pauses: those of the allocation's tasks.
     """
 
     def __init__(
@@ -73,6 +76,7 @@ class Check:
         started_s: Callable[[], float] | None = None,
         read: Callable[[], Outcome] | None = None,
         diagnose: Callable[[Check], Awaitable[str]] | None = None,
+        pauses: Callable[[], list[TaskPause]] = list,
     ) -> None:
         self.spec = spec
         self.place = place
@@ -85,6 +89,7 @@ class Check:
         self.started_s = started_s or (lambda: self.began_s)
         self.read = read
         self.diagnose = diagnose
+        self.pauses = pauses
         self.diagnosis = ""
         self.diagnosed_s = began_s
         self.exhausted = ""
@@ -318,7 +323,17 @@ class Checks:
                     "port in the network block, or ask the operator to allow it (service_checks.allow)"
                 ),
             )
-        return await self._probes.run(spec, check.script())
+        for _ in range(_PROBE_ATTEMPTS):
+            counts = {pause: pause.count for pause in check.pauses()}
+            outcome = await self._probes.run(spec, check.script())
+            if outcome.status == "success":
+                break
+            # A frozen task cannot respond, which says nothing about its health.
+            for pause in counts:
+                await pause.until_over()
+            if all(pause.count == count for pause, count in counts.items()):
+                break
+        return outcome
 
     def _record_outcome(self, check: Check, outcome: Outcome) -> None:
         before = check.record

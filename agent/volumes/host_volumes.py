@@ -43,7 +43,7 @@ from nomadpy.models.calls import (
 from nomadpy.models.calls.volume_backups import VolumeCopyRequest
 from nomadpy.models.nodes import volume_usage
 from nomadpy.models.nodes.node import HostVolumeInfo
-from nomadpy.models.nodes.volume_backup import UNAVAILABLE_ATTRIBUTE
+from nomadpy.models.nodes.volume_backup import UNAVAILABLE_ATTRIBUTE, VolumeCopy
 from nomadpy.models.nodes.volume_names import can_share_name, volume_keys
 from nomadpy.rpc.methods import client
 from nomadpy.runtime import logs
@@ -122,6 +122,8 @@ class HostVolumes:
         self.meter = VolumeMeter(self._ready_records, changed)
         self.restored = asyncio.Event()
         self.before_delete: Callable[[str], Awaitable[None]] | None = None
+        self.on_release: list[Callable[[str], Awaitable[None]]] = []
+        """Like `before_delete`, these stop the work on a volume that is about to be deleted or set aside."""
 
     # -- status ------------------------------------------------------------------------------------
 
@@ -348,8 +350,7 @@ class HostVolumes:
                 await self._mark_deleting(record)
                 self._ready.discard(record.id)
                 self._changed()
-                if self.before_delete is not None:
-                    await self.before_delete(record.id)
+                await self._release(record.id)
                 if record.id in self._has_project_quota:
                     await self._set_limit(record, 0)
                 if record.plugin_id:
@@ -390,6 +391,23 @@ class HostVolumes:
 
     # -- copies -----------------------------------------------------------------------------------
 
+    async def add_copy(self, copy: VolumeCopy, fill: Callable[[], Awaitable[None]]) -> None:
+        """Record a copy, unless it exists, after `fill` has created its directory. Raises OSError."""
+        if copy.id in self._copies.records:
+            return
+        await fill()
+        record = VolumeRecord(
+            id=copy.id,
+            name=copy.name,
+            namespace=copy.namespace,
+            plugin_id=copy.plugin_id,
+            path=copy.host_path,
+            copy=copy,
+        )
+        await self._state.put_volume(record)
+        self._copies.records[copy.id] = record
+        self._changed()
+
     async def _change_copy(self, _context: object, request: VolumeCopyRequest) -> Empty:
         """ClientHostVolume.Copy. Raises VolumeInUseError, VolumeNameTakenError and VolumePluginError."""
         records = self._records if request.action == "set-aside" else self._copies.records
@@ -417,8 +435,7 @@ class HostVolumes:
             raise VolumeInUseError(f"volume {record.name!r} is in use by allocation {users[0]}")
         self._ready.discard(record.id)
         self._changed()
-        if self.before_delete is not None:
-            await self.before_delete(record.id)
+        await self._release(record.id)
         await self._set_limit(record, 0)
         await self._copies.add(record, self._node_id(), reason, time_ns)
         del self._records[record.id]
@@ -459,6 +476,10 @@ class HostVolumes:
         log.info("host volume copy deleted", name=record.name, path=record.path)
 
     # -- helpers ----------------------------------------------------------------------------------
+
+    async def _release(self, volume_id: str) -> None:
+        for stop in filter(None, (self.before_delete, *self.on_release)):
+            await stop(volume_id)
 
     def _ready_records(self) -> list[VolumeRecord]:
         return [self._records[volume_id] for volume_id in sorted(self._ready)]

@@ -56,6 +56,30 @@ def set_limit(path: str, limit_bytes: int, *, is_new: bool = False) -> bool:
         os.close(directory)
 
 
+def project_of(path: os.PathLike[str]) -> int | None:
+    """Return the project that a directory's files must belong to, if any. Raises OSError."""
+    directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        raw = fcntl.ioctl(directory, _FS_IOC_FSGETXATTR, bytes(_FSXATTR.size))
+    except OSError:
+        return None
+    finally:
+        os.close(directory)
+    flags, _, _, project, _ = _FSXATTR.unpack(raw)
+    return project if flags & _FS_XFLAG_PROJINHERIT else None
+
+
+def assign(path: str | bytes, project: int) -> None:
+    """Move a regular file and its usage to a project. Raises OSError."""
+    fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW)
+    try:
+        raw = fcntl.ioctl(fd, _FS_IOC_FSGETXATTR, bytes(_FSXATTR.size))
+        *before, _, cow_size = _FSXATTR.unpack(raw)
+        fcntl.ioctl(fd, _FS_IOC_FSSETXATTR, _FSXATTR.pack(*before, project, cow_size))
+    finally:
+        os.close(fd)
+
+
 def _candidate_ids(name: str) -> list[int]:
     return [_FIRST_ID + zlib.crc32(f"{n}/{name}".encode()) % _FIRST_ID for n in range(_CANDIDATES)]
 

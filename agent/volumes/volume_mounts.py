@@ -92,9 +92,17 @@ def uses(alloc: Allocation, volume: str) -> bool:
 
 def writes_to(alloc: Allocation, volume: str) -> bool:
     """Whether any of the allocation's tasks mounts this host volume read-write."""
+    return any(_mounts_writable(alloc, task, volume) for task in group_of(alloc).tasks or ())
+
+
+def may_write(alloc: Allocation, task: Task, volume: str) -> bool:
+    """Whether a task can change a host volume that its group uses. A `raw_exec` task needs no mount for that."""
+    return task.driver == "raw_exec" or _mounts_writable(alloc, task, volume)
+
+
+def _mounts_writable(alloc: Allocation, task: Task, volume: str) -> bool:
     group = group_of(alloc)
-    mounts = [mount for task in group.tasks or () for mount in task.volume_mounts or ()]
-    writable = [mount.volume or "" for mount in mounts if not mount.read_only]
+    writable = [mount.volume or "" for mount in task.volume_mounts or () if not mount.read_only]
     return any(
         request.type == "host"
         and not request.read_only

@@ -139,6 +139,7 @@ FINGERPRINT_BLACKLIST = Option("fingerprint.blacklist", str, "", "An older name 
 FINGERPRINT_DENYLIST = Option("fingerprint.denylist", str, "", "With `env_aws`, do not query the EC2 metadata service")
 MANAGE_FIREWALL = Option("firewall.manage", switch, "true", "Let task traffic through ufw and firewalld")
 ENFORCE_VOLUMES = Option("host_volumes.enforce", switch, "false", "Enforce the capacity of host volumes", "false")
+REPLICA_RATE = Option("host_volumes.replica_rate", parse_size, "50MiB", "The bytes per second that a node sends to volume replicas, or 0 for no limit")
 ACCESS_LOG = Option("ingress.access_log", switch, "true", "Log each ingress request")
 FLOATING_IP = Option("ingress.floating_ip", _floating_ip, "", "An IPv4 address that moves between ingress nodes")
 FLOATING_IP_HOOK = Option("ingress.floating_ip_hook", _matching(r"(/[\w./+-]+)?", "an absolute path without spaces or arguments"), "",

@@ -30,6 +30,7 @@ PR_SET_CHILD_SUBREAPER = 36
 
 _MFD_CLOEXEC = 1
 _FALLOC_FL_KEEP_SIZE = 1
+_SYNC_FILE_RANGE_WRITE_AND_WAIT = 7
 _SYS_QUOTACTL_FD = 443
 _LANDLOCK_CREATE_RULESET_VERSION = 1
 _SYS_LANDLOCK_CREATE_RULESET = 444
@@ -57,6 +58,12 @@ def mount(source: str, target: str, kind: str = "", flags: int = 0, options: str
 def syncfs(descriptor: int) -> None:
     """Call syncfs(2)."""
     _call("syncfs", descriptor)
+
+
+def write_back(descriptor: int) -> None:
+    """Write a file's dirty pages with sync_file_range(2). Unlike fsync, this costs nothing if there are none."""
+    whole_file = ctypes.c_int64(0), ctypes.c_int64(0)
+    _call("sync_file_range", descriptor, *whole_file, _SYNC_FILE_RANGE_WRITE_AND_WAIT)
 
 
 def umount(path: str, flags: int) -> None:

@@ -56,7 +56,7 @@ from nomadpy.agent.drivers.docker.exit_status import (
     is_stop_signal,
     started_before_crash,
 )
-from nomadpy.agent.drivers.docker.health import Health, health_of
+from nomadpy.agent.drivers.docker.health import Health, health_of, was_frozen
 from nomadpy.agent.drivers.docker.image.images import Images
 from nomadpy.agent.drivers.docker.image_mounts import add_image_binds, unpack_images
 from nomadpy.agent.drivers.docker.logs import LogFollower
@@ -526,11 +526,13 @@ class DockerDriver:
         while task.health is not None:
             await asyncio.sleep(HEALTH_LATER_S if task.health.status == "healthy" else HEALTH_S)
             try:
-                current = health_of(await self._engine.inspect(task.container))
+                facts = await self._engine.inspect(task.container)
             except DriverError as error:
                 log.debug("failed to read container health", task=task_id, reason=error.message)
                 continue
-            task.health = current
+            if was_frozen(facts):
+                continue
+            task.health = current = health_of(facts)
             if current is None or current.status in (status, "starting"):
                 continue
             now_s = self._clock.monotonic()

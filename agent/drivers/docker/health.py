@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import msgspec
@@ -9,6 +10,7 @@ import msgspec
 from nomadpy.models.allocations.health_events import IMAGE_CHECK, IMAGE_CHECK_FAILED
 
 _MAX_OUTPUT = 200
+_FROZEN = re.compile(r"cannot exec in a paused|the container `\w+` is paused")
 
 
 class Health(msgspec.Struct, frozen=True):
@@ -46,3 +48,9 @@ def health_of(facts: dict[str, Any]) -> Health | None:
     if len(output) > _MAX_OUTPUT:
         output = f"{output[:_MAX_OUTPUT]}..."
     return Health(status, f"exit code {last['ExitCode']}{f': {output}' if output else ''}")
+
+
+def was_frozen(facts: dict[str, Any]) -> bool:
+    """Whether the last check could not start because the container was frozen, as it is while its volumes are captured."""
+    runs = ((facts.get("State") or {}).get("Health") or {}).get("Log") or [{}]
+    return bool(runs[-1].get("ExitCode") and _FROZEN.search(str(runs[-1].get("Output"))))

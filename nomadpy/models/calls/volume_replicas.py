@@ -55,6 +55,14 @@ class ReplicaTransfer(Call, frozen=True, kw_only=True, omit_defaults=True):
     cancel: bool = False
 
 
+class ReplicaStream(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """ClientHostVolume.ReceiveReplica: the source's stream to the target, with the `id` and `secret` of their transfer."""
+
+    node_id: str
+    id: str
+    secret: str
+
+
 class ReplicaTransferReply(Call, frozen=True, kw_only=True, omit_defaults=True):
     """`generations` has the target's newest durable generation of each volume, by volume ID.
 

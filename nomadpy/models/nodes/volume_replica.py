@@ -13,6 +13,8 @@ RSYNC_ATTRIBUTE = "volume_replicas.rsync.version"
 """The node attribute that is set if the node can send and store replicas."""
 HELD_ATTRIBUTE = "unique.host_volume.replicas"
 """The node attribute that lists the IDs of the volumes that a node stores replicas of, partial ones included."""
+USED_MB_ATTRIBUTE = "unique.host_volume.replicas_mb"
+"""The node attribute with the disk space that all of those replicas use."""
 
 DEFAULT_INTERVAL = 300 * SECOND
 MIN_INTERVAL, MAX_INTERVAL = 60 * SECOND, 86400 * SECOND
@@ -119,3 +121,9 @@ class ReplicationStatus(Wire, frozen=True, kw_only=True):
 def replicas_held(node: Node) -> set[str]:
     """Return the IDs of the volumes that a node stores replicas of."""
     return set((node.attributes or {}).get(HELD_ATTRIBUTE, "").split())
+
+
+def replica_bytes(node: Node) -> int:
+    """Return the disk space that a node's stored replicas use."""
+    text = (node.attributes or {}).get(USED_MB_ATTRIBUTE, "")
+    return int(text) << 20 if text.isdecimal() and len(text) <= 12 else 0

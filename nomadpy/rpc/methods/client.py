@@ -54,6 +54,13 @@ LOGS = stream_on_node(
 )
 # For the agent that takes over an ephemeral disk.
 DISK = StreamMethod(name="FS.Disk", request=calls.NodeRead, where="node", roles=AGENTS)
+# For the agent that sends a replica. The target checks the secret that the leader gave to both.
+RECEIVE_REPLICA = StreamMethod(
+    name="ClientHostVolume.ReceiveReplica",
+    request=replicas.ReplicaStream,
+    where="node",
+    roles=AGENTS,
+)
 
 # From servers.
 CREATE_VOLUME = Method(

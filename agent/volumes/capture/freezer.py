@@ -1,0 +1,115 @@
+"""The process that freezes cgroups for a limited time, and thaws them whatever happens to the agent.
+
+Usage: python -I -S freezer.py SETTINGS_JSON. It prints one line once everything is frozen, and thaws when its standard input
+or the agent's pipe becomes readable, when a lease expires, or at the limit. It then prints the outcome and the duration.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import select
+import signal
+import sys
+import time
+from pathlib import Path
+from typing import NamedTuple
+
+if __name__ == "__main__":
+    # Isolated mode has no path to our package; the standard library still comes first.
+    sys.path.append(os.path.abspath(__file__).rsplit("/nomadpy/agent/", 1)[0])
+
+from nomadpy.agent.fencing import lease_file
+
+RECORD = "frozen"
+"""The file in a worker's directory that lists what is frozen, in case this process is killed."""
+_V1, _V2 = "freezer.state", "cgroup.freeze"
+_FREEZE_POLL_S = 0.001
+_LEASE_POLL_S = 0.05
+
+
+class Settings(NamedTuple):
+    """controls: see `control_of`. leases: the writers' lease files. own_cgroups: outside the agent's service."""
+
+    controls: list[str]
+    leases: list[str]
+    own_cgroups: list[str]
+    directory: str
+    limit_s: float
+    agent_fd: int
+
+
+def control_of(cgroups: list[str]) -> str:
+    """Return the file that freezes a task, or "". On hybrid hosts, runtimes track every process only in v1."""
+    paths = (f"{cgroup}/{name}" for name in (_V1, _V2) for cgroup in cgroups)
+    return next((path for path in paths if os.access(path, os.W_OK)), "")
+
+
+def is_frozen(control: str) -> bool:
+    """Whether all of the cgroup's processes have stopped. Raises OSError."""
+    if control.endswith(_V1):
+        return Path(control).read_text() == "FROZEN\n"
+    return "frozen 1" in Path(control).with_name("cgroup.events").read_text()
+
+
+def thaw(directory: Path) -> None:
+    """Thaw whatever a worker's directory lists as frozen."""
+    with contextlib.suppress(OSError):
+        _thaw_all((directory / RECORD).read_text().splitlines())
+        (directory / RECORD).unlink()
+
+
+def _thaw_all(controls: list[str]) -> None:
+    for control in controls:
+        # A cgroup disappears with its task, and a power cut can garble the record.
+        with contextlib.suppress(OSError, ValueError), open(control, "r+b", buffering=0) as file:
+            file.write(b"THAWED" if control.endswith(_V1) else b"0")
+
+
+def _now_s() -> float:
+    return time.monotonic()  # noqa: TID251 - its own process, no Clock
+
+
+def _hold(settings: Settings, controls: list[str], leases: list[int]) -> str:
+    deadline_s, is_ready = _now_s() + settings.limit_s, False
+    while (left_s := deadline_s - _now_s()) > 0:
+        if any(times and times[0] <= _now_s() for times in map(lease_file.read, leases)):
+            return "interrupted"
+        if not is_ready:
+            # cgroup v1 can stay in FREEZING until the request is repeated.
+            for control in controls:
+                Path(control).write_text("FROZEN" if control.endswith(_V1) else "1")
+            if is_ready := all(map(is_frozen, controls)):
+                os.write(1, b"frozen\n")
+        wait_s = min(left_s, _LEASE_POLL_S if is_ready else _FREEZE_POLL_S)
+        if readable := select.select([0, settings.agent_fd], [], [], wait_s)[0]:
+            is_complete = readable == [0] and all(map(is_frozen, settings.controls))
+            return "complete" if is_complete else "interrupted"
+    return "expired"
+
+
+def main(settings: Settings) -> None:
+    """A cgroup that someone else has frozen, as with `docker pause`, stays frozen."""
+    signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGTERM, signal.SIGINT, signal.SIGHUP))
+    for cgroup in settings.own_cgroups:
+        os.makedirs(cgroup, exist_ok=True)
+        Path(cgroup, "cgroup.procs").write_text("0")
+    with contextlib.suppress(OSError):
+        Path("/proc/self/oom_score_adj").write_text("-1000")
+    leases = [os.open(path, os.O_RDONLY) for path in settings.leases if os.path.exists(path)]
+    controls = [control for control in settings.controls if not is_frozen(control)]
+    record = Path(settings.directory, RECORD)
+    record.write_text("\n".join(controls))
+    started_s = _now_s()
+    try:
+        outcome = _hold(settings, controls, leases)
+    finally:
+        _thaw_all(controls)
+    paused_s = _now_s() - started_s
+    record.unlink(missing_ok=True)
+    os.write(1, f"{outcome} {paused_s}\n".encode())
+
+
+if __name__ == "__main__":
+    main(Settings(*json.loads(sys.argv[1])))
