@@ -8,12 +8,14 @@ import pytest
 from nomadpy.models import calls
 from nomadpy.models.allocations.lease import lease_s
 from nomadpy.models.calls.volume_replicas import ReplicationWrite
+from nomadpy.models.nodes.node import DrainSpec
 from nomadpy.models.nodes.volume_replica import MIN_INTERVAL, ReplicationPolicy, ReplicationStatus
-from nomadpy.rpc.methods import host_volumes
+from nomadpy.rpc.methods import host_volumes, nodes
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server.volume_operations import relocation
 from nomadpy.server.volume_replicas import failover, placement
 from nomadpy.simulator.invariants import ViolationError
+from nomadpy.simulator.real_agents.faults import AgentFaults
 from nomadpy.simulator.replicas.scenario import FAILOVER, ReplicatedDatabase, run_replica_seed
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import ALERTS
@@ -199,3 +201,28 @@ async def test_turning_replication_off_deletes_the_replica():
         await db.until(
             lambda: list(db.disks.hosts[1].replicas) == [db.volumes[1].id], "the deletion"
         )
+
+
+async def test_a_drain_moves_a_replica_without_leaving_the_volume_unprotected():
+    async with database(None, clients=3) as db:
+        await configure(db, EVERY_MINUTE)
+        await db.until_protected()
+        (holder,) = (host for host in db.disks.hosts if host.replicas)
+        await db.call(nodes.DRAIN, calls.NodeDrainWrite(node_id=holder.node_id, spec=DrainSpec()))
+        await db.until(lambda: not holder.replicas, "the replica to leave")
+        assert (await status(db)).state == "current"
+
+
+async def test_a_replica_that_a_restored_snapshot_does_not_know_can_be_recovered():
+    async with database(None) as db:
+        snapshots = AgentFaults(db.cluster, db.disks.entropy)
+        await snapshots._save()
+        await configure(db, EVERY_MINUTE)
+        await db.until_protected()
+        await power_off(db, db.disks.hosts[0])
+        await snapshots._restore()
+        assert db.volumes[0].replication is None
+        await db.until(lambda: db.volumes[0].state == "unavailable", "the volume to be lost again")
+        await asyncio.sleep(20)
+        await start(db, host_volumes.RECOVER, force="true")
+        await db.until_writing()

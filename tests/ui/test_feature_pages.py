@@ -382,6 +382,34 @@ def test_a_connection_is_checked(stage, page):
     check_appearance(page, "network")
 
 
+def test_a_volume_is_replicated_and_goes_back_to_a_generation(stage, page):
+    request = {
+        "Name": "notes",
+        "PluginID": "mkdir",
+        "NodeID": stage.names["client-2"],
+        "RequestedCapabilities": CAPABILITIES,
+    }
+    volume = stage.api.put("/v1/volume/host/create", {"Volume": request})["Volume"]
+    file = Path(volume["HostPath"], "file")
+    file.write_text("saved")
+    page.goto(stage.at("/storage/volumes"))
+    page.get_by_role("link", name="notes").click()
+    see(page, "No other node has a copy")
+    click(page, "Replicate")
+    see(page, "Go back")
+    check_appearance(page, "volume-replica")
+    file.write_text("damaged")
+    click(page, "Go back to generation")
+    confirm(page, "Restore")
+    see(page, "The restore succeeded")
+    path = f"/v1/volume/host/{volume['ID']}"
+    assert Path(stage.api.get(path)["HostPath"], "file").read_text() == "saved"
+    (copy,) = wait(lambda: stage.api.get("/v1/volumes/copies"))
+    assert Path(copy["HostPath"], "file").read_text() == "damaged"
+    stage.api.delete(f"/v1/volumes/copy/{copy['ID']}")
+    stage.api.delete(path)
+
+
 def test_a_volume_is_backed_up_restored_and_recovered(stage, page, cluster):
     node = stage.names["client-2"]
     request = {

@@ -439,6 +439,8 @@ def _show(
 def _replica_rows(status: ReplicationStatus) -> Iterator[tuple[str, str]]:
     if status.state == "off":
         yield "State", "off; `nomadpy volume replica enable` keeps a copy on another node"
+        if status.time:
+            yield "Leftover Copy", f"{age(status.time)}, on {status.node_name}"
         return
     yield "State", status.state
     yield (

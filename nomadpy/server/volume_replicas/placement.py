@@ -66,7 +66,13 @@ def surplus(snapshot: Snapshot, volume: HostVolume, target_id: str) -> list[Volu
     if not is_intact(snapshot, volume):
         return []
     if not volume.is_replicated:
-        return replicas_of(snapshot, volume.id)
+        # Nobody has asked to delete a complete replica that turns up for a volume without a policy, as after a
+        # snapshot restore.
+        return [
+            row
+            for row in replicas_of(snapshot, volume.id)
+            if volume.replication or not row.generation or _is_from_move(volume, row)
+        ]
     kept, node = replica_on(snapshot, volume.id, target_id), snapshot.node(target_id)
     # The epoch orders the copies, because their times come from different clocks.
     if not (kept and kept.generation and kept.epoch == volume.epoch) or kept.error:
@@ -89,6 +95,10 @@ def is_intact(snapshot: Snapshot, volume: HostVolume) -> bool:
         and is_reachable(node, volume)
         and not (volume.is_withheld or volume.is_being_replaced)
     )
+
+
+def _is_from_move(volume: HostVolume, row: VolumeReplica) -> bool:
+    return volume.operation is not None and volume.operation.node_id == row.node_id
 
 
 def _is_lost(snapshot: Snapshot, node: Node, rows: list[VolumeReplica], now_ns: int) -> bool:

@@ -27,7 +27,9 @@ def status_of(snapshot: Snapshot, members: Sequence[HostVolume], now_ns: int) ->
     """Return the status of the first volume of a set."""
     volume = members[0]
     if not volume.is_replicated:
-        return ReplicationStatus(state="off", policy=volume.replication)
+        return _with_newest(
+            snapshot, volume, ReplicationStatus(state="off", policy=volume.replication)
+        )
     replicated = [member for member in members if member.is_replicated]
     target = placement.choose_node(snapshot, replicated, now_ns)
     attempt = replica_on(snapshot, volume.id, target.id) if target else None
@@ -53,14 +55,22 @@ def status_of(snapshot: Snapshot, members: Sequence[HostVolume], now_ns: int) ->
         plan := failover.plan_failover(snapshot, members, now_ns), str
     ):
         status = replace(status, failover_blocker=plan)
+    if newest := usable_replica(snapshot, volume):
+        # A pause that failed to capture anything is no excuse for an old replica.
+        expected = schedule.interval_of(replicated, 0 if newest.error else newest.pause)
+        is_late = now_ns - newest.time > 2 * expected + _LATE
+        status = replace(status, state="behind" if is_late else "current")
+    return _with_newest(snapshot, volume, status)
+
+
+def _with_newest(
+    snapshot: Snapshot, volume: HostVolume, status: ReplicationStatus
+) -> ReplicationStatus:
     newest = usable_replica(snapshot, volume)
     if newest is None or newest.generation is None or not (node := snapshot.node(newest.node_id)):
         return status
-    # A pause that failed to capture anything is no excuse for an old replica.
-    expected = schedule.interval_of(replicated, 0 if newest.error else newest.pause)
     return replace(
         status,
-        state="behind" if now_ns - newest.time > 2 * expected + _LATE else "current",
         node_id=node.id,
         node_name=node.name,
         time=newest.time,
