@@ -16,6 +16,7 @@ from nomadpy.agent.alloc_dir.disk_migration import DiskMigration
 from nomadpy.agent.alloc_dir.task_dir import HostDirectories, TaskDirectories
 from nomadpy.agent.alloc_sync import AllocSync
 from nomadpy.agent.artifact.fetch import Fetcher
+from nomadpy.agent.backups.tasks import PolicyTasks
 from nomadpy.agent.consul.external import ExternalConsul
 from nomadpy.agent.csi.host import PluginHost
 from nomadpy.agent.csi.node import NodeCSI
@@ -280,6 +281,13 @@ class Agent:
         self.images = NodeImages(
             self._caller, Path(config.data_dir) / "images", self._clock, self.credentials
         )
+        self.backup_policy = PolicyTasks(
+            self._caller,
+            self.credentials,
+            Path(config.data_dir) / "restore-test",
+            self._backups.open_repository,
+            lambda alloc_id: self.sync.runners.get(alloc_id),
+        )
         self.images.backups = partial(self._backups.for_images, self.images.blobs)
 
     def _init_services(self, signed: Credentials, inside: Callable[[str], str]) -> None:
@@ -459,6 +467,7 @@ class Agent:
         self.volumes.serve(restored)
         self._backups.serve(restored)
         self._replication.serve(restored)
+        self.backup_policy.serve(restored)
         registry.register(csi.CONTROLLER, self.csi.call_controller)
         registry.register(csi.UNMOUNT, self.csi.mounts.release)
         registry.register(csi.EXPAND, self.csi.mounts.expand)
@@ -508,6 +517,7 @@ class Agent:
                 group.create_task(self._garbage.run(), name="garbage")
                 group.create_task(self._events.run(self.registration.registered), name="events")
                 group.create_task(self.images.run(), name="images")
+                group.create_task(self.backup_policy.run(), name="backup-policy")
                 if self.config.volume_backups:
                     group.create_task(self._backups.run(), name="volume-backups")
                 else:

@@ -112,6 +112,19 @@ class Bucket:
             )
             return [entry["Key"] for page in pages for entry in page.get("Contents", [])]
 
+    def size(self, key: str) -> int:
+        """Return an object's size in bytes. Raises StorageError."""
+        with self._client("inspect", key) as client:
+            return int(
+                client.head_object(Bucket=self._settings.s3_bucket, Key=key)["ContentLength"]
+            )
+
+    def region(self) -> str:
+        """Return the bucket's region, or "" if the service does not report it."""
+        with contextlib.suppress(StorageError), self._client("inspect", "") as client:
+            return str(client.head_bucket(Bucket=self._settings.s3_bucket).get("BucketRegion", ""))
+        return ""
+
     def move(self, key: str, target: str) -> None:
         """Copy an object, and delete the original once the copy exists. Raises StorageError."""
         bucket = self._settings.s3_bucket

@@ -13,6 +13,7 @@ import msgspec
 from nomadpy.doctor import exposure
 from nomadpy.doctor.findings import NO_BACKUPS, Finding
 from nomadpy.models.cluster.alerts import MAX_CLOCK_SKEW_S
+from nomadpy.models.cluster.backups import BackupOverview
 from nomadpy.models.network.exposure import Exposure
 from nomadpy.models.network.overlay import NO_TUNNEL
 
@@ -48,7 +49,7 @@ def check_cluster(get: Get, now_s: Callable[[], float]) -> Iterator[Finding]:
         ("quorum", "/v1/operator/autopilot/health", "operator", check_quorum),
         ("nodes", "/v1/nodes", "node", check_nodes),
         ("network", "/v1/network/status", "node", check_network),
-        ("backups", "/v1/agent/self", "agent", lambda agent: check_backups(agent, now_s())),
+        ("backups", "/v1/backup", "operator", check_backup_status),
     )
     for name, path, rule, check in checks:
         response = get(path)
@@ -57,6 +58,12 @@ def check_cluster(get: Get, now_s: Callable[[], float]) -> Iterator[Finding]:
             yield from check(body)
         elif response.status == 404 and name == "network":
             continue  # The agent is older than the cluster network.
+        elif (
+            response.status in (404, 501)
+            and name == "backups"
+            and (agent := get("/v1/agent/self")).status == 200
+        ):
+            yield from check_backups(_json(agent), now_s())
         elif response.status == 403:
             fix = f'Set NOMAD_TOKEN to a token with `{rule} {{ policy = "read" }}`.'
             yield Finding(name, "skip", f"Permission denied for {path}", fix)
@@ -165,8 +172,41 @@ def check_nodes(nodes: Sequence[Mapping[str, Any]]) -> list[Finding]:
     return findings or [Finding("nodes", "ok", f"All nodes are ready ({len(nodes)})")]
 
 
+def check_backup_status(document: Mapping[str, Any]) -> list[Finding]:
+    """Interpret /v1/backup, which is the same on every server."""
+    overview, findings = msgspec.convert(document, BackupOverview), []
+    details = "Run `nomadpy backup status`."
+    if overview.paused:
+        return [Finding("backups", "warn", "Backups are paused", details)]
+    for item in overview.items:
+        if item.status == "failing":
+            findings.append(Finding("backups", "fail", f"{item.title}: {item.detail}", details))
+        elif item.status == "untested" and item.detail:
+            findings.append(Finding("backups", "warn", f"{item.title}: {item.detail}", details))
+    findings = sorted(findings, key=lambda finding: finding.status)[:_MAX_NAMES]
+    if missing := [item.title for item in overview.items if item.status == "unprotected"]:
+        message = f"Not backed up: {', '.join(missing[:_MAX_NAMES])}{', ...' * (len(missing) > _MAX_NAMES)}"
+        findings.append(
+            Finding(
+                "backups", "warn", message, details if overview.policy.enabled else NO_BACKUPS.fix
+            )
+        )
+    covered = [item for item in overview.items if item.is_covered]
+    saved, tested = (
+        sum(bool(item.backup_time) for item in covered),
+        sum(item.status == "ok" for item in covered),
+    )
+    return findings or [
+        Finding(
+            "backups",
+            "ok",
+            f"Scheduled: {len(covered)}, backed up: {saved}, restore tested: {tested}",
+        )
+    ]
+
+
 def check_backups(agent: Mapping[str, Any], now_s: float) -> list[Finding]:
-    """Interpret /v1/agent/self. Only a server has something to report."""
+    """Interpret /v1/agent/self, for an agent without /v1/backup. Only a server has something to report."""
     stats = agent["stats"].get("snapshot_agent")
     if stats is None:
         return [NO_BACKUPS] if "nomad" in agent["stats"] else []

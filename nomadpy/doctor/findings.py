@@ -29,7 +29,5 @@ NO_BACKUPS = Finding(
     "backups",
     "warn",
     "This server takes no scheduled snapshots",
-    'Add `snapshot_agent { local_storage { path = "/var/lib/nomadpy-snapshots" } }` to the configuration of every '
-    "server and restart them. Copy the snapshots off the host.",
+    "Run `nomadpy backup enable s3://BUCKET/PREFIX`.",
 )
-"""Reported from the configuration and from the running server, which may not have loaded it yet."""

@@ -1,4 +1,4 @@
-"""Check an installed agent's certificates, backups and security settings."""
+"""Check an installed agent's certificates and security settings."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from cryptography import x509
 
 from nomadpy.config.cluster_defaults import unsafe_settings
 from nomadpy.config.model import Config
-from nomadpy.doctor.findings import NO_BACKUPS, Finding
+from nomadpy.doctor.findings import Finding
 from nomadpy.pki.pem import plain_pem
 
 _DAY_S = 86_400
@@ -18,8 +18,6 @@ EXPIRY_WARNING_S = 30 * _DAY_S
 def check_settings(config: Config, *, now_s: float) -> list[Finding]:
     """Run the checks of this module."""
     findings = check_certificates(config, now_s=now_s)
-    if config.server.enabled and not config.snapshot_agent.enabled:
-        findings.append(NO_BACKUPS)
     return findings + check_security(config)
 
 

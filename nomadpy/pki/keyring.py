@@ -84,6 +84,10 @@ class Keyring:
     def __repr__(self) -> str:
         return f"Keyring(provider={self.provider!r})"
 
+    def external_keys(self) -> tuple[bytes, list[bytes]]:
+        """Return the `file` provider's key, or b"", and the `transit` provider's keys."""
+        return self._file_key or b"", list(self._transit_keys.values())
+
     # -- root keys --------------------------------------------------------------------------------
 
     def is_current(self, key: RootKey) -> bool:

@@ -15,6 +15,7 @@ from nomadpy.importers.target import ImageSource
 from nomadpy.local.builds import ImageBuilder
 from nomadpy.local.text_input import read_file
 from nomadpy.models.images import PREFIX
+from nomadpy.postgres import cluster_backups
 from nomadpy.postgres.job import IMAGE_CONTEXT
 from nomadpy.postgres.record import MAX_MEMBERS, Database
 from nomadpy.runtime.clock import SystemClock
@@ -54,8 +55,18 @@ def with_changes(stored: Database, changes: Changes) -> Database:
         raise UsageError(f"-replication must be sync or async, not {database.replication!r}")
     if changes.image and (changes.base_image or changes.rebuild):
         raise UsageError("-image cannot be combined with flags that build an image")
-    if changes.backup is not None:
+    if changes.backup is not None and changes.backup != cluster_backups.LOCATION:
         _set_backup(database, changes.backup.rstrip("/"))
+    return database
+
+
+def with_cluster_backups(
+    client: Client, database: Database, changes: Changes, *, by_default: bool = False
+) -> Database:
+    """Apply `-backup cluster`, or `by_default`, the cluster's policy if there is no other location. Raises CliError."""
+    is_requested = changes.backup == cluster_backups.LOCATION
+    if is_requested or (by_default and not database.backup and changes.backup is None):
+        return cluster_backups.relayed(client, database, required=is_requested) or database
     return database
 
 
@@ -68,9 +79,12 @@ def _in_range(flag: str, value: int | None, minimum: int, maximum: int) -> int |
 def _set_backup(database: Database, location: str) -> None:
     if not _LOCATION.fullmatch(location):
         raise UsageError(
-            "-backup must be s3://BUCKET/PREFIX or volume:NAME. "
+            "-backup must be s3://BUCKET/PREFIX, volume:NAME or cluster. "
             "To use a directory, add it with `nomadpy volume register`"
         )
+    if cluster_backups.is_relayed(database):
+        # The user has never seen that passphrase, and so could not restore from the new location.
+        database.backup_passphrase = ""
     passphrase = _variable("NOMADPY_BACKUP_PASSPHRASE") or database.backup_passphrase
     if location == database.backup and passphrase != database.backup_passphrase:
         raise CliError("The passphrase of existing backups cannot change. Use a new location.")

@@ -11,8 +11,8 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError, UsageError
 from nomadpy.api_client.kv import transact
 from nomadpy.api_client.volumes import default_pool
-from nomadpy.postgres import control, job, members, record, volumes
-from nomadpy.postgres.changes import Changes, provide_image, with_changes
+from nomadpy.postgres import cluster_backups, control, job, members, record, volumes
+from nomadpy.postgres.changes import Changes, provide_image, with_changes, with_cluster_backups
 from nomadpy.postgres.control import Runner
 from nomadpy.postgres.record import Database, find, remove_urls
 
@@ -47,7 +47,13 @@ def plan_start(stored: Database, changes: Changes, *, is_deployed: bool) -> Star
 def plan_create(client: Client, name: str, changes: Changes) -> StartPlan:
     """Plan a new database, or the restart of an existing one. Raises CliError."""
     stored = control.load(client, name) or _new(client, name)
-    return plan_start(stored, changes, is_deployed=job.deployed(client, stored) is not None)
+    is_deployed = job.deployed(client, stored) is not None
+    if not (is_deployed or cluster_backups.is_relayed(stored)):
+        stored = with_cluster_backups(client, stored, changes, by_default=True)
+    if changes.backup == cluster_backups.LOCATION and not cluster_backups.is_relayed(stored):
+        update = control.hint(client, "update", "-backup", changes.backup, name)
+        raise CliError(f'Database "{name}" already exists with other settings. Run: {update}')
+    return plan_start(stored, changes, is_deployed=is_deployed)
 
 
 def plan_restore(
@@ -58,7 +64,11 @@ def plan_restore(
         raise UsageError(f"The source must be a database's name or ID, not {source_name!r}")
     is_local = source_name != name and len(source_name) <= 40
     source = control.load(client, source_name) if is_local else None
-    if source and (changes.backup or "").rstrip("/") not in ("", source.backup):
+    if source and (changes.backup or "").rstrip("/") not in (
+        "",
+        source.backup,
+        cluster_backups.LOCATION,
+    ):
         source = None
     wanted = source.id if source else source_name, target
     if (database := control.load(client, name)) is not None:
@@ -70,11 +80,14 @@ def plan_restore(
             client.warn(f'Database "{name}" was restored earlier, and keeps its current data.')
         return plan_create(client, name, changes)
     if not (changes.backup or (source and source.backup)):
-        raise CliError(f'No backups of "{source_name}" are known here. Pass -backup LOCATION.')
+        raise CliError(
+            f'No backups of "{source_name}" are known here. Pass -backup LOCATION, or -backup cluster.'
+        )
     database = _new(client, name)
     database.restore_source, database.restore_time = wanted
     if source is not None:
         database = replace(database, **{field: getattr(source, field) for field in _INHERITED})
+    database = with_cluster_backups(client, database, changes)
     return plan_start(database, changes, is_deployed=False)._replace(source=source)
 
 

@@ -12,7 +12,7 @@ from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view
 from nomadpy.models.access.variable import Variable
 from nomadpy.postgres import control, members, volumes
-from nomadpy.postgres.changes import Changes, provide_image, with_changes
+from nomadpy.postgres.changes import Changes, provide_image, with_changes, with_cluster_backups
 from nomadpy.postgres.control import Runner
 from nomadpy.postgres.record import Database, find, put_variable, remove_urls
 from nomadpy.runtime.printable import one_line
@@ -59,7 +59,8 @@ def _resize(client: Client, database: Database, count: int, target: int, run: Ru
 
 def update(client: Client, previous: Database, changes: Changes) -> Database:
     """Deploy new settings, and restore the previous ones if backups then fail."""
-    database, has_new_backup = with_changes(previous, changes), changes.backup is not None
+    database = with_changes(with_cluster_backups(client, previous, changes), changes)
+    has_new_backup = changes.backup is not None
     if has_new_backup:
         database.backup_revision = str(database.index)
         volumes.provide_for_backups(client, database)

@@ -44,6 +44,8 @@ from nomadpy.server.autoscaling.node_pool_loop import NodeScaler
 from nomadpy.server.autoscaling.policies import Scaling
 from nomadpy.server.autoscaling.recommendations import Recommendations
 from nomadpy.server.autoscaling.recommender import Recommender
+from nomadpy.server.backups.endpoints import BackupEndpoints
+from nomadpy.server.backups.keeper import BackupKeeper
 from nomadpy.server.catalog.dns_names import ConsulDnsNames
 from nomadpy.server.catalog.probes import CatalogProbes
 from nomadpy.server.catalog.reads import CatalogReads
@@ -320,7 +322,9 @@ class Server:
         images = ImageKeeper(self.core, self.router)
         self.alerts = AlertMonitor(services, images.backup_errors, run_blocking)
         self.notifier = Notifier(services, self.alerts.is_working)
-        for duty in (images, self.alerts, self.notifier):
+        self.backups = BackupKeeper(services, images.backup_errors)
+        BackupEndpoints(services, self.backups)
+        for duty in (images, self.backups, self.alerts, self.notifier):
             self.duties.add(duty)
         AlertEndpoints(services, self.notifier)
         self.duties.add(

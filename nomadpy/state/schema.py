@@ -32,6 +32,7 @@ from nomadpy.models.cluster.alerts import (
     ScopedName,
     StoredChannel,
 )
+from nomadpy.models.cluster.backups import BackupRecord, ItemKey
 from nomadpy.models.cluster.joining import JoinToken
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.cluster.regions import RegionServer, RowKey
@@ -634,6 +635,9 @@ ALERT_SILENCES: TableSpec[ScopedName, AlertSilence] = TableSpec(
     key_type=ScopedName,
     row_type=AlertSilence,
     indexes={"namespace": lambda row: row.namespace},
+)
+BACKUP_RECORDS: TableSpec[ItemKey, BackupRecord] = TableSpec(
+    "backup_records", key_type=ItemKey, row_type=BackupRecord
 )
 CLUSTER_SETTINGS: TableSpec[str, StoredSetting] = TableSpec(
     "cluster_settings",

@@ -100,3 +100,12 @@ start_docker_host() {
     nomadpy network enable -allow-unencrypted
     eventually sh -c 'nomadpy node status -self -verbose | grep -q cluster.backend'
 }
+
+# Like start_bucket, with a server that checks signatures. Its objects are directories below minio/.
+start_minio() {
+    export AWS_ENDPOINT_URL=http://127.0.0.1:9000 AWS_ACCESS_KEY_ID=example-key AWS_SECRET_ACCESS_KEY=example-secret
+    mkdir -p "minio/$1"
+    in_background env HOME="$PWD" MINIO_ROOT_USER=$AWS_ACCESS_KEY_ID MINIO_ROOT_PASSWORD=$AWS_SECRET_ACCESS_KEY MINIO_UPDATE=off MINIO_BROWSER=off \
+        "$(python -c 'import sys; print(sys.prefix)')/partners/minio/bin/minio" server --address 127.0.0.1:9000 minio
+    eventually curl -sf "$AWS_ENDPOINT_URL/minio/health/cluster"
+}

@@ -135,7 +135,7 @@ def test_cluster_problems_are_named_and_missing_permissions_skip_a_check():
                 ],
             },
         ),
-        "/v1/agent/self": (403, "Permission denied"),
+        "/v1/backup": (403, "Permission denied"),
     }
 
     def get(path):

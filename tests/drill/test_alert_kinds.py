@@ -34,6 +34,7 @@ PROBLEMS = {
         "ingress-certificate critical certificate/shop.example": "Valid until"
     },
     problems.expiring_agent_certificate: {"agent-certificate warning host/manual": "expires on"},
+    problems.damaged_backup: {"restore-test-failed critical state": "decryption failed"},
     problems.read_only_snapshot_directory: {"snapshot-failed critical snapshots": "Read-only"},
     problems.skewed_clock: {"clock-skew warning host/guarded": "differs from the leader's"},
     problems.nearly_full_disk: {"disk-full warning host/guarded": "free"},

@@ -1,11 +1,15 @@
-"""The member's backup and restore code, with the real PostgreSQL and pgBackRest in a container without a network."""
+"""The member's backup and restore code, with the real PostgreSQL and pgBackRest."""
 
 import subprocess
+from pathlib import Path
 
 import pytest
 from jepsen_style.fixtures.postgres import base_image_archive
 
 from nomadpy.postgres.job import IMAGE_CONTEXT
+from tests.docs import doc_shell
+from tests.support.docs.doc_steps import steps_of
+from tests.support.partners import partner
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
@@ -57,3 +61,12 @@ def test_the_users_parameters_and_roles_do_not_break_a_backup_or_a_restore():
         assert subprocess.check_output(command, text=True) == "42\n"
     finally:
         subprocess.run(["docker", "rmi", image], check=True)
+
+
+def test_the_clusters_policy_covers_databases_through_the_relay(tmp_path):
+    base_image_archive()
+    partner("minio", "minio-server")
+    failure, transcript = doc_shell.run(
+        steps_of(Path(__file__).with_name("cluster_backups.md")), tmp_path
+    )
+    assert not failure, f"{transcript}\n{failure}"

@@ -21,6 +21,7 @@ from nomadpy.demo.leftovers import end_processes_of, remove_folder
 from nomadpy.demo.temporary import stop_jobs
 from nomadpy.local.images import push_archive
 from tests.support.real_cluster import contained, group, job, on_node, shell
+from tests.support.s3_servers import ACCESS_KEY, SECRET_KEY, s3_server
 from tests.support.ui.accessibility import check_appearance
 from tests.support.ui.ui_stage import WEB_SERVER, Stage, deploy_stack
 from tests.support.waiting import wait
@@ -455,3 +456,29 @@ def test_a_volume_is_backed_up_restored_and_recovered(stage, page, cluster):
     click(page, "Delete the copy of data")
     confirm(page, "Delete")
     wait(lambda: not stage.api.get("/v1/volumes/copies"))
+
+
+def test_the_backups_page_shows_a_failed_test_restore(stage, page):
+    volume = {"Name": "invoices", "PluginID": "mkdir", "RequestedCapabilities": CAPABILITIES}
+    wait(lambda: stage.api.put("/v1/volume/host/create", {"Volume": volume}))
+    page.goto(stage.at("/storage/backups"))
+    see(page, "Cluster backups are off")
+    with s3_server("minio") as s3:
+        bucket = s3.new_bucket()
+        storage = {
+            "URL": f"s3://{bucket}",
+            "Endpoint": s3.endpoint,
+            "AccessKeyID": ACCESS_KEY,
+            "SecretAccessKey": SECRET_KEY,
+        }
+        stage.api.put("/v1/backup", {"Storage": storage, "Schedule": {"Interval": "720h"}})
+        for name in ("Cluster state", "Volume invoices"):
+            expect(page.get_by_role("row", name=name).locator(".status")).to_have_text(
+                "ok", timeout=LIMIT_S * 1000
+            )
+        for key in s3.keys(bucket):
+            s3.put(bucket, key, s3.get(bucket, key)[:-1])
+        page.get_by_role("button", name="Test restores").click()
+        see(page, "The test restore failed")
+        check_appearance(page, "backups")
+        stage.api.delete("/v1/backup")

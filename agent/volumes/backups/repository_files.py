@@ -10,6 +10,7 @@ from typing import Protocol
 
 from nomadpy.backups.s3 import Bucket, directory_of
 from nomadpy.config.blocks import AwsStorage
+from nomadpy.config.integrations.cluster_settings import CA_VARIABLE
 from nomadpy.runtime.atomic_file import sync_path
 
 SET_ASIDE = "set-aside"
@@ -49,7 +50,7 @@ def repository_files(environment: Mapping[str, str]) -> RepositoryFiles | None:
         use_instance_role="AWS_ACCESS_KEY_ID" not in environment,
         ca_file=environment.get("RESTIC_CACERT") or environment.get("SSL_CERT_FILE", ""),
     )
-    return _S3(Bucket(settings), directory_of(prefix))
+    return _S3(Bucket(settings, environment.get(CA_VARIABLE, "")), directory_of(prefix))
 
 
 class _Directory:

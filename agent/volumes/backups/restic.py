@@ -14,14 +14,17 @@ import re
 import shutil
 import signal
 import sys
+import tempfile
 from collections.abc import Callable
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
+from urllib.parse import quote
 
 import msgspec
 
 from nomadpy.agent.volumes.backups.errors import UNDECRYPTABLE, BackupError
+from nomadpy.config.integrations.cluster_settings import CA_VARIABLE
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.models.nodes.volume_backup import VolumeBackup
 
@@ -93,10 +96,13 @@ class Repository:
         self._environment = {
             **{name: os.environ[name] for name in _INHERITED if name in os.environ},
             **block.environment,
-            "RESTIC_REPOSITORY": f"{block.repository.rstrip('/')}/{namespace}",
+            "RESTIC_REPOSITORY": f"{_location(block).rstrip('/')}/{namespace}",
             "RESTIC_PASSWORD_FILE": block.password_file,
             "RESTIC_CACHE_DIR": str(cache_dir),
         }
+        if ca_file := block.environment.get("RESTIC_CACERT"):
+            # Debian 12's restic ignores that variable.
+            self._environment["SSL_CERT_FILE"] = ca_file
 
     async def backups(self) -> list[VolumeBackup]:
         """Return the backups, oldest first."""
@@ -186,6 +192,41 @@ class Repository:
         if backup_ids:
             await self._restic("forget", "--prune", *backup_ids, wait_s=wait_s)
 
+    async def forget(self, backup_ids: list[str]) -> None:
+        """Delete backups, but leave their data for `prune`. This does not wait for other backups to finish."""
+        if backup_ids:
+            await self._restic("forget", *backup_ids, wait_s=2 * _LOCK_RETRY_S)
+
+    async def prune(self) -> None:
+        """Delete the data that no backup uses."""
+        await self._restic("prune")
+
+    async def size(self, mode: str, *backup_ids: str) -> int:
+        """Return the bytes in some or all of the repository's backups, as "restore-size" or "raw-data"."""
+        output = await self._restic("stats", "--json", "--mode", mode, *backup_ids)
+        if match := re.search(rb'"total_size":(\d+)', output):
+            return int(match[1])
+        raise BackupError("cannot parse restic's statistics")
+
+    async def check(self, sample_bytes: int | None) -> None:
+        """Check the whole repository's structure, and read back a random sample of its data, or with None, all of it."""
+        words = ["check", "--with-cache"]
+        if sample_bytes != 0:
+            words.append(
+                f"--read-data-subset={sample_bytes >> 10}K" if sample_bytes else "--read-data"
+            )
+        # The lock would hold up backups and restores. Without it, they can look like damage.
+        before = await self._restic("list", "index", "--no-lock")
+        try:
+            await self._restic(*words, "--no-lock")
+        except BackupError:
+            is_in_use = await self._restic("list", "locks", "--no-lock")
+            if not is_in_use and sorted(before.split()) == sorted(
+                (await self._restic("list", "index", "--no-lock")).split()
+            ):
+                raise
+            await self._restic(*words)
+
     async def _snapshots(self) -> list[VolumeBackup] | None:
         base = self._block.repository
         if os.path.isabs(base) and not await asyncio.to_thread(os.path.isdir, base):
@@ -246,6 +287,17 @@ class Repository:
         return re.sub(r"//[^/@\s]+@", "//<redacted>@", text)
 
 
+def _location(block: VolumeBackupsBlock) -> str:
+    """Put a REST server's login into the URL, because Debian 12's restic ignores those variables."""
+    user, password = (
+        quote(block.environment.get(f"RESTIC_REST_{name}", ""), safe="")
+        for name in ("USERNAME", "PASSWORD")
+    )
+    if not user:
+        return block.repository
+    return re.sub(r"^(rest:https?://)(?![^/]*@)", rf"\g<1>{user}:{password}@", block.repository)
+
+
 def _backup_of(snapshot: _Snapshot) -> VolumeBackup:
     tags = dict(tag.partition("=")[::2] for tag in snapshot.tags or ())
     return VolumeBackup(
@@ -257,6 +309,14 @@ def _backup_of(snapshot: _Snapshot) -> VolumeBackup:
 
 
 async def _run(command: list[str], environment: dict[str, str], confine: str) -> bytes:
+    if CA_VARIABLE not in environment:
+        return await _execute(command, environment, confine)
+    with tempfile.NamedTemporaryFile(prefix="nomadpy-ca-", buffering=0) as file:
+        file.write(environment[CA_VARIABLE].encode())
+        return await _execute(command, environment | {"SSL_CERT_FILE": file.name}, confine)
+
+
+async def _execute(command: list[str], environment: dict[str, str], confine: str) -> bytes:
     try:
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-I", _CONFINE, confine, *command),

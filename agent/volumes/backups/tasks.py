@@ -21,6 +21,7 @@ from nomadpy.agent.volumes.backups import replace_files
 from nomadpy.agent.volumes.backups.errors import BackupError
 from nomadpy.agent.volumes.backups.quiesce import quiesced
 from nomadpy.agent.volumes.backups.restic import Lock, Repository, restic_version
+from nomadpy.agent.volumes.backups.retention import expire
 from nomadpy.agent.volumes.host_volumes import HostVolumes, VolumeInUseError
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.models.calls.volume_backups import (
@@ -133,6 +134,10 @@ class BackupTasks:
             backups=[backup for backup in backups if backup.id != request.delete]
         )
 
+    def open_repository(self, cache_dir: Path, namespace: str, name: str) -> Repository:
+        """Return a repository with a cache of its own. Raises BackupError."""
+        return Repository(self._block, cache_dir, namespace, name, self._lock)
+
     def for_images(self, blobs: BlobStore) -> ImageBackups | None:
         """Return the backups of the node's pushed images, or None if it has no repository."""
         if not (self._ready.is_set() and self._block.repository):
@@ -194,7 +199,9 @@ class BackupTasks:
         tasks = [task for alloc in self._users_of(record) for task in alloc.tasks.values()]
         async with quiesced(tasks):
             backup_id = await repository.back_up(str(path), record.id, request.reason)
-        if request.keep:
+        if request.retention:
+            await expire(repository, record.id, request.retention, backup_id)
+        elif request.keep:
             try:
                 await repository.delete(earlier[: max(0, len(earlier) + 1 - request.keep)])
             except BackupError as error:

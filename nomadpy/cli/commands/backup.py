@@ -3,15 +3,189 @@
 from __future__ import annotations
 
 import base64
+import os
 import tempfile
 from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.backups import recovery_file
 from nomadpy.backups.verification import run_scratch_server
-from nomadpy.cli.core.command import Call, command
-from nomadpy.cli.core.output import age, pairs, say, warn
+from nomadpy.cli.core.command import JSON, Call, command
+from nomadpy.cli.core.flags import Flag, Options, UsageError, many, number, text
+from nomadpy.cli.core.output import age, agreed, duration, pairs, parse_duration, say, table, warn
+from nomadpy.config.byte_sizes import parse_size
+from nomadpy.local import backups
+from nomadpy.local.text_input import read_file
+from nomadpy.models.cluster.backups import BackupChange, BackupOverview, BackupSchedule
+from nomadpy.postgres.cluster_backups import apply_policy
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.printable import one_line, size
+
+_DETACH = Flag("detach", "Do not wait for the results.")
+_KEYRING = text(
+    "keyring-file",
+    'The key of the servers\' keyring "file" block, to include in the recovery file.',
+    "path",
+)
+
+
+@command(
+    "backup enable [options] [<s3://bucket/prefix>]",
+    "Back up the cluster's state, pushed images, and all present and future volumes and databases. This tests the "
+    "destination from each host, writes a recovery file, takes the first backups and restores them into scratch space. "
+    "It requires a management token.\n\n"
+    "The key comes from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. For a service other than AWS, set AWS_ENDPOINT_URL, "
+    "and if needed, AWS_REGION and AWS_CA_BUNDLE.\n\n"
+    "Run it again to change the key, or without the URL to change only the options that you pass.",
+    flags=(
+        text(
+            "recovery-file",
+            "Where to write the recovery file. Defaults to your home directory.",
+            "path",
+        ),
+        text("interval", "How often to back up the state and volumes. Defaults to 1h.", "duration"),
+        number("keep-hourly", "The number of hourly backups to keep. Defaults to 24."),
+        number("keep-daily", "The number of daily backups to keep. Defaults to 14."),
+        number("keep-weekly", "The number of weekly backups to keep. Defaults to 8."),
+        text("test-interval", "How often to test restores. Defaults to 168h.", "duration"),
+        text("test-disk", "The most disk space for one test. Defaults to 10GiB.", "size"),
+        text(
+            "test-download",
+            "The most that tests download per test interval. Defaults to 20GiB.",
+            "size",
+        ),
+        many(
+            "exclude",
+            'Volumes and databases to skip; * matches any text. Can be repeated, and replaces the list. "" clears it.',
+            "namespace/name",
+        ),
+        Flag("force", "Change the destination, or use one that some hosts cannot reach."),
+        _KEYRING,
+        _DETACH,
+    ),
+    operands=(0, 1),
+    examples=(
+        "nomadpy backup enable s3://acme-backups/production",
+        "nomadpy backup enable -keep-weekly 26",
+    ),
+)
+def enable(call: Call) -> int:
+    """Enable backups."""
+    client, options, storage = call.client, call.options, None
+    if call.operands:
+        storage = backups.storage_from(
+            call.operand(), os.environ, lambda path: read_file(path, max_mb=1)
+        )
+    before = backups.overview(client)
+    target = None
+    if storage or options.text("recovery-file") or options.text("keyring-file"):
+        target = backups.RecoveryTarget(
+            before.cluster_id, options.text("recovery-file"), options.text("keyring-file")
+        )
+    change = BackupChange(
+        storage=storage,
+        schedule=_schedule(before.policy.schedule, options),
+        keys=target.existing.keys if target and target.existing else None,
+        force=options.on("force"),
+    )
+    say("==> Testing the destination from each host")
+    result = backups.configure(client, change)
+    say(f"It works from {', '.join(result.hosts)}.")
+    needs = target.save(client).also_needed if target else []
+    for warning in (*result.warnings, *needs):
+        warn(f"Warning: {warning}")
+    try:
+        has_databases = apply_policy(client, backups.overview(client))
+        return _follow(call, saves=True, tests=True) or int(not has_databases)
+    finally:
+        if target:
+            say(f"\n{_keep_it(target.path)}")
+
+
+@command(
+    "backup disable [options]",
+    "Stop the policy's backups and test restores. Nothing is deleted, and the cluster keeps the destination, so that "
+    "restores still work. Pushed images, and whatever has a schedule of its own, are still backed up.",
+    flags=(Flag("yes", "Do not ask for confirmation."),),
+    examples=("nomadpy backup disable",),
+)
+def disable(call: Call) -> int:
+    """Disable backups."""
+    policy = backups.overview(call.client).policy
+    if not policy.url:
+        say("Cluster backups are not enabled.")
+        return 0
+    if (
+        policy.enabled
+        and not call.options.on("yes")
+        and not agreed(f"Stop backing up to {policy.url}?")
+    ):
+        raise CliError("Backups are still enabled. To skip this question, add -yes.")
+    call.client.delete(backups.PATH, doing="disabling backups")
+    has_stopped = apply_policy(call.client, backups.overview(call.client))
+    say(
+        f"Backups are disabled. Existing ones stay in {policy.url}. To resume, run: nomadpy backup enable"
+    )
+    return int(not has_stopped)
+
+
+@command(
+    "backup status [options]",
+    "List everything that holds data, with its last backup and its last tested restore. The exit code is 2 if a "
+    "backup or test is failing.",
+    flags=(JSON,),
+    examples=("nomadpy backup status",),
+)
+def status(call: Call) -> int:
+    """Show the status."""
+    overview = backups.overview(call.client)
+    if not call.formatted(msgspec.to_builtins(overview)):
+        _show(overview)
+    return 2 * any(item.status == "failing" for item in overview.items)
+
+
+@command(
+    "backup run [options]",
+    "Back up the volumes, the databases and then the cluster's state now. The exit code is 2 if a backup fails.",
+    flags=(_DETACH,),
+    examples=("nomadpy backup run",),
+)
+def run(call: Call) -> int:
+    """Back up everything."""
+    call.client.put(f"{backups.PATH}/run", doing="requesting backups")
+    return _follow(call, saves=True, tests=False)
+
+
+@command(
+    "backup test [options]",
+    "Restore the newest backups into scratch space now, with a fresh download budget. The exit code is 2 if one fails.",
+    flags=(_DETACH,),
+    examples=("nomadpy backup test",),
+)
+def test_restores(call: Call) -> int:
+    """Test restores."""
+    call.client.put(f"{backups.PATH}/test", doing="requesting test restores")
+    return _follow(call, saves=False, tests=True)
+
+
+@command(
+    "backup recovery-file [options] [<path>]",
+    "Write the recovery file again, by default to your home directory. This requires a management token.",
+    flags=(_KEYRING,),
+    operands=(0, 1),
+    examples=("nomadpy backup recovery-file",),
+)
+def write_recovery_file(call: Call) -> int:
+    """Write the recovery file."""
+    cluster_id = backups.overview(call.client).cluster_id
+    target = backups.RecoveryTarget(cluster_id, call.operand(), call.options.text("keyring-file"))
+    for need in target.save(call.client).also_needed:
+        warn(f"Warning: {need}")
+    say(_keep_it(target.path))
+    return 0
 
 
 @command(
@@ -44,3 +218,91 @@ def verify(call: Call) -> int:
     ]
     say(f"{pairs(rows)}\n\nThe recovery file works.")
     return 0
+
+
+def _keep_it(path: Path) -> str:
+    return (
+        f"Wrote the recovery file {path}\n"
+        "Move it off this machine and the cluster, such as into a password manager.\n"
+        "You cannot restore a lost cluster without it, and anyone who has it can read all your data."
+    )
+
+
+def _schedule(current: BackupSchedule, options: Options) -> BackupSchedule:
+    fields: dict[str, object] = {}
+    for flag, value in options.given.items():
+        field = flag.replace("-", "_")
+        if flag in ("interval", "test-interval"):
+            fields[field] = parse_duration(value)
+            if fields[field] is None:
+                raise UsageError(f"-{flag} must be a duration such as 30m or 24h, not {value!r}")
+        elif flag in ("test-disk", "test-download"):
+            try:
+                fields[f"{field}_bytes"] = parse_size(value)
+            except (ValueError, OverflowError) as error:
+                raise UsageError(f"-{flag}: {error}") from error
+        elif flag == "exclude":
+            fields[field] = list(filter(None, value))
+    counts = {
+        flag.removeprefix("keep-"): value
+        for flag, value in options.given.items()
+        if flag.startswith("keep-")
+    }
+    return replace(current, retention=replace(current.retention, **counts), **fields)
+
+
+def _follow(call: Call, *, saves: bool, tests: bool) -> int:
+    if call.options.on("detach"):
+        say("Started. For the results, run: nomadpy backup status")
+        return 0
+    overview = backups.wait(call.client, backups=saves, tests=tests)
+    say()
+    _show(overview)
+    return 2 * any((saves and item.error) or (tests and item.test.error) for item in overview.items)
+
+
+def _show(overview: BackupOverview) -> None:
+    policy, schedule = overview.policy, overview.policy.schedule
+    keep, budgets = (
+        schedule.retention,
+        (size(schedule.test_disk_bytes), size(schedule.test_download_bytes)),
+    )
+    summary = [
+        ("Destination", policy.url + f" at {policy.endpoint}" * bool(policy.endpoint)),
+        (
+            "Schedule",
+            f"every {duration(schedule.interval)}, keeping {keep.hourly} hourly, {keep.daily} daily and {keep.weekly} weekly",
+        ),
+        (
+            "Test restores",
+            f"every {duration(schedule.test_interval)}, within {budgets[0]} of disk and {budgets[1]} of downloads",
+        ),
+        *[("Excluded", ", ".join(schedule.exclude))] * bool(schedule.exclude),
+    ]
+    operand = "" if policy.url else " s3://BUCKET/PREFIX"
+    say(
+        pairs(summary)
+        if policy.enabled
+        else f"Cluster backups are off. To turn them on, run: nomadpy backup enable{operand}"
+    )
+    rows = [
+        (
+            item.title,
+            item.coverage,
+            _age(item.backup_time),
+            _age(item.test.passed_time),
+            item.status,
+        )
+        for item in overview.items
+    ]
+    say(f"\n{table('Data|Schedule|Last Backup|Tested Restore|Status', rows)}")
+    if details := [
+        one_line(f"{item.title}: {item.detail}") for item in overview.items if item.detail
+    ]:
+        say("\n" + "\n".join(details))
+    for warning in overview.warnings:
+        warn(f"Warning: {warning}")
+
+
+def _age(time_ns: int) -> str:
+    return age(time_ns) if time_ns else "never"

@@ -26,7 +26,7 @@ _FORCE = Flag("force", "Change the repository or password that existing backups 
     "  acme.accept_terms, acme.email, acme.directory, acme.ca_pem\n"
     "  acme.eab_key_id, acme.eab_hmac_key\n"
     "  network.dynamic_ports_allow, network.trusted_sources\n"
-    "  volume_backups.repository, volume_backups.password\n"
+    "  volume_backups.repository, volume_backups.password, volume_backups.ca_pem\n"
     "  volume_backups.environment.NAME, for storage credentials",
     flags=(_FORCE, Flag("detach", "Do not wait for clients to apply the change.")),
     operands=(1, None),

@@ -23,7 +23,8 @@ from nomadpy.runtime.printable import each_line, size
 SETTINGS = (
     text(
         "backup",
-        "Where backups and WAL go: s3://BUCKET/PREFIX, or volume:NAME for a host volume. S3 uses "
+        "Where backups and WAL go: cluster, which is the default after `backup enable`, "
+        "s3://BUCKET/PREFIX, or volume:NAME for a host volume. S3 uses "
         "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL and AWS_CA_BUNDLE. "
         "Set NOMADPY_BACKUP_PASSPHRASE to encrypt them.",
         "location",

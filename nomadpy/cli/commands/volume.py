@@ -24,7 +24,18 @@ from nomadpy.cli.core.id_lookup import (
     in_namespace,
     say_none,
 )
-from nomadpy.cli.core.output import age, pairs, say, section, short, size, stamp, table, warn
+from nomadpy.cli.core.output import (
+    age,
+    duration,
+    pairs,
+    say,
+    section,
+    short,
+    size,
+    stamp,
+    table,
+    warn,
+)
 from nomadpy.cli.files import csi_spec
 from nomadpy.cli.files.volume_spec import EXAMPLE_HCL, EXAMPLE_JSON, read_spec
 from nomadpy.local.text_input import read_file, write_new
@@ -413,7 +424,7 @@ def _show(
     )
     if replica is not None and volume["PluginID"]:
         section("Replica", pairs(_replica_rows(replica)))
-    if volume.get("Backup") or volume.get("Operation"):
+    if volume.get("Backup") or volume.get("ClusterBackupInterval") or volume.get("Operation"):
         section("Backups", pairs(_backup_rows(volume)))
     if volume.get("Constraints"):
         section(
@@ -466,6 +477,8 @@ def _replica_rows(status: ReplicationStatus) -> Iterator[tuple[str, str]]:
 def _backup_rows(volume: Row) -> Iterator[tuple[str, str]]:
     if policy := volume.get("Backup"):
         yield "Schedule", f"{policy['Schedule']} ({policy['TimeZone']}), keep {policy['Keep']}"
+    elif interval_ns := volume.get("ClusterBackupInterval"):
+        yield "Schedule", f"every {duration(interval_ns)}, by the cluster's policy"
     yield "Last Backup", stamp(last) if (last := volume.get("LastBackupTime")) else "never"
     if operation := volume.get("Operation"):
         result = "failed" if operation["Error"] else "complete"

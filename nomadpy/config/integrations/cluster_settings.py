@@ -17,6 +17,10 @@ MAX_VALUE_BYTES = 16 << 10
 REDACTED = "<redacted>"
 REPOSITORY = "volume_backups.repository"
 PASSWORD = "volume_backups.password"  # noqa: S105 - the setting's name
+CA_PEM = "volume_backups.ca_pem"
+CA_VARIABLE = "NOMADPY_CA_PEM"
+"""Carries that setting in a block's environment."""
+_CERTIFICATES = r"(-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]+-----END CERTIFICATE-----\s*)+"
 _ENVIRONMENT = "volume_backups.environment."
 _STORAGE_VARIABLES = """
 AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY AWS_SESSION_TOKEN AWS_DEFAULT_REGION B2_ACCOUNT_ID B2_ACCOUNT_KEY
@@ -39,7 +43,7 @@ SETTINGS = {
     "acme.email": Setting(r"[\w.+%'=-]+@[\w.-]+", "an email address"),
     "acme.directory": Setting(r"https://[\w.:\[\]-]+(/[!-~]*)?", "an https:// URL"),
     "acme.ca_pem": Setting(
-        r"(-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]+-----END CERTIFICATE-----\s*)+",
+        _CERTIFICATES,
         "PEM certificates only; use acme.ca_pem=@FILE",
     ),
     "acme.eab_key_id": Setting(),
@@ -53,6 +57,7 @@ SETTINGS = {
         "an s3:, b2:, azure: or rest: location; other repositories need a volume_backups block in each client's configuration",
         is_secret=True,
     ),
+    CA_PEM: Setting(_CERTIFICATES, f"PEM certificates only; use {CA_PEM}=@FILE"),
     PASSWORD: Setting(is_secret=True),
     **{_ENVIRONMENT + name: Setting(is_secret=True) for name in _STORAGE_VARIABLES},
 }
@@ -112,6 +117,8 @@ def volume_backups_block(values: Mapping[str, str]) -> VolumeBackupsBlock:
         for name in _STORAGE_VARIABLES
         if _ENVIRONMENT + name in values
     }
+    if CA_PEM in values:
+        environment[CA_VARIABLE] = values[CA_PEM]
     return VolumeBackupsBlock(
         repository=values[REPOSITORY],
         environment={**environment, "RESTIC_PASSWORD": values[PASSWORD]},

@@ -11,6 +11,7 @@ from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import is_drained, is_suspect
 from nomadpy.models.nodes.volume_usage import limit_bytes, used_bytes
 from nomadpy.runtime.metrics import Registry
+from nomadpy.server.volume_operations.schedule import is_scheduled
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import ALERTS, WEB_CERTIFICATES
@@ -70,7 +71,9 @@ class AlertGauges:
         for name in _NODE_STATES:
             self._nodes.put(name, {"state": name}, [counts[name]])
         for volume in state.host_volumes():
-            since_ns = volume.last_backup_time or (volume.create_time if volume.backup else 0)
+            since_ns = volume.last_backup_time or (
+                volume.create_time if is_scheduled(state, volume) else 0
+            )
             self._volumes.put(
                 volume.id,
                 {"namespace": volume.namespace, "volume": volume.name, "volume_id": volume.id},

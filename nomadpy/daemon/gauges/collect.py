@@ -22,6 +22,7 @@ from nomadpy.pki.tls import TLSMaterial
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.metrics import Registry
 from nomadpy.scheduler.capacity import fit
+from nomadpy.server.backups.policy import policy_snapshots
 
 if TYPE_CHECKING:
     from nomadpy.agent.agent import Agent
@@ -163,7 +164,11 @@ class ServerGauges:
             self._summaries.update(self._server.store.snapshot())
             self._health.update(self._server.store.snapshot())
             core, members = self._server.server.core, self._server.server.members
-            self._alerts.update(core.snapshot(), members.backups(), core.clock.now_ns())
+            self._alerts.update(
+                core.snapshot(),
+                [*members.backups(), *policy_snapshots(core.snapshot())],
+                core.clock.now_ns(),
+            )
         else:
             self._summaries.clear()
             self._health.clear()

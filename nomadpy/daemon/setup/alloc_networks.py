@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from nomadpy.agent.backups.relay_hook import BackupRelayHook, Grants
 from nomadpy.agent.fingerprint.run import FINGERPRINTERS, Fingerprinter
 from nomadpy.agent.hooks.consul_api import ConsulApiHook, ConsulListeners
 from nomadpy.agent.hooks.network import NetworkHook
@@ -83,3 +84,7 @@ class NodeNetworks:
     ) -> ConsulApiHook:
         """Return the hook that serves the built-in Consul API in allocation networks."""
         return ConsulApiHook(listeners, self._networks, node_address, self._consul.http_port)
+
+    def backup_relay_hook(self, grants: Grants) -> BackupRelayHook:
+        """Return the hook that connects databases to the cluster's backup storage."""
+        return BackupRelayHook(self._networks, grants)

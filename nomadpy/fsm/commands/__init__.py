@@ -153,6 +153,7 @@ Command = (
     | HostVolumeOperationsSet
     | VolumeReplicationSet
     | VolumeReplicasWrite
+    | BackupRecordsUpdate
 )
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from nomadpy.models.cluster.backups import BackupRecord, ItemKey
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.cluster.regions import RegionServer, RowKey, SharedRows
 from nomadpy.models.cluster.settings import StoredSetting
@@ -88,3 +89,9 @@ class ClusterSettingsWrite(msgspec.Struct, frozen=True, kw_only=True, omit_defau
     rows: list[StoredSetting] = []
     deleted: list[str] = []
     cas: int = 0
+
+
+class BackupRecordsUpdate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=122):
+    """Store the results of backups and test restores. None deletes a record."""
+
+    changes: list[tuple[ItemKey, BackupRecord | None]]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from nomadpy.fsm import commands
 from nomadpy.state.engine.transaction import Transaction
+from nomadpy.state.schema import BACKUP_RECORDS
 from nomadpy.state.tables import alerts, joining, operator, regions, trust
 
 
@@ -103,3 +104,11 @@ def apply_alert_channel_set(tx: Transaction, c: commands.AlertChannelSet) -> Non
 
 def apply_alert_silence_set(tx: Transaction, c: commands.AlertSilenceSet) -> None:
     alerts.set_silence(tx, c.key, c.silence)
+
+
+def apply_backup_records_update(tx: Transaction, c: commands.BackupRecordsUpdate) -> None:
+    for key, record in c.changes:
+        if record is None:
+            tx.delete(BACKUP_RECORDS, key)
+        else:
+            tx.put(BACKUP_RECORDS, key, record)

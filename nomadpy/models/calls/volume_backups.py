@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Literal
 
 from nomadpy.models.calls.base import Call
+from nomadpy.models.cluster.backups import Retention
 from nomadpy.models.nodes.volume_backup import Reason, VolumeBackup
 
 REPOSITORY_LEASE_S = 30.0
@@ -29,7 +30,8 @@ class RepositoryLockReply(Call, frozen=True, kw_only=True, omit_defaults=True):
 class VolumeTask(Call, frozen=True, kw_only=True, omit_defaults=True):
     """ClientHostVolume.Run: start a backup or restore, or with the same `id`, wait for it again or cancel it.
 
-    keep: how many backups with this reason to retain, or 0 for all. unused: wait until no allocation uses the volume.
+    keep: how many backups with this reason to retain, or 0 for all. retention: replaces `keep`.
+    unused: wait until no allocation uses the volume.
     companions: the IDs of other volumes to capture at the same moment. Backups with one `capture_id` share that capture,
     if they are requested within 5 minutes of it.
     """
@@ -40,6 +42,7 @@ class VolumeTask(Call, frozen=True, kw_only=True, omit_defaults=True):
     kind: Literal["backup", "restore", "cancel"]
     reason: Reason = "manual"
     keep: int = 0
+    retention: Retention | None = None
     unused: bool = False
     backup_id: str = ""
     companions: list[str] = []

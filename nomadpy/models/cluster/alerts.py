@@ -27,6 +27,7 @@ KINDS = {
     "volume-replica-behind": "namespace:host-volume-read",
     "volume-backup-inconsistent": "namespace:host-volume-read",
     "volume-backup-failed": "namespace:host-volume-read",
+    "restore-test-failed": "namespace:host-volume-read",
     "volume-not-backed-up": "namespace:host-volume-read",
     "volume-full": "namespace:host-volume-read",
     "image-backup-failed": "namespace:read-job",

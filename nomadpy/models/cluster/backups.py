@@ -2,9 +2,21 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Literal
 
-from nomadpy.models.base import Wire, always
+from nomadpy.models.base import Duration, Wire, always
+from nomadpy.runtime.units import SECOND
+
+POLICY_FORMAT = 12
+RELAY_PORT = 8011
+RELAY_ENDPOINT = f"https://127.0.0.1:{RELAY_PORT}"
+"""Where a database reaches the cluster's storage, inside its own network namespace."""
+DATABASE_META = "nomadpy_postgres"
+"""The job metadata that holds a database's ID."""
+
+ItemKey = tuple[str, str, str]
+"""A kind, a namespace and an ID."""
+Coverage = Literal["policy", "own", "excluded", "none"]
 
 
 class Storage(Wire, frozen=True, kw_only=True):
@@ -52,3 +64,148 @@ class RecoveryFile(Wire, frozen=True, kw_only=True):
     def __repr__(self) -> str:
         """Omit the keys."""
         return f"RecoveryFile({self.cluster_id!r})"
+
+
+class Retention(Wire, frozen=True, kw_only=True):
+    """For how many hours, days and weeks to keep the last backup of each."""
+
+    hourly: int = 24
+    daily: int = 14
+    weekly: int = 8
+
+
+class BackupSchedule(Wire, frozen=True, kw_only=True):
+    """The disk budget is per test, and the download budget per `test_interval`. exclude: NAMESPACE/NAME patterns."""
+
+    interval: Duration = 3600 * SECOND
+    retention: Retention = Retention()
+    test_interval: Duration = 7 * 86400 * SECOND
+    test_disk_bytes: int = 10 << 30
+    test_download_bytes: int = 20 << 30
+    exclude: list[str] = always(list)
+
+
+class ClusterBackupPolicy(Wire, frozen=True, kw_only=True):
+    """The policy, without secrets. `run_time` and `test_time` are when backups and tests were last requested.
+
+    start_time: when this destination was chosen. stale_index: clients with settings up to this index have old credentials.
+    """
+
+    enabled: bool = False
+    url: str = ""
+    endpoint: str = ""
+    schedule: BackupSchedule = BackupSchedule()
+    start_time: int = 0
+    run_time: int = 0
+    test_time: int = 0
+    stale_index: int = 0
+
+
+class BackupChange(Wire, frozen=True, kw_only=True):
+    """Enables backups. Null keeps a setting. keys: from a recovery file, for a cluster that has none.
+
+    force: allow another destination, or one that some hosts cannot reach.
+    """
+
+    storage: Storage | None = None
+    schedule: BackupSchedule | None = None
+    keys: EncryptionKeys | None = None
+    force: bool = False
+
+
+class BackupsEnabled(Wire, frozen=True, kw_only=True):
+    """hosts: those that wrote, read, listed and deleted an object at the destination."""
+
+    hosts: list[str]
+    warnings: list[str]
+
+
+class RestoreTest(Wire, frozen=True, kw_only=True):
+    """The latest test restore. note: why it was skipped or partial. downloaded_bytes: in that test period.
+
+    failures: consecutive ones.
+    """
+
+    time: int = 0
+    passed_time: int = 0
+    error: str = ""
+    note: str = ""
+    failures: int = 0
+    downloaded_bytes: int = 0
+
+
+class BackupRecord(Wire, frozen=True, kw_only=True):
+    """A row of the backup_records table. Volumes and images have their backup times in their own rows.
+
+    contents: for the state, a digest of the other items that the snapshot knows of.
+    """
+
+    kind: str
+    namespace: str
+    id: str
+    name: str
+    backup_time: int = 0
+    attempt_time: int = 0
+    error: str = ""
+    contents: str = ""
+    test: RestoreTest = RestoreTest()
+
+
+class BackupItem(Wire, frozen=True, kw_only=True):
+    """Something that holds data. Kind is state, database, volume, images, repository, static-volume or csi-volume.
+
+    Coverage is "own" if it has a schedule or destination of its own. Status is ok, pending, untested, failing,
+    unprotected or excluded, and Detail explains it. Error is about the backup, not the test.
+    """
+
+    kind: str
+    namespace: str = ""
+    id: str = ""
+    name: str = ""
+    coverage: Coverage = "policy"
+    status: str = ""
+    detail: str = ""
+    backup_time: int = 0
+    error: str = ""
+    backup_pending: bool = False
+    test: RestoreTest = RestoreTest()
+    test_pending: bool = False
+
+    @property
+    def key(self) -> ItemKey:
+        """The key of its record."""
+        return self.kind, self.namespace, self.id
+
+    @property
+    def title(self) -> str:
+        """Such as "volume default/data"."""
+        return f"{self.kind} {'/'.join(filter(None, (self.namespace, self.name)))}".strip()
+
+    @property
+    def is_covered(self) -> bool:
+        """Whether it is backed up on a schedule."""
+        return self.coverage in ("policy", "own")
+
+
+class BackupOverview(Wire, frozen=True, kw_only=True):
+    """The policy, and everything that holds data. Paused is true in a rehearsal, and during a restore."""
+
+    cluster_id: str = ""
+    paused: bool = False
+    policy: ClusterBackupPolicy = ClusterBackupPolicy()
+    items: list[BackupItem] = always(list)
+    warnings: list[str] = always(list)
+
+
+class DatabaseRepository(Wire, frozen=True, kw_only=True):
+    """What a namespace's databases need to use the relay. `enabled`: whether the policy covers the named database."""
+
+    enabled: bool
+    url: str
+    ca_pem: str
+    passphrase: str
+    retention_days: int
+
+    def __repr__(self) -> str:
+        """Omit the passphrase."""
+        return f"DatabaseRepository({self.url!r})"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from nomadpy.jobspec.schedules.cron import next_launch
 from nomadpy.models.gotime import to_ns
 from nomadpy.models.images import BACKUP_RENEWAL_NS
 from nomadpy.models.nodes.host_volume import HostVolume
@@ -18,10 +17,12 @@ from nomadpy.server.alerts.problems import (
     command,
     timestamp,
 )
+from nomadpy.server.backups.policy import is_excluded, policy_of, policy_snapshots
 from nomadpy.server.host_volumes.rules import backup_problem
+from nomadpy.server.volume_operations import schedule
 from nomadpy.server.volume_operations.progress import CANCELED
 from nomadpy.state.engine.table import values
-from nomadpy.state.schema import IMAGES
+from nomadpy.state.schema import BACKUP_RECORDS, IMAGES
 
 _REPOSITORY = "backup repository"
 _CHECK_REPOSITORY = "Check the node and the backup repository (`nomadpy cluster settings`)"
@@ -31,7 +32,12 @@ _MIB = 1 << 20
 
 def snapshots(facts: Facts) -> Results:
     """Report each destination of scheduled snapshots that fails or gets none."""
-    for backup in facts.snapshots:
+    policy = policy_of(facts.state)
+    intervals = [
+        (backup, policy.schedule.interval + 5 * MINUTE) for backup in policy_snapshots(facts.state)
+    ]
+    intervals += [(backup, int(facts.snapshot_interval_s * SECOND)) for backup in facts.snapshots]
+    for backup, interval_ns in intervals:
         condition = Condition("snapshot-failed", "snapshots", object_id=backup.destination)
         saved_ns = to_ns(backup.last_success)
         if backup.failing:
@@ -39,12 +45,10 @@ def snapshots(facts: Facts) -> Results:
             next_step = f"Make sure that every server can write to {backup.destination}."
             # The first retry comes after a minute.
             yield condition.found("critical", cause, next_step, wait_s=75)
-        elif facts.now_ns - saved_ns > 2 * facts.snapshot_interval_s * SECOND + MINUTE:
+        elif facts.now_ns - saved_ns > 2 * interval_ns + MINUTE:
             since = f"since {timestamp(saved_ns)}" if saved_ns else "yet"
             cause = f"No snapshot has been saved to {backup.destination} {since}"
-            next_step = (
-                "Check the leader's log, and give every server the same snapshot_agent block."
-            )
+            next_step = "Check the leader's log, and run `nomadpy backup status`."
             yield condition.found("critical", cause, next_step, wait_s=600)
 
 
@@ -54,9 +58,9 @@ def volumes(facts: Facts) -> Results:
         if volume.deleting:
             continue
         used = used_bytes(facts.state.node(volume.node_id), volume.id)
-        yield from _backups(volume, facts.now_ns)
+        yield from _backups(facts, volume)
         yield from _space(facts, volume, used)
-        if used and volume.backup is None:
+        if used and not schedule.is_scheduled(facts.state, volume):
             yield from _unscheduled(facts, volume)
 
 
@@ -77,6 +81,17 @@ def images(facts: Facts) -> Results:
             yield condition.unknown()
 
 
+def restore_tests(facts: Facts) -> Results:
+    """Report each backup that failed its test restore."""
+    for record in values(facts.state.rows(BACKUP_RECORDS)):
+        if record.test.error and policy_of(facts.state).enabled:
+            subject = f"{record.kind}/{record.name}".rstrip("/")
+            condition = Condition("restore-test-failed", subject, record.namespace, record.id)
+            cause = f"The backup failed its test restore: {record.test.error}"
+            next_step = "Check the backup storage, and repair or replace it if it is damaged. Then run `nomadpy backup test`."
+            yield condition.found("critical", cause, next_step, group=condition.kind)
+
+
 def _condition(kind: str, volume: HostVolume) -> Condition:
     return Condition(kind, f"volume/{volume.name}", volume.namespace, volume.id)
 
@@ -89,12 +104,17 @@ def _unscheduled(facts: Facts, volume: HostVolume) -> Results:
             return
         cause = f'The database "{database.name}" has no backups'
         fix = command("postgres update -backup LOCATION", volume.namespace, database.name)
+    policy = policy_of(facts.state)
+    if is_excluded(policy, volume.namespace, database.name if database else volume.name):
+        return
+    if not policy.enabled:
+        fix += ", or `nomadpy backup enable` for the whole cluster"
     condition = _condition("volume-not-backed-up", volume)
     next_step = f"Run {fix}, or silence this alert if the data is disposable."
     yield condition.found("warning", cause, next_step, wait_s=600, group=condition.kind)
 
 
-def _backups(volume: HostVolume, now_ns: int) -> Results:
+def _backups(facts: Facts, volume: HostVolume) -> Results:
     condition, operation = _condition("volume-backup-failed", volume), volume.operation
     last_ns = volume.last_backup_time
     last = (
@@ -106,7 +126,7 @@ def _backups(volume: HostVolume, now_ns: int) -> Results:
     if operation and operation.kind == "backup" and operation.error not in ("", CANCELED):
         cause = f"{last}. The latest attempt failed: {operation.error}"
         yield condition.found("critical", cause, next_step, group=_REPOSITORY)
-    elif _is_overdue(volume, now_ns):
+    elif _is_overdue(facts, volume):
         reason = f": {operation.waiting}" if operation and operation.waiting else ""
         cause = f"{last}. The scheduled one is overdue{reason}"
         yield condition.found("critical", cause, next_step, wait_s=60, group=_REPOSITORY)
@@ -115,16 +135,16 @@ def _backups(volume: HostVolume, now_ns: int) -> Results:
         yield condition.unknown()
 
 
-def _is_overdue(volume: HostVolume, now_ns: int) -> bool:
-    policy, operation = volume.backup, volume.operation
-    if policy is None:
+def _is_overdue(facts: Facts, volume: HostVolume) -> bool:
+    now_ns, operation = facts.now_ns, volume.operation
+    if not schedule.is_scheduled(facts.state, volume):
         return False
     if operation and operation.step and not operation.waiting:
         return now_ns > operation.start_time + _SLOW_BACKUP_NS
     since_ns = volume.last_backup_time or volume.create_time
     if operation and operation.start_time == since_ns:
         since_ns = operation.end_time
-    due_ns = next_launch(policy.schedule, since_ns, policy.time_zone)
+    due_ns = schedule.regular_ns(facts.state, volume, since_ns)
     return due_ns is not None and now_ns > due_ns + HOUR
 
 

@@ -50,6 +50,7 @@ CHECKS: dict[Check, TableSpec[Any, Any] | None] = {
     data_checks.volumes: schema.HOST_VOLUMES,
     copy_checks.replicas: schema.HOST_VOLUMES,
     copy_checks.volume_events: schema.HOST_VOLUMES,
+    data_checks.restore_tests: schema.BACKUP_RECORDS,
     data_checks.images: schema.IMAGES,
     job_checks.health: schema.JOB_HEALTH,
     job_checks.deployments: schema.DEPLOYMENTS,

@@ -78,7 +78,10 @@ class SettingsEndpoints:
         if error := next(_errors(change, kept), ""):
             raise InvalidRequestError(error)
         for name in change.set:
-            if name.startswith("network.") and snapshot.log_format() < PERIMETER_FORMAT:
+            if (
+                name.startswith(("network.", rules.CA_PEM))
+                and snapshot.log_format() < PERIMETER_FORMAT
+            ):
                 raise InvalidRequestError(
                     needs_finalization(name, PERIMETER_FORMAT, snapshot.log_format())
                 )
@@ -118,7 +121,9 @@ class SettingsEndpoints:
 
     def _status(self, snapshot: Snapshot) -> ClusterSettings:
         rows = values(snapshot.rows(CLUSTER_SETTINGS))
-        settings = dict(sorted((row.name, row.value) for row in rows))
+        settings = dict(
+            sorted((row.name, row.value) for row in rows if not _is_under(row.name, "backup"))
+        )
         warnings, pending = [], []
         if "acme.accept_terms" in settings:
             warnings += [
@@ -157,8 +162,8 @@ def _errors(change: ClusterSettingsChange, kept: list[str]) -> Iterator[str]:
             yield rules.unknown_setting(prefix)
     yield from rules.value_errors(change.set)
     yield from rules.missing_errors([*change.set, *kept])
-    if ca_pem := change.set.get("acme.ca_pem"):
+    for name in sorted(change.set.keys() & {"acme.ca_pem", rules.CA_PEM}):
         try:
-            x509.load_pem_x509_certificates(plain_pem(ca_pem.encode()))
+            x509.load_pem_x509_certificates(plain_pem(change.set[name].encode()))
         except (ValueError, x509.InvalidVersion):
-            yield "acme.ca_pem contains an invalid certificate"
+            yield f"{name} contains an invalid certificate"

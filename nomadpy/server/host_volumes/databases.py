@@ -18,6 +18,14 @@ class Database(NamedTuple):
 
 
 def database_of(keyring: Keyring, state: Snapshot, volume: HostVolume) -> Database | None:
+    """Return the database that owns a volume."""
+    items = database_settings(keyring, state, volume)
+    return Database(volume.name.rpartition("-")[0], bool(items.get("backup"))) if items else None
+
+
+def database_settings(
+    keyring: Keyring, state: Snapshot, volume: HostVolume
+) -> dict[str, str] | None:
     """Read the variable that `nomadpy/postgres/record.py` writes. Its `id`, NAME-SUFFIX, names the volumes."""
     name = volume.name.rpartition("-")[0]
     variable = state.variable(volume.namespace, f"nomad/jobs/{name}/postgres")
@@ -29,4 +37,4 @@ def database_of(keyring: Keyring, state: Snapshot, volume: HostVolume) -> Databa
         )
     except (ConfigError, CorruptionError):
         return None
-    return Database(name, bool(items.get("backup"))) if items.get("id") == volume.name else None
+    return dict(items) if items.get("id") == volume.name else None

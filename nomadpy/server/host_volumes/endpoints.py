@@ -45,6 +45,7 @@ from nomadpy.runtime.errors import (
     NotFoundError,
 )
 from nomadpy.server.allocations.unreplaced import abandon_unreplaced
+from nomadpy.server.backups.policy import interval_for
 from nomadpy.server.endpoint_base import Services, written
 from nomadpy.server.forward import Router
 from nomadpy.server.host_volumes.rules import (
@@ -73,6 +74,7 @@ first.
 """
 
 _NOT_WANTED = (
+    "cluster_backup_interval",
     "create_index",
     "modify_index",
     "create_time",
@@ -149,6 +151,7 @@ class HostVolumes:
                 allocations=users or None,
                 used_bytes=used_bytes(node, volume.id),
                 size_enforcement=enforcement(node, volume.id),
+                cluster_backup_interval=interval_for(snapshot, volume),
             )
             return Found(index=volume.modify_index, value=result)
 

@@ -13,6 +13,7 @@ from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.calls.images import ImageBackupRequest, ImageSources
 from nomadpy.models.images import BACKUP_RENEWAL_NS, IMAGE_BACKUP_FORMAT, Image, ImageKey, images_of
 from nomadpy.models.nodes.node import CLUSTER_IMAGES, FEATURES_ATTRIBUTE, Node, pressure_of
+from nomadpy.server.backups.policy import has_current_settings, policy_of
 from nomadpy.server.host_volumes.rules import backup_problem
 from nomadpy.server.job_admission.namespace_rules import allows
 from nomadpy.state.reads import Reads
@@ -130,12 +131,19 @@ def due_backups(reads: Reads, now_ns: int, failed: Container[Copy]) -> Iterator[
         return
     if reads.log_format() < IMAGE_BACKUP_FORMAT or all(map(backup_problem, reads.nodes())):
         return
+    policy = policy_of(reads)
     for namespace in dict.fromkeys(key[0] for key in reads.rows(IMAGES).keys()):  # noqa: SIM118
         stored = NamespaceImages(reads, namespace)
         existing = [image.digest for image in stored.images]
         for image in stored.images:
-            if not image.backup_time or image.backup_time + BACKUP_RENEWAL_NS < now_ns:
-                for node in stored.with_backups(image, stored.copies(image), failed)[:1]:
+            saved_ns = image.backup_time or 0
+            if saved_ns <= policy.start_time or saved_ns + BACKUP_RENEWAL_NS < now_ns:
+                nodes = [
+                    node
+                    for node in stored.copies(image)
+                    if not policy.url or has_current_settings(policy, stored.usable[node])
+                ]
+                for node in stored.with_backups(image, nodes, failed)[:1]:
                     yield ImageBackupRequest(
                         node_id=node, image=image, existing=existing, time=now_ns
                     )

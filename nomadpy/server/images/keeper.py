@@ -17,7 +17,7 @@ from nomadpy.server.images.decide import Copy, decide, due_backups
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.state.engine.changes import ChangeSet
-from nomadpy.state.schema import IMAGES
+from nomadpy.state.schema import CLUSTER_SETTINGS, IMAGES
 
 log = logs.get(__name__)
 
@@ -35,7 +35,7 @@ class ImageKeeper(Duty):
     """Idle while the cluster has no images."""
 
     name = "image-keeper"
-    tables = (IMAGES.name,)
+    tables = (IMAGES.name, CLUSTER_SETTINGS.name)
 
     def __init__(self, core: Core, caller: Caller) -> None:
         self._core = core
@@ -49,8 +49,11 @@ class ImageKeeper(Duty):
         self._backing_up: set[str] = set()
         self.backup_errors: dict[ImageKey, str] = {}
 
-    def changed(self, _: ChangeSet) -> None:
-        """See Duty."""
+    def changed(self, changes: ChangeSet) -> None:
+        """New backup settings, and `backup run`, retry failed backups immediately."""
+        if any(change.table == CLUSTER_SETTINGS.name for change in changes.changes):
+            self._failed_backups.clear()
+            self.backup_errors.clear()
         self._wake.set()
 
     async def run(self) -> None:

@@ -6,7 +6,7 @@ leader still runs an older version.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 import msgspec
 
@@ -28,8 +28,10 @@ from nomadpy.models.nodes.node import VERSION_ATTRIBUTE, Node
 from nomadpy.raft.config import PeerSpec
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import operator
+from nomadpy.server.backups.policy import policy_snapshots
 from nomadpy.server.endpoint_base import Services, written
 from nomadpy.server.peers.log_format import LogFormats
+from nomadpy.server.peers.members import Member
 from nomadpy.state.tables import restore_mode
 
 
@@ -59,7 +61,7 @@ class ClusterStatuses:
             upgrade=self._formats.status(),
             servers=sorted(servers, key=lambda server: (server.name, server.id)),
             clients=clients,
-            backups=self._backups(),
+            backups=[*policy_snapshots(snapshot), *configured_backups(self._members.all())],
             restore_notice=restore_mode.notice(snapshot),
         )
         return written(status)
@@ -69,27 +71,6 @@ class ClusterStatuses:
         before, after = await self._formats.finalize()
         response = FinalizeResponse(previous_log_format=before, log_format=after)
         return written(response, self._core.snapshot().index)
-
-    def _backups(self) -> list[BackupStatus]:
-        members = self._members.all()
-        configured = {
-            member.hello.name: {backup.destination for backup in member.hello.backups}
-            for member in members
-            if member.status == "alive"
-        }
-        return [
-            msgspec.structs.replace(
-                backup,
-                missing_on=sorted(
-                    n
-                    for n, destinations in configured.items()
-                    if backup.destination not in destinations
-                ),
-            )
-            for backup in merge_backups(
-                report for member in members for report in member.hello.backups
-            )
-        ]
 
     def _server(self, peer: PeerSpec, votes: bool) -> ServerStatus:
         member, leader = self._members.by_id(peer.id), self._core.raft.leader
@@ -104,6 +85,26 @@ class ClusterStatuses:
             max_log_format=0 if member is None else member.hello.formats[1],
             expiry=None if member is None else member.hello.expiry,
         )
+
+
+def configured_backups(members: Sequence[Member]) -> list[BackupStatus]:
+    """Return the destinations in the servers' `snapshot_agent` blocks."""
+    configured = {
+        member.hello.name: {backup.destination for backup in member.hello.backups}
+        for member in members
+        if member.status == "alive"
+    }
+    return [
+        msgspec.structs.replace(
+            backup,
+            missing_on=sorted(
+                n
+                for n, destinations in configured.items()
+                if backup.destination not in destinations
+            ),
+        )
+        for backup in merge_backups(report for member in members for report in member.hello.backups)
+    ]
 
 
 def merge_backups(reports: Iterable[BackupStatus]) -> list[BackupStatus]:

@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
-import concurrent.futures
 import tempfile
-import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple, Protocol, TypeVar
 
+from nomadpy.backups.access import in_thread
 from nomadpy.backups.encryption import BackupKeys
 from nomadpy.backups.s3 import (
     CLUSTER_DIGITS,
     Bucket,
-    StorageError,
     StoredBackup,
     backup_name,
     directory_of,
@@ -85,8 +82,12 @@ class LocalDestination:
 class S3Destination:
     """A directory in a bucket. Only this cluster's backups count, and no other object is ever deleted."""
 
-    def __init__(self, settings: AwsStorage, prefix: str) -> None:
-        self._bucket = Bucket(settings)
+    def __init__(
+        self, settings: AwsStorage, prefix: str, *, keys: BackupKeys | None = None, ca_pem: str = ""
+    ) -> None:
+        """`keys` and `ca_pem` stand in for the files that `settings` names."""
+        self._keys = keys
+        self._bucket = Bucket(settings, ca_pem)
         self._directory = directory_of(settings.s3_key_prefix)
         self._key_file = Path(settings.encryption_key_file)
         self._prefix = prefix
@@ -102,7 +103,7 @@ class S3Destination:
         key = self._directory + backup_name(self._prefix, now_ns, meta.index, cluster_id)
 
         def upload() -> None:
-            keys = BackupKeys(self._key_file)
+            keys = self._keys or BackupKeys(self._key_file)
             with tempfile.TemporaryFile() as plain, tempfile.TemporaryFile() as encrypted:
                 archive.write(plain, meta, persist.write(state))
                 plain.seek(0)
@@ -138,19 +139,4 @@ class S3Destination:
         return [b for b in self._bucket.backups(self._directory) if (b.prefix, b.cluster) == owner]
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
-        """Run in a daemon thread, so that a stalled request neither occupies a scheduler thread nor delays shutdown."""
-        future: concurrent.futures.Future[T] = concurrent.futures.Future()
-
-        def run() -> None:
-            if future.set_running_or_notify_cancel():
-                try:
-                    future.set_result(work())
-                except Exception as error:  # noqa: BLE001 - raised in the waiting task
-                    future.set_exception(error)
-
-        threading.Thread(target=run, name="backup", daemon=True).start()
-        try:
-            async with asyncio.timeout(S3_DEADLINE_S):
-                return await asyncio.wrap_future(future)
-        except TimeoutError as error:
-            raise StorageError(f"{self.name} did not respond within {S3_DEADLINE_S:g}s") from error
+        return await in_thread(work, self.name, S3_DEADLINE_S)

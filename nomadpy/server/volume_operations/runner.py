@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from nomadpy.fsm.commands import HostVolumeOperationSet, HostVolumeOperationsSet
 from nomadpy.models.calls.volume_backups import VolumeBackupsRequest, VolumeTask
 from nomadpy.models.nodes.host_volume import HostVolume
-from nomadpy.models.nodes.volume_backup import DEFAULT_KEEP, Reason, VolumeOperation
+from nomadpy.models.nodes.volume_backup import Reason, VolumeOperation
 from nomadpy.models.nodes.volume_replica import REPLICA_FORMAT
 from nomadpy.rpc.methods import client
 from nomadpy.runtime import logs
@@ -25,13 +25,13 @@ from nomadpy.server.host_volumes.endpoints import NODE_TIMEOUT_S, create_on_node
 from nomadpy.server.host_volumes.sets import VolumeSets
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
-from nomadpy.server.volume_operations import progress
+from nomadpy.server.volume_operations import progress, schedule
 from nomadpy.server.volume_operations.progress import WaitingError
 from nomadpy.server.volume_operations.relocation import Relocation
 from nomadpy.server.volume_operations.users import evaluations_of_users, stop_users
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.schema import HOST_VOLUMES, VolumeKey
+from nomadpy.state.schema import CLUSTER_SETTINGS, HOST_VOLUMES, VolumeKey
 from nomadpy.state.tables import restore_mode
 
 log = logs.get(__name__)
@@ -50,7 +50,7 @@ class VolumeOperations(Duty):
     """Runs one task for each volume that has a schedule or an operation in progress."""
 
     name = "volume-operations"
-    tables = (HOST_VOLUMES.name,)
+    tables = (HOST_VOLUMES.name, CLUSTER_SETTINGS.name)
 
     def __init__(self, core: Core, router: Router) -> None:
         self._core = core
@@ -69,12 +69,15 @@ class VolumeOperations(Duty):
         for change in changes.changes:
             if change.table == HOST_VOLUMES.name:
                 self._watch(change.after or change.before)
+        if any(change.table == CLUSTER_SETTINGS.name for change in changes.changes):
+            for volume in self._core.snapshot().host_volumes():
+                self._watch(volume)
 
     def _watch(self, volume: HostVolume) -> None:
         key = (volume.namespace, volume.id)
         if key in self._wakes:
             self._wakes[key].set()
-        elif volume.backup is not None or volume.is_busy:
+        elif volume.is_busy or schedule.is_scheduled(self._core.snapshot(), volume):
             self._wakes[key] = asyncio.Event()
             self._new.put_nowait(key)
 
@@ -88,7 +91,7 @@ class VolumeOperations(Duty):
     async def _follow(self, key: VolumeKey) -> None:
         wake = self._wakes[key]
         while (volume := self._core.snapshot().host_volume(*key)) and (
-            volume.backup is not None or volume.is_busy
+            volume.is_busy or schedule.is_scheduled(self._core.snapshot(), volume)
         ):
             wake.clear()
             try:
@@ -103,9 +106,12 @@ class VolumeOperations(Duty):
     async def _schedule(self, volume: HostVolume) -> float:
         if restore_mode.is_isolated(self._core.snapshot()):
             return MAX_SLEEP_S
-        now_ns, due_ns = self._core.clock.now_ns(), progress.next_backup_ns(volume)
+        now_ns, due_ns = self._core.clock.now_ns(), schedule.due_ns(self._core.snapshot(), volume)
         if due_ns is None or due_ns > now_ns:
             return min(MAX_SLEEP_S, (due_ns - now_ns) / 1e9) if due_ns else MAX_SLEEP_S
+        if not schedule.can_start(self._core.snapshot(), volume):
+            # Volumes that wait for the same node start at the same moment.
+            return RETRY_S - self._core.clock.monotonic() % RETRY_S
         operation = VolumeOperation(
             id=self._core.entropy.uuid(), kind="backup", step="backup", scheduled=True
         )
@@ -199,7 +205,7 @@ class VolumeOperations(Duty):
         self, volume: HostVolume, operation: VolumeOperation, on_node: HostVolume, node_pool: str
     ) -> HostVolumeOperationSet:
         reason: Reason = "scheduled" if operation.scheduled else "manual"
-        keep = (volume.backup.keep if volume.backup else DEFAULT_KEEP) if operation.scheduled else 0
+        keep = schedule.keep(self._core.snapshot(), volume) if operation.scheduled else 0
         if operation.kind == "move":
             reason, keep = "move", int(operation.step == "backup")
         request = VolumeTask(
@@ -209,6 +215,7 @@ class VolumeOperations(Duty):
             kind="restore" if operation.step == "restore" else "backup",
             reason=reason,
             keep=keep,
+            retention=schedule.retention(self._core.snapshot(), volume),
             unused=operation.needs_volume_unused,
             backup_id=operation.backup_id,
         )

@@ -134,7 +134,7 @@ def _replica_clauses(volumes: Sequence[Protection], now_ns: int) -> list[str]:
 
 
 def _is_scheduled(volume: HostVolume) -> bool:
-    return volume.backup is not None
+    return volume.backup is not None or bool(volume.cluster_backup_interval)
 
 
 def _names(volumes: Sequence[HostVolume]) -> str:

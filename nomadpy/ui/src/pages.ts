@@ -52,6 +52,7 @@ export const pages: Page[] = [
   { path: "/storage/volumes", title: "Storage", section: "Cluster", icon: HardDrive, tab: "Host volumes", keywords: "volumes disks", load: () => import("./pages/volumes/index.tsx") },
   { path: "/storage/volumes/:id", title: "Volume", parent: "/storage/volumes", load: () => import("./pages/volume/index.tsx") },
   { path: "/storage/csi", title: "CSI volumes", parent: "/storage/volumes", tab: "CSI volumes", keywords: "storage disks plugins", load: () => import("./pages/csi/index.tsx") },
+  { path: "/storage/backups", title: "Backups", parent: "/storage/volumes", tab: "Backups", keywords: "restore snapshots recovery s3", load: () => import("./pages/backups/index.tsx") },
   { path: "/storage/volumes/csi/:id", title: "CSI volume", parent: "/storage/volumes", load: () => import("./pages/csi/volume.tsx") },
   { path: "/network", title: "Network", section: "Cluster", icon: Network, tab: "Connectivity", keywords: "firewall policy policies subnets wireguard", load: () => import("./pages/network/index.tsx") },
   { path: "/network/exposure", title: "Open ports", parent: "/network", tab: "Open ports", keywords: "exposure exposed public listening", load: () => import("./pages/exposure/index.tsx") },

@@ -20,6 +20,7 @@ from nomadpy.fsm.commands import ImagePush, ImageUpdate
 from nomadpy.models import calls
 from nomadpy.models.calls.services import IngressTraffic, ServiceTraffic
 from nomadpy.models.cluster.alerts import KINDS
+from nomadpy.models.cluster.backup_calls import TaskResult
 from nomadpy.models.images import Blob, Image
 from nomadpy.models.network.overlay import PROBLEM_ATTRIBUTE, ClusterNetwork
 from nomadpy.models.nodes.volume_backup import BackupPolicy
@@ -34,6 +35,7 @@ from nomadpy.server.settings import SnapshotSettings
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import IMAGES
 from tests.support.server.alert_world import Outbox, advance_clocks, alerts, obey
+from tests.support.server.backup_policy import SimulatedBucket, enable
 from tests.support.server.routed_jobs import routed_job
 from tests.support.server.server_world import job, rolling, running
 from tests.support.server.volume_storage import storage
@@ -249,6 +251,15 @@ async def growing_volume(start, test):
     yield store.world
 
 
+async def damaged_backup(start, context):
+    bucket = SimulatedBucket(context.monkeypatch)
+    world = await start(running())
+    await enable(world, test_interval=30 * 10**9)
+    bucket.result = TaskResult(error="decryption failed")
+    yield world
+    bucket.result = TaskResult(passed=True)
+
+
 async def failed_image_backup(start, _):
     store, problem = await start(storage()), ["wrong password"]
 
@@ -326,6 +337,7 @@ CASES = [
     (volume_without_backups, "volume-not-backed-up", "warning volume/data", "no backup"),
     (full_volume, "volume-full", "critical volume/data", "96 of 100 MiB"),
     (growing_volume, "volume-full", "warning volume/data", "full within 3h"),
+    (damaged_backup, "restore-test-failed", "critical state", "decryption failed"),
     (failed_image_backup, "image-backup-failed", "warning image/web", "Wrong password"),
     (
         missing_ingress_certificate,

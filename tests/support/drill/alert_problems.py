@@ -283,6 +283,20 @@ def failed_volume_backups(site):
 
 
 @contextlib.contextmanager
+def damaged_backup(site):
+    """This uses the separate server, because a policy would back up the volume that must lack backups."""
+    s3, address = site.s3, f"-address {MANUAL_CLUSTER}"
+    bucket, variables = s3.new_bucket(), " ".join(map("=".join, s3.environment.items()))
+    enable = f"{variables} nomadpy backup enable {address} -interval 2160h s3://{bucket}"
+    wait(lambda: site.console.attempt(enable).returncode == 0, "the first backup")
+    for key in s3.keys(bucket):
+        s3.put(bucket, key, s3.get(bucket, key)[:-1])
+    site.console.run(f"nomadpy backup test -detach {address}")
+    yield
+    site.console.run(f"nomadpy backup run {address} && nomadpy backup test {address}")
+
+
+@contextlib.contextmanager
 def failed_image_backup(site):
     def push(name):
         site.console.run(f"touch {name} && tar c {name} | docker import - {name}")

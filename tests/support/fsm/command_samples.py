@@ -29,6 +29,7 @@ from nomadpy.models.autoscaling.pool_scaling import NodeAddition, PoolScaling
 from nomadpy.models.autoscaling.recommendation import Recommendation, Usage
 from nomadpy.models.autoscaling.scaling import ScalingEvent
 from nomadpy.models.cluster.alerts import Alert, AlertSilence, Notice, StoredChannel
+from nomadpy.models.cluster.backups import BackupRecord
 from nomadpy.models.cluster.joining import JoinToken
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.cluster.regions import RegionServer, SharedRows
@@ -732,6 +733,15 @@ COMMANDS: list[c.Command] = [
     ),
     c.VolumeReplicationSet(namespace="default", policies={"v1": ReplicationPolicy()}),
     c.VolumeReplicasWrite(added=[VolumeReplica(namespace="default", volume_id="v1", node_id="n2")]),
+    c.BackupRecordsUpdate(
+        changes=[
+            (
+                ("state", "", ""),
+                BackupRecord(kind="state", namespace="", id="", name="", backup_time=1),
+            ),
+            (("volume", "default", "v1"), None),
+        ]
+    ),
 ]
 
 

@@ -19,6 +19,7 @@ PAGES = [
     "/allocations/{alloc}/exec",
     "/applications",
     "/databases",
+    "/storage/backups",
     "/images",
     "/scaling",
     "/evaluations",

@@ -76,13 +76,14 @@ class Host:
         context = ssl.create_default_context(cafile=self.ca_file)
         return ApiClient(f"{self.address}:4646", context, token=self.token)
 
-    def cli(self, *words, status=0) -> str:
+    def cli(self, *words, status=0, **variables) -> str:
         return self.run(
             *words,
             status=status,
             NOMAD_ADDR=f"https://{self.address}:4646",
             NOMAD_CACERT=str(self.ca_file),
             NOMAD_TOKEN=self.token,
+            **variables,
         )
 
     def stats(self) -> dict:

@@ -54,7 +54,11 @@ def status(call: Call) -> int:
     section("Servers", table("Name|Address|Status|Role|Version|Certificate Expiry", rows))
     section("Clients", _clients(call, cluster["Clients"]))
     backups = "\n\n".join(map(_backup, cluster["Backups"]))
-    section("Backups", backups or "No server reports scheduled backups. Configure snapshot_agent.")
+    section(
+        "Backups",
+        backups
+        or "No server reports scheduled backups. Run: nomadpy backup enable s3://BUCKET/PREFIX",
+    )
     section(
         "Alerts",
         _alerts(call) if cluster["Leader"] else "Unknown, because the cluster has no leader.",

@@ -7,7 +7,7 @@ import os
 import sys
 from collections.abc import Callable
 
-from . import backups, seed
+from . import backups, restore_test, seed
 from .local import MemberError, get, read_settings, request, sql
 from .supervisor import supervise
 
@@ -31,9 +31,14 @@ def main() -> int | str:
         "switchover": _switch_over,
         "backup": lambda: backups.back_up(read_settings(), "full"),
         "flush": lambda: backups.flush(read_settings()),
+        "test-restore": lambda: restore_test.report(
+            read_settings(), arguments.disk_bytes, arguments.download_bytes
+        ),
     }
     parser.add_argument("command", choices=commands)
     parser.add_argument("--connstring")
+    parser.add_argument("--disk-bytes", type=int, default=0)
+    parser.add_argument("--download-bytes", type=int, default=0)
     parser.parse_known_args(namespace=arguments)
     os.umask(0o077)
     try:

@@ -18,7 +18,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
-from . import backups, configuration, seed
+from . import backups, configuration, restore_test, seed
 from .local import (
     DATA,
     REWINDING,
@@ -75,6 +75,7 @@ def supervise() -> int:
     # PostgreSQL's own lock does not work across containers.
     fcntl.flock(os.open(VOLUME, os.O_RDONLY), fcntl.LOCK_EX)
     (DATA / "postmaster.pid").unlink(missing_ok=True)
+    shutil.rmtree(restore_test.SCRATCH, ignore_errors=True)
     settings, name = read_settings(), _member_name()
     server = _StatusServer(name)
     backups.configure(settings)

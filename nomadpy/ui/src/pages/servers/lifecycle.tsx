@@ -39,7 +39,7 @@ function Backups({ backups }: { backups: ClusterStatus["Backups"] }) {
       <p class="notice">
         <Mark tone="warning" />
         <span>
-          No backups are scheduled. Add a <code>snapshot_agent</code> block to every server's configuration.
+          No backups are scheduled. Run <code>nomadpy backup enable s3://BUCKET/PREFIX</code>.
         </span>
       </p>
     );

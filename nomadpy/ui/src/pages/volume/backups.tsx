@@ -8,7 +8,7 @@ import { Time } from "../../components/figures.tsx";
 import { Box } from "../../components/page.tsx";
 import { actions, ResourceList } from "../../components/resource-list.tsx";
 import { Mark } from "../../components/status.tsx";
-import { sentence, shortId } from "../../format.ts";
+import { duration, sentence, shortId } from "../../format.ts";
 
 export interface BackedUpVolume {
   ID: string;
@@ -17,6 +17,7 @@ export interface BackedUpVolume {
   State: string;
   Backup?: { Schedule: string; TimeZone: string; Keep: number };
   BackupWarning?: string;
+  ClusterBackupInterval?: number;
   RestoreIncomplete?: boolean;
   /** It has finished when Step is empty. */
   Operation?: { ID: string; Kind: string; Step: string; Waiting: string; Error: string; EndTime: number };
@@ -63,7 +64,7 @@ export function Backups({ volume }: { volume: BackedUpVolume }) {
   );
   return (
     <Box title="Backups" tools={tools}>
-      <p class="facts">{policy ? `Scheduled at ${policy.Schedule} (${policy.TimeZone}), keeping ${policy.Keep}` : "No schedule. To set one, add a backup block to the volume's specification."}</p>
+      <p class="facts">{policy ? `Scheduled at ${policy.Schedule} (${policy.TimeZone}), keeping ${policy.Keep}` : volume.ClusterBackupInterval ? `Every ${duration(volume.ClusterBackupInterval / 1e9)}, by the cluster's policy` : "No schedule. To set one, add a backup block to the volume's specification."}</p>
       {volume.Operation && <Progress operation={volume.Operation} />}
       {volume.RestoreIncomplete && !busy && <p class="failure">A restore did not finish. The volume is unavailable until another one succeeds.</p>}
       {volume.BackupWarning && <p class="failure">The last backup is not a point-in-time copy: {volume.BackupWarning}</p>}

@@ -1,0 +1,1 @@
+"""The client's part of the cluster backup policy: test restores, and the storage relay for databases."""

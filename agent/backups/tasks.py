@@ -1,0 +1,132 @@
+"""Run the tasks of the cluster's backup policy, and fetch the relay's credential. Nothing is stored on the host."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+
+from nomadpy.agent.endpoints import Registry
+from nomadpy.agent.runner.alloc_runner import AllocRunner
+from nomadpy.agent.volumes.backups.restic import Repository, restic_version
+from nomadpy.models.cluster.backup_calls import (
+    BackupTask,
+    RelayGrant,
+    RelayRequest,
+    StorageCheck,
+    TaskResult,
+)
+from nomadpy.rpc.caller import Caller
+from nomadpy.rpc.methods import backups as methods
+from nomadpy.runtime.errors import NomadError, NotFoundError
+
+REPLY_WAIT_S = 10.0
+TASK_TIMEOUT_S = 6 * 3600
+GRANT_S = 2.0
+GRANT_RETRY_S = 30.0
+GRANT_TIMEOUT_S = 8.0
+
+
+class PolicyTasks:
+    """One restic test at a time, and one task of each kind per database. A new one replaces what a former leader left."""
+
+    def __init__(
+        self,
+        caller: Caller,
+        credentials: Callable[[], tuple[str, str]],
+        scratch: Path,
+        repository: Callable[[Path, str, str], Repository],
+        runner: Callable[[str], AllocRunner | None],
+    ) -> None:
+        """repository: by cache directory, repository name and volume name. runner: by allocation ID."""
+        self._caller = caller
+        self._credentials = credentials
+        self._scratch = scratch
+        self._repository = repository
+        self._runner = runner
+        self._tasks: dict[str, tuple[str, asyncio.Task[TaskResult]]] = {}
+        self._grants: dict[str, tuple[float, RelayGrant]] = {}
+        self._group = asyncio.TaskGroup()
+        self._ready = asyncio.Event()
+
+    def serve(self, registry: Registry) -> None:
+        """Register the RPC handlers."""
+        registry.register(methods.CHECK_NODE, self.check_storage)
+        registry.register(methods.RUN_TASK, self.run_task)
+
+    async def run(self) -> None:
+        """Remove what an interrupted test left, and own the tasks."""
+        if self._scratch.exists():
+            from nomadpy.agent.backups.scratch_restore import clear
+
+            await clear(self._scratch)
+        async with self._group:
+            self._ready.set()
+            await asyncio.Event().wait()
+
+    async def grant(self, namespace: str) -> RelayGrant:
+        """Return a namespace's access. The last one stays in use without the servers, so that WAL is still archived."""
+        now_s = asyncio.get_running_loop().time()
+        expiry_s, grant = self._grants.get(namespace, (0.0, None))
+        if grant is None or now_s >= expiry_s:
+            node_id, secret_id = self._credentials()
+            request = RelayRequest(node_id=node_id, secret_id=secret_id, namespace=namespace)
+            try:
+                grant = await self._caller.call(
+                    methods.RELAY_GRANT, request, timeout_s=GRANT_TIMEOUT_S
+                )
+                self._grants[namespace] = now_s + GRANT_S, grant
+            except NomadError as error:
+                if grant is None or isinstance(error, NotFoundError):
+                    raise
+                self._grants[namespace] = now_s + GRANT_RETRY_S, grant
+        return grant
+
+    async def check_storage(self, context: object, request: StorageCheck) -> TaskResult:
+        """ClientBackup.CheckStorage."""
+        from nomadpy.backups.access import check_storage
+
+        note = (
+            "" if await restic_version() else "install restic, or its volumes cannot be backed up"
+        )
+        return msgspec.structs.replace(await check_storage(context, request), note=note)
+
+    async def run_task(self, _context: object, request: BackupTask) -> TaskResult:
+        """ClientBackup.Run."""
+        await self._ready.wait()
+        slot = request.alloc_id and f"{request.alloc_id}/{request.kind}"
+        if request.kind == "database-status":
+            return await self._work(request)
+        task_id, work = self._tasks.get(slot, ("", None))
+        if work is None or (task_id != request.id and work.done()):
+            task_id, work = self._tasks[slot] = (
+                request.id,
+                self._group.create_task(self._work(request), name="backup task"),
+            )
+        elif task_id != request.id and not work.cancelling():
+            work.cancel()
+        await asyncio.wait([work], timeout=REPLY_WAIT_S)
+        if not work.done():
+            return TaskResult(busy=True)
+        if self._tasks.get(slot) == (task_id, work):
+            del self._tasks[slot]
+        return (
+            work.result()
+            if task_id == request.id and not work.cancelled()
+            else TaskResult(busy=True)
+        )
+
+    async def _work(self, request: BackupTask) -> TaskResult:
+        from nomadpy.agent.backups import databases, scratch_restore
+
+        try:
+            async with asyncio.timeout(TASK_TIMEOUT_S):
+                if request.alloc_id:
+                    return await databases.run_in_member(self._runner(request.alloc_id), request)
+                name = request.namespace + ".images" * (request.kind == "images")
+                repository = self._repository(self._scratch / "cache", name, request.name)
+                return await scratch_restore.run_test(repository, request, self._scratch)
+        except (NomadError, OSError, ValueError, RecursionError, msgspec.DecodeError) as error:
+            return TaskResult(error=str(error) or "it timed out")

@@ -1,0 +1,27 @@
+"""/v1/backup."""
+
+from __future__ import annotations
+
+from nomadpy.api.context import Route
+from nomadpy.api.rpc_handlers import reader, upserter, writer
+from nomadpy.models.cluster.backup_calls import BackupWrite
+from nomadpy.models.cluster.backups import BackupChange
+from nomadpy.rpc.methods import backups
+
+_enable = upserter(
+    backups.ENABLE,
+    BackupChange,
+    lambda body, options: BackupWrite(change=body, options=options),
+    key="",
+    mismatch="",
+)
+
+ROUTES = [
+    Route("GET", "/v1/backup", reader(backups.STATUS)),
+    Route("PUT POST", "/v1/backup", _enable),
+    Route("DELETE", "/v1/backup", writer(backups.DISABLE)),
+    Route("PUT POST", "/v1/backup/run", writer(backups.RUN)),
+    Route("PUT POST", "/v1/backup/test", writer(backups.TEST)),
+    Route("GET", "/v1/backup/recovery-file", reader(backups.RECOVERY_FILE)),
+    Route("GET", "/v1/backup/database", reader(backups.DATABASE_REPOSITORY, words=("name",))),
+]

@@ -1,0 +1,162 @@
+"""Enable and follow the cluster's backup policy, and save its recovery file on this machine. Everything raises CliError."""
+
+from __future__ import annotations
+
+import base64
+import re
+import tempfile
+import time
+import zlib
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.views import view
+from nomadpy.backups import layout, recovery_file
+from nomadpy.models.cluster.backups import (
+    BackupChange,
+    BackupOverview,
+    BackupsEnabled,
+    ItemKey,
+    RecoveryFile,
+    Storage,
+)
+from nomadpy.pki.keyring import load_key_file
+from nomadpy.runtime.errors import ConfigError
+
+PATH = "/v1/backup"
+_SHOWN_ITEMS = 4
+
+
+def overview(client: Client) -> BackupOverview:
+    """Return the policy, and everything that holds data."""
+    try:
+        return view(BackupOverview, client.get(PATH, doing="reading the backup status"))
+    except ApiError as error:
+        if error.code in (404, 501):
+            raise CliError(
+                "The cluster is too old for this command. Run: nomadpy cluster upgrade"
+            ) from error
+        raise
+
+
+def configure(client: Client, change: BackupChange) -> BackupsEnabled:
+    """Enable backups, or change their settings."""
+    return view(
+        BackupsEnabled, client.put(PATH, msgspec.to_builtins(change), doing="enabling backups")
+    )
+
+
+def storage_from(url: str, environment: Mapping[str, str], read: Callable[[str], str]) -> Storage:
+    """Return the storage that the AWS environment variables describe. `read` returns a file's text."""
+
+    def variable(*names: str) -> str:
+        return next(filter(None, (environment.get(name, "").strip() for name in names)), "")
+
+    if variable("AWS_SESSION_TOKEN"):
+        raise CliError(
+            "Backups need a key that does not expire. Set one, and unset AWS_SESSION_TOKEN."
+        )
+    endpoint, ca_file = (
+        variable("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL").rstrip("/"),
+        variable("AWS_CA_BUNDLE"),
+    )
+    # With AWS itself, the bundle is for this machine's proxy, which the hosts do not use.
+    ca_text = read(ca_file) if ca_file and endpoint.startswith("https:") else ""
+    certificates = re.findall(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----", ca_text)
+    if ca_text and not 0 < sum(map(len, certificates)) < 16000:
+        raise CliError(
+            "AWS_CA_BUNDLE must have only the endpoint's CA, as PEM. Unset it for a public CA."
+        )
+    storage = Storage(
+        url=url.rstrip("/"),
+        endpoint=endpoint,
+        region=variable("AWS_REGION", "AWS_DEFAULT_REGION"),
+        access_key_id=variable("AWS_ACCESS_KEY_ID"),
+        secret_access_key=variable("AWS_SECRET_ACCESS_KEY"),
+        ca_pem="\n".join(certificates),
+    )
+    if error := next(layout.storage_errors(storage), ""):
+        raise CliError(f"Error: {error}.")
+    return storage
+
+
+class RecoveryTarget:
+    """Where a recovery file will go. Creating this checks all that can be checked before the cluster changes."""
+
+    def __init__(self, cluster_id: str, path: str = "", keyring_file: str = "") -> None:
+        # The current directory may be a repository or a build context.
+        self.path = Path(path) if path else Path.home() / f"nomadpy-recovery-{cluster_id[:8]}.json"
+        try:
+            self.existing = recovery_file.read(self.path) if self.path.exists() else None
+            key = load_key_file(Path(keyring_file)) if keyring_file else b""
+            tempfile.TemporaryFile(dir=self.path.parent).close()
+        except ConfigError as error:
+            raise CliError(f"Error: {error.message}") from error
+        except OSError as error:
+            raise CliError(
+                f"Cannot write {self.path}: {error.strerror}. Choose another file."
+            ) from error
+        if self.existing and self.existing.cluster_id != cluster_id:
+            raise CliError(f"{self.path} is another cluster's recovery file. Choose another file.")
+        self._keyring_key = base64.b64encode(key).decode() or (
+            self.existing.keyring_key if self.existing else ""
+        )
+
+    def save(self, client: Client) -> RecoveryFile:
+        """Write the file. One that leads to another destination is kept under a new name."""
+        recovery = view(
+            RecoveryFile, client.get(f"{PATH}/recovery-file", doing="reading the recovery file")
+        )
+        if self._keyring_key:
+            needed = [text for text in recovery.also_needed if 'keyring "file"' not in text]
+            recovery = replace(recovery, keyring_key=self._keyring_key, also_needed=needed)
+        try:
+            if (old := self.existing) and (
+                place := layout.restic_repository(old.storage)
+            ) != layout.restic_repository(recovery.storage):
+                kept = self.path.with_stem(f"{self.path.stem}-old-{zlib.crc32(place.encode()):08x}")
+                recovery_file.write(kept, old)
+                client.report(f"The recovery file for {old.storage.url} is now {kept}.")
+            recovery_file.write(self.path, recovery)
+        except ConfigError as error:
+            raise CliError(
+                f"Error: {error.message}. Then run: nomadpy backup recovery-file FILE"
+            ) from error
+        return recovery
+
+
+def wait(client: Client, *, backups: bool, tests: bool) -> BackupOverview:
+    """Report progress until each item that is due has had an attempt. The servers continue if this is interrupted."""
+    reader, shown = SteadyReader(client, client.warn), ""
+    done: set[tuple[str, ItemKey]] = set()
+    while True:
+        current = reader.retry(lambda: overview(client))
+        saving = [
+            item
+            for item in current.items
+            if backups and item.backup_pending and ("backup", item.key) not in done
+        ]
+        testing = [
+            item
+            for item in current.items
+            if tests and item.test_pending and ("test", item.key) not in done
+        ]
+        if not (waiting := saving or testing) or not current.policy.enabled or current.paused:
+            return current
+        # On a short schedule, there may be no moment at which nothing is due.
+        for item in current.items:
+            if not item.backup_pending and (item.kind != "state" or not saving):
+                done.add(("backup", item.key))
+            if item.test.time >= current.policy.test_time:
+                done.add(("test", item.key))
+        names = ", ".join(item.title for item in waiting[:_SHOWN_ITEMS])
+        more = f" and {len(waiting) - _SHOWN_ITEMS} more" * (len(waiting) > _SHOWN_ITEMS)
+        if (line := f"==> {'Backing up' if saving else 'Test-restoring'} {names}{more}") != shown:
+            client.report(shown := line)
+        time.sleep(1)  # noqa: TID251

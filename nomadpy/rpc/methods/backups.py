@@ -1,0 +1,41 @@
+"""Backup.*: the cluster's backup policy."""
+
+from __future__ import annotations
+
+from nomadpy.models import calls
+from nomadpy.models.cluster.backup_calls import (
+    BackupTask,
+    BackupWrite,
+    RelayGrant,
+    RelayRequest,
+    StorageCheck,
+    TaskResult,
+)
+from nomadpy.rpc.method import AGENTS, SERVERS, Method, read, write
+
+STATUS = read("Backup.Status", "operator:read")
+# Whoever chooses the destination, or has the recovery file, can read all of the cluster's data.
+ENABLE = write("Backup.Enable", BackupWrite, "management", slow=True, node_wait_s=90)
+DISABLE = write("Backup.Disable", calls.Write, "management")
+RECOVERY_FILE = read("Backup.RecoveryFile", "management")
+RUN = write("Backup.Run", calls.Write, "operator:write")
+TEST = write("Backup.Test", calls.Write, "operator:write")
+# A job can read its own variable, so this capability already reveals the passphrase.
+DATABASE_REPOSITORY = read("Backup.DatabaseRepository", "namespace:submit-job")
+
+RELAY_GRANT = Method(
+    name="Backup.RelayGrant", request=RelayRequest, reply=RelayGrant, where="read", roles=AGENTS
+)
+CHECK_SERVER = Method(
+    name="Server.CheckStorage", request=StorageCheck, reply=TaskResult, where="any", roles=SERVERS
+)
+CHECK_NODE = Method(
+    name="ClientBackup.CheckStorage",
+    request=StorageCheck,
+    reply=TaskResult,
+    where="node",
+    roles=SERVERS,
+)
+RUN_TASK = Method(
+    name="ClientBackup.Run", request=BackupTask, reply=TaskResult, where="node", roles=SERVERS
+)

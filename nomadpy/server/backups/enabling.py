@@ -1,0 +1,198 @@
+"""Backup.Enable: test a destination from every host, and only then store the policy."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+
+from cryptography import x509
+from msgspec.structs import replace
+
+from nomadpy.backups import layout
+from nomadpy.backups.access import CHECK_TIMEOUT_S, check_storage, in_thread
+from nomadpy.backups.encryption import BackupKeys
+from nomadpy.backups.s3 import CLUSTER_DIGITS, StorageError
+from nomadpy.config.integrations import cluster_settings as settings
+from nomadpy.fsm.commands import ClusterSettingsWrite
+from nomadpy.fsm.formats import needs_finalization
+from nomadpy.models.cluster.backup_calls import BackupWrite, StorageCheck, TaskResult
+from nomadpy.models.cluster.backups import POLICY_FORMAT, BackupChange, BackupsEnabled, Storage
+from nomadpy.models.envelope import Answer
+from nomadpy.rpc.methods import backups as methods
+from nomadpy.runtime.errors import ConfigError, ConflictError, InvalidRequestError, NomadError
+from nomadpy.server.backups.policy import cluster_id, policy_of, policy_row, schedule_errors
+from nomadpy.server.backups.secrets import NOT_ENABLED, Secrets, load_secrets, new_secrets
+from nomadpy.server.cluster_settings.store import SettingsStore
+from nomadpy.server.endpoint_base import Services, written
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.tables.cluster_settings import settings_index
+from nomadpy.state.tables.restore_mode import is_rehearsal
+
+_SHOWN_HOSTS = 5
+
+
+class Enabling:
+    """Handles one request."""
+
+    def __init__(self, services: Services) -> None:
+        self._core = services.core
+        self._router = services.router
+        self._members = services.members
+        self._store = SettingsStore(services.core, services.keyring)
+
+    async def enable(self, request: BackupWrite) -> Answer:
+        """Store the policy, and request backups and tests. The encryption keys never change."""
+        change, state = request.change, self._core.snapshot()
+        if state.log_format() < POLICY_FORMAT:
+            raise InvalidRequestError(
+                needs_finalization("a backup policy", POLICY_FORMAT, state.log_format())
+            )
+        _validate(change)
+        previous = load_secrets(self._store, state) if policy_of(state).url else None
+        if (storage := change.storage or (previous.storage if previous else None)) is None:
+            raise InvalidRequestError(NOT_ENABLED)
+        if previous and _place(previous.storage) != _place(storage) and not change.force:
+            raise ConflictError(
+                f"backups go to {previous.storage.url} at {layout.endpoint(previous.storage)}, and are not moved "
+                "to a new destination. To start over there, add -force"
+            )
+        inspect = partial(
+            _inspect, storage, cluster_id(state), has_keys=bool(previous or change.keys)
+        )
+        try:
+            storage = await in_thread(inspect, storage.url, CHECK_TIMEOUT_S)
+        except StorageError as error:
+            raise InvalidRequestError(
+                f"server {self._core.settings.name}: {error.message}"
+            ) from None
+        if is_rehearsal(state):
+            report = BackupsEnabled(
+                hosts=[self._core.settings.name], warnings=["A rehearsal only reads backups"]
+            )
+        else:
+            report = await self._check_hosts(storage, force=change.force)
+        secrets = (
+            replace(previous, storage=storage)
+            if previous
+            else new_secrets(storage, change.keys, self._core.entropy)
+        )
+        command = self._command(state, change, previous, secrets)
+        applied = await self._core.propose(command, request_id=request.options.request_id)
+        return written(report, applied.index)
+
+    def _command(
+        self, state: Snapshot, change: BackupChange, previous: Secrets | None, secrets: Secrets
+    ) -> ClusterSettingsWrite:
+        policy, now_ns, store = policy_of(state), self._core.clock.now_ns(), self._store
+        is_same_place = previous and _place(previous.storage) == _place(secrets.storage)
+        current, wanted = store.section(state, "volume_backups."), secrets.volume_settings()
+        # A repository that the operator chose keeps its location and password.
+        identity = (settings.REPOSITORY, settings.PASSWORD)
+        ours = previous.volume_settings() if previous else {}
+        if current and any(current.get(name) != ours.get(name) for name in identity):
+            wanted = current
+        policy = replace(
+            policy,
+            enabled=True,
+            url=secrets.storage.url,
+            endpoint=secrets.storage.endpoint,
+            schedule=change.schedule or policy.schedule,
+            start_time=policy.start_time if is_same_place else now_ns,
+            run_time=now_ns,
+            test_time=now_ns,
+            stale_index=policy.stale_index if wanted == current else settings_index(state),
+        )
+        rows = [store.row(name, value) for name, value in wanted.items()]
+        return ClusterSettingsWrite(
+            rows=[policy_row(policy), secrets.row(store), *rows],
+            deleted=[name for name in current if name not in wanted],
+            cas=settings_index(state),
+        )
+
+    async def _check_hosts(self, storage: Storage, *, force: bool) -> BackupsEnabled:
+        core, router = self._core, self._router
+        results: list[tuple[str, TaskResult]] = []
+
+        async def check(
+            name: str, call: Callable[[StorageCheck], Awaitable[TaskResult]], node_id: str = ""
+        ) -> None:
+            try:
+                async with asyncio.timeout(CHECK_TIMEOUT_S + 5):
+                    result = await call(
+                        StorageCheck(id=core.entropy.uuid(), storage=storage, node_id=node_id)
+                    )
+            except (NomadError, TimeoutError) as error:
+                result = TaskResult(note=f"it was not tested: {str(error) or 'no response'}")
+            results.append((name, result))
+
+        peers = [
+            member.hello
+            for member in self._members.all()
+            if member.hello.id != core.settings.id and member.status != "left"
+        ]
+        nodes = [node for node in core.snapshot().nodes() if node.status != "down"]
+        await asyncio.gather(
+            check(core.settings.name, partial(check_storage, None)),
+            *(
+                check(peer.name, partial(router.call_at, peer.rpc, methods.CHECK_SERVER))
+                for peer in peers
+            ),
+            *(
+                check(node.name, partial(router.call, methods.CHECK_NODE), node.id)
+                for node in nodes
+            ),
+        )
+        errors = sorted(
+            {f"Host {name}: {result.error}" for name, result in results if result.error}
+        )
+        passed = {name for name, result in results if result.passed}
+        if errors and not (force and passed):
+            advice = "\nTo enable backups anyway, add -force." if passed else ""
+            listed = "\n".join(errors[:_SHOWN_HOSTS])
+            raise InvalidRequestError(
+                f"the destination failed its test, so nothing changed.\n{listed}{advice}"
+            )
+        notes = sorted({f"Host {name}: {result.note}" for name, result in results if result.note})
+        return BackupsEnabled(hosts=sorted(passed), warnings=errors + notes)
+
+
+def _place(storage: Storage) -> tuple[str, str]:
+    return storage.url, storage.endpoint
+
+
+def _validate(change: BackupChange) -> None:
+    errors = list(schedule_errors(change.schedule)) if change.schedule else []
+    errors += layout.storage_errors(change.storage) if change.storage else ()
+    errors += (
+        settings.value_errors({settings.PASSWORD: change.keys.password}) if change.keys else ()
+    )
+    if errors:
+        raise InvalidRequestError(errors[0])
+    try:
+        if change.keys:
+            BackupKeys(Path("in the request"), change.keys.state_key)
+        if change.storage and change.storage.ca_pem:
+            x509.load_pem_x509_certificates(change.storage.ca_pem.encode())
+    except ConfigError as error:
+        raise InvalidRequestError(error.message) from None
+    except (ValueError, x509.InvalidVersion):
+        raise InvalidRequestError("the storage's CA file has an invalid certificate") from None
+
+
+def _inspect(storage: Storage, own_id: str, *, has_keys: bool) -> Storage:
+    """Return the storage with the bucket's region. Raises ConflictError if it has backups with other keys."""
+    bucket = layout.open_bucket(storage)
+    clusters = {
+        stored.cluster for stored in bucket.backups(layout.directory(storage, layout.STATE))
+    }
+    if others := sorted(clusters - {own_id[:CLUSTER_DIGITS]}):
+        raise ConflictError(
+            f"{storage.url} has the backups of another cluster ({others[0]}). Choose another prefix, or restore that cluster"
+        )
+    if clusters and not has_keys:
+        raise ConflictError(
+            f"{storage.url} has backups whose keys this cluster no longer has. Pass their -recovery-file, or choose another prefix"
+        )
+    return replace(storage, region=bucket.region() or storage.region or layout.DEFAULT_REGION)

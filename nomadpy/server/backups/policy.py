@@ -1,0 +1,123 @@
+"""Read the stored backup policy, and decide what it covers. Pure.
+
+It is kept among the cluster's settings, whose secrets follow root key rotations. `cluster set` cannot change it.
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+from collections.abc import Iterator
+from fnmatch import fnmatchcase
+
+import msgspec
+
+from nomadpy.models.cluster.backups import BackupSchedule, ClusterBackupPolicy
+from nomadpy.models.cluster.cluster_status import BackupStatus
+from nomadpy.models.cluster.settings import APPLIED_ATTRIBUTE, LOCAL, StoredSetting
+from nomadpy.models.gotime import from_ns
+from nomadpy.models.nodes.host_volume import HostVolume
+from nomadpy.models.nodes.node import Node
+from nomadpy.models.nodes.volume_backup import MAX_KEEP
+from nomadpy.runtime.units import SECOND
+from nomadpy.state.reads import Reads
+from nomadpy.state.schema import BACKUP_RECORDS, CLUSTER_SETTINGS
+
+POLICY, SECRETS = "backup.policy", "backup.secrets"
+MAX_EXCLUDED = 100
+
+
+def cluster_id(state: Reads) -> str:
+    """Return the ID that marks the cluster's backups, or "" before its first election has finished."""
+    metadata = state.cluster_metadata()
+    return metadata.cluster_id if metadata else ""
+
+
+def policy_of(state: Reads) -> ClusterBackupPolicy:
+    """Return the policy. It has no URL if backups were never enabled."""
+    row = state.rows(CLUSTER_SETTINGS).get(POLICY)
+    return _decode(row.value if row else "{}")
+
+
+@functools.lru_cache(maxsize=4)
+def _decode(text: str) -> ClusterBackupPolicy:
+    return msgspec.json.decode(text, type=ClusterBackupPolicy)
+
+
+def policy_row(policy: ClusterBackupPolicy) -> StoredSetting:
+    """Return the row that stores a policy."""
+    return StoredSetting(name=POLICY, value=msgspec.json.encode(policy).decode())
+
+
+def policy_snapshots(state: Reads) -> list[BackupStatus]:
+    """Return the status of the policy's state snapshots, if it is enabled."""
+    policy, record = policy_of(state), state.rows(BACKUP_RECORDS).get(("state", "", ""))
+    if not policy.enabled:
+        return []
+    status = BackupStatus(destination=f"{policy.url}/state/")
+    if record and record.backup_time:
+        status = msgspec.structs.replace(status, last_success=from_ns(record.backup_time))
+    if record and record.error:
+        status = msgspec.structs.replace(
+            status, failing=True, last_failure=from_ns(record.attempt_time), last_error=record.error
+        )
+    return [status]
+
+
+def is_excluded(policy: ClusterBackupPolicy, namespace: str, name: str) -> bool:
+    """Whether the operator has exempted a volume or database. Only * is special, because volume names can have brackets."""
+    patterns = (pattern.replace("[", "[[]") for pattern in policy.schedule.exclude)
+    return any(fnmatchcase(f"{namespace}/{name}", pattern) for pattern in patterns)
+
+
+def is_member_volume(state: Reads, volume: HostVolume) -> bool:
+    """Whether a volume belongs to a member of a `nomadpy postgres` database, which pgBackRest backs up."""
+    match = re.fullmatch(r"(.+)-[0-9a-f]{8}", volume.name)
+    if not match or (volume.parameters or {}).get("uid") != "5432":
+        return False
+    return state.variable(volume.namespace, f"nomad/jobs/{match[1]}/postgres") is not None
+
+
+def covers(state: Reads, volume: HostVolume) -> bool:
+    """Whether the policy schedules a volume's backups. A volume's own schedule takes precedence."""
+    policy = policy_of(state)
+    return (
+        policy.enabled
+        and volume.backup is None
+        and not is_excluded(policy, volume.namespace, volume.name)
+        and not is_member_volume(state, volume)
+    )
+
+
+def interval_for(state: Reads, volume: HostVolume) -> int:
+    """Return the policy's interval in nanoseconds, or 0 if it does not cover the volume."""
+    return policy_of(state).schedule.interval if covers(state, volume) else 0
+
+
+def has_current_settings(policy: ClusterBackupPolicy, node: Node) -> bool:
+    """Whether a node's backups would go to the current destination, or to the one in its own files."""
+    applied = (node.attributes or {}).get(APPLIED_ATTRIBUTE, "")
+    return applied == LOCAL or (applied.isdecimal() and int(applied) > policy.stale_index)
+
+
+def next_multiple(after_ns: int, step_ns: int) -> int:
+    """Return the next multiple of a step. Backups that are due together can be captured together."""
+    return (after_ns // step_ns + 1) * step_ns
+
+
+def schedule_errors(schedule: BackupSchedule) -> Iterator[str]:
+    """Yield an error for each value that is out of range."""
+    for name, value in (("interval", schedule.interval), ("test interval", schedule.test_interval)):
+        if not 10 * SECOND <= value <= 2160 * 3600 * SECOND:
+            yield f"the {name} must be from 10s to 2160h"
+    counts = msgspec.structs.astuple(schedule.retention)
+    if min(counts) < 0 or not 1 <= sum(counts) <= MAX_KEEP:
+        yield f"the hourly, daily and weekly copies must add up to between 1 and {MAX_KEEP}"
+    for budget in (schedule.test_disk_bytes, schedule.test_download_bytes):
+        if not 1 << 20 <= budget <= 1 << 50:
+            yield "a test budget must be from 1 MiB to 1 PiB"
+    if len(schedule.exclude) > MAX_EXCLUDED:
+        yield f"up to {MAX_EXCLUDED} patterns can be excluded"
+    for pattern in schedule.exclude:
+        if not re.fullmatch(r"[\w*-]{1,128}/[\w.*\[\]-]{1,128}", pattern):
+            yield f"cannot exclude {pattern[:80]!r}: use NAMESPACE/NAME, in which * matches any text"

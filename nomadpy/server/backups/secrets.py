@@ -1,0 +1,112 @@
+"""Create, store and derive the backup policy's secrets."""
+
+from __future__ import annotations
+
+import hmac
+import ipaddress
+import re
+from datetime import UTC, datetime
+
+import msgspec
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from nomadpy.backups import layout
+from nomadpy.backups.encryption import generate_key
+from nomadpy.config.integrations import cluster_settings as settings
+from nomadpy.models.access.namespace import Namespace
+from nomadpy.models.cluster.backups import EncryptionKeys, Storage
+from nomadpy.models.cluster.settings import StoredSetting
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import NotFoundError
+from nomadpy.server.backups.policy import SECRETS
+from nomadpy.server.cluster_settings.store import SettingsStore
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.schema import CLUSTER_SETTINGS
+
+NOT_ENABLED = "cluster backups are not enabled; run `nomadpy backup enable s3://BUCKET/PREFIX`"
+
+
+class Secrets(msgspec.Struct, frozen=True, kw_only=True):
+    """The relay's certificate exists only because pgBackRest requires TLS, even on a loopback address."""
+
+    storage: Storage
+    keys: EncryptionKeys
+    relay_certificate: str
+    relay_key: str
+
+    def __repr__(self) -> str:
+        """Omit the secrets."""
+        return "Secrets(...)"
+
+    def row(self, store: SettingsStore) -> StoredSetting:
+        """Return the encrypted row."""
+        sealed = store.encrypt(SECRETS, msgspec.json.encode(self).decode())
+        return StoredSetting(name=SECRETS, value=settings.REDACTED, sealed=sealed)
+
+    def volume_settings(self) -> dict[str, str]:
+        """Return the `volume_backups` settings that send volumes and images to this destination."""
+        storage, variable = self.storage, "volume_backups.environment."
+        values = {
+            settings.REPOSITORY: layout.restic_repository(storage),
+            settings.PASSWORD: self.keys.password,
+            settings.CA_PEM: storage.ca_pem,
+            f"{variable}AWS_ACCESS_KEY_ID": storage.access_key_id,
+            f"{variable}AWS_SECRET_ACCESS_KEY": storage.secret_access_key,
+            f"{variable}AWS_DEFAULT_REGION": storage.region,
+        }
+        return {name: value for name, value in values.items() if value}
+
+    def database_url(self, namespace: Namespace) -> str:
+        """Return the location of a namespace's pgBackRest repository."""
+        return f"{self.storage.url}/{layout.POSTGRES}/{_repository_name(namespace)}"
+
+    def database_passphrase(self, namespace: Namespace) -> str:
+        """Return that repository's passphrase, which reveals nothing about any other."""
+        name = f"{layout.POSTGRES}/{_repository_name(namespace)}"
+        return hmac.digest(self.keys.password.encode(), name.encode(), "sha256").hex()
+
+    def database_repositories(self, namespace: Namespace) -> str:
+        """Return a regular expression for the key prefixes that a namespace may use, without a trailing slash."""
+        prefix = layout.directory(self.storage, layout.POSTGRES) + _repository_name(namespace)
+        return re.escape(prefix) + ("" if namespace.history_start else r"(?:\.\d+)?")
+
+
+def _repository_name(namespace: Namespace) -> str:
+    """A namespace cannot reach the backups of an earlier one with its name, unless it has adopted that history."""
+    return (
+        f"{namespace.name}.{namespace.history_start}" if namespace.history_start else namespace.name
+    )
+
+
+def load_secrets(store: SettingsStore, state: Snapshot) -> Secrets:
+    """Raises NotFoundError if backups were never enabled."""
+    if (row := state.rows(CLUSTER_SETTINGS).get(SECRETS)) is None:
+        raise NotFoundError(NOT_ENABLED)
+    return msgspec.json.decode(store.value(state, row), type=Secrets)
+
+
+def new_secrets(storage: Storage, keys: EncryptionKeys | None, entropy: Entropy) -> Secrets:
+    """Generate whatever is not given."""
+    key, host = ec.generate_private_key(ec.SECP256R1()), "127.0.0.1"
+    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, host)])
+    # Older versions of pgBackRest compare only DNS names.
+    names = [x509.IPAddress(ipaddress.ip_address(host)), x509.DNSName(host)]
+    certificate = (
+        x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number())
+        .not_valid_before(datetime(2000, 1, 1, tzinfo=UTC))
+        .not_valid_after(datetime(9999, 12, 31, tzinfo=UTC))
+        .add_extension(x509.SubjectAlternativeName(names), critical=False)
+        .sign(key, hashes.SHA256())
+    )
+    pem, form = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8
+    return Secrets(
+        storage=storage,
+        keys=keys
+        or EncryptionKeys(
+            state_key=generate_key().split()[-1], password=entropy.token_bytes(32).hex()
+        ),
+        relay_certificate=certificate.public_bytes(pem).decode(),
+        relay_key=key.private_bytes(pem, form, serialization.NoEncryption()).decode(),
+    )
