@@ -264,6 +264,7 @@ class Agent:
             users=self._runners_using,
             publish=publish if config.volume_backups else self._backup_settings.on_attributes,
             lock=RepositoryLock(self._caller, self.credentials, self._entropy).hold,
+            captures=lambda: self._replication.captures,
         )
         if config.volume_backups:
             self._attributes_by_source["cluster settings"] = {APPLIED_ATTRIBUTE: LOCAL}

@@ -1,7 +1,7 @@
 """Run restic against one namespace's repository.
 
 A snapshot's host name is a digest of the volume's name, so that restic finds its parent snapshot after a move. Its tags are the
-volume's ID and the reason for the backup.
+volume's ID, the reason for the backup, and whether it is a point-in-time copy.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from nomadpy.agent.volumes.backups.confine import MOUNTS_VARIABLE
 from nomadpy.agent.volumes.backups.errors import UNDECRYPTABLE, BackupError
 from nomadpy.config.integrations.cluster_settings import CA_VARIABLE
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
@@ -40,6 +41,7 @@ _EXIT_GRACE_S = 10.0
 _ERROR_BYTES = 4096
 _INHERITED = ("PATH", "HOME", "TMPDIR", "SSL_CERT_FILE", "SSL_CERT_DIR")
 _CONFINE = str(Path(__file__).with_name("confine.py"))
+_CONSISTENT = "consistent"
 _EXIT_INCOMPLETE = 3
 _VANISHED = re.compile(
     rb"(error|scan|can not obtain).*no such file or directory\s*"
@@ -155,10 +157,16 @@ class Repository:
         if _READ_ONLY in self._environment:
             raise BackupError("a rehearsal never changes the original's backups")
 
-    async def back_up(self, path: str, volume_id: str, reason: str) -> str:
-        """Back up a directory, and return the backup's ID. An unreadable file fails the backup, unless it was deleted during the backup."""
+    async def back_up(
+        self, path: str, volume_id: str, reason: str, *, consistent: bool = False, mounts: str = ""
+    ) -> str:
+        """Back up a directory, and return the backup's ID. An unreadable file fails the backup, unless it was deleted during the backup.
+
+        consistent: label it as a point-in-time copy. mounts: see confine.py.
+        """
+        self._environment[MOUNTS_VARIABLE] = mounts
         earlier = {backup.id for backup in await self.backups()}
-        tags = ("--tag", f"volume={volume_id},reason={reason}")
+        tags = ("--tag", f"volume={volume_id},reason={reason}" + f",{_CONSISTENT}" * consistent)
 
         async def created() -> list[str]:
             backups = await self.backups()
@@ -180,6 +188,15 @@ class Repository:
         if not (backup_ids := await created()):
             raise BackupError("restic did not create a snapshot")
         return backup_ids[-1]
+
+    async def mark_consistent(self, backup_id: str) -> str:
+        """Label a backup as a point-in-time copy, and return its new ID."""
+        times = {backup.time for backup in await self.backups() if backup.id == backup_id}
+        await self._restic("tag", "--add", _CONSISTENT, backup_id)
+        for backup in await self.backups():
+            if backup.consistent and backup.time in times:
+                return backup.id
+        raise BackupError(f'backup "{backup_id}" was deleted before it could be labeled')
 
     async def restore(self, backup_id: str, target: Path) -> None:
         """Restore a backup as the only entry of a new directory, and verify its contents."""
@@ -305,6 +322,7 @@ def _backup_of(snapshot: _Snapshot) -> VolumeBackup:
         time=round(datetime.fromisoformat(snapshot.time).timestamp() * 1e6) * 1000,
         volume_id=tags.get("volume", ""),
         reason=tags.get("reason", ""),
+        consistent=_CONSISTENT in tags,
     )
 
 

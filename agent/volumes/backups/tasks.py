@@ -12,17 +12,14 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn, TypeVar
 
-import psutil
-
 from nomadpy.agent.endpoints import Registry
 from nomadpy.agent.runner.alloc_runner import AllocRunner
 from nomadpy.agent.state.local_state import VolumeRecord
 from nomadpy.agent.volumes.backups import replace_files
 from nomadpy.agent.volumes.backups.errors import BackupError
-from nomadpy.agent.volumes.backups.quiesce import quiesced
 from nomadpy.agent.volumes.backups.restic import Lock, Repository, restic_version
 from nomadpy.agent.volumes.backups.retention import expire
-from nomadpy.agent.volumes.host_volumes import HostVolumes, VolumeInUseError
+from nomadpy.agent.volumes.host_volumes import HostVolumes, VolumeInUseError, VolumeUnavailableError
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.models.calls.volume_backups import (
     VolumeBackupsReply,
@@ -30,7 +27,7 @@ from nomadpy.models.calls.volume_backups import (
     VolumeTask,
     VolumeTaskReply,
 )
-from nomadpy.models.nodes.volume_backup import MAX_MANUAL, RESTIC_ATTRIBUTE
+from nomadpy.models.nodes.volume_backup import MAX_MANUAL, RESTIC_ATTRIBUTE, VolumeBackup
 from nomadpy.rpc.methods import client
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError, NotFoundError
@@ -39,6 +36,8 @@ from nomadpy.runtime.fair_slots import FairSlots
 if TYPE_CHECKING:
     from nomadpy.agent.images.backups import ImageBackups
     from nomadpy.agent.images.blobs import BlobStore
+    from nomadpy.agent.volumes.backups.point_in_time import SharedCapture
+    from nomadpy.agent.volumes.capture.node import Captures
 
 log = logs.get(__name__)
 
@@ -60,6 +59,7 @@ class BackupTasks:
         users: Callable[[str], list[AllocRunner]],
         publish: Callable[[dict[str, str]], None],
         lock: Lock = contextlib.nullcontext,
+        captures: Callable[[], Captures] | None = None,
     ) -> None:
         """users: the allocations that use a volume, by its name. publish: called with the node's attributes."""
         self._block = block
@@ -67,6 +67,8 @@ class BackupTasks:
         self._cache_dir = cache_dir
         self._users = users
         self._lock = lock
+        self._captures = captures
+        self._shared: dict[str, SharedCapture] = {}
         self._publish = publish
         self._tasks: dict[str, tuple[str, asyncio.Task[VolumeTaskReply]]] = {}
         self._images: ImageBackups | None = None
@@ -173,11 +175,12 @@ class BackupTasks:
 
     async def _work(self, record: VolumeRecord, request: VolumeTask) -> VolumeTaskReply:
         try:
+            if request.kind == "backup":
+                capture = self._capture_for(record, request)
+                async with capture.joined(record.id), self._slots.slot(record.namespace):
+                    return await self._back_up(record, capture, request)
             async with self._slots.slot(record.namespace):
                 path = await asyncio.to_thread(_checked_path, record.path)
-                if request.kind == "backup":
-                    backup_id = await self._back_up(record, path, request)
-                    return VolumeTaskReply(done=True, backup_id=backup_id)
                 # The volume holds both the current and the restored files until they are swapped.
                 async with self._volumes.without_size_limit(record):
                     await self._restore(record, path, request.backup_id)
@@ -187,28 +190,61 @@ class BackupTasks:
             incomplete = await asyncio.to_thread(replace_files.is_incomplete, Path(record.path))
             return VolumeTaskReply(done=True, error=str(error), incomplete=incomplete)
 
-    async def _back_up(self, record: VolumeRecord, path: Path, request: VolumeTask) -> str:
+    def _capture_for(self, record: VolumeRecord, request: VolumeTask) -> SharedCapture:
+        from nomadpy.agent.volumes.backups.point_in_time import SharedCapture
+        from nomadpy.agent.volumes.capture.node import Captures
+
+        self._shared = {key: each for key, each in self._shared.items() if each.awaited}
+        capture = self._shared.get(request.capture_id)
+        if capture is not None and record.id in capture.awaited:
+            return capture
+        records = {record.id: record}
+        for volume_id in request.companions if request.capture_id else ():
+            # An unavailable companion fails its own backup.
+            with contextlib.suppress(VolumeUnavailableError):
+                records[volume_id] = self._volumes.available(volume_id)
+        if self._captures is not None:
+            captures = self._captures()
+        else:
+            data_dir = self._cache_dir.absolute().parent
+            captures = Captures(data_dir / ".captures", data_dir / "leases", self._users)
+        capture = SharedCapture(self._group, captures, list(records.values()))
+        self._shared[request.capture_id] = capture
+        return capture
+
+    async def _back_up(
+        self, record: VolumeRecord, capture: SharedCapture, request: VolumeTask
+    ) -> VolumeTaskReply:
+        path = await asyncio.to_thread(_checked_path, record.path)
         repository = self._repository(record)
         earlier = [
-            backup.id
+            backup
             for backup in await repository.ensure()
             if (backup.volume_id, backup.reason) == (record.id, request.reason)
         ]
         if request.reason == "manual" and len(earlier) >= MAX_MANUAL:
             raise BackupError(f"the volume has {MAX_MANUAL} manual backups; delete one first")
-        tasks = [task for alloc in self._users_of(record) for task in alloc.tasks.values()]
-        async with quiesced(tasks):
-            backup_id = await repository.back_up(str(path), record.id, request.reason)
+        inconsistent = ""
+        if request.unused:
+            backup_id = await repository.back_up(
+                str(path), record.id, request.reason, consistent=True
+            )
+        else:
+            backup_id, inconsistent = await capture.back_up(repository, record.id, request.reason)
+        if inconsistent:
+            log.warning(
+                "backup is not a point-in-time copy", volume_id=record.id, cause=inconsistent
+            )
         if request.retention:
             await expire(repository, record.id, request.retention, backup_id)
         elif request.keep:
             try:
-                await repository.delete(earlier[: max(0, len(earlier) + 1 - request.keep)])
+                await repository.delete(_displaced(earlier, request.keep, not inconsistent))
             except BackupError as error:
                 # The next backup deletes them.
                 log.warning("failed to delete old backups", volume_id=record.id, error=str(error))
         log.info("host volume backed up", volume_id=record.id, backup_id=backup_id)
-        return backup_id
+        return VolumeTaskReply(done=True, backup_id=backup_id, inconsistent=inconsistent)
 
     async def _restore(self, record: VolumeRecord, path: Path, backup_id: str) -> None:
         repository = self._repository(record)
@@ -222,6 +258,13 @@ class BackupTasks:
         log.info("host volume restored", volume_id=record.id, backup_id=backup_id)
 
 
+def _displaced(earlier: list[VolumeBackup], keep: int, is_consistent: bool) -> list[str]:
+    """Return the IDs to delete after a new backup. Only a point-in-time copy displaces the last one."""
+    spared = [] if is_consistent else [backup for backup in earlier if backup.consistent][-1:]
+    surplus = earlier[: max(0, len(earlier) + 1 - keep)]
+    return [backup.id for backup in surplus if backup not in spared]
+
+
 async def _finish(function: Callable[[Path], _T], path: Path) -> _T:
     """Run a function in a thread. If canceled, wait for it, so that the next task has the volume to itself."""
     running = asyncio.get_running_loop().run_in_executor(None, function, path)
@@ -232,10 +275,10 @@ async def _finish(function: Callable[[Path], _T], path: Path) -> _T:
 
 
 def _checked_path(path: str) -> Path:
-    real = Path(os.path.realpath(path, strict=True))
-    for mount in psutil.disk_partitions(all=True):
-        if real in Path(mount.mountpoint).parents:
-            raise BackupError(
-                f"{mount.mountpoint} is mounted inside the volume; register it as a separate volume"
-            )
-    return real
+    from nomadpy.agent.volumes.capture.errors import CopyError
+    from nomadpy.agent.volumes.capture.node import checked_path
+
+    try:
+        return checked_path(path)
+    except CopyError as error:
+        raise BackupError(str(error)) from None

@@ -84,10 +84,14 @@ class Snapshot:
                     )
             self._renamed[entry.version] = unique_version(entry.version)
 
+    def check_space(self) -> None:
+        """Fail if the staging directory's disk has become too full."""
+        files.require_space(self._staging, reserve=files.STAGING_RESERVE)
+
     def _copy(self, source: int, entry: Entry, check: Check) -> None:
         def check_all() -> None:
             check()
-            files.require_space(self._staging, reserve=files.STAGING_RESERVE)
+            self.check_space()
 
         self._staged.pop(key_of(entry.version), None)
         with files.opened(self.staged_path(entry), os.O_RDWR | os.O_CREAT) as target:
