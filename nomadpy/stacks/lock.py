@@ -140,7 +140,7 @@ class DeployLock:
                 self._needs_namespace = True
             elif error.code == 403 or "quota" in error.body:
                 cause = (
-                    "this token cannot write" if error.code == 403 else "the quota has no room for"
+                    "this token cannot write" if error.code == 403 else "the quota has no space for"
                 )
                 self._client.warn(
                     f'Other deployments will not wait for this one, because {cause} "{lock_path(self._stack)}".'

@@ -319,7 +319,7 @@ def free_bytes(snapshot: Snapshot, node: Node, arriving: Collection[str]) -> int
         return 0
     disk_mb = total.disk.disk_mb - (reserved.disk.disk_mb if reserved is not None else 0)
     assigned = sum(volume.capacity_bytes for volume in snapshot.host_volumes_by_node(node.id))
-    return disk_mb * _MIB - assigned - stored_bytes(snapshot, node.id, excluding=arriving)
+    return disk_mb * _MIB - assigned - stored_bytes(snapshot, node, excluding=arriving)
 
 
 def _describe_reasons(

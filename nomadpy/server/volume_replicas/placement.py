@@ -135,7 +135,8 @@ def _rejection(snapshot: Snapshot, members: Sequence[HostVolume], node: Node) ->
     if problem := _mismatch(snapshot, members, node) or not_ready(node).replace("node", "it", 1):
         return problem
     needed = sum(used_bytes(snapshot.node(member.node_id), member.id) for member in members)
-    if needed > free_bytes(snapshot, node, {member.id for member in members}):
+    unreserved = sum(volume.excess_bytes for volume in snapshot.host_volumes_by_node(node.id))
+    if needed + unreserved > free_bytes(snapshot, node, {member.id for member in members}):
         return "it has too little disk space"
     return ""
 
@@ -160,7 +161,7 @@ def _best_new_node(
             any(failed_constraint(tuple(member.constraints or ()), node) for member in members),
             any(estimate.on(node) for estimate in obstacles),
             source is not None and _zone(node) == _zone(source),
-            stored_bytes(snapshot, node.id) >> 30,
+            stored_bytes(snapshot, node) >> 30,
             hashlib.sha256(f"{first.id}/{node.id}".encode()).digest(),
         )
 

@@ -97,7 +97,7 @@ class JobFile:
                 "Unlimited": False,
             }
         if sequence.job_type == "service":
-            # Drains and system deployments choose their next instance at random, so they take all at once.
+            # Drains and system deployments choose their next instance at random, so they replace all of them together.
             group["Migrate"] = health | {"MaxParallel": 3}
         if sequence.job_type in ("service", "system"):
             group["Update"] = health | {

@@ -1,4 +1,4 @@
-"""The interface between sequences and the cluster that they run on."""
+"""The interface between sequences and the cluster under test."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class TaskRun(msgspec.Struct, kw_only=True):
     """One process, as it reported itself.
 
     It appends its version to its disk when it starts, and "." when it exits. `disk` is what it found there. `alongside`
-    has the IDs of the processes that were running when it started. `exit_code` is KILLED if it did not exit by itself.
+    has the IDs of the processes that were running when it started. `exit_code` is KILLED if it was stopped.
     """
 
     id: str

@@ -7,7 +7,13 @@ from collections.abc import Collection, Sequence
 from msgspec.structs import replace
 
 from nomadpy.models.nodes.host_volume import HostVolume
-from nomadpy.models.nodes.volume_replica import REPLICA_FORMAT, ReplicationPolicy, VolumeReplica
+from nomadpy.models.nodes.node import Node
+from nomadpy.models.nodes.volume_replica import (
+    REPLICA_FORMAT,
+    ReplicationPolicy,
+    VolumeReplica,
+    replica_bytes,
+)
 from nomadpy.runtime.errors import ConflictError, NotFoundError
 from nomadpy.state.engine.table import select
 from nomadpy.state.engine.transaction import Transaction
@@ -37,12 +43,12 @@ def usable_replica(state: Reads, volume: HostVolume) -> VolumeReplica | None:
     return None
 
 
-def stored_bytes(state: Reads, node_id: str, *, excluding: Collection[str] = ()) -> int:
-    """Return the size of the newest generations on a node. It gives up older ones when it needs the space."""
-    return sum(
-        row.generation.size_bytes
-        for row in select(state.rows(VOLUME_REPLICAS), "node", node_id)
-        if row.generation and row.volume_id not in excluding
+def stored_bytes(state: Reads, node: Node, *, excluding: Collection[str] = ()) -> int:
+    """Return the space that replicas take on a node. Only its own report includes older and partial generations."""
+    rows = select(state.rows(VOLUME_REPLICAS), "node", node.id)
+    sizes = {row.volume_id: row.generation.size_bytes for row in rows if row.generation}
+    return max(replica_bytes(node), sum(sizes.values())) - sum(
+        sizes.get(key, 0) for key in excluding
     )
 
 

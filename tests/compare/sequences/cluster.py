@@ -115,7 +115,7 @@ class RealCluster:
         return json.loads(text or "null")
 
     def runs(self):
-        # Before reading the journal, which then corrects the code of those that exited by themselves.
+        # Before reading the journal, which then corrects the code of those that exited without a signal.
         gone = [run for run in self._live() if not self._send(run, "")]
         lines = (self._tasks / "journal").read_text().split("\n")[:-1]
         for line in lines[self._lines_read :]:
