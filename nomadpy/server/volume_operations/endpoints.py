@@ -183,7 +183,9 @@ class VolumeOperationEndpoints:
 
     async def _relocate(self, plan: RelocationPlan, operation: VolumeOperation) -> Answer:
         for member in plan.members if operation.kind != "recover" else ():
-            check_idle(member)
+            # A scheduled backup stays due, so it starts again afterward.
+            if not (member.operation and member.operation.scheduled):
+                check_idle(member)
         command = plan.start(replace(operation, id=self._core.entropy.uuid()))
         applied = await self._core.propose(command)
         return written(command.changes[0].after, applied.index)

@@ -382,7 +382,9 @@ async def test_a_problem_appears_and_clears(scenario, kind, heading, cause, cont
 
 
 def test_every_kind_has_a_scenario_here_or_in_the_drill():
-    assert KINDS.keys() - {kind for _, kind, _, _ in CASES} == {"disk-full"}
+    # tests/simulation/test_replicas.py and tests/server/volume_operations/test_replica_rules.py raise these.
+    copies = {"volume-failed-over", "volume-replica-behind", "volume-backup-inconsistent"}
+    assert KINDS.keys() - {kind for _, kind, _, _ in CASES} == {"disk-full", *copies}
 
 
 def test_a_single_jump_in_usage_is_not_a_trend():

@@ -57,7 +57,7 @@ async def test_the_age_metric_counts_only_a_replica_on_a_node_that_is_up():
         row = VolumeReplica(
             namespace="default", volume_id=s.volume.id, node_id=holder.id, generation=generation
         )
-        await s.world.leader.core.propose(VolumeReplicasWrite(added=[row]))
+        await s.world.leader.server.core.propose(VolumeReplicasWrite(added=[row]))
         assert _replica_age_s(s.world.state, s.volume, now_ns) == 40
         await holder.heartbeat("down")
         assert _replica_age_s(s.world.state, s.volume, now_ns) == 100
