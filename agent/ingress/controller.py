@@ -103,6 +103,11 @@ class IngressController:
         if self._floating is not None:
             self._floating.peers, self._floating.is_drained = peers, is_drained
 
+    async def depart(self) -> None:
+        """Pass on the floating IP, because the host is shutting down."""
+        if self._floating is not None:
+            await self._floating.depart()
+
     async def take(self, routes: list[Route], table: Table) -> Table:
         """Serve these routes and the table's host names. Returns the table that the built-in proxy needs for that."""
         await self._searched.wait()
@@ -142,6 +147,8 @@ class IngressController:
 
     async def run(self) -> None:
         """Supervise HAProxy forever."""
+        if self._floating is not None:
+            self._report([])  # The node's first registration must include its floating IP.
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._search(), name="ingress-search")

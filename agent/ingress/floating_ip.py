@@ -29,6 +29,8 @@ from nomadpy.runtime.error_text import without_errno
 log = logs.get(__name__)
 
 _CHECK_S = 1.0
+_CHECKS_WITHOUT_PEERS = 15
+"""After a boot, the servers get this long to list the peers. Then the election runs with the last known ones."""
 _QUIESCE_S = 2.0
 """How long requests in progress get to finish. TCP retries a new connection after 1 and 3 seconds."""
 _TABLE = "nomadpy_handover"
@@ -53,12 +55,29 @@ class FloatingIp:
         self.peers: list[FloatingPeer] = []
         self.is_drained = False
         self.attribute = self.problem = ""
+        self._checks = 0
+        self._has_departed = False
+        self._changing = asyncio.Lock()
+        # A node that registered without this would be dropped by its peers, hear nothing from them, and claim the address.
+        with contextlib.suppress(OSError, ValueError):
+            self.attribute = self._attribute(self._keepalived.source(self._address))
+
+    async def depart(self) -> None:
+        """Pass the address on before the host shuts down. The configuration stays for the next boot."""
+        async with self._changing:
+            try:
+                if self._has_successor(self._keepalived.source(self._address)):
+                    self._has_departed = True
+                    await self._hand_over()
+            except (host.OverlayError, OSError) as error:
+                log.warning("failed to pass on the floating IP", error=str(error))
 
     async def run(self, *, end_with_agent: bool) -> NoReturn:
         """Supervise keepalived until canceled."""
         try:
             while True:
-                attribute, problem = await self._check()
+                async with self._changing:
+                    attribute, problem = await self._check()
                 if (attribute, problem) != (self.attribute, self.problem):
                     log.info("floating IP changed", state=attribute)
                     self.attribute, self.problem = attribute, problem
@@ -70,11 +89,13 @@ class FloatingIp:
 
     async def _check(self) -> tuple[str, str]:
         source = problem = ""
+        self._checks += 1
         try:
             if f" {self._address}/32 " not in self._keepalived.installed():
                 # The setting was changed or removed.
                 await self._keepalived.stop()
             if self._address:
+                source = self._keepalived.source(self._address)
                 self._check_host()
                 try:
                     interface, source = self._interface()
@@ -87,9 +108,12 @@ class FloatingIp:
                 await self._reconcile(interface, source)
         except (host.OverlayError, OSError, ValueError) as error:
             problem = f"cannot serve floating IP {self._address}: {without_errno(error)}"
+        return self._attribute(source), problem
+
+    def _attribute(self, source: str) -> str:
         state = "standby" if self._keepalived.is_running() else "stopped"
         state = "active" if self._is_held() else state
-        return f"{self._address} {state} via {source}" if source else "", problem
+        return f"{self._address} {state} via {source}" if source else ""
 
     def _check_host(self) -> None:
         if os.geteuid() != 0:
@@ -133,22 +157,29 @@ class FloatingIp:
         keepalived = self._keepalived
         peers = {p.address: p for p in self.peers if p.floating_ip == self._address}
         ports = sorted(port for address, port in self._haproxy.bound() if address == ANYWHERE[0])
-        has_successor = any(peer.available and peer.address != source for peer in peers.values())
+        if self._has_departed:
+            return
         if not ports:
             await keepalived.stop()
         elif source not in peers:
             # The others send no advertisements to a node that they do not know, so it would claim the address.
-            if installed := keepalived.installed():
+            lacks_servers = not self.peers and self._checks > _CHECKS_WITHOUT_PEERS
+            if (installed := keepalived.installed()) and (lacks_servers or keepalived.is_running()):
                 await keepalived.apply(installed)
-        elif not (self.is_drained and has_successor):
+        elif not (self.is_drained and self._has_successor(source)):
             hook = self._settings.floating_ip_hook
             await keepalived.apply(
                 configuration(self._address, interface, source, peers, port=ports[0], hook=hook)
             )
-        elif self._is_held():
-            await self._hand_over()
         else:
+            await self._hand_over()
             await keepalived.stop()
+
+    def _has_successor(self, source: str) -> bool:
+        return any(
+            peer.available and peer.floating_ip == self._address and peer.address != source
+            for peer in self.peers
+        )
 
     def _is_held(self) -> bool:
         entries = psutil.net_if_addrs().get(FLOATING_LABEL, ())
@@ -157,14 +188,15 @@ class FloatingIp:
     async def _hand_over(self) -> None:
         """Connections cannot move with the address, so let them finish while new ones wait for the next holder."""
         try:
-            async with _new_connections_held(self._address):
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(_QUIESCE_S):
-                        while await _has_connections(self._address):  # noqa: ASYNC110
-                            await asyncio.sleep(0.05)
-                await self._keepalived.stop()
+            if self._is_held():
+                async with _new_connections_held(self._address):
+                    with contextlib.suppress(TimeoutError):
+                        async with asyncio.timeout(_QUIESCE_S):
+                            while await _has_connections(self._address):  # noqa: ASYNC110
+                                await asyncio.sleep(0.05)
+                    await self._keepalived.release()
         finally:
-            await self._keepalived.stop()
+            await self._keepalived.release()
 
 
 @contextlib.asynccontextmanager

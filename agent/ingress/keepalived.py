@@ -93,6 +93,12 @@ class Keepalived:
         """Return the configuration on disk, or "" if keepalived should not be running."""
         return self._config.read_text() if self._config.exists() else ""
 
+    def source(self, floating_ip: str) -> str:
+        """Return this node's own address in the installed configuration, or "" unless that is for this floating IP."""
+        text = self.installed()
+        match = re.search(r"unicast_src_ip (\S+)", text)
+        return match[1] if match and f" {floating_ip}/32 " in text else ""
+
     def is_running(self) -> bool:
         """Whether its main process exists."""
         return self._process() is not None

@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from nomadpy.agent.ingress.floating_ip import FloatingIp, IngressSettings
+from nomadpy.agent.ingress.keepalived import configuration
 from tests.support.network_namespaces import own_network
 
 pytestmark = pytest.mark.real_time
@@ -158,3 +159,37 @@ def test_a_routed_address_is_kept_while_a_restarted_agent_does_not_know_its_own(
         ip("link set eth1 up")
         ip(f"address add {source}/24 dev eth0")
         asyncio.run(restart())
+
+
+def test_a_returning_host_registers_as_a_peer_and_waits_until_the_others_know_it(tmp_path):
+    source = "192.0.2.1"
+    (tmp_path / "keepalived.conf").write_text(
+        configuration(ADDRESS, "eth0", source, ["192.0.2.2"], port=80, hook="")
+    )
+    haproxy = SimpleNamespace(directory=tmp_path, bound=lambda: [("0.0.0.0", 80)])
+    stopped = f"{ADDRESS} stopped via {source}"
+
+    async def boot():
+        floating = FloatingIp(
+            haproxy, IngressSettings(floating_ip=ADDRESS), lambda: source, lambda: None
+        )
+        assert floating.attribute == stopped
+        try:
+            assert await floating._check() == (stopped, "")
+            floating.peers = [
+                SimpleNamespace(address="192.0.2.2", floating_ip=ADDRESS, available=True)
+            ]
+            for _ in range(20):
+                assert await floating._check() == (stopped, "")
+            floating.peers = []  # Without the servers, the last known peers elect a holder.
+            await floating._check()
+            assert floating._keepalived.is_running()
+        finally:
+            await floating._keepalived.stop()
+
+    with own_network():
+        ip("link add eth0 up type veth peer name eth1")
+        ip("link set eth1 up")
+        ip(f"address add {source}/24 dev eth0")
+        with socket.create_server(("0.0.0.0", 80)):
+            asyncio.run(boot())
