@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -70,6 +71,7 @@ from nomadpy.hcl.durations import format_duration
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import NodeReply
 from nomadpy.models.cluster.settings import APPLIED_ATTRIBUTE, LOCAL
+from nomadpy.models.jobs.job import find_group
 from nomadpy.models.nodes.node import (
     FEATURES,
     FEATURES_ATTRIBUTE,
@@ -87,6 +89,7 @@ from nomadpy.runtime.entropy import Entropy
 
 log = logs.get(__name__)
 
+MAX_SHUTDOWN_DELAY_S = 30
 DISK_OPTION = "ephemeral_disk.enforce"
 CHECKS_ALLOWED = "service_checks.allow"
 ADDRESS_ATTRIBUTE = "unique.network.ip-address"
@@ -196,6 +199,7 @@ class Agent:
             image_archive=self.images.archive,
             watchdogs=overrides.watchdogs or self._host_watchdogs(),
         )
+        self._departing = context.departing
         self._init_allocations(context, orphans, task_logs, extensions.retained_logs)
 
     def _init_node(
@@ -454,6 +458,24 @@ class Agent:
     def credentials(self) -> tuple[str, str]:
         """The node's ID and secret, or ("", "") until `run` has loaded them."""
         return self._identity.id, self._identity.secret
+
+    @property
+    def caller(self) -> Caller:
+        """The connection to the servers."""
+        return self._caller
+
+    async def withdraw(self) -> dict[int, list[str]]:
+        """Stop starting tasks and deregister their services, permanently. Returns allocation IDs by `shutdown_delay` in seconds."""
+        self._departing.set()
+        await self.services.withdraw()
+        by_delay: dict[int, list[str]] = {}
+        for alloc_id, runner in self.sync.runners.items():
+            group = find_group(runner.alloc.job, runner.alloc.task_group)
+            if group is not None and not runner.is_terminal:
+                longest_ns = max((task.shutdown_delay for task in group.tasks or ()), default=0)
+                delay_s = math.ceil(((group.shutdown_delay or 0) + longest_ns) / 1e9)
+                by_delay.setdefault(min(delay_s, MAX_SHUTDOWN_DELAY_S), []).append(alloc_id)
+        return by_delay
 
     def holds(self, alloc_id: str) -> bool:
         """Whether the allocation is on this node."""

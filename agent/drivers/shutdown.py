@@ -14,6 +14,7 @@ import os
 import signal
 import sys
 import time
+from collections.abc import Iterable
 from typing import NamedTuple
 
 if __name__ == "__main__":
@@ -104,10 +105,10 @@ def running_tasks(alloc_dir: str, alloc_id: str = "*") -> list[tuple[TaskNotes, 
     return [(notes, note) for notes in all_notes if (note := notes.read()) and note.lives()]
 
 
-def stop_tasks(alloc_dir: str) -> int:
+def stop_tasks(alloc_dir: str, alloc_ids: Iterable[str] = ("*",)) -> int:
     """Signal every running task, and kill those that outlast their kill_timeout. Blocks; returns how many ran."""
     stopping = []
-    for notes, note in running_tasks(alloc_dir):
+    for notes, note in (task for key in alloc_ids for task in running_tasks(alloc_dir, key)):
         if not note.lives():
             continue
         try:

@@ -55,6 +55,13 @@ class NodeServices:
         if finished is not None:
             finished.leave()
 
+    async def withdraw(self) -> None:
+        """Deregister every service, because the host is shutting down."""
+        async with asyncio.TaskGroup() as group:
+            for services in self._allocs.values():
+                services.leave()
+                group.create_task(_wait_for_deregistration(services), name="deregistration")
+
     def has_reported(self, alloc_id: str) -> bool:
         """See AllocServices.spoken."""
         return alloc_id in self._allocs and self._allocs[alloc_id].reported

@@ -26,6 +26,7 @@ from nomadpy.runtime.entropy import Entropy
 class RunnerContext:
     """Created once by the agent. contacted: set once this agent process has reached a server.
 
+    departing: set once the host is shutting down.
     unhealthy_check: describes a check that is keeping an allocation from becoming healthy, or returns "".
     exhausted_check: describes a check with `fail_deployment` that has used up its retries, or returns "".
     before_removal: gets a terminal allocation and the time it arrived, just before its directory is removed.
@@ -45,6 +46,7 @@ class RunnerContext:
     max_kill_timeout_s: float = 30.0
     hooks: HookOrder = field(default_factory=HookOrder)
     contacted: asyncio.Event = field(default_factory=asyncio.Event)
+    departing: asyncio.Event = field(default_factory=asyncio.Event)
     unhealthy_check: Callable[[Allocation], str] = lambda _: ""
     observers: Sequence[TaskObserver] = ()
     before_removal: Callable[[Allocation, int], Awaitable[None]] | None = None

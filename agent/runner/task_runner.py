@@ -405,7 +405,13 @@ class TaskRunner:
 
     # -- steps, each of which posts an event -------------------------------------------------------
 
+    async def _pause_if_departing(self) -> None:
+        """While the host shuts down, starts and exits are left to the agent that runs after the next boot."""
+        if self._context.departing.is_set():
+            await asyncio.Event().wait()
+
     async def _prepare(self) -> None:
+        await self._pause_if_departing()
         try:
             if self._needs_server_contact:
                 await self._context.contacted.wait()
@@ -528,6 +534,7 @@ class TaskRunner:
             result = await self._setup.driver().wait(self.task_id)
         except NomadError as cause:
             result = ExitResult(exit_code=-1, error=cause.message)
+        await self._pause_if_departing()
         self._needs_server_contact = result.interrupted
         self._log.info("task exited", exit_code=result.exit_code, signal=result.signal)
         self.post(messages.Exited(result=result))

@@ -98,6 +98,8 @@ COMMANDS: dict[str, Entry] = {
     "cluster init": Entry("cluster.commands", "init", "Create a cluster, here or over SSH"),
     "cluster add": Entry("cluster.remote.commands", "add", "Add hosts over SSH"),
     "cluster remove": Entry("cluster.remote.commands", "remove", "Drain and uninstall a host"),
+    "cluster reboot": Entry("cluster.remote.commands", "reboot", "Reboot hosts one at a time"),
+    "cluster replace": Entry("cluster.remote.commands", "replace", "Replace a dead host"),
     "cluster upgrade": Entry("cluster.remote.commands", "upgrade", "Upgrade hosts over SSH"),
     "cluster join": Entry("cluster.commands", "join", "Join this machine to a cluster"),
     "cluster revocations": Entry("trust", "revocations", "List revoked agents and certificates"),

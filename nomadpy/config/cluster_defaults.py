@@ -207,6 +207,26 @@ DEFAULTS = (
     ClusterDefault(("server", "cluster_network", "isolate_namespaces"), True, "server"),
 )
 
+_ADDRESSES = tuple(
+    ClusterDefault((*_OPTIONS, name), None, "client")
+    for name in ("ingress.floating_ip", "ingress.floating_ip_hook")
+)
+ADDRESS_SETTINGS = tuple(setting.name for setting in _ADDRESSES)
+"""The inherited settings with which a host claims one of the cluster's addresses."""
+INHERITED = (
+    *DEFAULTS,
+    *_ADDRESSES,
+    *(
+        ClusterDefault((*_OPTIONS, name), None, "client")
+        for name in ("ingress.trusted_proxies", "ingress.max_header_kb")
+    ),
+    *(
+        ClusterDefault(("server", name), None, "server")
+        for name in ("oidc_issuer", "ingress_tags", "image_limit_mb")
+    ),
+)
+"""What a joining host gets from the server, if that has it. `doctor` reports differences in the other shared settings."""
+
 
 def new_cluster_settings() -> dict[str, Any]:
     """Return what `cluster init` writes, by dotted name."""
@@ -215,7 +235,7 @@ def new_cluster_settings() -> dict[str, Any]:
 
 def inherited_settings(config: Config) -> dict[str, Any]:
     """Return what a server with this configuration passes to joining hosts, by dotted name."""
-    values = {default.name: default.configured(config) for default in DEFAULTS}
+    values = {default.name: default.configured(config) for default in INHERITED}
     return {name: value for name, value in values.items() if value is not None}
 
 
@@ -232,7 +252,7 @@ def unsafe_settings(config: Config) -> list[ClusterDefault]:
 def render(settings: Mapping[str, Any]) -> str:
     """Return HCL for the settings of this module that `settings` has. Other names are left out."""
     tree: dict[str, Any] = {}
-    for default in DEFAULTS:
+    for default in INHERITED:
         if default.name in settings:
             *blocks, name = default.path
             if blocks[0] == "plugin":

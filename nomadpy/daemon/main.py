@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import os
 import sys
 from collections.abc import Callable, Mapping
@@ -133,9 +134,15 @@ async def _run(
     if node.server is not None and config.tls.auto_renew:
         announcer = Announcer(config, node.server, SystemClock())
         helpers.append(loop.create_task(announcer.run(), name="announcer"))
+    before_exit = None
+    if notifier.is_system_service or systemd.own_service():
+        from nomadpy.daemon import departure
+
+        before_exit = functools.partial(departure.depart, node, notifier)
+        helpers.append(loop.create_task(departure.report_return(node), name="report-return"))
     restarting = False
     try:
-        return await serve(node, started)
+        return await serve(node, started, before_exit)
     except asyncio.CancelledError:
         if not moved.is_set():
             raise

@@ -11,7 +11,7 @@ import shutil
 import signal
 import socket
 import ssl
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -47,6 +47,7 @@ from nomadpy.daemon.gauges.collect import (
 from nomadpy.daemon.gauges.jobs import JobSummaryGauges
 from nomadpy.daemon.gauges.proxy import ProxyGauges
 from nomadpy.daemon.gauges.tasks import TaskGauges
+from nomadpy.daemon.leader_contact import track_leader_contact
 from nomadpy.daemon.local_node import LocalNode
 from nomadpy.daemon.port_reports import PortReports
 from nomadpy.daemon.setup.audit import audit_log
@@ -393,6 +394,10 @@ class Node:
                     transit = keyring_settings(self.config).transit
                     if transit is not None and not transit.disable_renewal:
                         tasks.create_task(renew_token(transit), name="keyring-token")
+                    if not self.config.dev_mode:
+                        directory = Path(self.config.server.data_dir)
+                        contact = track_leader_contact(self.server.server.alerts, directory)
+                        tasks.create_task(contact, name="leader-contact")
                     free_memory = FreeMemory(self.server.store)
                     tasks.create_task(free_memory.run(), name="free-memory")
                     tasks.create_task(collect_steadily(self._clock), name="python-gc")
@@ -530,8 +535,12 @@ def discard_temporary(config: Config) -> None:
         shutil.rmtree(config.data_dir, ignore_errors=True)
 
 
-async def serve(node: Node, started: Callable[[], None]) -> int:
-    """Run a node until SIGINT or SIGTERM. Returns the exit code."""
+async def serve(
+    node: Node,
+    started: Callable[[], None],
+    before_exit: Callable[[], Awaitable[None]] | None = None,
+) -> int:
+    """Run a node until SIGINT or SIGTERM, and return the exit code. The node keeps serving during `before_exit`."""
     loop = asyncio.get_running_loop()
     main = asyncio.current_task()
     assert main is not None
@@ -543,17 +552,20 @@ async def serve(node: Node, started: Callable[[], None]) -> int:
     }
     leaving: list[asyncio.Task[None]] = []
 
-    async def leave() -> None:
+    async def leave(number: int) -> None:
         try:
-            await node.leave()
+            if before_exit is not None:
+                await before_exit()
+            if leaves[signal.Signals(number)]:
+                await node.leave()
         finally:
             main.cancel()
 
     def stop(number: int) -> None:
         log.info("stopping", signal=signal.Signals(number).name)
         signals.append(number)
-        if leaves[signal.Signals(number)] and not leaving:
-            leaving.append(loop.create_task(leave(), name="leave"))
+        if (before_exit or leaves[signal.Signals(number)]) and not leaving:
+            leaving.append(loop.create_task(leave(number), name="leave"))
         else:
             # A second signal skips the graceful shutdown.
             main.cancel()

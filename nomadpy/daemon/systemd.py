@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import shlex
 import socket
 import sys
@@ -40,6 +41,11 @@ class Notifier:
         is_ours = environ.pop("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
         self._period_s = int(period_us) / 1e6 if is_ours and period_us.isdecimal() else 0.0
 
+    @property
+    def is_system_service(self) -> bool:
+        """Whether the host's systemd started this process as a service, for any user."""
+        return bool(self._address) and os.getppid() == 1 and os.path.isdir(cgroups.RUNTIME_UNITS)
+
     def send(self, state: str) -> None:
         """Send a state such as `READY=1`."""
         if not self._address:
@@ -67,6 +73,25 @@ def own_service() -> str:
     # A background agent that a service once started has the same parent and cgroup.
     is_main = os.environ.get("SYSTEMD_EXEC_PID", str(os.getpid())) == str(os.getpid())
     return unit if is_main and unit.endswith(".service") else ""
+
+
+def host_shutdown() -> str:
+    """Return "reboot" or "poweroff" if the host is shutting down, or else "". Blocking."""
+    try:
+        return shutdown_kind(
+            programs.run(("systemctl", "list-jobs", "--no-legend", "--full"), 10).stdout
+        )
+    except OSError as error:
+        log.warning("cannot tell whether the host is shutting down", error=str(error))
+        return ""
+
+
+def shutdown_kind(jobs: str) -> str:
+    """Interpret the output of `systemctl list-jobs`."""
+    starting = set(re.findall(r"(\S+)\.target\s+start\b", jobs))
+    if starting & {"reboot", "kexec", "soft-reboot"}:
+        return "reboot"
+    return "poweroff" if "shutdown" in starting else ""
 
 
 def tasks_unit(service: str) -> str:

@@ -14,10 +14,12 @@ from nomadpy.doctor import exposure
 from nomadpy.doctor.findings import NO_BACKUPS, Finding
 from nomadpy.models.cluster.alerts import MAX_CLOCK_SKEW_S
 from nomadpy.models.cluster.backups import BackupOverview
+from nomadpy.models.cluster.hosts import HostSurvey
 from nomadpy.models.network.exposure import Exposure
 from nomadpy.models.network.overlay import NO_TUNNEL
 
 _MAX_NAMES = 5
+_REPLACE = "If a host will not return, run `nomadpy cluster replace HOST USER@NEW`."
 
 
 class Response(Protocol):
@@ -82,6 +84,35 @@ def check_open_ports(get: Get) -> list[Finding]:
     return [Finding("exposure", "skip", message, "Run `nomadpy network exposure` for the reason.")]
 
 
+def check_hosts(get: Get) -> Iterator[Finding]:
+    """Report the hosts that need a reboot, and the settings on which hosts disagree."""
+    response = get("/v1/cluster/hosts")
+    if response.status != 200:
+        fix = "Comparing the hosts requires a management token, and servers of this version."
+        yield Finding("hosts", "skip", f"/v1/cluster/hosts returned HTTP {response.status}", fix)
+        return
+    survey = msgspec.json.decode(response.body, type=HostSurvey)
+    if reasons := [f"{name} ({reason})" for name, reason in survey.need_reboot.items()]:
+        fix = "Run `nomadpy cluster reboot -if-needed`."
+        yield Finding("hosts", "warn", f"Hosts need a reboot: {_names(reasons)}", fix)
+    by_groups: dict[str, list[str]] = {}
+    for difference in survey.differences:
+        groups = " and ".join(f"[{_names(group)}]" for group in difference.groups[:_MAX_NAMES])
+        by_groups.setdefault(groups, []).append(difference.setting)
+    for groups, settings in by_groups.items():
+        fix = "Use the same values on these hosts, and restart their agents. Give clients that should differ their own node_class."
+        yield Finding(
+            "hosts", "warn", f"Settings differ between {groups}: {', '.join(settings)}", fix
+        )
+    if survey.unchecked:
+        message = f"Hosts did not report their settings: {_names(survey.unchecked)}"
+        yield Finding("hosts", "skip", message, "Check that they respond, and run this version.")
+    elif not (reasons or by_groups):
+        yield Finding(
+            "hosts", "ok", "The running hosts agree on their settings, and need no reboot"
+        )
+
+
 def _check_alerts(get: Get) -> Iterator[Finding]:
     """Alerts are warnings here, so that one team's failing job does not fail the check of a host."""
     response = get("/v1/alerts?namespace=*")
@@ -115,11 +146,11 @@ def check_quorum(health: Mapping[str, Any]) -> list[Finding]:
     """Interpret autopilot's health report."""
     servers, tolerance = health["Servers"], health["FailureTolerance"]
     if unhealthy := [server["Name"] for server in servers if not server["Healthy"]]:
-        fix = "Check their logs. Remove a server that will not return with `nomadpy operator raft remove-peer`."
+        fix = f"Check their logs. {_REPLACE}"
         return [Finding("quorum", "warn", f"Unhealthy servers: {_names(unhealthy)}", fix)]
     if not tolerance:
         message = f"The cluster cannot survive the loss of a server (it has {len(servers)})"
-        fix = "Run three or five servers. To add one: `nomadpy cluster token create -server`."
+        fix = "Run three or five servers. To add one: `nomadpy cluster add -server USER@HOST`."
         return [Finding("quorum", "warn", message, fix)]
     return [Finding("quorum", "ok", f"{len(servers)} healthy servers; {tolerance} can fail")]
 
@@ -157,8 +188,19 @@ def check_nodes(nodes: Sequence[Mapping[str, Any]]) -> list[Finding]:
         return [Finding("nodes", "warn", "The cluster has no clients, so it cannot run jobs", fix)]
     findings = []
     if absent := [f"{n['Name']} ({n['Status']})" for n in nodes if n["Status"] != "ready"]:
-        fix = "Run `nomadpy doctor` on those hosts."
+        fix = f"Run `nomadpy doctor` on those hosts. {_REPLACE}"
         findings.append(Finding("nodes", "warn", f"Nodes are not ready: {_names(absent)}", fix))
+    ineligible = [
+        node
+        for node in nodes
+        if node["Status"] == "ready"
+        and node.get("SchedulingEligibility") == "ineligible"
+        and not node["Drain"]
+    ]
+    if ineligible:
+        message = f"Nodes are ineligible, so they get no new work: {_names([n['Name'] for n in ineligible])}"
+        fix = f"If their maintenance is over, enable each one: `nomadpy node eligibility -enable {ineligible[0]['ID'][:8]}`."
+        findings.append(Finding("nodes", "warn", message, fix))
     broken = [
         f"{name} on {node['Name']} ({driver['HealthDescription']})"
         for node in nodes

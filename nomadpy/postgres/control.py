@@ -128,7 +128,7 @@ def wait_until_ready(client: Client, database: Database, *, backups: bool = Fals
             if member.state == "failed" and database.state == "creating":
                 raise SeedError(one_line(member.problems["member"]))
         reason = reader.retry(lambda: _deployment_wait(client, name))
-        reason = reason or _replication_wait(database, current)
+        reason = reason or replication_wait(database, current)
         if not reason and backups and database.backup and leader is not None:
             reason = _backup_wait(database, leader)
         if not reason:
@@ -167,7 +167,8 @@ def _deployment_wait(client: Client, name: str) -> str:
     return "deploying" if is_routine else health.reason
 
 
-def _replication_wait(database: Database, current: list[Member]) -> str:
+def replication_wait(database: Database, current: list[Member]) -> str:
+    """Return why the database is not fully replicated, or ""."""
     if (leader := members.primary_of(current)) is None:
         return "no primary"
     if len(current) != database.members:

@@ -115,6 +115,20 @@ class Session:
             time.sleep(delay_s)  # noqa: TID251
         return self._exchange(request)
 
+    def probe(self, operation: str, **arguments: object) -> Any:
+        """Try a read-only operation on a new connection. If the host is unreachable, print nothing and return None."""
+        request = {"id": SystemEntropy().uuid(), "operation": operation, "arguments": arguments}
+        self.disconnect()
+        try:
+            self._connect(stderr=subprocess.DEVNULL)
+            return self._exchange(request)
+        except CliError as error:
+            if not error.away:
+                raise
+            return None
+        finally:
+            self.disconnect()
+
     def hostname(self) -> str:
         """Return the name or address that the destination stands for in the user's SSH configuration."""
         settings = ssh_configuration(Login(self.destination, self.options))
@@ -123,7 +137,12 @@ class Session:
     def close(self) -> None:
         """Disconnect permanently. The host finishes an operation that is in progress."""
         self._is_closed = True
-        if process := self._process:
+        self.disconnect()
+
+    def disconnect(self) -> None:
+        """Drop the connection. The next operation opens another."""
+        process, self._process = self._process, None
+        if process:
             process.terminate()
             _reap(process)
 
@@ -148,7 +167,7 @@ class Session:
                 case _:
                     self._other_output.append(line)
 
-    def _connect(self) -> subprocess.Popen[bytes]:
+    def _connect(self, stderr: int | None = None) -> subprocess.Popen[bytes]:
         # ssh uses the first value of each option, so the user's come first.
         command = ["ssh", *self.options, *_OPTIONS, "--", self.destination]
         try:
@@ -156,6 +175,7 @@ class Session:
                 [*command, shlex.join(["sh", "-c", _SHELL])],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
+                stderr=stderr,
             )
         except OSError as error:
             raise CliError(

@@ -34,6 +34,7 @@ from nomadpy.server.access_control.policies import Policies
 from nomadpy.server.access_control.roles import Roles
 from nomadpy.server.access_control.tokens import Tokens
 from nomadpy.server.alerts.endpoints import AlertEndpoints
+from nomadpy.server.alerts.host_endpoints import HostEndpoints
 from nomadpy.server.alerts.monitor import AlertMonitor
 from nomadpy.server.alerts.notifier import Notifier
 from nomadpy.server.allocations.endpoints import Allocs
@@ -327,6 +328,7 @@ class Server:
         for duty in (images, self.backups, self.alerts, self.notifier):
             self.duties.add(duty)
         AlertEndpoints(services, self.notifier)
+        HostEndpoints(services, self.alerts.poller)
         self.duties.add(
             CertificateManager(
                 self.core, keyring, lambda reads: wanted_certificates(reads, settings.ingress_tags)

@@ -75,3 +75,15 @@ def test_tasks_stop_after_the_agent_and_before_docker_and_their_slice_outlasts_b
     properties = dict(w.split("=", 2)[1:] for w in commands[-1] if w.startswith("--property="))
     assert properties["Before"] == "nomadpy.service"
     assert "docker.service" in properties["After"].split()
+
+
+@pytest.mark.parametrize(
+    ("jobs", "kind"),
+    [
+        ("301 reboot.target   start waiting\n305 shutdown.target start waiting", "reboot"),
+        ("301 poweroff.target start waiting\n305 shutdown.target start waiting", "poweroff"),
+        ("412 nomadpy.service restart running\n413 pre-reboot.target start waiting", ""),
+    ],
+)
+def test_only_a_shutdown_of_the_host_is_a_departure(jobs, kind):
+    assert systemd.shutdown_kind(jobs) == kind

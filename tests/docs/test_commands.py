@@ -27,6 +27,7 @@ NOT_RUN = {
     "docs/how-to/compose.md": 2,
     "docs/how-to/volume-replicas.md": 2,
     "README.md": 2,
+    "docs/how-to/hosts.md": 2,
     "CONTRIBUTING.md": 1,
     "config/README.md": 1,
     "docs/how-to/data-jobs.md": 3,

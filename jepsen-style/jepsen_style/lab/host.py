@@ -11,7 +11,9 @@ import shutil
 import signal
 import struct
 import subprocess
+import threading
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import IO
 
@@ -146,6 +148,23 @@ class Host:
     def reboot(self) -> None:
         self.shut_down()
         self.power_on()
+
+    @contextlib.contextmanager
+    def restarting(self) -> Iterator[None]:
+        """Boot the host again whenever it shuts itself down during the block, as firmware does after `reboot`."""
+        finished = threading.Event()
+
+        def watch() -> None:
+            while not finished.wait(0.5):
+                self.power_on()
+
+        with ThreadPoolExecutor(1) as pool:
+            watcher = pool.submit(watch)
+            try:
+                yield
+            finally:
+                finished.set()
+                watcher.result()
 
     def freeze(self) -> None:
         """Suspend every process. The host's kernel still acknowledges and forwards packets."""

@@ -28,6 +28,7 @@ _set_silence = upserter(
 )
 
 ROUTES = [
+    Route("GET", "/v1/cluster/hosts", reader(alerts.SURVEY_HOSTS)),
     Route("GET", "/v1/alerts", reader(alerts.LIST)),
     Route("GET", "/v1/alerts/channels", reader(alerts.CHANNELS)),
     Route("PUT POST", "/v1/alerts/channel/{name}/test", writer(alerts.TEST_CHANNEL)),

@@ -18,7 +18,7 @@ from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.connection import settings_from
 from nomadpy.cli.core.flags import many
 from nomadpy.cli.core.output import now_ns, say
-from nomadpy.doctor.cluster import _check_alerts, check_cluster, check_open_ports
+from nomadpy.doctor.cluster import _check_alerts, check_cluster, check_hosts, check_open_ports
 from nomadpy.doctor.findings import Finding
 from nomadpy.runtime.errors import ConfigError
 from nomadpy.runtime.printable import one_line
@@ -35,7 +35,8 @@ REQUEST_TIMEOUT_S = 15.0
     "This command makes no changes.\n\n"
     "Host checks cover cgroups, Docker, CNI, the firewall, the clock, the advertised address, and disk "
     "space. If an agent is installed, its certificates and security settings are checked too, "
-    "which may require root. Cluster checks cover the leader, quorum, nodes, backups, open ports, and alerts. "
+    "which may require root. Cluster checks cover the leader, quorum, nodes, pending reboots, "
+    "settings that differ between hosts, backups, open ports, and alerts. "
     "Without NOMAD_ADDR or -address, they query the installed agent and use its admin.env file, if there "
     "is one.\n\n"
     "On a client, it also sends test packets from running tasks to the node's DNS server, and from "
@@ -160,6 +161,7 @@ def _cluster(settings: Settings, fix: str) -> Iterator[Finding]:
             yield finding
             if (finding.check, finding.status) == ("leader", "fail"):
                 return
+        yield from check_hosts(get)
         yield from check_open_ports(get)
         yield from _check_alerts(get)
     except CliError as error:

@@ -7,6 +7,7 @@ import json
 
 import msgspec
 
+from nomadpy.api_client.client import Client
 from nomadpy.cli.commands.alloc.exec import _TERMINAL_FLAGS, _connect
 from nomadpy.cli.commands.volume_recovery import confirm_loss
 from nomadpy.cli.core.command import JSON, Call, command
@@ -106,7 +107,9 @@ def delete(call: Call) -> int:
 )
 def switchover(call: Call) -> int:
     """Switch over."""
-    operations.switch_over(call.client, control.require(call.client, call.operand()), _runner(call))
+    operations.switch_over(
+        call.client, control.require(call.client, call.operand()), member_runner(call.client)
+    )
     return 0
 
 
@@ -122,7 +125,7 @@ def scale(call: Call) -> int:
     if call.operand(1) not in map(str, range(1, MAX_MEMBERS + 1)):
         raise UsageError(f"A database has 1 to {MAX_MEMBERS} members, not {call.operand(1)!r}")
     database = control.require(call.client, call.operand())
-    operations.scale(call.client, database, int(call.operand(1)), _runner(call))
+    operations.scale(call.client, database, int(call.operand(1)), member_runner(call.client))
     _show(call, database)
     return 0
 
@@ -153,7 +156,9 @@ def update(call: Call) -> int:
 )
 def backup(call: Call) -> int:
     """Take a backup."""
-    operations.back_up(call.client, control.require(call.client, call.operand()), _runner(call))
+    operations.back_up(
+        call.client, control.require(call.client, call.operand()), member_runner(call.client)
+    )
     return 0
 
 
@@ -259,7 +264,7 @@ def _changes(options: Options) -> Changes:
 
 
 def _start(call: Call, plan: lifecycle.StartPlan) -> int:
-    lifecycle.start(call.client, plan, _runner(call))
+    lifecycle.start(call.client, plan, member_runner(call.client))
     say(f'Database "{plan.database.name}" is ready.\n')
     _show(call, plan.database)
     hint = control.hint(call.client, "attach", plan.database.name, "JOB")
@@ -272,9 +277,10 @@ def _execute(call: Call, member: Member, words: list[str]) -> int:
     return _connect(call, f"/v1/client/allocation/{member.alloc_id}/exec", query)
 
 
-def _runner(call: Call) -> control.Runner:
+def member_runner(client: Client) -> control.Runner:
+    """Return a function that runs commands in a database's members and prints their output."""
     without_terminal = Call(Options({"i": False, "t": False}), [])
-    without_terminal.client = call.client
+    without_terminal.client = client
     return functools.partial(_execute, without_terminal)
 
 

@@ -37,7 +37,9 @@ class HostChecks:
 
     def _check(self, request: HostCheckRequest, now_ns: int) -> HostReport:
         from nomadpy.doctor.disks import measure_disks
+        from nomadpy.doctor.reboots import reboot_reason
         from nomadpy.doctor.settings import check_certificates
+        from nomadpy.doctor.shared_settings import shared_settings
 
         config = self._config
         certificates = (
@@ -45,6 +47,8 @@ class HostChecks:
         )
         return HostReport(
             time=now_ns,
+            reboot_reason=reboot_reason(),
+            settings=shared_settings(config),
             disks=tuple(
                 HostFinding(
                     status=finding.status,

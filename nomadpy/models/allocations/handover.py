@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from nomadpy.models.allocations import interruptions
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import client_terminal, stopping, terminal
 from nomadpy.models.base import ZERO_TIME
@@ -34,6 +35,23 @@ def keeps_disk(alloc: Allocation) -> bool:
     group = find_group(alloc.job, alloc.task_group)
     disk = group.ephemeral_disk if group else None
     return disk is not None and (disk.sticky or disk.migrate)
+
+
+def has_local_data(alloc: Allocation) -> bool:
+    """Whether it writes to a host volume, or has a sticky disk that would not follow it to another node."""
+    if (group := find_group(alloc.job, alloc.task_group)) is None:
+        return False
+    disk, volumes = group.ephemeral_disk, (group.volumes or {}).values()
+    is_sticky = disk is not None and disk.sticky and not disk.migrate
+    return is_sticky or any(volume.type != "csi" and not volume.read_only for volume in volumes)
+
+
+def stays_for_reboot(alloc: Allocation) -> bool:
+    """Whether `cluster reboot` lets it run until the host shuts down, to start again next to its data."""
+    policy = interruptions.policy_of(alloc)
+    is_batch = alloc.job is not None and alloc.job.type == "batch"
+    restarts = policy == interruptions.RECOVER if is_batch else policy != interruptions.FAIL
+    return restarts and has_local_data(alloc)
 
 
 def is_retired(alloc: Allocation) -> bool:

@@ -7,6 +7,7 @@ from nomadpy.models.calls.from_agents import (
     ServerAddress,
 )
 from nomadpy.models.cluster.cluster_status import BackupStatus, CertificateExpiry
+from nomadpy.models.cluster.hosts import LeaderGap
 from nomadpy.models.envelope import WriteOptions
 
 
@@ -33,6 +34,7 @@ class ServerHello(Call, frozen=True, kw_only=True, omit_defaults=True):
     - upgraded_since_ns: see server/peers/upgrade_timer.py.
     - expiry, backups: for `cluster status`.
     - has_acme_block: whether its files override the cluster-wide ACME settings.
+    - leader_gap: see server/alerts/outages.py.
     - auto_advertise: whether Consul's catalog lists it as the service `nomad`.
     """
 
@@ -60,6 +62,7 @@ class ServerHello(Call, frozen=True, kw_only=True, omit_defaults=True):
     backups: list[BackupStatus] = []
     has_acme_block: bool = False
     auto_advertise: bool = True
+    leader_gap: LeaderGap | None = None
 
 
 class RestoreStep(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -40,6 +40,14 @@ KINDS = {
 }
 """The capability that reveals each kind of alert. Causes come before their consequences."""
 LOST_HOST = ("node-lost", "server-lost")
+OUTAGE = "cluster-outage"
+"""The kind of the message that follows a loss of quorum. It is never a current alert."""
+RESTART = "restart"
+"""The kind of a silence that announces a host's restart."""
+REBOOT_GRACE_S = 600
+MAX_GRACE_S = 3600
+SETTLE_S = 60
+"""How long a grace period continues after the host is back, while its tasks start."""
 
 ScopedName = tuple[str, str]
 """A namespace, or "*" for the whole cluster, and a name."""
@@ -166,6 +174,15 @@ class SilenceWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
     options: WriteOptions = WriteOptions()
 
 
+class RebootReport(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """A client's or a server's report that its host is about to reboot, or is back."""
+
+    node_id: str = ""
+    secret_id: str = ""
+    server_name: str = ""
+    is_back: bool = False
+
+
 class HostCheckRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
     """subnets: those of the nodes to ping through the tunnel."""
 
@@ -185,12 +202,17 @@ class HostFinding(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class HostReport(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """An agent's local measurements. time: when the request arrived. unreachable: the subnets that did not respond."""
+    """An agent's local measurements. time: when the request arrived. unreachable: the subnets that did not respond.
+
+    settings: see doctor/shared_settings.py.
+    """
 
     time: int
     disks: tuple[HostFinding, ...] = ()
     certificates: tuple[HostFinding, ...] = ()
     unreachable: tuple[str, ...] = ()
+    reboot_reason: str = ""
+    settings: dict[str, dict[str, str]] = always(dict)
 
 
 class Reach(Call, frozen=True, kw_only=True):

@@ -320,6 +320,16 @@ def is_drained(node: Node) -> bool:
     return node.drain_strategy is not None
 
 
+REBOOT_DRAIN_KEY = "nomadpy.reboot"
+"""The drain metadata that marks a drain as part of `cluster reboot`."""
+
+
+def is_rebooting(node: Node) -> bool:
+    """Whether a node is out of service for `cluster reboot`, and so expected back with its disks."""
+    drain = node.last_drain
+    return drain is not None and REBOOT_DRAIN_KEY in (drain.meta or ()) and is_drained(node)
+
+
 class NodeListStub(Wire, frozen=True, kw_only=True, omit_defaults=True):
     address: str = always(lambda: "")
     id: str = always(lambda: "")

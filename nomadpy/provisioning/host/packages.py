@@ -1,4 +1,4 @@
-"""Install missing distribution packages, without removing, upgrading or restarting an installed one."""
+"""Install distribution packages. None is ever removed, and only `upgrade` changes or restarts an installed one."""
 
 from __future__ import annotations
 
@@ -36,9 +36,10 @@ _UNFINISHED = Path("/var/lib/nomadpy-packages.unfinished")
 """Lists the packages that are being installed. Their programs exist long before they are configured."""
 _LOCK_WAIT_S = 300
 _LOCK_POLL_S = 5
+_DPKG = ("-o", f"DPkg::Lock::Timeout={_LOCK_WAIT_S}", "-o", "Dpkg::Options::=--force-confold")
 _INSTALL = (
     *("apt-get", "install", "--yes", "--no-install-recommends", "--no-remove", "--no-upgrade"),
-    *("-o", f"DPkg::Lock::Timeout={_LOCK_WAIT_S}", "-o", "Dpkg::Options::=--force-confold"),
+    *_DPKG,
 )
 # On Ubuntu, needrestart would restart unrelated services.
 _UNATTENDED = {
@@ -120,6 +121,17 @@ def install(report: Report, names: list[str]) -> list[str]:
     _flush("/etc", "/usr", "/var/lib")
     files.remove(_UNFINISHED)
     return warnings
+
+
+def upgrade(report: Report) -> None:
+    """Install the available updates, including new kernels, and keep edited configuration files. Raises HostError."""
+    with _durable_lists():
+        _update_lists(report)
+    if attempt("dpkg", "--audit").stdout.strip():
+        _repair(report)
+    report("Installing updates")
+    _run_unattended(report, "apt-get", "upgrade", "--yes", "--with-new-pkgs", "--no-remove", *_DPKG)
+    _flush("/etc", "/usr", "/var/lib")
 
 
 def _flush(*paths: str | Path) -> None:

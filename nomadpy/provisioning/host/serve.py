@@ -15,7 +15,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from nomadpy.provisioning.host import agent, packages, switch, versions
+from nomadpy.provisioning.host import agent, packages, power, switch, versions
 from nomadpy.provisioning.host.process import HostError
 
 Json = dict[str, Any]
@@ -23,12 +23,16 @@ Json = dict[str, Any]
 _LOCK = "/run/nomadpy-setup.lock"
 _READS: dict[str, Callable[..., object]] = {
     "inspect": agent.inspect,
+    "boot_id": power.boot_id,
+    "check_boot": power.check_boot,
     "credentials": agent.credentials,
     "admin_token": agent.admin_token,  # Its reply is a secret, so it must not be saved.
 }
 _OPERATIONS: dict[str, Callable[..., object]] = {
     **_READS,
     "install_packages": packages.install,
+    "upgrade_packages": packages.upgrade,
+    "reboot": power.reboot,
     "upload": versions.upload,
     "install": versions.install,
     "enroll": agent.enroll,

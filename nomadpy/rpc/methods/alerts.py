@@ -5,10 +5,16 @@ from __future__ import annotations
 from nomadpy.acl.missing_permission import refusal
 from nomadpy.acl.permissions import NOTHING, Rights
 from nomadpy.models import calls
-from nomadpy.models.cluster.alerts import ChannelWrite, HostCheckRequest, HostReport, SilenceWrite
+from nomadpy.models.cluster.alerts import (
+    ChannelWrite,
+    HostCheckRequest,
+    HostReport,
+    RebootReport,
+    SilenceWrite,
+)
 from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.rpc.authorization import Needs, Objects, Q, namespace_of, require
-from nomadpy.rpc.method import SERVERS, Method, read, write
+from nomadpy.rpc.method import AGENTS, SERVERS, Method, read, write
 
 
 def _listing(needs: Needs, rights: Rights, request: Q, _objects: Objects) -> Q:
@@ -53,4 +59,20 @@ CHECK_SERVER = Method(
 )
 CHECK_NODE = Method(
     name="Client.CheckHost", request=HostCheckRequest, reply=HostReport, where="node", roles=SERVERS
+)
+
+SURVEY_HOSTS = read("Hosts.Survey", "management", where="leader")
+NODE_REBOOT = Method(
+    name="Hosts.NodeReboot",
+    request=RebootReport,
+    reply=calls.IndexReply,
+    where="leader",
+    roles=AGENTS,
+)
+SERVER_REBOOT = Method(
+    name="Hosts.ServerReboot",
+    request=RebootReport,
+    reply=calls.IndexReply,
+    where="leader",
+    roles=SERVERS,
 )

@@ -260,7 +260,7 @@ class _Inspector:
                 where = "a node that no longer exists" if node is None else f"node {node.name}"
                 messages.append(
                     f'the group has claimed volume "{claim.volume_name}" on {where}, so its next allocation '
-                    "must run there. To relocate the data, use `nomadpy volume move`, or `nomadpy volume recover` "
+                    "must run there. To relocate the data, use `nomadpy volume move`, or `nomadpy cluster replace` "
                     "if the node is lost. To give up the data and release the claim: nomadpy volume claim "
                     f"delete{suggestions.in_namespace(claim.namespace)} {claim.id}"
                 )

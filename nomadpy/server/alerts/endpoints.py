@@ -12,6 +12,9 @@ from nomadpy.models import calls
 from nomadpy.models.cluster.alerts import (
     ALERTS_FORMAT,
     KINDS,
+    MAX_GRACE_S,
+    OUTAGE,
+    RESTART,
     AlertChannel,
     AlertSilence,
     ChannelWrite,
@@ -25,6 +28,7 @@ from nomadpy.rpc.authorization import namespace_of
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import alerts as methods
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
+from nomadpy.runtime.units import SECOND
 from nomadpy.server.alerts.channel_rules import classify
 from nomadpy.server.alerts.messages import sample_notice
 from nomadpy.server.alerts.notifier import Notifier
@@ -147,7 +151,13 @@ class AlertEndpoints:
             raise InvalidRequestError(
                 "this subject belongs to the whole cluster; use the namespace *, with an operator's token"
             )
-        if spec.kind not in ("", *KINDS):
+        if spec.kind == RESTART:
+            is_one_host = spec.subject.startswith("host/") and "*" not in spec.subject
+            if not is_one_host or spec.duration > MAX_GRACE_S * SECOND:
+                raise InvalidRequestError(
+                    "a restart applies to one host, such as host/db1, for at most 1h"
+                )
+        elif spec.kind not in ("", OUTAGE, *KINDS):
             raise InvalidRequestError(f"the kind must be one of {', '.join(sorted(KINDS))}")
         if not 0 < spec.duration <= MAX_SILENCE_NS:
             raise InvalidRequestError("the duration must be positive and at most 8760h (one year)")

@@ -6,9 +6,9 @@ from collections.abc import Iterable
 
 from nomadpy.models.cluster.alerts import MAX_CLOCK_SKEW_S, HostFinding
 from nomadpy.models.network.overlay import PROBLEM_ATTRIBUTE
-from nomadpy.models.nodes.node import Node, is_drained, is_suspect
+from nomadpy.models.nodes.node import Node, is_drained, is_rebooting, is_suspect
 from nomadpy.server.alerts.growth import filling
-from nomadpy.server.alerts.problems import Condition, Facts, HostState, Problem, Results
+from nomadpy.server.alerts.problems import Condition, Facts, HostState, Problem, Results, command
 from nomadpy.state.schema import ALERTS
 from nomadpy.state.tables import node_subnets
 
@@ -33,11 +33,7 @@ def lost_nodes(facts: Facts) -> Results:
         if node.status == "initializing":
             yield condition.unknown()
             continue
-        next_step = f"{_CHECK_HOST} `nomadpy node status {node.id[:8]}` shows what ran there."
-        if any(volume.last_backup_time for volume in facts.state.host_volumes_by_node(node.id)):
-            next_step += (
-                " If it will not return, restore its volumes with `nomadpy volume recover`."
-            )
+        next_step = f"{_CHECK_HOST} `nomadpy node status {node.id[:8]}` shows what ran there. {_replace(node.name)}"
         problem = condition.found(
             "critical",
             f"The node is {'not responding' if node.status == 'ready' else node.status}",
@@ -64,7 +60,7 @@ def lost_servers(facts: Facts) -> Results:
             "critical",
             "The server is not responding"
             + ("" if server.is_peer else ", and no longer counts toward the quorum"),
-            f"{_CHECK_HOST} If it is gone permanently, replace it and run `nomadpy server force-leave -address LEADER_URL {server.name}`.",
+            f"{_CHECK_HOST} {_replace(server.name)}",
             wait_s=MAINTENANCE_S if planned else LOST_S,
             group=condition.subject,
         )
@@ -74,7 +70,7 @@ def lost_servers(facts: Facts) -> Results:
         yield Condition("no-failure-tolerance", "servers").found(
             "warning",
             f"The cluster cannot survive the loss of another server ({alive} of {len(facts.servers)} are voting)",
-            "Start the stopped servers, or add one with `nomadpy cluster token create -server`.",
+            "Start the stopped servers, replace a dead one with `nomadpy cluster replace`, or add one with `nomadpy cluster add -server`.",
             wait_s=MAINTENANCE_S,
         )
 
@@ -134,7 +130,11 @@ def tunnels(facts: Facts) -> Results:
 
 
 def _in_maintenance(node: Node) -> bool:
-    return is_drained(node) and node.drain_strategy is None
+    return is_drained(node) and node.drain_strategy is None and not is_rebooting(node)
+
+
+def _replace(name: str) -> str:
+    return f"If it will not return, run {command('cluster replace', 'default', name, 'USER@NEW')}."
 
 
 def _disks(facts: Facts, name: str, host: HostState, condition: Condition) -> Results:

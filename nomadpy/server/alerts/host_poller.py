@@ -21,6 +21,7 @@ log = logs.get(__name__)
 INTERVAL_S = 30.0
 HOSTS_PER_S = 20
 TIMEOUT_S = 20.0
+_INTERACTIVE_TIMEOUT_S = 5.0
 TUNNEL_PEERS = 3
 """Each node pings its successors in a ring, so the cost grows linearly."""
 
@@ -41,14 +42,26 @@ class HostPoller:
         self.hosts = {}
         while True:
             await asyncio.sleep(INTERVAL_S)
-            polls = {}
-            async with asyncio.TaskGroup() as group:
-                for name, query in self._queries().items():
-                    polls[name] = group.create_task(self._poll(name, query), name="host-check")
-                    await asyncio.sleep(1 / HOSTS_PER_S)
-            self.hosts = {name: host for name, poll in polls.items() if (host := poll.result())}
+            self.hosts = await self._poll_all(self._queries(TUNNEL_PEERS), TIMEOUT_S)
 
-    def _queries(self) -> dict[str, _Query]:
+    async def latest(self) -> dict[str, HostState]:
+        """Query the hosts now, or return the last round's reports if there are too many to wait for."""
+        queries = self._queries(0)
+        if len(queries) > 2 * HOSTS_PER_S:
+            return self.hosts
+        return await self._poll_all(queries, _INTERACTIVE_TIMEOUT_S)
+
+    async def _poll_all(self, queries: dict[str, _Query], timeout_s: float) -> dict[str, HostState]:
+        polls = {}
+        async with asyncio.TaskGroup() as group:
+            for name, query in queries.items():
+                polls[name] = group.create_task(
+                    self._poll(name, query, timeout_s), name="host-check"
+                )
+                await asyncio.sleep(1 / HOSTS_PER_S)
+        return {name: host for name, poll in polls.items() if (host := poll.result())}
+
+    def _queries(self, tunnel_peers: int) -> dict[str, _Query]:
         state, router = self._core.snapshot(), self._router
         queries: dict[str, _Query] = {
             member.hello.name: partial(
@@ -68,17 +81,17 @@ class HostPoller:
         ]
         ring = [node_subnet(state, node.id) for node in nodes] * 2
         for position, node in enumerate(nodes, start=1):
-            peers = ring[position : position + min(TUNNEL_PEERS, len(nodes) - 1)]
+            peers = ring[position : position + min(tunnel_peers, len(nodes) - 1)]
             request = HostCheckRequest(
                 node_id=node.id, subnets=tuple(row.subnet for row in peers if row)
             )
             queries[node.name] = partial(router.call, methods.CHECK_NODE, request)
         return queries
 
-    async def _poll(self, name: str, query: _Query) -> HostState | None:
+    async def _poll(self, name: str, query: _Query, timeout_s: float) -> HostState | None:
         sent_ns = self._core.clock.now_ns()
         try:
-            async with asyncio.timeout(TIMEOUT_S):
+            async with asyncio.timeout(timeout_s):
                 report = await query()
         except (NomadError, TimeoutError) as error:
             log.debug("failed to check host", host=name, error=str(error))

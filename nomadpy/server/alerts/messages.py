@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from nomadpy.models.cluster.alerts import Alert, Delivery, Notice, StoredChannel
+from nomadpy.models.cluster.alerts import OUTAGE, Alert, Delivery, Notice, StoredChannel
 from nomadpy.models.gotime import from_ns
 from nomadpy.server.alerts.problems import MINUTE, digest, timestamp
 
@@ -108,6 +108,7 @@ def _text(notice: Notice, cluster: str) -> str:
     times = f"Started {timestamp(min(alert.start_time for alert in notice.alerts))}"
     if notice.end_time:
         times += f", ended {timestamp(notice.end_time)}"
+    if notice.end_time and notice.alerts[0].kind != OUTAGE:
         parts = [f"{_subject(alert)} (was: {alert.cause})" for alert in notice.alerts]
     else:
         parts = [
@@ -123,6 +124,8 @@ def _text(notice: Notice, cluster: str) -> str:
 
 def _for_alertmanager(notice: Notice, cluster: str, now_ns: int) -> dict[str, object]:
     (alert,) = notice.alerts
+    # Alertmanager notifies nobody of an alert that is already over when it arrives.
+    end_ns = 0 if alert.kind == OUTAGE else notice.end_time
     labels = {
         "alertname": "Nomadpy" + alert.kind.title().replace("-", ""),
         "severity": alert.severity,
@@ -137,5 +140,5 @@ def _for_alertmanager(notice: Notice, cluster: str, now_ns: int) -> dict[str, ob
         "annotations": {"summary": alert.cause, "description": alert.next_step},
         "startsAt": from_ns(alert.start_time),
         # The two times can come from different leaders' clocks, and Alertmanager rejects them out of order.
-        "endsAt": from_ns(max(alert.start_time, notice.end_time or now_ns + _ALERTMANAGER_TTL_NS)),
+        "endsAt": from_ns(max(alert.start_time, end_ns or now_ns + _ALERTMANAGER_TTL_NS)),
     }

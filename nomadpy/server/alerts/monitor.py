@@ -9,15 +9,17 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from nomadpy.fsm.commands import AlertNoticesUpdate, AlertsUpdate
-from nomadpy.models.cluster.alerts import ALERTS_FORMAT, Alert
+from nomadpy.models.cluster.alerts import ALERTS_FORMAT, SETTLE_S, Alert
 from nomadpy.models.images import ImageKey
 from nomadpy.models.nodes.volume_usage import used_bytes
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server.alerts import copy_checks, data_checks, host_checks, job_checks
+from nomadpy.server.alerts.grace import without_expected
 from nomadpy.server.alerts.growth import Growth
 from nomadpy.server.alerts.host_poller import HostPoller
 from nomadpy.server.alerts.notices import notice_changes
+from nomadpy.server.alerts.outages import LeaderContact, outage_notices, unreported_outage
 from nomadpy.server.alerts.problems import Facts, Problem, Results, ServerState, Unknown
 from nomadpy.server.alerts.tracker import Tracker
 from nomadpy.server.endpoint_base import Services
@@ -29,6 +31,7 @@ from nomadpy.server.scheduling.worker import RunBlocking
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.table import TableSpec, values
+from nomadpy.state.tables.trust import is_revoked
 
 log = logs.get(__name__)
 
@@ -79,7 +82,10 @@ class AlertMonitor(Duty):
         self._traffic = services.duties.traffic
         self._image_errors = image_errors
         self._run_blocking = run_blocking
-        self._poller = HostPoller(services)
+        self.poller = HostPoller(services)
+        self.contact = LeaderContact()
+        self._members.leader_gap = lambda: self.contact.gap
+        self._settled_s = float("-inf")
         self._wake = asyncio.Event()
         self.stop()
 
@@ -93,6 +99,16 @@ class AlertMonitor(Duty):
         """Apply a silence immediately."""
         self._wake.set()
 
+    def observe_leader(self) -> None:
+        """Note whether this server has a leader. The daemon calls this every second, on followers too."""
+        core, gap = self._core, self.contact.gap
+        members = self._members.all() if gap and not gap.is_reported else ()
+        self.contact.observe(
+            core.clock.now_ns(),
+            [member.hello.leader_gap for member in members],
+            has_leader=core.raft.leader is not None,
+        )
+
     def is_working(self) -> bool:
         """Whether every check ran recently, and the results were stored."""
         return self._core.clock.monotonic() - self._completed_s < STALLED_S
@@ -101,7 +117,7 @@ class AlertMonitor(Duty):
         """See Duty."""
         async with asyncio.TaskGroup() as group:
             if self.polls_hosts:
-                group.create_task(self._poller.run(), name="host-poller")
+                group.create_task(self.poller.run(), name="host-poller")
             while True:
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(INTERVAL_S):
@@ -127,10 +143,26 @@ class AlertMonitor(Duty):
                 results += map(Unknown, stored)
                 is_complete = False
         silences = list(values(facts.state.rows(schema.ALERT_SILENCES)))
-        await self._store(stored, self._tracker.update(stored, results, silences, facts.now_ns))
+        await self._report_outage(facts)
+        after_outage = self._core.clock.monotonic() < self._settled_s
+        unexpected = without_expected(results, facts, after_outage=after_outage)
+        await self._store(stored, self._tracker.update(stored, unexpected, silences, facts.now_ns))
         await self._queue_notices(facts.now_ns)
         if is_complete:
             self._completed_s = self._core.clock.monotonic()
+
+    async def _report_outage(self, facts: Facts) -> None:
+        if (own := self.contact.gap) is None or own.is_reported:
+            return
+        gaps = {member.hello.id: member.hello.leader_gap for member in self._members.all()}
+        voters = [gaps.get(peer.id) for peer, is_voter in self._core.raft.peers() if is_voter]
+        if outage := unreported_outage(own, voters):
+            if changes := list(outage_notices(facts, outage)):
+                await self._core.propose(AlertNoticesUpdate(changes=changes))
+            self.contact.mark_reported()
+            self._settled_s = self._core.clock.monotonic() + SETTLE_S
+            duration_s = round((outage.end_ns - outage.start_ns) / 1e9)
+            log.warning("the cluster has recovered from an outage", duration_s=duration_s)
 
     async def _run_check(
         self, check: Check, table: TableSpec[Any, Any] | None, facts: Facts
@@ -174,7 +206,9 @@ class AlertMonitor(Duty):
         failed = [
             member.hello.name
             for member in members
-            if member.status == "failed" and member.hello.id not in core.raft.removed
+            if member.status == "failed"
+            and member.hello.id not in core.raft.removed
+            and not is_revoked(core.snapshot(), member.hello.id)
         ]
         backups = merge_backups(
             backup
@@ -193,7 +227,7 @@ class AlertMonitor(Duty):
                 ServerState(name, name in alive, votes.get(name, False), name in votes)
                 for name in sorted({*votes, *failed})
             ],
-            hosts=self._poller.hosts,
+            hosts=self.poller.hosts,
             growth=self._growth.rates,
             snapshots=backups,
             snapshot_interval_s=snapshots.interval_s if snapshots else 0,
@@ -203,7 +237,7 @@ class AlertMonitor(Duty):
         )
 
     def _usage(self) -> dict[tuple[str, str], int]:
-        state, hosts = self._core.snapshot(), self._poller.hosts
+        state, hosts = self._core.snapshot(), self.poller.hosts
         disks = {
             (name, disk.path): disk.used_bytes
             for name, host in hosts.items()

@@ -70,7 +70,7 @@ class Tracker:
         self._raise_new(alerts, problems, now_ns)
         self._detach_survivors(alerts, problems, now_ns)
         return {
-            alert.id: replace(alert, silenced_until=_silenced_until(alert, silences, now_ns))
+            alert.id: replace(alert, silenced_until=silenced_until(alert, silences, now_ns))
             for alert in alerts.values()
         }
 
@@ -195,7 +195,8 @@ def _follows(alert: Alert, onset_ns: int, host: Alert, namespaces: frozenset[str
     )
 
 
-def _silenced_until(alert: Alert, silences: Iterable[AlertSilence], now_ns: int) -> int:
+def silenced_until(alert: Alert, silences: Iterable[AlertSilence], now_ns: int) -> int:
+    """Return when the last silence that covers an alert ends, or 0."""
     ends = (
         silence.end_time
         for silence in silences

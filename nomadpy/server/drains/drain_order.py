@@ -14,7 +14,7 @@ import msgspec
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.allocations import interruptions
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.allocations.handover import has_started, is_retired
+from nomadpy.models.allocations.handover import has_started, is_retired, stays_for_reboot
 from nomadpy.models.allocations.serving import not_serving
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.base import ZERO_TIME
@@ -23,7 +23,7 @@ from nomadpy.models.gotime import to_ns
 from nomadpy.models.jobs.job import Job, TaskGroup, find_group
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.nodes.drain_progress import DrainingAllocation
-from nomadpy.models.nodes.node import Node
+from nomadpy.models.nodes.node import Node, is_rebooting
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.scheduler.availability import Budget, budget_of, is_moving, is_up, up_since_ns
 from nomadpy.server.health.service_roles import TAGS as HEALTH_TAGS
@@ -102,6 +102,8 @@ def remaining(snapshot: Snapshot, node: Node, *, now_ns: int) -> list[Remaining]
     for alloc in snapshot.allocs_by_node(node.id):
         # What matters is that the tasks have exited on the node, not that the servers told them to.
         if alloc.client_status in CLIENT_TERMINAL or alloc.job is None:
+            continue
+        if is_rebooting(node) and stays_for_reboot(alloc):
             continue
         ignored = strategy.ignore_system_jobs and alloc.job.type in new_evaluations.SYSTEM_TYPES
         if needed and not ignored and (waiting := _needed_plugin(node, alloc, needed)):

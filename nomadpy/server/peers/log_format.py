@@ -164,7 +164,7 @@ class LogFormats:
         if unreachable:
             raise ConflictError(
                 f"cannot finalize: these servers are unreachable: {', '.join(sorted(unreachable))}. Start them, or "
-                "remove them with `nomadpy operator raft remove-peer`"
+                "replace them with `nomadpy cluster replace`"
             )
 
     def _peers(self) -> list[tuple[PeerSpec, ServerHello | None]]:

@@ -21,6 +21,7 @@ import msgspec
 
 from nomadpy.models.calls import ServerAddress, ServerHello, ServerHelloReply, StateSums
 from nomadpy.models.cluster.cluster_status import BackupStatus, CertificateExpiry
+from nomadpy.models.cluster.hosts import LeaderGap
 from nomadpy.rpc.method import Method, Q, R
 from nomadpy.rpc.methods import servers
 from nomadpy.runtime import logs
@@ -97,6 +98,7 @@ class Members:
         """Told at which address a server has answered."""
         self.too_old: Callable[[ServerHello], str] = lambda _hello: ""  # set by log_format.py
         self.upgraded_since_ns: Callable[[], int] = lambda: 0  # set by log_format.py
+        self.leader_gap: Callable[[], LeaderGap | None] = lambda: None  # set by alerts/monitor.py
         self.expiry: CertificateExpiry | None = None  # set by daemon/certificates/expiry_report.py
         self.backups: Callable[[], list[BackupStatus]] = list
 
@@ -131,6 +133,7 @@ class Members:
             access_control=settings.acl_enabled,
             upgraded_since_ns=self.upgraded_since_ns(),
             expiry=self.expiry,
+            leader_gap=self.leader_gap(),
             backups=self.backups(),
             auto_advertise=settings.auto_advertise,
             has_acme_block=settings.acme is not None,

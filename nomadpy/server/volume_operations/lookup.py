@@ -41,7 +41,7 @@ class VolumeLookup:
         node = self._core.snapshot().node(volume.node_id)
         if node is None or node.status != "ready":
             raise ConflictError(
-                "the volume's node is down. If it will not return, `nomadpy volume recover` "
+                "the volume's node is down. If it will not return, `nomadpy cluster replace` or `nomadpy volume recover` "
                 "restores a replica or backup on another node"
             )
         return volume

@@ -412,6 +412,7 @@ ROWS = [
     Row("PUT POST", "/v1/cluster/settings", "management", 400, body={}),
     Row("GET", "/v1/cluster/authority", OPEN, 404),
     Row("PUT POST", "/v1/cluster/authority", "management", 400, body={}),
+    Row("GET", "/v1/cluster/hosts", "management"),
     Row("GET", "/v1/cluster/revocations", "management"),
     Row("PUT POST", "/v1/cluster/revoke", "management", 400, body={}),
     Row("GET", "/v1/cluster/ca-rotation", "management", 404),

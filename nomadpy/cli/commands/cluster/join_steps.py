@@ -31,7 +31,7 @@ from nomadpy.cli.commands.cluster.membership import (
 from nomadpy.cli.commands.cluster.plan import Plan, warn_of_ignored_flags
 from nomadpy.cli.commands.cluster.preflight import preflight
 from nomadpy.cli.core.output import say, warn
-from nomadpy.config.cluster_defaults import new_cluster_settings
+from nomadpy.config.cluster_defaults import INHERITED
 from nomadpy.daemon.certificates import trust_file
 from nomadpy.models.cluster.joining import INTRO_TOKEN_FILE
 from nomadpy.pki.join_token import JoinText
@@ -119,7 +119,7 @@ def _install(plan: Plan, admission: dict[str, Any]) -> None:
         state_dir.mkdir(mode=0o711, parents=True, exist_ok=True)
         write(state_dir / INTRO_TOKEN_FILE, introduction, 0o600)
     settings = admission.get("Settings") or {}
-    if unknown := sorted(settings.keys() - new_cluster_settings().keys()):
+    if unknown := sorted(settings.keys() - {setting.name for setting in INHERITED}):
         warn(
             f"Warning: this version does not support the cluster's settings {', '.join(unknown)}. "
             "Upgrade nomadpy on this host, then copy them from a server."

@@ -18,7 +18,8 @@ DATA_DIR = Path("/var/lib/nomadpy")
 _UNIT = """[Unit]
 Description=nomadpy {what}
 Wants=network-online.target
-After=network-online.target
+# When it stops, the agent uses D-Bus to find out whether the host is shutting down.
+After=network-online.target dbus.service
 
 [Service]
 Type=notify

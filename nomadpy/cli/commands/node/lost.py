@@ -19,4 +19,5 @@ def lost(call: Call) -> int:
     node = find_node(call.client, call.operand())
     call.client.put(f"/v1/node/{node['ID']}/lost", {}, doing="declaring the node lost")
     say(f'Node "{node["Name"]}" is down. To follow its jobs, run `nomadpy job status`.')
+    say("If its host will not return, run `nomadpy cluster replace`.")
     return 0

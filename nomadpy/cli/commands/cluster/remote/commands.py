@@ -1,4 +1,4 @@
-"""The flags and help of `cluster add`, `cluster upgrade` and `cluster remove`."""
+"""The flags and help of the commands that manage hosts over SSH."""
 
 from __future__ import annotations
 
@@ -37,6 +37,22 @@ INIT_FLAGS = (
     *_SSH,
 )
 """The flags of `cluster init` that require -ssh."""
+_NEW_HOST = (
+    text(
+        "advertise",
+        "Address that other hosts use to reach this one. For one host only.",
+        "addr",
+    ),
+    text("bind", "Address to listen on. For one host only.", "addr"),
+    text("node", "Node name. Defaults to the hostname. For one host only.", "name"),
+    text("dc", "Datacenter. Defaults to the server's datacenter.", "datacenter"),
+    Flag("raw-exec", "Enable the raw_exec driver."),
+    Flag("install-packages", "Install missing distribution packages. Defaults to true."),
+    _DRY_RUN,
+    _WHEELS,
+    VERBOSE_INSTALL,
+    *_SSH,
+)
 
 
 @command(
@@ -49,20 +65,7 @@ become clients unless you pass -server. It is safe to rerun. Requires a manageme
     flags=(
         Flag("server", "Run a server. Add -client to also run jobs."),
         Flag("client", "Run a client, which runs jobs."),
-        text(
-            "advertise",
-            "Address that other hosts use to reach this one. For one host only.",
-            "addr",
-        ),
-        text("bind", "Address to listen on. For one host only.", "addr"),
-        text("node", "Node name. Defaults to the hostname. For one host only.", "name"),
-        text("dc", "Datacenter. Defaults to the server's datacenter.", "datacenter"),
-        Flag("raw-exec", "Enable the raw_exec driver."),
-        Flag("install-packages", "Install missing distribution packages. Defaults to true."),
-        _DRY_RUN,
-        _WHEELS,
-        VERBOSE_INSTALL,
-        *_SSH,
+        *_NEW_HOST,
     ),
     operands=(1, None),
 )
@@ -110,7 +113,7 @@ def upgrade(call: Call) -> int:
 
 Drains it, moves its volumes, removes it from Raft, revokes its certificate, and uninstalls nomadpy. It stops if the
 cluster would lose quorum or a volume would be left behind, and it never deletes data. It is safe to rerun. For a host
-that is gone, use `nomadpy node revoke`. Requires a management token.""",
+that is gone, use `nomadpy cluster replace`. Requires a management token.""",
     examples=("nomadpy cluster remove root@203.0.113.12",),
     flags=(
         Flag("leave-volumes", "Leave its volumes on its disk, where jobs can no longer use them."),
@@ -125,4 +128,59 @@ def remove(call: Call) -> int:
     from nomadpy.cli.commands.cluster.remote.remove import remove_host
 
     remove_host(call)
+    return 0
+
+
+@command(
+    "cluster reboot [options] [<host>...]",
+    """Reboot every host, or the given ones, one at a time over SSH. A host is a node name or USER@HOST.
+
+The plan shows which services will be down. Each host first hands over its stateless work, the floating IP, database
+primaries and leadership. Volumes stay where they are. The next host follows once the cluster is healthy again. No alert
+is sent unless a host exceeds the timeout. Requires a management token.""",
+    examples=("nomadpy cluster reboot -update", "nomadpy cluster reboot -if-needed"),
+    flags=(
+        Flag("update", "Install the distribution's package updates before each reboot."),
+        Flag("if-needed", "Reboot only the hosts whose installed updates require it."),
+        text("timeout", "How long to wait for each step. Defaults to 10m.", "duration"),
+        Flag("force", "After the timeout, reboot a host even if the cluster cannot spare it."),
+        _DRY_RUN,
+        _USER,
+        *_SSH,
+    ),
+    operands=(0, None),
+)
+def reboot(call: Call) -> int:
+    """Reboot hosts."""
+    from nomadpy.cli.commands.cluster.remote.reboot import reboot_hosts
+
+    reboot_hosts(call)
+    return 0
+
+
+@command(
+    "cluster replace [options] <old> <user@new>",
+    """Replace a dead host, given by name, address or ID, with a new one over SSH. The old host must stay powered off.
+
+Shows which writes will be lost, and asks for confirmation. Then recovers the old host's volumes, revokes it, adds the new
+host with the same roles and datacenter, and rebuilds lost database members. It stops if the old host still responds. It
+is safe to rerun. Requires a management token.""",
+    examples=("nomadpy cluster replace web2 root@203.0.113.14",),
+    flags=(
+        Flag("leave-volumes", "Continue without the volumes that cannot be recovered."),
+        text(
+            "timeout",
+            "How long recovered jobs have to become healthy. Defaults to 10m.",
+            "duration",
+        ),
+        _USER,
+        *_NEW_HOST,
+    ),
+    operands=(2, 2),
+)
+def replace(call: Call) -> int:
+    """Replace a dead host."""
+    from nomadpy.cli.commands.cluster.remote.replace import replace_host
+
+    replace_host(call)
     return 0

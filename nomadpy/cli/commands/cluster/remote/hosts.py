@@ -15,7 +15,8 @@ from typing import Any
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core.command import Call
-from nomadpy.cli.core.output import agreed, say, warn
+from nomadpy.cli.core.flags import UsageError
+from nomadpy.cli.core.output import agreed, parse_duration, say, warn
 from nomadpy.cli.core.ssh_options import ssh_arguments
 from nomadpy.cli.progress.installation import InstallationProgress
 from nomadpy.provisioning import inventory
@@ -122,6 +123,8 @@ class Connections(ExitStack):
     def open_member(self, member: Member) -> Host:
         """Connect to a member's host. Raises CliError if another host responds."""
         advice = f"To reach {member.name} at another address, pass it as USER@HOST."
+        if not member.is_up:
+            advice += " If it will not return, use `nomadpy cluster replace`."
         try:
             host = self.open(self.login(member))
         except CliError as error:
@@ -149,6 +152,37 @@ class Connections(ExitStack):
             raise CliError(f'Several hosts match "{name}". Specify one as USER@HOST.')
         return host
 
+    def open_all(self, names: Sequence[str], members: Sequence[Member]) -> list[Host]:
+        """Connect to the named hosts, or else to every server and every client that is up."""
+        hosts: dict[str, Host] = {}
+        for name in names:
+            host = self.open_named(name, members)
+            if not any(member.id in host.ids for member in members):
+                raise CliError(
+                    f"{host.destination} does not run an agent of this cluster as nomadpy.service. "
+                    "Check the host and `nomadpy context list`."
+                )
+            hosts |= dict.fromkeys(host.ids, host)
+        for member in () if names else members:
+            if member.id not in hosts and (member.is_up or member.is_server):
+                host = self.open_member(member)
+                hosts |= dict.fromkeys(host.ids, host)
+        return list(dict.fromkeys(hosts.values()))
+
+    def runs_any(self, login: Login, ids: Sequence[str]) -> bool:
+        """Whether a login reaches a host on which one of these agents is installed."""
+        host = Host(login.destination, self._options or login.options, _print_line)
+        host.facts = host.probe("inspect", script=host_source("describe")) or {"agent": None}
+        return not set(ids).isdisjoint(host.ids)
+
+
+def timeout_of(call: Call, default: str) -> float:
+    """Return -timeout in seconds. Raises UsageError."""
+    timeout_s = (parse_duration(call.options.text("timeout") or default) or 0) / 1e9
+    if not 0 < timeout_s <= 86400:
+        raise UsageError("-timeout must be a duration such as 90s or 10m (at most 24h)")
+    return timeout_s
+
 
 def load_bundle(call: Call) -> Bundle:
     """Package this CLI's version."""
@@ -160,7 +194,7 @@ def load_bundle(call: Call) -> Bundle:
 
 def api(call: Call) -> Client:
     """Return a client that does not wait long for an agent that is restarting."""
-    return Client(call.client.settings, answer_s=60)
+    return Client(call.client.settings, answer_s=60, listener=call.client.listener)
 
 
 def confirm(call: Call, plan: Sequence[str], *, required: bool = False) -> bool:

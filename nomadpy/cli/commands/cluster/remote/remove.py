@@ -72,7 +72,7 @@ def remove_host(call: Call) -> None:
             return
         host.remember()  # Once it is revoked, the cluster no longer has its address.
         if successor:
-            _move_context(client.settings.context, successor)
+            move_context(client.settings.context, successor)
             client = api(Call(call.options, []))
         if node_id:
             _evacuate(call, client, node_id)
@@ -111,7 +111,9 @@ def _connect(connections: Connections, name: str, members: Sequence[Member]) -> 
         return connections.open_named(name, members)
     except CliError as error:
         if error.away:
-            raise CliError(f"{error}\nIf the host is gone, use `nomadpy node revoke`.") from error
+            raise CliError(
+                f"{error}\nIf the host is gone, use `nomadpy cluster replace`, or `nomadpy node revoke` if it needs no successor."
+            ) from error
         raise
 
 
@@ -195,7 +197,8 @@ def _successor(
     return connections.open_member(next(others))
 
 
-def _move_context(name: str, successor: Host) -> None:
+def move_context(name: str, successor: Host) -> None:
+    """Point a context at another server."""
     context = contexts.get_context(name)
     context = routed_to(context, successor, tunnel=bool(context.ssh))
     Client(context.settings(), answer_s=60).get("/v1/status/leader")

@@ -28,6 +28,7 @@ from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.core.output import say, warn
 from nomadpy.config.addresses import join_host_port
+from nomadpy.doctor.cluster import check_hosts
 from nomadpy.provisioning import inventory
 from nomadpy.provisioning.bundle import Bundle
 from nomadpy.provisioning.host import packages
@@ -93,36 +94,67 @@ def add_hosts(call: Call) -> None:
             raise UsageError(f"-{flag} applies to one host. Add the hosts one at a time")
     client = api(call)
     client.get("/v1/cluster/join-tokens", doing="checking your permission to add hosts")
-    members, bundle = inventory.members(client), load_bundle(call)
-    if others := {m.version for m in members if m.is_server and m.is_up} - {bundle.version}:
-        warn(
-            f"Warning: the servers run {', '.join(sorted(others))}, but new hosts get this CLI's version, "
-            f"{bundle.version}. To run one version everywhere, use `nomadpy cluster upgrade`."
-        )
-    role = "server" if call.options.on("server") else "client"
-    roles = "server and client" if role == "server" and _runs_jobs(call) else role
+    members = inventory.members(client)
     with Connections(call) as connections:
-        saved = (login.options for login in map(connections.login, members) if login.options)
-        ssh_options = next(saved, ())
-        hosts = [connections.open(Login(destination, ssh_options)) for destination in destinations]
+        hosts = open_new_hosts(connections, destinations, members)
+        addition = Addition(call, client, hosts, members)
+        if not confirm(call, addition.plan()):
+            return
+        addition.run()
+    say(f"\nIn the cluster: {', '.join(host.agent['name'] for host in hosts)}")
+
+
+def open_new_hosts(
+    connections: Connections, destinations: Sequence[str], members: Sequence[Member]
+) -> list[Host]:
+    """Connect to hosts with the SSH options that reach the existing ones."""
+    ssh_options = next(
+        (login.options for login in map(connections.login, members) if login.options), ()
+    )
+    return [connections.open(Login(destination, ssh_options)) for destination in destinations]
+
+
+class Addition:
+    """Joins connected hosts to a cluster, with the flags of `cluster add`."""
+
+    def __init__(
+        self, call: Call, client: Client, hosts: Sequence[Host], members: Sequence[Member]
+    ) -> None:
+        self._call, self._client, self._hosts, self._members = call, client, hosts, members
+        self._bundle = load_bundle(call)
+        self._role = "server" if call.options.on("server") else "client"
+
+    def plan(self) -> list[str]:
+        """Describe the steps. Raises CliError for a host that cannot join."""
+        call, hosts, members, bundle = self._call, self._hosts, self._members, self._bundle
+        if others := {m.version for m in members if m.is_server and m.is_up} - {bundle.version}:
+            warn(
+                f"Warning: the servers run {', '.join(sorted(others))}, but new hosts get this CLI's version, "
+                f"{bundle.version}. To run one version everywhere, use `nomadpy cluster upgrade`."
+            )
         _check_names(call, hosts, members)
-        step = f"Join the cluster as a {roles}"
+        is_server = self._role == "server"
+        step = f"Join the cluster as a {'server and client' if is_server and _runs_jobs(call) else self._role}"
         plan = [line for host in hosts for line in _plan(call, host, bundle, step)]
-        new_servers = sum(role == "server" and not host.agent for host in hosts)
+        new_servers = sum(is_server and not host.agent for host in hosts)
         if new_servers and new_servers + sum(member.is_server for member in members) == 2:
             plan += _two_server_warning(next(host for host in hosts if not host.agent))
-        if not confirm(call, plan):
-            return
-        environments = in_parallel(lambda host: _prepare(call, host, bundle), hosts)
+        return plan
+
+    def run(self) -> None:
+        """Install and join each host, and report the settings on which hosts then differ."""
+        call, client, hosts = self._call, self._client, self._hosts
+        environments = in_parallel(lambda host: _prepare(call, host, self._bundle), hosts)
         for host, environment in zip(hosts, environments, strict=True):
-            _join(client, host, environment, role, _flags(call, _FORWARDED))
-    ids = [member_id for host in hosts for member_id in host.ids]
-    if role == "server":
-        _wait_for_voters(client, [host for host in hosts if host.agent["server_id"]])
-        client.locate()  # The context must know the new servers before the first one fails.
-    report_network(client, ids, _READY_S)
-    _offer_closed_ports(call, client, hosts)
-    say(f"\nIn the cluster: {', '.join(host.agent['name'] for host in hosts)}")
+            _join(client, host, environment, self._role, _flags(call, _FORWARDED))
+        if self._role == "server":
+            _wait_for_voters(client, [host for host in hosts if host.agent["server_id"]])
+            client.locate()  # The context must know the new servers before the first one fails.
+        report_network(client, [member_id for host in hosts for member_id in host.ids], _READY_S)
+        for finding in check_hosts(lambda path: client.raw("GET", path)):
+            if finding.is_problem:
+                warn(f"Warning: {finding.message}. {finding.fix}")
+        _offer_closed_ports(call, client, hosts)
 
 
 def routed_to(context: Context, host: Host, *, tunnel: bool) -> Context:

@@ -19,26 +19,26 @@ from nomadpy.cli.commands.cluster.remote.hosts import (
     in_parallel,
     lasting_problem,
     load_bundle,
+    timeout_of,
 )
 from nomadpy.cli.commands.cluster.remote.servers import server_health, step_down, unhealthy_servers
 from nomadpy.cli.commands.operator import snapshot
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.core.hints import proposed
-from nomadpy.cli.core.output import parse_duration, say, short, warn
+from nomadpy.cli.core.output import say, short, warn
 from nomadpy.provisioning import inventory
 from nomadpy.provisioning.bundle import Bundle
 from nomadpy.provisioning.host import packages
 from nomadpy.provisioning.inventory import Member
+from nomadpy.provisioning.maintenance import announced_restart
 
 _RESUME = "Fix the problem and rerun this command to resume."
 
 
 def upgrade_hosts(call: Call) -> None:
     """Upgrade to this CLI's version, or go back to the one that -to names."""
-    timeout_s = (parse_duration(call.options.text("timeout") or "3m") or 0) / 1e9
-    if not 0 < timeout_s <= 86400:
-        raise UsageError("-timeout must be a duration such as 90s or 10m (at most 24h)")
+    timeout_s = timeout_of(call, "3m")
     if "to" in call.options.given and (not call.options.text("to") or call.options.text("wheels")):
         raise UsageError("-to requires a version, and cannot be combined with -wheels")
     client = api(call)
@@ -46,7 +46,7 @@ def upgrade_hosts(call: Call) -> None:
     bundle = None if call.options.text("to") else load_bundle(call)
     version = bundle.version if bundle else call.options.text("to")
     with Connections(call) as connections:
-        hosts = _connect(connections, call.operands, members)
+        hosts = connections.open_all(call.operands, members)
         rollout = _Rollout(client, members, bundle, version, timeout_s)
         if pending := rollout.ordered([host for host in hosts if not rollout.is_done(host)]):
             if not confirm(call, rollout.plan(pending)):
@@ -176,7 +176,13 @@ class _Rollout:
         # Restarting a server while another is unhealthy could cost the quorum.
         if problem := lasting_problem(lambda: unhealthy_servers(client, host.ids), timeout_s):
             raise CliError(f"Did not restart {host.destination}: {problem}.")
-        step_down(client, host)
+        # The grace period leaves time for a rollback.
+        with announced_restart(client, host.agent["name"], 2 * timeout_s):
+            self._restart(host, environment)
+
+    def _restart(self, host: Host, environment: str) -> None:
+        timeout_s = self._timeout_s
+        step_down(self._client, host)
         drivers, before = self._healthy_drivers(host), self._allocations(host)
         version = host.facts["versions"].get(environment, self._version)
         host.call("activate", environment=environment, agent=host.agent, timeout_s=timeout_s)
@@ -226,25 +232,6 @@ class _Rollout:
             if before.get(name) == "running" and status in ("failed", "lost")
         ]
         return f"allocations did not survive the restart: {', '.join(lost)}" if lost else ""
-
-
-def _connect(
-    connections: Connections, names: Sequence[str], members: Sequence[Member]
-) -> list[Host]:
-    hosts: dict[str, Host] = {}
-    for name in names:
-        host = connections.open_named(name, members)
-        if not any(member.id in host.ids for member in members):
-            raise CliError(
-                f"{host.destination} does not run an agent of this cluster as nomadpy.service. "
-                "Check the host and `nomadpy context list`."
-            )
-        hosts |= dict.fromkeys(host.ids, host)
-    for member in () if names else members:
-        if member.id not in hosts and (member.is_up or member.is_server):
-            host = connections.open_member(member)
-            hosts |= dict.fromkeys(host.ids, host)
-    return list(dict.fromkeys(hosts.values()))
 
 
 def _save_snapshot(call: Call) -> None:

@@ -1,0 +1,101 @@
+"""Hand over this host's roles and stop its tasks while the host shuts down.
+
+The agent stays up until its tasks have exited, because they may need its APIs to release a lock. If it is not running,
+the unit in systemd.py stops the tasks instead.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING
+
+from nomadpy.agent.drivers import shutdown
+from nomadpy.daemon import systemd
+from nomadpy.models.cluster.alerts import RebootReport
+from nomadpy.rpc.methods.alerts import NODE_REBOOT, SERVER_REBOOT
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import NomadError, UnsupportedError
+
+if TYPE_CHECKING:
+    from nomadpy.agent.agent import Agent
+    from nomadpy.daemon.process import Node
+
+log = logs.get(__name__)
+
+_STEP_S = 5.0
+"""The other hosts may be shutting down too, so no step waits long for them."""
+_STOP_LIMIT_US = 15 * 60 * 10**6
+
+
+async def depart(node: Node, notifier: systemd.Notifier) -> None:
+    """Prepare for the agent's exit. This does nothing unless the whole host is shutting down."""
+    if not (kind := await asyncio.to_thread(systemd.host_shutdown)):
+        return
+    log.info("the host is shutting down; handing over its work", kind=kind)
+    notifier.send(f"EXTEND_TIMEOUT_USEC={_STOP_LIMIT_US}")
+    async with asyncio.TaskGroup() as group:
+        if node.proxy is not None and node.proxy.ingress is not None:
+            group.create_task(_attempt("floating IP", node.proxy.ingress.depart()), name="depart")
+        if kind == "reboot":
+            await _attempt("announcement", _report(node, is_back=False))
+        if node.server and node.server.raft.is_leader and len(node.server.configuration()) > 1:
+            await _attempt("leadership", node.server.raft.transfer_leadership(None))
+    if node.agent is not None:
+        await stop_tasks(node.agent)
+
+
+async def stop_tasks(agent: Agent) -> None:
+    """Take the tasks out of service, and stop them in a way that lets the next agent start them again."""
+    by_delay = await agent.withdraw()
+    loop = asyncio.get_running_loop()
+    pool = ThreadPoolExecutor(len(by_delay) or 1)
+
+    async def stop(delay_s: int, alloc_ids: list[str]) -> int:
+        await asyncio.sleep(delay_s)
+        directory = agent.config.alloc_dir
+        return await loop.run_in_executor(pool, shutdown.stop_tasks, directory, alloc_ids)
+
+    try:
+        async with asyncio.TaskGroup() as group:
+            stops = [
+                group.create_task(stop(*entry), name="stop-tasks") for entry in by_delay.items()
+            ]
+    finally:
+        pool.shutdown(wait=False)
+    log.info("tasks stopped for the shutdown", count=sum(task.result() for task in stops))
+
+
+async def report_return(node: Node) -> None:
+    """End the grace period of an announced reboot, so that a later failure is reported on time."""
+    if node.agent is not None:
+        await node.agent.registration.registered.wait()
+    while True:
+        await asyncio.sleep(_STEP_S)
+        try:
+            await _report(node, is_back=True)
+        except UnsupportedError:
+            return  # The servers are older, so they recorded no announcement.
+        except NomadError as error:
+            log.debug("failed to report the host's return", error=error.message)
+        else:
+            return
+
+
+async def _report(node: Node, *, is_back: bool) -> None:
+    if node.server is not None:
+        report = RebootReport(server_name=node.config.name, is_back=is_back)
+        await node.server.server.call(SERVER_REBOOT, report, timeout_s=_STEP_S)
+    elif node.agent is not None:
+        node_id, secret = node.agent.credentials()
+        report = RebootReport(node_id=node_id, secret_id=secret, is_back=is_back)
+        await node.agent.caller.call(NODE_REBOOT, report, timeout_s=_STEP_S)
+
+
+async def _attempt(step: str, work: Awaitable[None]) -> None:
+    try:
+        async with asyncio.timeout(_STEP_S):
+            await work
+    except (NomadError, TimeoutError) as error:
+        log.warning("a handover step failed", step=step, error=str(error) or "timed out")

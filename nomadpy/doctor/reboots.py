@@ -1,0 +1,26 @@
+"""Find out whether this host has installed updates that need a reboot."""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+
+
+def reboot_reason(root: Path = Path("/"), running: str = "") -> str:
+    """Return why the host needs a reboot, or "". running: the kernel release, by default this host's."""
+    running = running or os.uname().release
+    # Debian creates the marker file only if unattended-upgrades is installed.
+    installed = (path.name.removeprefix("vmlinuz-") for path in root.glob("boot/vmlinuz-*"))
+    candidates = [release for release in installed if _flavor(release) == _flavor(running)]
+    if (newest := max([running, *candidates], key=_version)) != running:
+        return f"kernel {newest} is installed, but {running} is running"
+    return "updated packages require it" if (root / "run/reboot-required").exists() else ""
+
+
+def _flavor(release: str) -> list[str]:
+    return re.findall(r"[a-z]+", release)
+
+
+def _version(release: str) -> list[int]:
+    return [int(number) for number in re.findall(r"[0-9]+", release)]

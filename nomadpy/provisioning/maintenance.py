@@ -1,0 +1,218 @@
+"""Take a host out of service for a restart, predict what that interrupts, and check that the cluster has recovered."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection, Iterator, Sequence
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.views import view, views
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.handover import has_local_data
+from nomadpy.models.allocations.interruptions import FAIL, RECOVER, policy_of
+from nomadpy.models.allocations.terminal_status import terminal
+from nomadpy.models.cluster.alerts import MAX_GRACE_S, RESTART, SETTLE_S
+from nomadpy.models.cluster.hosts import HostSurvey
+from nomadpy.models.jobs.health import FINISHED, HEALTHY, STOPPED, JobHealth
+from nomadpy.models.jobs.job import JobListStub, find_group
+from nomadpy.models.network.ingress import FLOATING_ATTRIBUTE
+from nomadpy.models.nodes.node import REBOOT_DRAIN_KEY, Node, NodeListStub, is_rebooting, is_suspect
+from nomadpy.runtime.units import SECOND
+
+JobKey = tuple[str, str]
+_EVERYWHERE = {"namespace": "*"}
+
+
+def survey(client: Client) -> HostSurvey:
+    """Return the leader's report on the hosts. Raises CliError."""
+    try:
+        return view(HostSurvey, client.get("/v1/cluster/hosts", doing="checking the hosts"))
+    except ApiError as error:
+        if error.code not in (404, 501):
+            raise
+        raise CliError(
+            "The servers are too old for this command. Run `nomadpy cluster upgrade` on the running hosts first."
+        ) from error
+
+
+def announce_restart(client: Client, name: str, grace_s: float) -> None:
+    """Hold back the alerts that a host's absence causes, from now on for `grace_s`. Raises CliError."""
+    request = {
+        "Subject": f"host/{name}",
+        "Duration": int(min(grace_s, MAX_GRACE_S) * SECOND),
+        "Comment": "Planned restart",
+    }
+    path, doing = "/v1/alerts/silences", "announcing the restart"
+    try:
+        client.put(path, request | {"Kind": RESTART}, _EVERYWHERE, doing=doing)
+    except ApiError as error:
+        if error.code in (404, 501) or "requires log format" in error.body:
+            return  # The cluster is older than alerts.
+        if error.code != 400:
+            raise
+        # An older leader has only ordinary silences, and the operator's own must not be replaced.
+        if not any(
+            (row["Subject"], row["Kind"]) == (request["Subject"], "")
+            and row["Comment"] != request["Comment"]
+            for row in client.get(path, _EVERYWHERE, doing=doing)
+        ):
+            client.put(path, request, _EVERYWHERE, doing=doing)
+
+
+@contextlib.contextmanager
+def announced_restart(client: Client, name: str, grace_s: float) -> Iterator[None]:
+    """Announce a restart, and end its grace period shortly after the block. Alerting never blocks the restart."""
+    try:
+        announce_restart(client, name, grace_s)
+    except CliError as error:
+        client.warn(f"Warning: restarting {name} may raise an alert. {error}")
+    try:
+        yield
+    finally:
+        with contextlib.suppress(CliError):  # It also expires on its own.
+            announce_restart(client, name, SETTLE_S)
+
+
+def read_node(client: Client, node_id: str) -> Node:
+    """Return a node. Raises CliError."""
+    return view(Node, client.get(f"/v1/node/{node_id}", doing="querying the node"))
+
+
+def live_allocations(client: Client, node_id: str) -> list[Allocation]:
+    """Return the allocations that should be running on a node."""
+    allocs = client.get(f"/v1/node/{node_id}/allocations", doing="querying allocations")
+    return [alloc for alloc in views(Allocation, allocs) if not terminal(alloc)]
+
+
+def list_nodes(client: Client) -> list[NodeListStub]:
+    """Return every node."""
+    return views(NodeListStub, client.get("/v1/nodes", doing="listing nodes"))
+
+
+def rebooting_nodes(client: Client) -> list[Node]:
+    """Return the nodes that a running or killed `cluster reboot` has taken out of service."""
+    ineligible = (n for n in list_nodes(client) if n.scheduling_eligibility == "ineligible")
+    return list(filter(is_rebooting, (read_node(client, node.id) for node in ineligible)))
+
+
+def should_drain(node: Node, nodes: Sequence[NodeListStub]) -> bool:
+    """Whether its work has somewhere to go. A node that the operator made ineligible keeps that state, and its work."""
+    has_target = any(
+        other.id != node.id
+        and (other.status, other.scheduling_eligibility, other.node_pool)
+        == ("ready", "eligible", node.node_pool)
+        for other in nodes
+    )
+    return is_rebooting(node) or (has_target and node.scheduling_eligibility == "eligible")
+
+
+@contextlib.contextmanager
+def drained(client: Client, node: Node) -> Iterator[None]:
+    """Start a drain that leaves local data and system jobs in place. However the block ends, the node is eligible again."""
+    path = f"/v1/node/{node.id}/drain"
+    request = {
+        "DrainSpec": {"Deadline": 0, "IgnoreSystemJobs": True},
+        "Meta": {REBOOT_DRAIN_KEY: "true"},
+    }
+    try:
+        client.put(path, request, doing="draining the node")
+        yield
+    finally:
+        try:
+            SteadyReader(client, client.warn).retry(
+                lambda: client.put(path, {"MarkEligible": True}, doing="making the node eligible")
+            )
+        except CliError as error:
+            raise CliError(
+                f"{error}\n{node.name} may still be ineligible. Run: nomadpy node drain -disable {node.id[:8]}"
+            ) from error
+
+
+def drain_problem(client: Client, node_id: str) -> str:
+    """Return what a drain is waiting for, or "" once it is complete."""
+    node = read_node(client, node_id)
+    if node.drain_strategy is None:
+        return "" if is_rebooting(node) else "someone else canceled its drain"
+    progress = client.get(f"/v1/node/{node_id}/drain", doing="querying the drain")
+    waiting = [f"{row['Name']}: {row['Description']}" for row in progress["Allocations"] or ()]
+    return "; ".join(waiting[:3]) or "it is passing on the floating IP"
+
+
+def interruptions(allocs: Sequence[Allocation], *, drains: bool) -> list[str]:
+    """Describe what rebooting the node with these allocations does to their jobs. Pure."""
+    groups: dict[tuple[str, str, str], list[Allocation]] = {}
+    for alloc in allocs:
+        groups.setdefault((alloc.namespace, alloc.job_id, alloc.task_group), []).append(alloc)
+    effects: dict[str, set[str]] = {}
+    for (namespace, job_id, _), local in groups.items():
+        if effect := _effect(local, drains=drains):
+            effects.setdefault(effect, set()).add(job_name((namespace, job_id)))
+    return [f"{effect}: {', '.join(sorted(jobs))}" for effect, jobs in sorted(effects.items())]
+
+
+def _effect(local: Sequence[Allocation], *, drains: bool) -> str:
+    alloc = local[0]
+    group = find_group(alloc.job, alloc.task_group)
+    if alloc.job is None or group is None:
+        return ""
+    if alloc.job.type in ("system", "sysbatch"):
+        return "Interrupted on this host"
+    if policy_of(alloc) == FAIL and not drains:
+        return "Stopped, and not restarted"
+    if alloc.job.type == "batch" and policy_of(alloc) != RECOVER:
+        return "Batch work that must finish first" if drains else "Batch work that starts over"
+    if drains and not has_local_data(alloc):
+        return (
+            "" if group.count > 1 else "Down until it starts on another host, or this one is back"
+        )
+    if group.count > len(local):
+        return "Served by its other instances meanwhile"
+    return "Down until the host is back"
+
+
+def node_problem(before: Node, now: Node) -> str:
+    """Return what a restarted node still lacks, or "". Pure."""
+    if now.status != "ready" or is_suspect(now):
+        return f"its node is {now.status_description or now.status}"
+    if lost := _healthy_drivers(before) - _healthy_drivers(now):
+        return f"these drivers are not healthy: {', '.join(sorted(lost))}"
+    return ""
+
+
+def can_hold_floating_ip(node: Node) -> bool:
+    """Whether the node takes part in the election for a floating IP."""
+    words = (node.attributes or {}).get(FLOATING_ATTRIBUTE, "").split()
+    return "active" in words or "standby" in words
+
+
+def service_health(client: Client) -> dict[JobKey, JobHealth]:
+    """Return the health of each job that should be running. A Compose service without ports is a batch job."""
+    jobs = views(JobListStub, client.get("/v1/jobs", _EVERYWHERE, doing="listing jobs"))
+    return {
+        (job.namespace, job.id): job.health
+        for job in jobs
+        if job.health
+        and not (job.parent_id or job.periodic or job.parameterized_job)
+        and job.health.state not in (FINISHED if job.type.endswith("batch") else (STOPPED,))
+    }
+
+
+def jobs_problem(client: Client, jobs: Collection[JobKey]) -> str:
+    """Describe the first few of these jobs that are not healthy, or return ""."""
+    problems = [
+        f"{job_name(key)} is {health.state} ({health.reason})"
+        for key, health in service_health(client).items()
+        if key in jobs and health.state != HEALTHY
+    ]
+    return "; ".join(problems[:3])
+
+
+def job_name(key: JobKey) -> str:
+    """Return a job's ID, with its namespace unless that is the default."""
+    return "/".join(key).removeprefix("default/")
+
+
+def _healthy_drivers(node: Node) -> set[str]:
+    return {name for name, driver in (node.drivers or {}).items() if driver.healthy}

@@ -1,0 +1,103 @@
+"""Hosts.*: record the reboots that agents announce, and compare the hosts' reports."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from nomadpy.fsm.commands import AlertSilenceSet
+from nomadpy.models import calls
+from nomadpy.models.cluster.alerts import (
+    ALERTS_FORMAT,
+    REBOOT_GRACE_S,
+    RESTART,
+    SETTLE_S,
+    AlertSilence,
+    RebootReport,
+)
+from nomadpy.models.cluster.hosts import HostAgent, HostSurvey, SettingDifference
+from nomadpy.models.envelope import ALL_NAMESPACES, Answer
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.methods import alerts as methods
+from nomadpy.runtime.errors import ConflictError
+from nomadpy.runtime.units import SECOND
+from nomadpy.server.alerts.host_poller import HostPoller
+from nomadpy.server.alerts.problems import HostState, digest
+from nomadpy.server.endpoint_base import Services, written
+from nomadpy.server.liveness.restarts import restarting_hosts
+from nomadpy.server.nodes.endpoints import known_node
+from nomadpy.server.trust.agents import agents_of, servers_of
+from nomadpy.state.schema import ALERT_SILENCES
+from nomadpy.state.tables.alerts import MAX_SILENCES
+
+
+class HostEndpoints:
+    """RPC handlers."""
+
+    def __init__(self, services: Services, poller: HostPoller) -> None:
+        self._core, self._members, self._poller = services.core, services.members, poller
+        services.router.register(methods.SURVEY_HOSTS, self.survey)
+        services.router.register(methods.NODE_REBOOT, self.node_reboot)
+        services.router.register(methods.SERVER_REBOOT, self.server_reboot)
+
+    async def survey(self, _: CallContext, _request: calls.Read) -> Answer:
+        """Report which hosts need a reboot, and on which settings they disagree."""
+        hosts = await self._poller.latest()
+        agents = agents_of(self._core.snapshot(), servers_of(self._members))
+        checked = {name for name, host in hosts.items() if host.report.settings}
+        reasons = {name: hosts[name].report.reboot_reason for name in sorted(checked)}
+        survey = HostSurvey(
+            agents=[HostAgent(id=a.id, name=a.name, role=a.role, online=a.online) for a in agents],
+            need_reboot={name: reason for name, reason in reasons.items() if reason},
+            differences=differences(hosts),
+            unchecked=sorted({agent.name for agent in agents if agent.online} - checked),
+        )
+        return written(survey, self._core.snapshot().index)
+
+    async def node_reboot(self, _: CallContext, report: RebootReport) -> calls.IndexReply:
+        """Start or shorten the calling client's grace period."""
+        node = known_node(self._core.snapshot(), report.node_id, report.secret_id)
+        return await self._record(node.id, node.name, is_back=report.is_back)
+
+    async def server_reboot(self, _: CallContext, report: RebootReport) -> calls.IndexReply:
+        """Start or shorten a server's grace period."""
+        return await self._record(report.server_name, report.server_name, is_back=report.is_back)
+
+    async def _record(self, owner: str, name: str, *, is_back: bool) -> calls.IndexReply:
+        """A period is never extended, so a host that keeps rebooting raises an alert."""
+        state, now_ns = self._core.snapshot(), self._core.clock.now_ns()
+        key = (ALL_NAMESPACES, digest(RESTART, owner)[:8])
+        stored, silence = state.rows(ALERT_SILENCES).get(key), None
+        if stored and stored.end_time > now_ns:
+            if is_back:
+                silence = replace(stored, end_time=min(stored.end_time, now_ns + SETTLE_S * SECOND))
+        elif not is_back and state.log_format() >= ALERTS_FORMAT:
+            # Leave room for the operators' own silences.
+            if len(restarting_hosts(state, now_ns)) >= MAX_SILENCES // 2:
+                raise ConflictError("too many hosts are restarting at the same time")
+            silence = AlertSilence(
+                id=key[1],
+                namespace=ALL_NAMESPACES,
+                subject=f"host/{name}",
+                kind=RESTART,
+                comment="The host announced a reboot",
+                end_time=now_ns + REBOOT_GRACE_S * SECOND,
+            )
+        if silence:
+            await self._core.propose(AlertSilenceSet(key=key, silence=silence))
+        return calls.IndexReply(index=self._core.snapshot().index)
+
+
+def differences(hosts: Mapping[str, HostState]) -> list[SettingDifference]:
+    """Compare each setting among the hosts of its scope. A host whose version lacks the setting is left out."""
+    by_setting: dict[tuple[str, str], dict[str, list[str]]] = {}
+    for name, host in sorted(hosts.items()):
+        for scope, settings in host.report.settings.items():
+            for setting, value in settings.items():
+                by_setting.setdefault((setting, scope), {}).setdefault(value, []).append(name)
+    return [
+        SettingDifference(setting=setting, groups=sorted(groups.values(), key=len, reverse=True))
+        for (setting, _), groups in sorted(by_setting.items())
+        if len(groups) > 1
+    ]

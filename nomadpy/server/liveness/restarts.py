@@ -1,0 +1,27 @@
+"""Announced restarts: the periods in which a host is expected to be away. Pure.
+
+An announcement is stored as a silence of the kind "restart". No alert has that kind, so servers of earlier releases keep it
+without acting on it, and a restart can be announced in the middle of an upgrade.
+"""
+
+from __future__ import annotations
+
+from nomadpy.models.cluster.alerts import RESTART
+from nomadpy.models.envelope import ALL_NAMESPACES
+from nomadpy.state.engine.table import select
+from nomadpy.state.reads import Reads
+from nomadpy.state.schema import ALERT_SILENCES
+
+
+def restarting_hosts(state: Reads, now_ns: int) -> frozenset[str]:
+    """Return the names of the hosts whose grace period has not ended."""
+    return frozenset(
+        silence.subject.removeprefix("host/")
+        for silence in select(state.rows(ALERT_SILENCES), "namespace", ALL_NAMESPACES)
+        if silence.kind == RESTART and silence.end_time > now_ns
+    )
+
+
+def is_restarting(state: Reads, name: str, now_ns: int) -> bool:
+    """Whether the node or server with this name is within an announced restart."""
+    return name in restarting_hosts(state, now_ns)
