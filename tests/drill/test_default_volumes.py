@@ -97,6 +97,7 @@ def test_the_database_fails_over_when_its_host_is_cut_off(default):
         print(f"The site was back {first_success_after(default, cut) - cut:.0f} s after the cut")
         assert host not in default.hosts_of("db")
         forget_writes(default, copied, cut)
+        wait(lambda: "volume-failed-over" in default.nomadpy("cluster status"), "the alert")
         host.reboot()
         host.plug()
     for name in names:

@@ -11,6 +11,7 @@ from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.units import SECOND, duration_in_words
 from nomadpy.server.fencing.rules import fence_of
+from nomadpy.server.liveness.restarts import is_restarting
 from nomadpy.server.volume_operations.progress import CANCELED
 from nomadpy.server.volume_operations.recovery import writer_risk
 from nomadpy.server.volume_operations.relocation_plans import RelocationPlan, plan_promotion
@@ -89,6 +90,8 @@ def _hindrance(snapshot: Snapshot, volume: HostVolume, now_ns: int) -> str:
     if restore_mode.is_isolated(snapshot):
         return "the cluster is being restored"
     node, last = snapshot.node(volume.node_id), volume.operation
+    if node is not None and is_restarting(snapshot, node.name, now_ns):
+        return f"node {node.name} has announced a restart"
     if last is not None and last.kind == "recover" and last.error:
         is_same_outage = node is None or last.end_time // SECOND >= node.status_updated_at
         if last.error.startswith(CANCELED) and is_same_outage:

@@ -6,13 +6,14 @@ import hashlib
 from collections.abc import Sequence
 
 from nomadpy.models.nodes.host_volume import PLUGIN_ATTRIBUTE, HostVolume
-from nomadpy.models.nodes.node import Node, is_drained
+from nomadpy.models.nodes.node import Node, is_drained, is_rebooting
 from nomadpy.models.nodes.volume_replica import VolumeReplica
 from nomadpy.models.nodes.volume_usage import used_bytes
 from nomadpy.runtime.units import SECOND
 from nomadpy.scheduler.capacity.readiness import not_ready
 from nomadpy.scheduler.placement.feasibility import failed_constraint
 from nomadpy.server.host_volumes.rules import free_bytes, name_conflict, replica_problem
+from nomadpy.server.liveness.restarts import is_restarting
 from nomadpy.server.volume_operations.targets import Obstacles
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import REVOCATIONS
@@ -41,7 +42,7 @@ def choose_node(snapshot: Snapshot, members: Sequence[HostVolume], now_ns: int) 
     ]
 
     def works(node: Node) -> bool:
-        return not (is_drained(node) or any(map(_is_failing, rows[node.id])))
+        return not (_is_leaving(node) or any(map(_is_failing, rows[node.id])))
 
     def preference(node: Node) -> tuple[bool, int, int, str]:
         times = [row.time for row in rows[node.id] if row.time]
@@ -77,7 +78,7 @@ def surplus(snapshot: Snapshot, volume: HostVolume, target_id: str) -> list[Volu
     # The epoch orders the copies, because their times come from different clocks.
     if not (kept and kept.generation and kept.epoch == volume.epoch) or kept.error:
         return []
-    if node is None or node.status != "ready" or is_drained(node):
+    if node is None or node.status != "ready" or _is_leaving(node):
         return []
     return [
         row
@@ -102,11 +103,16 @@ def _is_from_move(volume: HostVolume, row: VolumeReplica) -> bool:
 
 
 def _is_lost(snapshot: Snapshot, node: Node, rows: list[VolumeReplica], now_ns: int) -> bool:
+    is_overdue = now_ns // SECOND - node.status_updated_at > REBUILD_AFTER_S
     return node.status != "ready" and (
-        now_ns // SECOND - node.status_updated_at > REBUILD_AFTER_S
+        (is_overdue and not is_restarting(snapshot, node.name, now_ns))
         or not any(row.generation for row in rows)
         or snapshot.rows(REVOCATIONS).get(node.id) is not None
     )
+
+
+def _is_leaving(node: Node) -> bool:
+    return is_drained(node) and not is_rebooting(node)
 
 
 def _is_failing(row: VolumeReplica) -> bool:
