@@ -88,7 +88,8 @@ def parse(client: Client, database: Database) -> Row:
 def deployed(client: Client, database: Database) -> Row | None:
     """Return the database's job. Raises CliError if another job has its name."""
     job: Row | None = find(client, f"/v1/job/{database.name}")
-    if job is not None and (view(Job, job).meta or {}).get("nomadpy_postgres") != database.id:
+    ids = (database.id, *database.former_ids)
+    if job is not None and (view(Job, job).meta or {}).get("nomadpy_postgres") not in ids:
         raise CliError(f'The job "{database.name}" already exists, and is not this database.')
     return job
 
@@ -120,6 +121,9 @@ def submit(client: Client, database: Database, *, start: bool = False) -> str:
 
 def _apply(wanted: Row, job: Row) -> None:
     (group, task), (new_group, new_task) = _parts(job), _parts(wanted)
+    if job["Meta"]["nomadpy_postgres"] != wanted["Meta"]["nomadpy_postgres"]:
+        job["Meta"] |= wanted["Meta"]
+        group["Volumes"].pop("data", None)
     group["Count"] = new_group["Count"]
     task["Config"]["image"] = new_task["Config"]["image"]
     task["Resources"] |= {key: new_task["Resources"][key] for key in ("CPU", "MemoryMB")}

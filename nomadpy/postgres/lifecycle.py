@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from datetime import datetime
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -11,7 +12,7 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError, UsageError
 from nomadpy.api_client.kv import transact
 from nomadpy.api_client.volumes import default_pool
-from nomadpy.postgres import cluster_backups, control, job, members, record, volumes
+from nomadpy.postgres import cluster_backups, control, in_place, job, members, record, volumes
 from nomadpy.postgres.changes import Changes, provide_image, with_changes, with_cluster_backups
 from nomadpy.postgres.control import Runner
 from nomadpy.postgres.record import Database, find, remove_urls
@@ -70,7 +71,8 @@ def plan_restore(
         cluster_backups.LOCATION,
     ):
         source = None
-    wanted = source.id if source else source_name, target
+    target_ns = int(datetime.fromisoformat(target).timestamp() * 1e9) if target else 0
+    wanted = in_place.source_at(source, target_ns) if source else source_name, target
     if (database := control.load(client, name)) is not None:
         if (database.restore_source, database.restore_time) != wanted:
             raise CliError(
@@ -91,7 +93,8 @@ def plan_restore(
     return plan_start(database, changes, is_deployed=False)._replace(source=source)
 
 
-def _archive_latest(client: Client, source: Database, run: Runner) -> None:
+def archive_latest(client: Client, source: Database, run: Runner) -> None:
+    """Have the primary archive its latest commits, or warn that it cannot."""
     try:
         if (leader := members.primary_of(members.read(client, source.name))) is None:
             raise CliError(f'Database "{source.name}" has no primary.')
@@ -114,7 +117,7 @@ def start(client: Client, plan: StartPlan, run: Runner) -> None:
     """Apply a plan, and wait until the database is replicated and backed up. Raises CliError."""
     database, name = plan.database, plan.database.name
     if plan.source is not None:
-        _archive_latest(client, plan.source, run)
+        archive_latest(client, plan.source, run)
     if plan.is_deployed:
         client.report(f'Database "{name}" already exists, and keeps its image.')
     else:
@@ -128,6 +131,8 @@ def start(client: Client, plan: StartPlan, run: Runner) -> None:
     try:
         control.wait_until_ready(client, database, backups=True)
     except control.SeedError as error:
+        if database.history:  # Its record has the only copy of the passwords and backup settings.
+            raise
         client.warn(f'Cannot create database "{name}": {error}')
         _undo(client, database)
         raise CliError(f'Database "{name}" was not created.') from error

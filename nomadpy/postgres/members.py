@@ -37,6 +37,7 @@ class Member(msgspec.Struct, kw_only=True):
     problems: dict[str, str] = {}
     replicas: dict[str, Replica] = {}
     last_backup_s: int = 0
+    restored_to_s: int = 0
     backup_revision: str = ""
 
 

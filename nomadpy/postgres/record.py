@@ -29,6 +29,7 @@ class Database(msgspec.Struct, kw_only=True):
 
     state: `creating` until it has had a primary, then `ready`, and `deleting` once its data is being deleted.
     retired_nodes: nodes whose volumes must not be used. That and `allow_from` are separated by spaces.
+    restore_backup: where a database that takes no backups is restored from. history: see `former_ids`.
     index: the variable's modify index.
     """
 
@@ -57,6 +58,8 @@ class Database(msgspec.Struct, kw_only=True):
     s3_ca: str = ""
     restore_source: str = ""
     restore_time: str = ""
+    restore_backup: str = ""
+    history: str = ""
     postgres_password: str = msgspec.field(default_factory=_password)
     replicator_password: str = msgspec.field(default_factory=_password)
     app_password: str = msgspec.field(default_factory=_password)
@@ -67,6 +70,11 @@ class Database(msgspec.Struct, kw_only=True):
         """The host volume that holds its backups, or ""."""
         kind, _, name = self.backup.partition(":")
         return name if kind == "volume" else ""
+
+    @property
+    def former_ids(self) -> dict[str, int]:
+        """The IDs that it had before each restore in place, oldest first, with the time at which each was replaced."""
+        return {name: int(end_ns) for name, end_ns in re.findall(r"(\S+)@(\d{1,20})", self.history)}
 
     def address(self, *, replica: bool = False) -> str:
         """Return HOST:PORT in the cluster network."""

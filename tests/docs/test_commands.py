@@ -33,7 +33,7 @@ NOT_RUN = {
     "docs/how-to/data-jobs.md": 3,
     "docs/how-to/troubleshooting.md": 1,
     "docs/how-to/install.md": 6,
-    "docs/how-to/recovery.md": 3,
+    "docs/how-to/recovery.md": 4,
     "docs/how-to/ui.md": 1,
     "docs/how-to/upgrade.md": 2,
 }

@@ -102,7 +102,7 @@ def test_a_database_survives_a_drain_a_lost_host_and_the_loss_of_all_hosts(site,
     third, fourth = new_host("third"), new_host("fourth")
     shutil.copy(first.home / "backup.snap", third.home)
     started = time.monotonic()
-    restore, _, log_in, recover_all = Section("recovery", "All hosts lost").steps
+    restore, _, log_in, recover_all = Section("recovery", "Without a recovery file").steps
     type_in(fourth, printed_join_command(type_in(third, restore)))
     type_in(third, log_in, recover_all, examples=examples)
     (host,) = wait(

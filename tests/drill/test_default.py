@@ -5,6 +5,8 @@ import yaml
 from jepsen_style.lab.host import Host
 from jepsen_style.lab.lab import on_each
 
+from tests.support.drill import disaster
+from tests.support.drill.production_checks import ledger_errors
 from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
@@ -112,3 +114,28 @@ def test_a_checkout_without_the_password_changes_nothing(default):
         hidden = dotenv.rename(default.project.parent / "hidden.env")
         assert "DB_PASSWORD" in default.nomadpy("up", fails=True)
         hidden.rename(dotenv)
+
+
+def test_one_command_restores_the_ledger_after_all_hosts_and_the_laptop_are_lost(default):
+    """This step must be the last, because it replaces the hosts."""
+    default.is_reusable = False
+    acknowledged, certificate = list(default.client.ledger), disaster.served_certificate(default)
+    with disaster.enabled_backups(default):
+        default.client.stop()
+        disaster.destroy(default)
+        default.hosts += [default.laptop.rent_server(f"new-{name}") for name in NAMES]
+        printed = default.nomadpy(disaster.restore_command(default.hosts))
+
+        client, default.client = default.client, None
+        default.wait_until_working()
+        assert acknowledged
+        assert not ledger_errors(acknowledged, client.stored())
+        assert not ledger_errors(acknowledged, client.stored("uploads"))
+        assert disaster.served_certificate(default) == certificate
+        assert {kind for kind, _ in disaster.restored_times(printed)} == {
+            "state",
+            "certificate",
+            "image",
+            "volume",
+        }
+        default.nomadpy("backup run")

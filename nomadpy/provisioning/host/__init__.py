@@ -4,4 +4,14 @@ It is sent over each SSH connection and runs before nomadpy is installed. Except
 import only the standard library and those that precede them in MODULES.
 """
 
-MODULES = ("files", "process", "packages", "versions", "agent", "switch", "power", "serve")
+MODULES = (
+    "files",
+    "process",
+    "packages",
+    "versions",
+    "agent",
+    "switch",
+    "power",
+    "restore",
+    "serve",
+)

@@ -139,7 +139,8 @@ def _retire_identity(report: Report, agent: dict[str, Any], config_dir: Path) ->
     suffix = time.strftime(".removed-%Y%m%d-%H%M%S")
     generated = ("nomadpy.hcl", "zz-nomadpy.hcl", "nomadpy-servers.hcl", "admin.env")
     paths = [Path(path) for path in agent["identity_paths"] if path]
-    paths += [Path(agent["data_dir"], "trust.json"), *(config_dir / name for name in generated)]
+    paths += [Path(agent["data_dir"], name) for name in ("trust.json", "restore")]
+    paths += [config_dir / name for name in generated]
     for path in filter(Path.exists, paths):
         try:
             files.rename(path, Path(f"{path}{suffix}"))

@@ -15,7 +15,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from nomadpy.provisioning.host import agent, packages, power, switch, versions
+from nomadpy.provisioning.host import agent, packages, power, restore, switch, versions
 from nomadpy.provisioning.host.process import HostError
 
 Json = dict[str, Any]
@@ -25,6 +25,9 @@ _READS: dict[str, Callable[..., object]] = {
     "inspect": agent.inspect,
     "boot_id": power.boot_id,
     "check_boot": power.check_boot,
+    "restore_status": restore.status,
+    "restore_certificate": restore.certificate,
+    "restore_probe": restore.responding,
     "credentials": agent.credentials,
     "admin_token": agent.admin_token,  # Its reply is a secret, so it must not be saved.
 }
@@ -36,6 +39,9 @@ _OPERATIONS: dict[str, Callable[..., object]] = {
     "upload": versions.upload,
     "install": versions.install,
     "enroll": agent.enroll,
+    "restore_claim": restore.claim,
+    "restore_journal": restore.save_journal,
+    "restore_server": restore.start_server,
     "uninstall": agent.uninstall,
     "validate": switch.validate,
     "activate": switch.activate,

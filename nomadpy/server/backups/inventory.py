@@ -28,7 +28,7 @@ from nomadpy.server.backups.policy import (
     next_multiple,
     policy_of,
 )
-from nomadpy.server.host_volumes.databases import database_settings
+from nomadpy.server.host_volumes.databases import database_settings, is_superseded
 from nomadpy.server.host_volumes.rules import backup_problem
 from nomadpy.server.volume_operations import schedule
 from nomadpy.state.engine.snapshot import Snapshot
@@ -95,7 +95,7 @@ class Inventory:
             ):
                 seen.add(key)
                 yield self._database(volume, settings)
-            else:
+            elif not is_superseded(keyring, self.state, volume):
                 yield self._volume(volume)
 
     def _database(self, volume: HostVolume, settings: Mapping[str, str]) -> BackupItem:

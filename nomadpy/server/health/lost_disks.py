@@ -20,6 +20,8 @@ def lost_disk(allocs: Iterable[Allocation], now_ns: int) -> Cause | None:
         if (
             text.startswith(DISK_LOST)
             and not terminal(alloc)
+            # A database's disk is sticky only to keep the member near its volume.
+            and not (alloc.job and "nomadpy_postgres" in (alloc.job.meta or ()))
             and now_ns < alloc.create_time + REPORT_NS
         ):
             return Cause(text[0].lower() + text[1:], alloc.create_time, alloc.id)

@@ -27,6 +27,17 @@ def database_settings(
     keyring: Keyring, state: Snapshot, volume: HostVolume
 ) -> dict[str, str] | None:
     """Read the variable that `nomadpy/postgres/record.py` writes. Its `id`, NAME-SUFFIX, names the volumes."""
+    items = _items(keyring, state, volume)
+    return items if items and items.get("id") == volume.name else None
+
+
+def is_superseded(keyring: Keyring, state: Snapshot, volume: HostVolume) -> bool:
+    """Whether it holds a database's data from before a restore. That data keeps the backups that it had."""
+    history = (_items(keyring, state, volume) or {}).get("history", "")
+    return any(entry.startswith(f"{volume.name}@") for entry in history.split())
+
+
+def _items(keyring: Keyring, state: Snapshot, volume: HostVolume) -> dict[str, str] | None:
     name = volume.name.rpartition("-")[0]
     variable = state.variable(volume.namespace, f"nomad/jobs/{name}/postgres")
     if variable is None or (root := state.root_key(variable.sealed.key_id)) is None:
@@ -37,4 +48,4 @@ def database_settings(
         )
     except (ConfigError, CorruptionError):
         return None
-    return dict(items) if items.get("id") == volume.name else None
+    return dict(items)

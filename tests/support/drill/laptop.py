@@ -53,15 +53,15 @@ class Laptop:
 
     def __init__(self, lab, project, host=None):
         """host: a host that has the CLI. By default, a new one runs it from this checkout."""
-        self._lab, self.host = lab, host or self._with_checkout(lab)
+        self._lab, self.host = lab, host or self.host_with_checkout(lab)
         self.project = self.host.home / project
         self.project.mkdir()
         self.host.run(_USER)
 
     @staticmethod
-    def _with_checkout(lab):
+    def host_with_checkout(lab, name="laptop", number=2):
         directories = {str(ROOT), sys.prefix, sys.base_prefix} - {"/usr"}
-        host = lab.add("laptop", number=2, read_only={path: Path(path) for path in directories})
+        host = lab.add(name, number=number, read_only={path: Path(path) for path in directories})
         host.write("/usr/local/bin/nomadpy", _COMMAND)
         host.run("chmod +x /usr/local/bin/nomadpy /root")
         return host

@@ -14,6 +14,7 @@ from nomadpy.config.model import Config
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.runtime.errors import ConfigError, CorruptionError
 from nomadpy.state.persistence import archive
+from nomadpy.state.tables import restore_mode
 
 
 class Backup:
@@ -50,7 +51,9 @@ class Backup:
         self.region = self._saved_by.rpartition(".")[2] or "global"
         self.server_hosts = [split_host_port(server.address)[0] for server in contents.meta.servers]
         tokens = [t for t in state.acl_tokens() if t.type == "management" and not t.expires_ns]
-        self.admin_token = min(tokens, key=lambda token: token.create_index, default=None)
+        # `cluster restore` adds a token, so that its context cannot be mistaken for the original's.
+        choose = max if restore_mode.is_restoring(state) else min
+        self.admin_token = choose(tokens, key=lambda token: token.create_index, default=None)
 
     def is_of_region(self, region: str) -> bool:
         """Return whether a server of this region saved it. Both parts of a member name may contain dots."""

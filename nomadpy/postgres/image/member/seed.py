@@ -3,16 +3,31 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import re
 import shutil
 import subprocess
 import time
 from collections.abc import Iterator
+from datetime import datetime
 from pathlib import Path
 
-from .local import STAGING, MemberError, Settings, log, publish_staging, request, run, sql
+from . import backups
+from .local import (
+    STAGING,
+    VOLUME,
+    MemberError,
+    Settings,
+    log,
+    publish_staging,
+    request,
+    run,
+    sql,
+    write_file,
+)
 
 _LOG = Path("/tmp/seed.log")
+_RESTORED_TO = VOLUME / "restored-to"
 _PRIVATE = (
     "--listen_addresses=",
     "--unix_socket_directories=/tmp",
@@ -20,6 +35,7 @@ _PRIVATE = (
     "--synchronous_standby_names=",
     "--shared_buffers=64MB",
     "--log_statement=none",
+    "--timezone=UTC",
     f"--hba_file={STAGING}/pg_hba.conf",
     f"--ident_file={STAGING}/pg_ident.conf",
 )
@@ -42,9 +58,10 @@ def is_new(settings: Settings) -> bool:
 
 def create(settings: Settings) -> None:
     """Create the first member's data. Raises MemberError, and then leaves none."""
-    with _staging():
+    with _staging(), _reading_backups(settings):
+        backup_s = 0
         if settings["restore_source"]:
-            _restore(settings["restore_source"], settings["restore_time"])
+            backup_s = _restore(settings["restore_source"], settings["restore_time"])
         else:
             run("initdb", "--locale=C.UTF-8", "--data-checksums", "--auth=trust", str(STAGING))
         with _private_server():
@@ -59,6 +76,34 @@ def create(settings: Settings) -> None:
                 sql(f"ALTER ROLE {role} PASSWORD '{password}'", 300)
         overrides = STAGING / "postgresql.auto.conf"
         overrides.write_text(_RECOVERY_SETTING.sub("", overrides.read_text()))
+        write_file(
+            _RESTORED_TO, str(max(backup_s, last_commit_s(_LOG.read_text(errors="replace"))))
+        )
+
+
+def restored_to_s() -> int:
+    """Return the time up to which this member restored the database, or 0."""
+    return int(_RESTORED_TO.read_text() or 0) if _RESTORED_TO.exists() else 0
+
+
+def last_commit_s(server_log: str) -> int:
+    """Return the time of the last commit that a recovery replayed, or 0 if there was none."""
+    times = re.findall(
+        r"last completed transaction was at log time ([\d-]+ [\d:.]+[+-][\d:]+)", server_log
+    )
+    return int(datetime.fromisoformat(times[-1]).timestamp()) if times else 0
+
+
+@contextlib.contextmanager
+def _reading_backups(settings: Settings) -> Iterator[None]:
+    """A rehearsal's database knows the original's backup location only until it is restored."""
+    backups.configure(
+        settings | {"backup": settings["backup"] or settings.get("restore_backup", "")}
+    )
+    try:
+        yield
+    finally:
+        backups.configure(settings)
 
 
 def clone(connection: str) -> None:
@@ -96,10 +141,15 @@ def _staging() -> Iterator[None]:
         shutil.rmtree(STAGING, ignore_errors=True)
 
 
-def _restore(source: str, target: str) -> None:
+def _restore(source: str, target: str) -> int:
+    """Return when the backup that it starts from ended."""
     stanza = choose_stanza(source, run("pgbackrest", "repo-ls", "backup").split())
     until = ("--type=time", f"--target={target}", "--target-action=promote") if target else ()
     run("pgbackrest", f"--stanza={stanza}", f"--pg1-path={STAGING}", *until, "restore")
+    info = json.loads(run("pgbackrest", f"--stanza={stanza}", "--output=json", "info"))
+    limit_s = datetime.fromisoformat(target).timestamp() if target else float("inf")
+    ends = (int(backup["timestamp"]["stop"]) for backup in info[0]["backup"])
+    return max((end_s for end_s in ends if end_s < limit_s), default=0)
 
 
 @contextlib.contextmanager

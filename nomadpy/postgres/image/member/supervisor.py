@@ -60,7 +60,7 @@ class _StatusServer(ThreadingHTTPServer):
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def report(self, status: Json) -> None:
-        self.status = status | {"name": self._name}
+        self.status = status | {"name": self._name, "restored_to_s": seed.restored_to_s()}
         try:
             write_file(Path("/local/status.json"), json.dumps(self.status))
         except OSError as error:

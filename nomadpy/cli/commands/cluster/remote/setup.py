@@ -59,7 +59,9 @@ def create_cluster(call: Call) -> None:
         if name in taken and not is_rerun:
             raise CliError(f'Context "{name}" already exists. Choose another name with -context.')
         roles = "server and client" if _runs_jobs(call) else "server"
-        plan = _plan(call, host, bundle, f"Create a cluster with this host as its first {roles}")
+        plan = plan_host(
+            call, host, bundle, f"Create a cluster with this host as its first {roles}"
+        )
         if email:
             plan.append(
                 f"Get HTTPS certificates for {email} with ACME, accepting the CA's terms of service"
@@ -67,8 +69,8 @@ def create_cluster(call: Call) -> None:
         if not confirm(call, [*plan, "Save a context on this machine, and make it the default"]):
             return
         arguments = ["cluster", "init", *_flags(call, (*_FORWARDED, "region"))]
-        _enroll(host, _prepare(call, host, bundle), arguments)
-        context = _save_context(call, host)
+        _enroll(host, prepare_host(call, host, bundle), arguments)
+        context = save_context(call, host)
     client = Client(context.settings(), answer_s=60)
     if email:
         enable_acme(client, email)
@@ -81,6 +83,11 @@ def create_cluster(call: Call) -> None:
         "Deploy an application:  nomadpy up\n"
         "Add hosts:              nomadpy cluster add -server -client USER@HOST USER@HOST"
     )
+    warn_of_overrides()
+
+
+def warn_of_overrides() -> None:
+    """Warn about environment variables that take precedence over a new context."""
     for variable in ("NOMAD_ADDR", "NOMAD_TOKEN", "NOMAD_CACERT", "NOMADPY_CONTEXT"):
         if os.environ.get(variable):
             warn(f"Warning: {variable} overrides the new context. Run: unset {variable}")
@@ -135,7 +142,7 @@ class Addition:
         _check_names(call, hosts, members)
         is_server = self._role == "server"
         step = f"Join the cluster as a {'server and client' if is_server and _runs_jobs(call) else self._role}"
-        plan = [line for host in hosts for line in _plan(call, host, bundle, step)]
+        plan = [line for host in hosts for line in plan_host(call, host, bundle, step)]
         new_servers = sum(is_server and not host.agent for host in hosts)
         if new_servers and new_servers + sum(member.is_server for member in members) == 2:
             plan += _two_server_warning(next(host for host in hosts if not host.agent))
@@ -144,11 +151,11 @@ class Addition:
     def run(self) -> None:
         """Install and join each host, and report the settings on which hosts then differ."""
         call, client, hosts = self._call, self._client, self._hosts
-        environments = in_parallel(lambda host: _prepare(call, host, self._bundle), hosts)
+        environments = in_parallel(lambda host: prepare_host(call, host, self._bundle), hosts)
         for host, environment in zip(hosts, environments, strict=True):
-            _join(client, host, environment, self._role, _flags(call, _FORWARDED))
+            join_host(client, host, environment, self._role, _flags(call, _FORWARDED))
         if self._role == "server":
-            _wait_for_voters(client, [host for host in hosts if host.agent["server_id"]])
+            wait_for_voters(client, [host for host in hosts if host.agent["server_id"]])
             client.locate()  # The context must know the new servers before the first one fails.
         report_network(client, [member_id for host in hosts for member_id in host.ids], _READY_S)
         for finding in check_hosts(lambda path: client.raw("GET", path)):
@@ -199,7 +206,8 @@ def _missing(call: Call, host: Host) -> list[str]:
     return names + (host.facts["missing_for_client"] if _runs_jobs(call) else [])
 
 
-def _plan(call: Call, host: Host, bundle: Bundle, last_step: str) -> list[str]:
+def plan_host(call: Call, host: Host, bundle: Bundle, last_step: str) -> list[str]:
+    """Describe a host's setup. Raises CliError if it cannot be set up."""
     if not host.facts["has_systemd"]:
         raise CliError(
             f"{host.destination} does not run systemd. Install nomadpy there by hand, and pass -no-service to "
@@ -232,7 +240,8 @@ def _check_names(call: Call, hosts: Sequence[Host], members: Sequence[Member]) -
         taken.add(name)
 
 
-def _prepare(call: Call, host: Host, bundle: Bundle) -> str:
+def prepare_host(call: Call, host: Host, bundle: Bundle) -> str:
+    """Install what the host lacks, and return the path of its nomadpy environment."""
     host.install_packages(_missing(call, host))
     return str(host.agent.get("environment") or host.install(bundle))
 
@@ -245,7 +254,8 @@ def _enroll(host: Host, environment: str, arguments: list[str]) -> None:
     host.report(f"{host.agent['name']} is running, and advertises {host.agent['advertised']}")
 
 
-def _join(client: Client, host: Host, environment: str, role: str, flags: list[str]) -> None:
+def join_host(client: Client, host: Host, environment: str, role: str, flags: list[str]) -> None:
+    """Join a host with a single-use token."""
     request = {"Role": role, "TTL": _TOKEN_TTL_NS, "Uses": 1}
     token = client.put("/v1/cluster/join-token", request, doing="creating a join token")
     try:
@@ -257,7 +267,9 @@ def _join(client: Client, host: Host, environment: str, role: str, flags: list[s
             warn(f"Warning: could not delete join token {token['ID']}. It expires in 30 minutes.")
 
 
-def _wait_for_voters(client: Client, hosts: Sequence[Host]) -> None:
+def wait_for_voters(client: Client, hosts: Sequence[Host]) -> None:
+    """Wait until these servers are voters. Raises CliError."""
+
     def waiting() -> str:
         voters = {server["ID"] for server in server_health(client) if server["Voter"]}
         return ", ".join(host.destination for host in hosts if voters.isdisjoint(host.ids))
@@ -270,8 +282,8 @@ def _wait_for_voters(client: Client, hosts: Sequence[Host]) -> None:
         )
 
 
-def _save_context(call: Call, host: Host) -> Context:
-    """Save and select the cluster's context. Another cluster's is never replaced, because it may hold its only token."""
+def save_context(call: Call, host: Host, *, select: bool = True) -> Context:
+    """Save the cluster's context. Another cluster's is never replaced, because it may hold its only token."""
     secrets = host.call("credentials", ca_file=host.agent["ca_file"])
     saved = {context.name: context for context in contexts.list_contexts()}
     own = [name for name, context in saved.items() if context.token == secrets["token"]]
@@ -283,5 +295,5 @@ def _save_context(call: Call, host: Host) -> Context:
         token=secrets["token"], ca_pem=secrets["ca_pem"]
     )
     context = routed_to(context, host, tunnel=call.options.given.get("tunnel", bool(context.ssh)))
-    contexts.save_context(context, select=True)
+    contexts.save_context(context, select=select)
     return context

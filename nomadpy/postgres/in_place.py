@@ -1,0 +1,103 @@
+"""Restore a database under its own name and passwords, so that its applications need no change.
+
+It gets a new ID, and so new volumes, KV keys and backups. The former ones are never written to again.
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError
+from nomadpy.postgres import control, job, members, record, volumes
+from nomadpy.postgres.record import Database
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.units import SECOND
+
+_MAX_HISTORY = 50
+_STOP_S = 120
+
+
+def source_at(database: Database, time_ns: int) -> str:
+    """Return the ID that the database had at a time. 0 means now."""
+    ended = database.former_ids.items()
+    return next((former for former, end_ns in ended if 0 < time_ns < end_ns), database.id)
+
+
+def begin(client: Client, database: Database, until_ns: int, *, read_only: bool = False) -> None:
+    """Record the restore of a database that is not running. read_only: it takes no backups afterward. Raises CliError."""
+    if not (database.backup or database.restore_backup):
+        raise CliError(f'Database "{database.name}" has no backups.')
+    until = datetime.fromtimestamp(until_ns / SECOND, UTC)
+    database.restore_source = source_at(database, until_ns)
+    database.restore_time = f"{until:%Y-%m-%d %H:%M:%S.%f}+00" if until_ns else ""
+    history = [*database.history.split(), f"{database.id}@{SystemClock.now_ns()}"]
+    database.history = " ".join(history[-_MAX_HISTORY:])
+    database.id = record.new(database.name, database.namespace).id
+    database.state, database.retired_nodes = "creating", ""
+    if read_only and database.backup and not database.backup_volume:
+        database.restore_backup, database.backup = database.backup, ""
+    record.save(client, database)
+
+
+def prepare(client: Client, database: Database) -> None:
+    """Leave a stopped database ready to restore its data when it next starts. Raises CliError."""
+    volumes.provide(client, database)
+    record.save(client, database)
+    if job.deployed(client, database):
+        job.submit(client, database)
+
+
+def finish(client: Client, database: Database) -> int:
+    """Start the database, and return the time of its last restored commit, or 0 if unknown. Raises CliError."""
+    client.report(f'Restoring database "{database.name}"', "database", database.name)
+    if database.state == "creating":
+        volumes.provide(client, database)
+    _start(client, database)
+    try:
+        running = control.wait_until_ready(client, database, backups=True)
+    except control.SeedError as error:
+        stop(client, database)
+        if not (database.restore_time and "no commit after that time" in str(error)):
+            raise
+        client.warn(
+            f'The archive of database "{database.name}" ends before that time, so all of it is restored.'
+        )
+        database.restore_time = ""
+        return finish(client, database)
+    return max(member.restored_to_s for member in running) * SECOND
+
+
+def _start(client: Client, database: Database) -> None:
+    record.save(client, database)
+    # The servers warn that the former volume is detached, which is the intent.
+    job.submit(client, database, start=True)
+
+
+def stop(client: Client, database: Database) -> None:
+    """Stop the job, and wait for its members. Raises CliError."""
+    if job.deployed(client, database):
+        client.delete(f"/v1/job/{database.name}", doing="stopping the database")
+    for _ in control.poll(_STOP_S):
+        if not members.allocations(client, database.name):
+            return
+    raise CliError(
+        f'The members of "{database.name}" have not all stopped. Check their nodes, and run the command again.'
+    )
+
+
+def revert(client: Client, database: Database, retired_nodes: str) -> None:
+    """Return to the former volumes after a restore that produced no data. Raises CliError."""
+    client.report(
+        f'Returning database "{database.name}" to its former data', "database", database.name
+    )
+    stop(client, database)
+    abandoned = database.id
+    *earlier, last = database.history.split()
+    # The job still has the abandoned ID. With an end time of 0, it is never a source.
+    database.id, database.history = last.partition("@")[0], " ".join([*earlier, f"{abandoned}@0"])
+    database.state, database.retired_nodes = "ready", retired_nodes
+    _start(client, database)
+    control.wait_until_ready(client, database)
+    for volume in volumes.named(client, abandoned):
+        client.delete(f"/v1/volume/host/{volume.id}/delete", doing="deleting an empty volume")

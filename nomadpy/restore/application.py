@@ -1,0 +1,308 @@
+"""Restore the volumes and databases of one stack, job or database to an earlier time. Functions raise CliError.
+
+The current data is backed up first, so the restore can be undone. Progress is kept in a variable, so it can be resumed.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from collections import Counter
+from typing import NamedTuple
+
+import msgspec
+
+from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.views import view, views
+from nomadpy.models.jobs.job import Job, JobListStub
+from nomadpy.models.nodes.host_volume import HostVolumeStub
+from nomadpy.models.statuses import CLIENT_TERMINAL
+from nomadpy.postgres import control, in_place, lifecycle
+from nomadpy.postgres import volumes as database_volumes
+from nomadpy.postgres.record import Database, Row, find, put_variable
+from nomadpy.restore import jobs, volumes
+from nomadpy.restore.journal import Part, pending, timestamp
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.units import SECOND
+from nomadpy.stacks.deployed import StackState, read_stack, volume_sources
+from nomadpy.stacks.lock import DeployLock
+from nomadpy.stacks.record import DEPLOYED
+from nomadpy.stacks.stopping import stop_in_order, stop_order
+
+_DATABASE_KEY = "nomadpy_postgres"
+
+
+class Progress(msgspec.Struct):
+    """undo_ns: the time that selects the backups from just before the restore. is_changing: data may have been replaced."""
+
+    until_ns: int
+    parts: list[Part]
+    undo_ns: int = 0
+    is_changing: bool = False
+    retired_nodes: dict[str, str] = {}
+
+
+class ApplicationPlan(NamedTuple):
+    """documents: the application's jobs, by ID."""
+
+    name: str
+    progress: Progress
+    documents: dict[str, Row]
+    warnings: list[str]
+
+
+def plan_application(
+    client: Client,
+    name: str,
+    until_ns: int,
+    *,
+    databases: bool | None = None,
+    lock: DeployLock | None = None,
+) -> ApplicationPlan:
+    """Choose the backups. databases: whether to include attached ones; by default, one that is shared is an error."""
+    namespace = client.settings.namespace or "default"
+    stack = read_stack(client, namespace, name)
+    if lock:
+        lock.acquire(namespace, name if stack.jobs else _key(name))
+        stack = read_stack(client, namespace, name)
+    documents = dict(stack.jobs)
+    if not documents and (document := find(client, f"/v1/job/{escaped(name)}")):
+        documents[name] = document
+    specs = [job for job in views(Job, documents.values()) if _DATABASE_KEY not in (job.meta or {})]
+    earlier, warnings = _load(client, name), _release_warnings(client, stack, until_ns)
+    if earlier and earlier.until_ns == until_ns:
+        return ApplicationPlan(
+            name, earlier, documents, ["This resumes an unfinished restore.", *warnings]
+        )
+    if not documents:
+        raise CliError(
+            f'Namespace "{namespace}" has no stack, job or database named "{name}". If it was removed, deploy it first.'
+        )
+    database_volumes.require_delete_permission(client)
+    parts = _volume_parts(client, stack, specs, until_ns)
+    for database in _attached(client, name, specs) if databases is not False else ():
+        others = set(database.allow_from.split()) - {f"{namespace}/{job.id}" for job in specs}
+        if others and specs and databases is None:
+            raise CliError(
+                f'Database "{database.name}" is also used by {", ".join(sorted(others))}. '
+                "Add -databases=true to restore it for them too, or -databases=false to leave it as it is."
+            )
+        if not (database.backup or database.restore_backup):
+            raise CliError(
+                f'Database "{database.name}" has no backups. To restore only the volumes, add -databases=false.'
+            )
+        if database.state != "ready":
+            raise CliError(
+                f'Database "{database.name}" is being created, restored or deleted. Rerun that command first.'
+            )
+        parts.append(Part("database", namespace, database.name, database.id, time_ns=until_ns))
+    if not parts:
+        raise CliError(
+            f'"{name}" has no volumes or databases with backups. See `nomadpy backup status`.'
+        )
+    # An unfinished restore to another time has already stopped the jobs, and saved the data that an undo needs.
+    progress = msgspec.structs.replace(earlier or Progress(0, []), until_ns=until_ns, parts=parts)
+    stopped = {part.name for part in earlier.parts if part.kind == "job"} if earlier else set()
+    for job in (job for batch in reversed(stop_order(specs)) for job in batch):
+        if job.id in stopped or (not job.stop and (job.status != "dead" or job.type == "service")):
+            parts.append(Part("job", namespace, job.id))
+    return ApplicationPlan(name, progress, documents, warnings)
+
+
+def _volume_parts(client: Client, stack: StackState, specs: list[Job], until_ns: int) -> list[Part]:
+    sources = {source for job in specs for source in volume_sources(job)}
+    stubs = [
+        stub
+        for stub in views(HostVolumeStub, stack.volumes)
+        if sources & {stub.name, stub.name.partition("[")[0]}
+    ]
+    if others := sources - {
+        name for stub in stubs for name in (stub.name, stub.name.partition("[")[0])
+    }:
+        client.warn(
+            f"These are not dynamic host volumes, so they keep their data: {', '.join(sorted(others))}"
+        )
+    created_ns = {stub.id: stub.create_time for stub in stubs}
+    counts = Counter(stub.name for stub in stubs)
+    parts = [
+        Part("volume", stub.namespace, stub.name, stub.id, set_id=stub.node_id) for stub in stubs
+    ]
+    stored = {part.id: volumes.backups(client, part) for part in parts}
+    for part in parts:
+        for alloc in volumes.read(client, part).allocations or ():
+            is_own = any(f"{alloc.job_id}/".startswith(f"{job.id}/") for job in specs)
+            if not is_own and alloc.client_status not in CLIENT_TERMINAL:
+                raise CliError(
+                    f'Job "{alloc.job_id}" also uses volume "{part.name}". Stop it first.'
+                )
+        volume_backups = stored[part.id]
+        is_newer = created_ns[part.id] > until_ns >= min(created_ns.values())
+        if not volume_backups or (is_newer and volume_backups[0].time > until_ns):
+            client.warn(
+                f'Warning: volume "{part.name}" has no backup from that time, so it keeps its current data.'
+            )
+        else:
+            volumes.choose_backup(part, volume_backups, until_ns, any_volume=counts[part.name] == 1)
+    parts = [part for part in parts if part.backup_id]
+    volumes.align_backups(parts, stored)
+    return parts
+
+
+def _attached(client: Client, name: str, specs: list[Job]) -> list[Database]:
+    if not specs:
+        return [control.require(client, name)]
+    own = {f"{job.namespace}/{job.id}" for job in specs}
+    stubs = find(client, "/v1/jobs", meta=True)
+    databases = [
+        control.require(client, stub["ID"])
+        for stub in stubs
+        if _DATABASE_KEY in (stub.get("Meta") or {})
+    ]
+    return [database for database in databases if own.intersection(database.allow_from.split())]
+
+
+def _release_warnings(client: Client, stack: StackState, until_ns: int) -> list[str]:
+    releases = [release for release in stack.record.releases if release.status == DEPLOYED]
+    earlier = [release for release in releases if release.time_ns <= until_ns]
+    if earlier == releases:
+        return []
+    history = proposed(client.settings, "stack history", [stack.name])
+    which = f"release {earlier[-1].number}" if earlier else "an earlier release"
+    return [
+        f"The data is from {which}, but the current code keeps running, and migrations are not repeated. See: {history}"
+    ]
+
+
+def apply(client: Client, plan: ApplicationPlan, run: control.Runner) -> None:
+    """Stop the application, restore its data and start it. After a failure, it only starts if its data is unchanged."""
+    progress = plan.progress
+    _save(client, plan.name, progress)
+    try:
+        if pending(progress.parts, "database") or pending(progress.parts, "volume"):
+            _stop(client, plan)
+            if not progress.is_changing:
+                _save_current_data(client, progress)
+            _replace_data(client, plan, run)
+    except CliError as error:
+        if progress.is_changing:
+            undo = f", or with -to {timestamp(progress.undo_ns)} to undo it" * bool(
+                progress.undo_ns
+            )
+            raise CliError(
+                f'{error}\n"{plan.name}" stays stopped. Rerun this command to finish the restore{undo}.'
+            ) from error
+        _start(client, plan)
+        raise CliError(
+            f'{error}\n"{plan.name}" was started again with its data unchanged.'
+        ) from error
+    _start(client, plan)
+    jobs.wait_until_healthy(
+        client, [part for part in pending(progress.parts, "job") if not part.error]
+    )
+
+
+def _stop(client: Client, plan: ApplicationPlan) -> None:
+    names = {part.name for part in pending(plan.progress.parts, "job")}
+    stubs = [
+        stub
+        for stub in views(JobListStub, find(client, "/v1/jobs"))
+        if stub.id in names or (stub.parent_id in names and stub.status != "dead")
+    ]
+    client.report(f'Stopping "{plan.name}"')
+    if unfinished := stop_in_order(client, stubs):
+        raise CliError(f"These jobs did not stop: {', '.join(unfinished)}. Check their nodes.")
+
+
+def _save_current_data(client: Client, progress: Progress) -> None:
+    times_ns = []
+    for part in pending(progress.parts, "volume"):
+        if volumes.read(client, part).restore_incomplete:
+            continue
+        client.report(f'Backing up the current data of volume "{part.name}"', "volume", part.name)
+        try:
+            volumes.run(client, part, "backup")
+        except ApiError as error:
+            if "is a rehearsal" not in error.body:
+                raise
+            return
+        times_ns += [backup.time for backup in volumes.backups(client, part)]
+    progress.undo_ns = (max([SystemClock.now_ns(), *times_ns]) // SECOND + 1) * SECOND
+    # Nothing may change until that second is over.
+    time.sleep(2)  # noqa: TID251
+
+
+def _replace_data(client: Client, plan: ApplicationPlan, run: control.Runner) -> None:
+    """Databases come first, because only a restore shows whether their backups reach back far enough."""
+    progress = plan.progress
+    for part in pending(progress.parts, "database") + pending(progress.parts, "volume"):
+        was_changing, progress.is_changing = progress.is_changing, True
+        _save(client, plan.name, progress)
+        if part.kind == "volume":
+            client.report(f'Restoring volume "{part.name}"', "volume", part.name)
+            volumes.run(client, part, "restore", backup=part.backup_id)
+        else:
+            try:
+                _restore_database(client, plan, part, run)
+            except control.SeedError as error:
+                database = control.require(client, part.name, deployed=False)
+                in_place.revert(client, database, progress.retired_nodes[part.name])
+                progress.is_changing = was_changing
+                raise CliError(f'Cannot restore database "{part.name}": {error}') from error
+        part.is_done = True
+        _save(client, plan.name, progress)
+
+
+def _restore_database(
+    client: Client, plan: ApplicationPlan, part: Part, run: control.Runner
+) -> None:
+    database = control.require(client, part.name, deployed=False)
+    if database.id == part.id:
+        plan.progress.retired_nodes[part.name] = database.retired_nodes
+        _save(client, plan.name, plan.progress)
+        if database.backup:
+            lifecycle.archive_latest(client, database, run)
+        in_place.stop(client, database)
+        in_place.begin(client, database, plan.progress.until_ns)
+    part.time_ns = in_place.finish(client, database) or part.time_ns
+    part.note = f'the former data stays in the volumes "{part.id}" until you delete them'
+
+
+def _start(client: Client, plan: ApplicationPlan) -> None:
+    client.report(f'Starting "{plan.name}"')
+    for part in pending(plan.progress.parts, "job"):
+        with part.attempt():
+            path = f"/v1/job/{escaped(part.name)}"
+            # A job that is stopped for hours is garbage collected.
+            if not (document := find(client, path) or plan.documents.get(part.name)):
+                raise CliError("It was garbage collected while it was stopped. Deploy it again.")
+            source = find(client, f"{path}/submission", version=view(Job, document).version)
+            client.put(
+                "/v1/jobs",
+                {"Job": document | {"Stop": False}, "Submission": source},
+                doing="starting the job",
+            )
+    _save(client, plan.name, None)
+
+
+def _key(name: str) -> str:
+    """A job's ID can have characters that a variable's path cannot."""
+    return f"~restore-{hashlib.sha256(name.encode()).hexdigest()[:16]}"
+
+
+def _load(client: Client, name: str) -> Progress | None:
+    if (variable := find(client, f"/v1/var/nomad/jobs/{_key(name)}")) is None:
+        return None
+    try:
+        return msgspec.json.decode(variable["Items"].get("progress", ""), type=Progress)
+    except msgspec.DecodeError as error:
+        raise CliError(
+            f'The variable "{variable["Path"]}" does not describe a restore ({error}). Delete it.'
+        ) from error
+
+
+def _save(client: Client, name: str, progress: Progress | None) -> None:
+    path = f"/v1/var/nomad/jobs/{_key(name)}"
+    items = {"progress": msgspec.json.encode(progress).decode()} if progress else {}
+    put_variable(client, path, items, (find(client, path) or {}).get("ModifyIndex", 0))

@@ -1,0 +1,157 @@
+"""Choose the snapshot for a cluster's restore, and list what it has to bring back."""
+
+from __future__ import annotations
+
+import io
+import tempfile
+from collections.abc import Callable, Iterator
+
+from msgspec.structs import replace
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.backups import recovery_file
+from nomadpy.backups.s3 import StoredBackup
+from nomadpy.config.addresses import split_host_port
+from nomadpy.fsm import formats
+from nomadpy.models.access.root_key import RootKey
+from nomadpy.models.cluster.backups import RecoveryFile
+from nomadpy.models.gotime import to_ns
+from nomadpy.models.images import images_of
+from nomadpy.models.nodes.host_volume import PENDING
+from nomadpy.models.nodes.node import Node
+from nomadpy.pki.certificate_authority import create_ca
+from nomadpy.restore import rewrite
+from nomadpy.restore.journal import Journal, Original, Part, Profile, is_within, timestamp
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.errors import CorruptionError
+from nomadpy.scheduler.placement.feasibility import has_driver
+from nomadpy.server.backups.policy import is_member_volume
+from nomadpy.server.host_volumes.sets import VolumeSets
+from nomadpy.state import schema
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.table import values
+from nomadpy.state.persistence import archive, persist
+from nomadpy.state.tables.trust import trusted_cas
+
+_REHEARSAL_CA_DAYS = 10 * 365
+
+
+def plan_cluster(
+    recovery: RecoveryFile, *, is_rehearsal: bool, until_ns: int, warn: Callable[[str], None]
+) -> tuple[Journal, bytes]:
+    """Return a new journal, and the snapshot for the first server. Changes nothing. Raises CliError and NomadError."""
+    contents = _newest_intact(recovery, until_ns, warn)
+    meta, state = contents.meta, archive.state_of(contents)
+    formats.check_readable(contents.log_format, formats.OWN, "the snapshot")
+    if state.node_authority() is None:
+        raise CliError(
+            "The cluster used manually issued certificates, so this command cannot add hosts to it. "
+            'Follow "All servers lost" in the manual.'
+        )
+    entropy, now_ns, ca = SystemEntropy(), SystemClock.now_ns(), None
+    if is_rehearsal:
+        certificate, key = create_ca(days=_REHEARSAL_CA_DAYS, now_ns=now_ns)
+        ca = RootKey(key_id=entropy.uuid(), ca_certificate_pem=certificate, ca_key_pem=key)
+    journal = Journal(
+        id=entropy.uuid(),
+        cluster_id=recovery.cluster_id,
+        is_rehearsal=is_rehearsal,
+        until_ns=until_ns,
+        saved_ns=to_ns(meta.created),
+        original=_original(state, meta),
+        parts=list(parts_of(state, to_ns(meta.created))),
+    )
+    first, file = (
+        rewrite.for_new_hosts(state, now_ns=now_ns, entropy=entropy, rehearsal_ca=ca),
+        io.BytesIO(),
+    )
+    archive.write(file, replace(meta, index=first.index), persist.write(first))
+    return journal, file.getvalue()
+
+
+def check_no_newer_snapshot(recovery: RecoveryFile, known: StoredBackup) -> None:
+    """Raise CliError if the original is still taking backups, which shows even if a firewall hides its hosts."""
+    if (newest := recovery_file.snapshots(recovery)[-1]) > known:
+        raise CliError(
+            f"The old cluster saved a snapshot at {timestamp(_time_ns(newest))}, so it is still running, and has newer data. "
+            "The restore has stopped. To go on without that data, power off the old hosts and rerun this command."
+        )
+
+
+def _newest_intact(
+    recovery: RecoveryFile, until_ns: int, warn: Callable[[str], None]
+) -> archive.Contents:
+    stored = recovery_file.snapshots(recovery)
+    if not (candidates := [backup for backup in stored if is_within(_time_ns(backup), until_ns)]):
+        raise CliError(
+            f"The oldest snapshot is from {timestamp(_time_ns(stored[0]))}. Choose a later time."
+        )
+    for backup in reversed(candidates):
+        try:
+            with tempfile.TemporaryFile() as file:
+                recovery_file.download(recovery, backup, file)
+                return archive.read(file)
+        except CorruptionError as error:
+            warn(f"Skipping the snapshot from {timestamp(_time_ns(backup))}: {error.message}")
+    raise CliError(
+        "No snapshot is readable. Check that this is the cluster's latest recovery file."
+    )
+
+
+def _time_ns(backup: StoredBackup) -> int:
+    return backup.saved_ms * 10**6
+
+
+def _original(state: Snapshot, meta: archive.Meta) -> Original:
+    nodes = sorted(state.nodes(), key=lambda node: (node.status == "down", node.create_index))
+    clients = [node.http_addr for node in nodes if node.http_addr]
+    servers = [server.address for server in meta.servers]
+    client_hosts = {split_host_port(address)[0] for address in clients}
+    return Original(
+        ca_pem=b"".join(trusted_cas(state)).decode(),
+        addresses=list(dict.fromkeys(servers + clients)),
+        servers=len(servers),
+        dedicated_servers=sum(
+            split_host_port(address)[0] not in client_hosts for address in servers
+        ),
+        nodes=list(map(_profile, nodes)),
+    )
+
+
+def _profile(node: Node) -> Profile:
+    meta = tuple(sorted((node.meta or {}).items()))
+    return Profile(
+        node.datacenter, node.node_pool, node.node_class, meta, has_driver(node, "raw_exec")
+    )
+
+
+def parts_of(state: Snapshot, saved_ns: int) -> Iterator[Part]:
+    """Yield everything that the restore reports on. What the snapshot itself contains is already done."""
+    yield Part("state", "", "jobs, variables and tokens", time_ns=saved_ns, is_done=True)
+    for row in values(state.rows(schema.WEB_CERTIFICATES)):
+        if row.chain_pem:
+            note = f"valid until {timestamp(row.not_after_ns)}"
+            yield Part(
+                "certificate", row.namespace, row.name, time_ns=saved_ns, is_done=True, note=note
+            )
+    jobs = rewrite.live_jobs(state)
+    used = {(job.namespace, reference) for job in jobs for reference in images_of(job)}
+    for image in values(state.rows(schema.IMAGES)):
+        if (image.namespace, image.reference) in used:
+            yield Part(
+                "image", image.namespace, image.name, image.digest, time_ns=image.backup_time or 0
+            )
+    sets = VolumeSets(state)
+    databases: dict[tuple[str, str], None] = {}
+    for volume in sorted(state.host_volumes(), key=lambda row: (row.namespace, row.name)):
+        if is_member_volume(state, volume):
+            databases[volume.namespace, volume.name.rpartition("-")[0]] = None
+        elif not volume.deleting and volume.state != PENDING:
+            set_id = min(other.id for other in sets.of(volume))
+            yield Part("volume", volume.namespace, volume.name, volume.id, set_id)
+    yield from (Part("database", *key) for key in databases)
+    for job in jobs:
+        if not job.parent_id and (job.namespace, job.id) not in databases:
+            places = " and ".join(dict.fromkeys(rewrite.host_data(state, job)))
+            yield Part("job", job.namespace, job.id, note=places and f"no backup covers {places}")

@@ -1,0 +1,100 @@
+"""Choose a volume's backup, and run the servers' operations on it. Functions raise CliError."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.views import view, views
+from nomadpy.models.nodes.host_volume import HostVolume
+from nomadpy.models.nodes.volume_backup import VolumeBackup
+from nomadpy.restore.journal import Part, is_within, timestamp
+
+
+def read(client: Client, part: Part) -> HostVolume:
+    """Return the volume."""
+    return view(HostVolume, _get(client, part)[0])
+
+
+def backups(client: Client, part: Part) -> list[VolumeBackup]:
+    """Return the backups of all volumes with this one's name, oldest first."""
+    return views(VolumeBackup, _get(client, part, "/backups")[0])
+
+
+def choose_backup(
+    part: Part, stored: list[VolumeBackup], until_ns: int, *, any_volume: bool = False
+) -> None:
+    """Set the part's backup. any_volume: fall back to a former volume with the same name."""
+    own = [backup for backup in stored if backup.volume_id == part.id]
+    usable = stored if any_volume else own
+    for backup in (*reversed(own), *reversed(usable)):
+        if is_within(backup.time, until_ns):
+            part.backup_id, part.time_ns = backup.id, backup.time
+            return
+    if not usable:
+        raise CliError(f'Volume "{part.name}" has no backups. See "All hosts lost" in the manual.')
+    raise CliError(
+        f'The oldest backup of volume "{part.name}" is from {timestamp(usable[0].time)}. Choose a later time.'
+    )
+
+
+def align_backups(parts: list[Part], stored: dict[str, list[VolumeBackup]]) -> None:
+    """Give a set's volumes the same capture, even if only some have a later backup. stored: by ID, for those that may change."""
+    for part in parts:
+        times_ns = [
+            other.time_ns
+            for other in parts
+            if other.set_id == part.set_id and other.backup_id and other.time_ns
+        ]
+        for backup in stored.get(part.id, ()) if part.set_id else ():
+            if backup.volume_id == part.id and backup.time == min(times_ns) < part.time_ns:
+                part.backup_id, part.time_ns = backup.id, backup.time
+
+
+def start(client: Client, part: Part, kind: str, **flags: str) -> None:
+    """Start a `backup`, `restore` or `recover` operation."""
+    query = {"namespace": part.namespace, **flags}
+    client.put(
+        f"/v1/volume/host/{part.id}/{kind}",
+        None,
+        query,
+        doing=f'starting an operation on volume "{part.name}"',
+    )
+
+
+def wait_until_idle(client: Client, part: Part) -> HostVolume:
+    """Return the volume once its current operation has ended, and report what that waits for."""
+    index, reported, operation_id = 0, "", ""
+    while True:
+        document, index = _get(client, part, index=index or None, wait="30s")
+        volume = view(HostVolume, document)
+        operation = volume.operation
+        if operation is None or not operation.step or operation_id not in ("", operation.id):
+            return volume
+        operation_id = operation.id
+        if operation.waiting not in ("", reported):
+            reported = operation.waiting
+            client.report(f'Volume "{part.name}" is waiting: {reported}', "volume", part.name)
+
+
+def run(client: Client, part: Part, kind: str, **flags: str) -> HostVolume:
+    """Run a backup or a restore to its end."""
+    while True:
+        while wait_until_idle(client, part).is_busy:
+            pass
+        start(client, part, kind, **flags)
+        volume = wait_until_idle(client, part)
+        # If a scheduled backup has replaced the result, only a repetition can show that the operation works.
+        if (operation := volume.operation) and operation.kind == kind and not operation.step:
+            if operation.error:
+                raise CliError(f'The {kind} of volume "{part.name}" failed: {operation.error}')
+            return volume
+
+
+def _get(client: Client, part: Part, route: str = "", **query: Any) -> tuple[Any, int]:
+    path, doing = f"/v1/volume/host/{part.id}{route}", f'reading volume "{part.name}"'
+    return SteadyReader(client, client.warn).get_indexed(
+        path, {"namespace": part.namespace, **query}, doing=doing
+    )
