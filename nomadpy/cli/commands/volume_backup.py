@@ -76,6 +76,10 @@ def schedule(call: Call) -> int:
         )
     else:
         say("Removed the backup schedule")
+        if read_volume(call.client, volume).get("ClusterBackupInterval"):
+            say(
+                "The cluster's policy backs it up, unless `nomadpy backup enable -exclude NAMESPACE/NAME` exempts it."
+            )
     return 0
 
 

@@ -35,7 +35,7 @@ DELETE_BACKUP = write(
     "HostVolume.DeleteBackup", calls.Write, "namespace:host-volume-delete", slow=True
 )
 RESTORE = write("HostVolume.Restore", calls.Write, "namespace:host-volume-delete", slow=True)
-MOVE = write("HostVolume.Move", calls.Write, "namespace:host-volume-delete")
+MOVE = write("HostVolume.Move", calls.Write, "namespace:host-volume-delete", slow=True)
 CANCEL = write("HostVolume.Cancel", calls.Write, "namespace:host-volume-delete")
 RECOVER = write("HostVolume.Recover", calls.Write, "namespace:host-volume-delete", slow=True)
 PLAN_MOVE = read("HostVolume.PlanMove", "namespace:host-volume-delete")

@@ -141,6 +141,7 @@ class Inventory:
         if operation and operation.step == "backup" and operation.waiting:
             obstacle = obstacle or f"The backup is waiting: {operation.waiting}"
         is_running = volume.is_busy and operation is not None and operation.scheduled
+        delay_ns = schedule.RESULT_NS if operation and not operation.scheduled else 0
         expected_ns = schedule.regular_ns(state, volume, item.backup_time or volume.create_time)
         return replace(
             item,
@@ -149,7 +150,7 @@ class Inventory:
             and f"The last backup is not a point-in-time copy: {volume.backup_warning}",
             error=obstacle or schedule.failure(volume) or self._overdue(expected_ns),
             backup_pending=not obstacle
-            and (is_running or (due_ns is not None and due_ns <= self.now_ns)),
+            and (is_running or (due_ns is not None and due_ns <= self.now_ns + delay_ns)),
         )
 
     def _node_problem(self, node_id: str) -> str:

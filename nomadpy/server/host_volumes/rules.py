@@ -171,8 +171,22 @@ def replica_problem(snapshot: Snapshot, node: Node | None) -> str:
     return ""
 
 
-def check_idle(volume: HostVolume) -> None:
-    """Raise ConflictError while a backup, restore or move is in progress."""
+def is_in_policy_backup(volume: HostVolume) -> bool:
+    """Whether the cluster's policy is backing up the volume, at a time that its owner did not choose."""
+    operation = volume.operation
+    return (
+        volume.is_busy and volume.backup is None and operation is not None and operation.scheduled
+    )
+
+
+def check_idle(volume: HostVolume, *, preempts: bool = True) -> None:
+    """Raise ConflictError while a backup, restore or move is in progress.
+
+    preempts: the caller goes ahead of the policy's backup. A node cancels that before another backup, a restore or a
+    deletion, and it is then still due.
+    """
+    if preempts and is_in_policy_backup(volume):
+        return
     if volume.operation is not None and volume.is_busy:
         kind = "recovery" if volume.operation.kind == "recover" else volume.operation.kind
         raise ConflictError(

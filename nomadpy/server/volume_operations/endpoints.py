@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 from msgspec.structs import replace
 
 from nomadpy.models import calls
@@ -17,7 +19,9 @@ from nomadpy.server.endpoint_base import Services, written
 from nomadpy.server.host_volumes.rules import (
     backup_problem,
     check_idle,
+    is_in_policy_backup,
 )
+from nomadpy.server.host_volumes.sets import VolumeSets
 from nomadpy.server.jobs.reads import truth
 from nomadpy.server.volume_operations import progress
 from nomadpy.server.volume_operations.lookup import VolumeLookup
@@ -29,6 +33,8 @@ from nomadpy.state.tables.host_volumes import is_reachable
 log = logs.get(__name__)
 
 CANCEL_TIMEOUT_S = 5.0
+
+_BACKUP_WAIT_S = 55
 
 
 class VolumeOperationEndpoints:
@@ -90,6 +96,7 @@ class VolumeOperationEndpoints:
         With the `replica` flag instead, restart the volume's jobs on that generation, on the replica's node.
         """
         if request.flags.get("replica"):
+            await self._wait_for_policy_backups(request)
             plan = await self._planner.restore(request)
             return await self._relocate(plan, VolumeOperation(id="", kind="restore", step="create"))
         volume, backup_id = self._volumes.with_repository(request), _backup_id(request)
@@ -100,6 +107,7 @@ class VolumeOperationEndpoints:
 
     async def move(self, _: CallContext, request: calls.Write) -> Answer:
         """Start a move to the node in the `node_id` flag, or to the best one in the volume's pool."""
+        await self._wait_for_policy_backups(request)
         if shared := self._shared_operation(request, "move"):
             return written(shared, self._core.snapshot().index)
         plan = self._planner.move(request)
@@ -181,11 +189,19 @@ class VolumeOperationEndpoints:
         applied = await self._core.propose(progress.change(volume, operation))
         return written(operation, applied.index)
 
+    async def _wait_for_policy_backups(self, request: calls.Write) -> None:
+        """A relocation does not cancel a backup on the node, so give it time to finish."""
+        for _ in range(_BACKUP_WAIT_S):
+            members = VolumeSets(self._core.snapshot()).of(self._volumes.find(request))
+            if not any(map(is_in_policy_backup, members)):
+                return
+            await asyncio.sleep(1)
+
     async def _relocate(self, plan: RelocationPlan, operation: VolumeOperation) -> Answer:
         for member in plan.members if operation.kind != "recover" else ():
             # A scheduled backup stays due, so it starts again afterward.
             if not (member.operation and member.operation.scheduled):
-                check_idle(member)
+                check_idle(member, preempts=False)
         command = plan.start(replace(operation, id=self._core.entropy.uuid()))
         applied = await self._core.propose(command)
         return written(command.changes[0].after, applied.index)

@@ -14,6 +14,7 @@ from nomadpy.state.reads import Reads
 
 MINUTE = 60 * SECOND
 FIRST_BACKUP_NS = 5 * MINUTE
+RESULT_NS = 15 * SECOND
 _RETRY_STEPS_NS = (MINUTE, 5 * MINUTE, 30 * MINUTE)
 
 
@@ -58,7 +59,11 @@ def due_ns(state: Reads, volume: HostVolume) -> int | None:
         late_ns = operation.end_time - (missed_ns or 0)
         step_ns = max((step for step in _RETRY_STEPS_NS if step <= late_ns), default=MINUTE)
         times.append(next_multiple(operation.end_time + step_ns // 2, step_ns))
-    return min(filter(None, times), default=None)
+    first_ns = min(filter(None, times), default=None)
+    if first_ns and volume.backup is None and operation and not operation.scheduled:
+        # Whoever follows that operation must see its result before a backup replaces the record.
+        return max(first_ns, operation.end_time + RESULT_NS)
+    return first_ns
 
 
 def can_start(state: Reads, volume: HostVolume) -> bool:

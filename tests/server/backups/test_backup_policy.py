@@ -149,3 +149,19 @@ async def test_doctor_fails_while_the_leader_lacks_the_snapshot_agent_block():
         (finding,) = check_backup_status(await world.get(methods.STATUS))
         assert finding.status == "fail"
         assert world.leader.server.settings.name in finding.message
+
+
+@pytest.mark.parametrize(
+    "method", [host_volumes.BACK_UP, host_volumes.MOVE, host_volumes.DELETE], ids=str
+)
+async def test_the_policys_backup_does_not_make_the_owners_request_fail(bucket, method):
+    async with storage() as store:
+        await bucket.connect(store)
+        await store.create()
+        await enable(store.world)
+        await store.world.until(lambda: store.volume.is_busy)
+        await store.start(method)
+        if method is not host_volumes.DELETE:
+            await store.until(lambda: not store.volume.is_busy)
+            await asyncio.sleep(5)
+            assert (store.volume.operation.scheduled, store.volume.operation.error) == (False, "")
