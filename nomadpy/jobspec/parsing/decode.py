@@ -143,7 +143,7 @@ def _decoder(hint: Any) -> _Decoder:
     if origin is typing.Literal:
         # The value itself is checked when the result becomes a struct.
         return _decoder(type(get_args(hint)[0]))
-    if origin is list:
+    if origin is list or (origin is tuple and get_args(hint)[1:] == (...,)):
         return _list_decoder(get_args(hint)[0])
     if origin is dict:
         return _map_decoder(get_args(hint)[1])

@@ -74,7 +74,7 @@ async def test_a_write_becomes_one_call(
 
 
 async def test_a_volume_that_was_read_after_a_backup_can_be_written_back():
-    operation = {"ID": ID, "Kind": "backup", "Step": "", "EndTime": 7}
+    operation = {"ID": ID, "Kind": "backup", "Step": "", "EndTime": 7, "VolumeIDs": [ID]}
     async with serving(FakeCaller(HostVolume__Create=json_answer({}))) as api:
         body = {"Volume": {"Name": "data", "Operation": operation}}
         status, _, data = await api.request("PUT", "/v1/volume/host/create", json=body)
