@@ -238,11 +238,12 @@ def check_backup_status(document: Mapping[str, Any]) -> list[Finding]:
         sum(bool(item.backup_time) for item in covered),
         sum(item.status == "ok" for item in covered),
     )
+    counts = f"Scheduled: {len(covered)}, backed up: {saved}, restore tested: {tested}"
     return findings or [
         Finding(
             "backups",
             "ok",
-            f"Scheduled: {len(covered)}, backed up: {saved}, restore tested: {tested}",
+            ". ".join([counts, *overview.warnings]),
         )
     ]
 

@@ -110,14 +110,14 @@ def test_drain_a_node(cluster):
 
 def test_save_verify_and_restore_a_snapshot(cluster):
     cluster.api().put("/v1/var/db", {"Items": {"password": "example"}})
-    save, verify = Section("backups", "Save and verify").steps
+    save, verify, restore = Section("backups", "Save and restore the state").steps
     with cluster.runbook("Save, verify and restore", writes_may_fail=True) as load:
         saved = time.time()
         type_in(cluster.console, save)
         type_in(cluster.console, verify, examples={"= 1 decrypted": "= ... decrypted"})
         load.wait_until_steady()
         assert not any(request.error for request in load.writes.requests)
-        type_in(cluster.console, *Section("backups", "Restore").steps)
+        type_in(cluster.console, restore)
         cluster.rolled_back = (saved, time.time())
     assert load.lost_writes()
     assert cluster.api().get("/v1/var/db")["Items"] == {"password": "example"}
@@ -255,7 +255,7 @@ def test_all_servers_lost(cluster):
 
 
 def test_off_site_backup_and_recovery(cluster):
-    section = Section("backups", "Schedule off-site backups")
+    section = Section("backups", "Schedule snapshots in the servers' files")
     keygen, *checks = section.steps
     (settings,) = (block.text for block in section.blocks if block.language == "hcl")
     key = cluster.console.home / "backup.key"

@@ -1,5 +1,6 @@
 """`backup enable` on real agents, with the real restic, and MinIO behind a private CA."""
 
+import base64
 import hashlib
 import io
 import json
@@ -57,8 +58,16 @@ def failed_tests(host):
 
 
 def test_one_command_protects_everything_and_damage_raises_an_alert(tmp_path):
+    keyring = tmp_path / "keyring.key"
+    keyring.touch(0o600)
+    keyring.write_bytes(base64.b64encode(os.urandom(32)))
+    config = f'keyring "file" {{\nactive = true\npath = "{keyring}"\n}}\n'
     with s3_server("minio", tls=True) as s3, hosts("127.0.83") as add:
-        first, bucket, file = add("first"), s3.new_bucket(), tmp_path / "recovery.json"
+        first, bucket, file = (
+            add("first", config=config),
+            s3.new_bucket(),
+            tmp_path / "recovery.json",
+        )
         first.set_up("init")
         volume = create_volume(first, "present")
         push_image(first, tmp_path / "image.tar")
@@ -72,6 +81,9 @@ def test_one_command_protects_everything_and_damage_raises_an_alert(tmp_path):
         statuses = {name: item["Status"] for name, item in items(first).items()}
         assert statuses == dict.fromkeys(("state", "present", "images", "repository"), "ok")
         assert file.stat().st_mode & 0o077 == 0
+
+        assert 'keyring "file"' in first.run("backup", "verify", file, status=1)
+        first.cli("backup", "recovery-file", "-keyring-file", keyring, file)
 
         # The standard restic reads a volume with nothing but the recovery file.
         recovery = recovery_file.read(file)
@@ -93,8 +105,10 @@ def test_one_command_protects_everything_and_damage_raises_an_alert(tmp_path):
             == Path(volume["HostPath"], "data").read_bytes()
         )
 
+        oldest = recovery_file.snapshots(recovery)[0]
+
         # A server that joins later inherits the policy, and the file outlasts a key rotation.
-        second = add("second")
+        second = add("second", config=config)
         second.join(first, "server")
         first.cli("operator", "root", "keyring", "rotate", "-full", "-now")
         transfer = f"/v1/operator/raft/transfer-leadership?address={second.address}:4647"
@@ -117,7 +131,19 @@ def test_one_command_protects_everything_and_damage_raises_an_alert(tmp_path):
         s3.put(bucket, key, packs[key])
         wait(lambda: not failed_tests(first), "the alerts to clear", seconds=300)
 
-        print(first.cli("backup", "enable", "-test-interval=24h", "-test-disk=1MiB"))
+        print(
+            first.cli(
+                "backup",
+                "enable",
+                "-test-interval=24h",
+                "-test-disk=1MiB",
+                "-keep-hourly=1",
+                "-keep-daily=0",
+                "-keep-weekly=0",
+            )
+        )
+        assert oldest not in recovery_file.snapshots(recovery)
+        assert first.cli("volume", "backup", "list", "present").count("scheduled") == 3
         assert items(first)["present"]["Status"] == "untested"
         assert not list(first.data_dir.rglob("restore-test"))
         visible = (

@@ -167,7 +167,7 @@ def test_the_search_finds_and_opens_by_keyboard(stage: Stage, page: Page) -> Non
     for word, first in (
         ("secret", "Variables"),
         ("token", "Access"),
-        ("backup", "Back up"),
+        ("backup", "Backups"),
         ("drain", "Drain a node"),
     ):
         page.get_by_role("combobox", name="Search for").fill(word)

@@ -224,7 +224,7 @@ def _keep_it(path: Path) -> str:
     return (
         f"Wrote the recovery file {path}\n"
         "Move it off this machine and the cluster, such as into a password manager.\n"
-        "You cannot restore a lost cluster without it, and anyone who has it can read all your data."
+        "`nomadpy cluster restore` cannot work without it, and anyone who has it can read all your data."
     )
 
 

@@ -56,7 +56,9 @@ def policy_snapshots(state: Reads) -> list[BackupStatus]:
         return []
     status = BackupStatus(destination=f"{policy.url}/state/")
     if record and record.backup_time:
-        status = msgspec.structs.replace(status, last_success=from_ns(record.backup_time))
+        status = msgspec.structs.replace(
+            status, last_success=from_ns(record.backup_time), last_snapshot=status.destination
+        )
     if record and record.error:
         status = msgspec.structs.replace(
             status, failing=True, last_failure=from_ns(record.attempt_time), last_error=record.error
