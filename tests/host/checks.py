@@ -303,6 +303,39 @@ def test_project_quotas_enforce_the_sizes_of_new_volumes(guest):
     assert guest.run("/opt/nomadpy/bin/python3 -", stdin=script).split() == ["xfs", "ext4"]
 
 
+def test_backups_freeze_the_tasks_of_every_driver(guest):
+    block = (
+        'client {\nvolume_backups {\nrepository = "/srv"\npassword_file = "/etc/hostname"\n}\n}\n'
+    )
+    guest.run("cat > /etc/nomadpy/backups.hcl; systemctl restart nomadpy", stdin=block)
+    guest.until(
+        lambda: "restic" in guest.attempt(f"{CLI} node status -self -verbose").stdout,
+        "restic is found",
+    )
+    for driver in DRIVERS:
+        spec = f"""name = "{driver}"
+type = "host"
+plugin_id = "mkdir"
+parameters {{
+  mode = "0777"
+}}
+capability {{
+  access_mode     = "single-node-writer"
+  attachment_mode = "file-system"
+}}
+"""
+        guest.run(f"cat > volume.hcl; {CLI} volume create volume.hcl", stdin=spec)
+        submit(guest, jobs.writer(driver))
+        until_status(guest, f"writer-{driver}", "running", 1)
+        guest.run(f"{CLI} volume backup create {driver}")
+        stop(guest, f"writer-{driver}")
+        restic = "restic -q -r /srv/default -p /etc/hostname"
+        guest.run(f"{restic} restore latest --tag consistent --target /tmp/{driver}")
+        first, second = map(int, guest.run(f"stat -c %s /tmp/{driver}/*/[az]").split())
+        assert first - second in (0, 1)
+    assert len(json.loads(guest.run(f"{restic} snapshots --json --tag consistent"))) == len(DRIVERS)
+
+
 def test_wireguard_tunnels_cross_nat_and_enforce_policy_without_agents(guest):
     script = Path(__file__).with_name("wireguard_kernel.py").read_text()
     steps = guest.run("/opt/nomadpy/bin/python3 -", stdin=script)

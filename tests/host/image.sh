@@ -10,7 +10,7 @@ base=$cache/base
 RELEASED=d3f5f849
 PACKAGES="systemd systemd-sysv udev dbus libpam-systemd linux-image-cloud-amd64 initramfs-tools zstd kmod e2fsprogs procps
     docker.io docker-cli apparmor runc busybox-static containernetworking-plugins iptables nftables iproute2
-    python3-venv ca-certificates curl openssh-server wireguard-tools xfsprogs"
+    python3-venv ca-certificates curl openssh-server wireguard-tools xfsprogs restic"
 
 # Runs a command in a chroot. The private mount namespace leaves no mounts behind.
 inside() {
@@ -112,12 +112,12 @@ fresh() {
     bytecode
     cp --remove-destination /etc/resolv.conf /etc/hosts "$root/etc/"
     inside "$root" sh -ec '
-        needed="docker.io docker-cli runc containernetworking-plugins nftables wireguard-tools python3-pip-whl"
+        needed="docker.io docker-cli runc containernetworking-plugins nftables wireguard-tools restic python3-pip-whl"
         apt-get purge -y --autoremove $needed
         apt-get update
         mkdir -p /srv/apt/partial
         apt-get install -y --download-only --no-install-recommends -o Dir::Cache::archives=/srv/apt \
-            $needed conntrack haproxy keepalived restic rsync
+            $needed conntrack haproxy keepalived rsync
         cd /srv/apt
         for download in *.deb; do
             # Decompressing is slow under emulation too.

@@ -19,14 +19,14 @@ _NO_RETRIES = """
     }"""
 
 
-def _group(name, script, *, cpu="cpu = 50", memory_mb=32, extra=""):
+def _group(name, script, *, cpu="cpu = 50", memory_mb=32, extra="", task_extra=""):
     driver = name.partition("-")[0]
     image = f'image = "{IMAGE}"' if driver == "docker" else ""
     return f"""
   group "{name}" {{{extra}
     task "t" {{
       driver       = "{driver}"
-      kill_timeout = "25s"
+      kill_timeout = "25s"{task_extra}
       config {{
         {image}
         command = "/bin/sh"
@@ -42,6 +42,18 @@ def _group(name, script, *, cpu="cpu = 50", memory_mb=32, extra=""):
 
 def _job(name, kind, groups):
     return f'job "{name}" {{\n  type = "{kind}"{"".join(groups)}\n}}\n'
+
+
+def writer(driver):
+    """Appends to two files in turn, on the volume that is named after its driver."""
+    path = "$NOMAD_TASK_DIR/../v" if driver == "raw_exec" else "/v"
+    script = f"cd {path}; trap exit TERM INT; while :; do echo >>a; echo >>z; sleep 0.01; done"
+    volume = f'\nvolume "v" {{\ntype = "host"\nsource = "{driver}"\n}}'
+    destination = "v" if driver == "raw_exec" else "/v"
+    mount = f'\nvolume_mount {{\nvolume = "v"\ndestination = "{destination}"\n}}'
+    return _job(
+        f"writer-{driver}", "service", [_group(driver, script, extra=volume, task_extra=mount)]
+    )
 
 
 def web():

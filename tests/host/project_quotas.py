@@ -10,6 +10,8 @@ from pathlib import Path
 
 from nomadpy.agent.state.local_state import MemoryState
 from nomadpy.agent.volumes.host_volumes import HostVolumes
+from nomadpy.agent.volumes.replicas.actions import Job, perform
+from nomadpy.agent.volumes.replicas.index import Generation, Index, Volume
 from nomadpy.models import calls
 
 MIB = 1 << 20
@@ -97,6 +99,21 @@ async def check(home):
         await volumes.delete(None, request)
         await create(volumes, "new", 4)
         assert probe(volumes, "new") == ("project-quota", 4)
+        await check_promotion(volumes, home)
+
+
+async def check_promotion(volumes, home):
+    """A file goes from one project through a replica into another without a copy, and counts against its quota."""
+    await create(volumes, "promoted", 6)
+    Path(home, "new/sub/file").rename(f"{home}/new/kept")
+    inode, volume = Path(home, "new/kept").stat().st_ino, Volume("id")
+    (index := Index(Path(home, ".replicas"))).fence([volume])
+    job = {"store": str(index.directory), "volume": volume, "generation": Generation("g", 0, 0)}
+    perform(Job(action="demote", path=f"{home}/new", may_link=True, **job))
+    Path(home, "new/kept").unlink()
+    perform(Job(action="promote", path=f"{home}/promoted", may_link=True, **job))
+    assert Path(home, "promoted/kept").stat().st_ino == inode
+    assert probe(volumes, "promoted") == ("project-quota", 2)
 
 
 if __name__ == "__main__":

@@ -46,7 +46,7 @@ class Captures:
 
     async def recover(self) -> None:
         """Thaw and delete what an earlier agent left behind. Call this before any capture."""
-        leftovers = list(self._directory.iterdir())
+        leftovers = list(self._directory.glob("*"))
         for path in leftovers:
             freezer.thaw(path)
         for path in leftovers:

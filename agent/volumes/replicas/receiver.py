@@ -32,6 +32,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     volumes: list[Volume]
     fd: int
     warm_up: bool = False
+    is_final: bool = False
 
 
 class _Download:
@@ -49,6 +50,8 @@ class _Download:
                 self._by_path = {entry.path: entry.version for entry in entries if entry.version}
                 self._by_path[b""] = newest.manifest
                 self.newest = newest if self._present.issuperset(self._by_path.values()) else None
+            if self.newest is None:
+                self._present.discard(newest.manifest)
         self._needed = {*self._by_path.values(), *([newest.manifest] if newest else [])}
         self._committed = {key_of(name): name for name in self._needed & self._present}
         self._unfinished = {key_of(name): name for name in self._present - self._needed}
@@ -157,7 +160,10 @@ def receive(job: Job, peer: Peer, on_commit: Callable[[], None] = lambda: None) 
         for download in downloads.values():
             if is_complete and download.is_changed:
                 download.store.collect()
-            if (is_complete and download.store.rotate()) or download.is_changed:
+            # A promotion follows the final transfer of a move, and should have the disk to itself.
+            if (
+                is_complete and not job.is_final and download.store.rotate()
+            ) or download.is_changed:
                 download.store.measure()
 
 

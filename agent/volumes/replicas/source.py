@@ -126,6 +126,13 @@ class Source:
                 problem = "pause"
             log.warning("failed to send volume replica", volume_id=records[0].id, error=str(error))
             return ReplicaTransferReply(done=True, error=str(error), problem=problem)
+        if any(generation.id == request.id for generation in result.generations.values()):
+            log.info(
+                "volume replica sent",
+                volume_id=records[0].id,
+                sent_bytes=link.sent_bytes,
+                pause_s=round(result.pause_s, 3),
+            )
         generations = msgspec.convert(
             result.generations, dict[str, ReplicaGeneration], from_attributes=True
         )

@@ -140,6 +140,7 @@ class Target:
                     volumes=_volumes_of(transfer),
                     fd=connection.fileno(),
                     warm_up=transfer.warm_up,
+                    is_final=transfer.unused,
                 )
                 async with start_worker(receiver.__name__, job, [job.fd]) as worker:
                     await worker.result(bool)

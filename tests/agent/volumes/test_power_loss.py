@@ -11,6 +11,7 @@ import pytest
 from nomadpy.agent.drivers.base import TaskVolume
 from nomadpy.agent.volumes import host_volume_plugins
 from nomadpy.agent.volumes.backups import replace_files
+from tests.support.agent import replica_nodes
 from tests.support.agent.container_tasks import make_driver, make_task
 from tests.support.docker_daemon import docker_host, private_docker
 
@@ -91,3 +92,16 @@ async def test_a_seeded_volume_has_the_images_files(disk, docker_host, tmp_path)
     await driver.close()
     disk.cut_power()
     assert (volume / "passwd").read_text().startswith("root:x:0:0::/:/bin/sh")
+
+
+async def test_a_replica_that_was_reported_survives(disk, tmp_path):
+    with replica_nodes.disk(tmp_path / "source") as home:
+        async with replica_nodes.node(home) as source, replica_nodes.node(disk.path) as target:
+            path = await source.create("a")
+            for _ in range(2):
+                (path / "file").write_bytes(os.urandom(100_000))
+                sent = await source.send(target, "a")
+            disk.cut_power()
+        async with replica_nodes.node(disk.path) as target:
+            copy = await target.promote("a", sent.generations["a"])
+            assert replica_nodes.describe(copy) == replica_nodes.describe(path)

@@ -14,7 +14,9 @@ import pytest
 from nomadpy.agent.alloc_dir.task_dir import HostDirectories
 from nomadpy.agent.drivers.base import ExecInput, TaskConfig, TaskHandle, TaskNotFoundError
 from nomadpy.agent.drivers.registry import build
+from nomadpy.agent.drivers.supervisor.process import cgroup_pids
 from nomadpy.agent.network import namespaces
+from nomadpy.agent.volumes.capture import freezer
 from nomadpy.models.jobs.resources import (
     AllocatedCpuResources,
     AllocatedMemoryResources,
@@ -22,6 +24,7 @@ from nomadpy.models.jobs.resources import (
 )
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
+from tests.agent.volumes.test_freezer import freezing
 from tests.support.agent import guests
 from tests.support.agent.exec_tasks import open_to_all
 from tests.support.docker_daemon import IMAGE
@@ -215,3 +218,20 @@ async def test_a_task_joins_its_groups_network(subject, tmp_path):
         assert output.endswith(f"net:[{os.stat(namespace).st_ino}]\ninside\n")
     finally:
         await asyncio.to_thread(namespaces.remove, namespace)
+
+
+@pytest.mark.parametrize("kind", ALL)
+@closing
+async def test_a_task_can_be_frozen_for_a_capture_and_then_runs_on(subject):
+    driver, task = subject.driver(), await subject.task()
+    await subject.start(driver, task)
+    control = freezer.control_of(driver.cgroups_of(task.id))
+    # A rootless container has a cgroup of its own only if systemd delegates one.
+    if control or subject.kind != "rootless":
+        with freezing(control, Path(subject.paths.local)) as (process, _):
+            assert process.stdout.readline() == "frozen\n"
+            assert cgroup_pids([str(Path(control).parent)])
+            await driver.stats(task.id)
+            assert process.communicate()[0].startswith("complete")
+    await driver.stop(task.id, signal="", timeout_s=30)
+    await until(lambda: "bye" in subject.log())
