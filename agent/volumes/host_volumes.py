@@ -135,6 +135,10 @@ class HostVolumes:
             for r in self._ready_records()
         }
 
+    def has(self, volume_id: str) -> bool:
+        """Whether the volume is on this node and is not being deleted, even if it is unavailable."""
+        return volume_id in self._records and not self._records[volume_id].deleting
+
     def available(self, volume_id: str) -> VolumeRecord:
         """Return a volume that is ready. Raises VolumeUnavailableError."""
         if volume_id not in self._ready:

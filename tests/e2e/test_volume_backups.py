@@ -145,6 +145,7 @@ def test_a_volume_moves_with_its_job_although_the_target_agent_is_killed(cluster
     path = f"/v1/volume/host/{volume['ID']}"
     with pytest.raises(ApiError, match="missing backup"):
         api.put(f"{path}/restore")
+    nomadpy(cluster, "volume", "backup", "create", "db")
     nomadpy(cluster, "volume", "move", "-detach", "db")
     until(lambda: api.get(path)["Operation"]["Step"] == "final-backup", seconds=90, what="the stop")
     written = (Path(volume["HostPath"]) / "log").read_text()

@@ -16,6 +16,7 @@ from nomadpy.agent.volumes.backups.stage import View
 from nomadpy.agent.volumes.capture.errors import CopyError
 from nomadpy.agent.volumes.capture.node import Captures, checked_path
 from nomadpy.agent.volumes.capture.process import Worker, start_worker
+from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import NomadError
 
 PAUSE_LIMIT_S = 10.0
@@ -37,6 +38,7 @@ class SharedCapture:
         # If a borrowed file changes, the backup starts over, which would separate it from its companions.
         self._copy_bytes = COPY_BYTES if len(records) == 1 else None
         self._members = 0
+        self._id = ""
         self._views: dict[str, View] = {}
         self._error = ""
         self._task: asyncio.Task[None] | None = None
@@ -68,7 +70,12 @@ class SharedCapture:
             raise BackupError(self._error)
         view = self._views[volume_id]
         backup_id = await repository.back_up(
-            view.path, volume_id, reason, consistent=not view.is_live, mounts=view.mounts
+            view.path,
+            volume_id,
+            reason,
+            consistent=not view.is_live,
+            mounts=view.mounts,
+            capture_id=self._id,
         )
         if view.inconsistent or not view.is_live:
             return backup_id, view.inconsistent
@@ -135,10 +142,13 @@ class SharedCapture:
             )
             self._worker = await staged.enter_async_context(start_worker(stage.__name__, job))
             pause = partial(self._captures.pause, self._records)
-            return await self._worker.result(dict[str, View], pause)
+            views = await self._worker.result(dict[str, View], pause)
         except (CopyError, OSError) as error:
             await staged.aclose()
             return {key: View(paths[key], is_live=True, inconsistent=str(error)) for key in paths}
+        # The leader's ID would not do, because a late or repeated request gets another capture.
+        self._id = SystemEntropy().uuid() if len(views) > 1 else ""
+        return views
 
     async def _is_unchanged(self, volume_id: str) -> bool:
         assert self._worker is not None

@@ -158,7 +158,14 @@ class Repository:
             raise BackupError("a rehearsal never changes the original's backups")
 
     async def back_up(
-        self, path: str, volume_id: str, reason: str, *, consistent: bool = False, mounts: str = ""
+        self,
+        path: str,
+        volume_id: str,
+        reason: str,
+        *,
+        consistent: bool = False,
+        mounts: str = "",
+        capture_id: str = "",
     ) -> str:
         """Back up a directory, and return the backup's ID. An unreadable file fails the backup, unless it was deleted during the backup.
 
@@ -166,7 +173,11 @@ class Repository:
         """
         self._environment[MOUNTS_VARIABLE] = mounts
         earlier = {backup.id for backup in await self.backups()}
-        tags = ("--tag", f"volume={volume_id},reason={reason}" + f",{_CONSISTENT}" * consistent)
+        tags = ["--tag", f"volume={volume_id},reason={reason}"]
+        if consistent:
+            tags += ["--tag", _CONSISTENT]
+        if capture_id:
+            tags += ["--tag", f"capture={capture_id}"]
 
         async def created() -> list[str]:
             backups = await self.backups()
@@ -323,6 +334,7 @@ def _backup_of(snapshot: _Snapshot) -> VolumeBackup:
         volume_id=tags.get("volume", ""),
         reason=tags.get("reason", ""),
         consistent=_CONSISTENT in tags,
+        capture_id=tags.get("capture", ""),
     )
 
 

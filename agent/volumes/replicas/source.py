@@ -84,9 +84,8 @@ class Source:
         return work.result() if work.done() else ReplicaTransferReply()
 
     async def _start(self, request: ReplicaTransfer) -> asyncio.Task[ReplicaTransferReply]:
-        for volume in request.volumes:
-            replica = await asyncio.to_thread(self._index.get, volume.id)
-            replica.admit(msgspec.convert(volume, Volume, from_attributes=True))
+        volumes = msgspec.convert(request.volumes, list[Volume], from_attributes=True)
+        await asyncio.to_thread(self._index.fence, volumes)
         for volume in request.volumes:
             await self._forget(volume.id)
         records = [self._volumes.available(volume.id) for volume in request.volumes]

@@ -206,7 +206,8 @@ class Target:
         if not (action == "withdraw" and is_stale):
             await self._cancel_action(volume.id)
             replica = await asyncio.to_thread(self._index.get, volume.id)
-        if _is_done(request, replica):
+        is_gone = action in ("withdraw", "demote") and not self._volumes.has(volume.id)
+        if is_gone or _is_done(request, replica):
             return None
         await self._end_transfers(lambda other: any(v.id == volume.id for v in other.volumes))
         if action not in ("delete", "set-aside") and (
@@ -284,7 +285,7 @@ class Target:
 
 
 def _is_done(request: ReplicaRequest, replica: Replica) -> bool:
-    """A repeated request must succeed although the leader has deleted the volume since."""
+    """Whether a withdrawal or demotion has nothing left to do."""
     if request.action == "withdraw":
         return replica.promotion is None or replica.promotion.epoch != request.volume.epoch
     if request.action == "demote" and request.generation and replica.newest:

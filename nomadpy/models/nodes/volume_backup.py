@@ -72,13 +72,17 @@ class VolumeOperation(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class VolumeBackup(Wire, frozen=True, kw_only=True):
-    """A restic snapshot of a volume. `time` is in Unix nanoseconds. `consistent`: it is known to be a point-in-time copy."""
+    """A restic snapshot of a volume. `time` is in Unix nanoseconds. `consistent`: it is known to be a point-in-time copy.
+
+    Backups of several volumes that were captured together have the same `capture_id`.
+    """
 
     id: str
     time: int
     volume_id: str
     reason: str
     consistent: bool = False
+    capture_id: str = ""
 
 
 class VolumePlan(Wire, frozen=True, kw_only=True):

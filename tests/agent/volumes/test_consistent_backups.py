@@ -68,6 +68,8 @@ async def test_backups_with_one_capture_id_hold_the_same_moment(site):
             assert reply.inconsistent == ""
             counts.append((await site.restore(name, reply) / "log").read_text().count("\n"))
         assert counts[0] - counts[1] in (0, 1)
+        (first,), (second,) = [await site.repository(name).backups() for name in "ab"]
+        assert first.capture_id == second.capture_id != ""
         assert not list((host.volumes / ".captures").iterdir())
 
 

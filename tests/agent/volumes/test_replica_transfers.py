@@ -177,6 +177,8 @@ async def test_a_stream_needs_the_secret_and_a_current_epoch(root):
         request = source.transfer(target, "a")
         await target.call(client.EXPECT_REPLICA, replace(request, secret="another"))
         assert "does not expect" in (await source.call(client.SEND_REPLICA, request)).error
+        await source.send(target, "a", epoch=1)
+        assert "its epoch is 1" in (await source.call(client.SEND_REPLICA, request)).error
         await target.act("fence", "a", epoch=2)
         assert "not a valid volume ID" in (await target.act("fence", "../a")).error
     async with node(root / "2") as restarted:
