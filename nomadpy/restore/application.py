@@ -126,9 +126,7 @@ def _volume_parts(client: Client, stack: StackState, specs: list[Job], until_ns:
         )
     created_ns = {stub.id: stub.create_time for stub in stubs}
     counts = Counter(stub.name for stub in stubs)
-    parts = [
-        Part("volume", stub.namespace, stub.name, stub.id, set_id=stub.node_id) for stub in stubs
-    ]
+    parts = [Part("volume", stub.namespace, stub.name, stub.id) for stub in stubs]
     stored = {part.id: volumes.backups(client, part) for part in parts}
     for part in parts:
         for alloc in volumes.read(client, part).allocations or ():

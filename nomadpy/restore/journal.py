@@ -21,15 +21,14 @@ class Part(msgspec.Struct, omit_defaults=True):
     """Something to restore. id: a volume's ID, a database's former ID, or an image's digest.
 
     time_ns: the time that it is restored to, or 0 if unknown. error: why the latest attempt failed.
-    set_id: shared by volumes that are used together.
     """
 
     kind: Kind
     namespace: str
     name: str
     id: str = ""
-    set_id: str = ""
     backup_id: str = ""
+    capture_id: str = ""
     time_ns: int = 0
     is_done: bool = False
     note: str = ""

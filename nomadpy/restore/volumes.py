@@ -31,7 +31,7 @@ def choose_backup(
     usable = stored if any_volume else own
     for backup in (*reversed(own), *reversed(usable)):
         if is_within(backup.time, until_ns):
-            part.backup_id, part.time_ns = backup.id, backup.time
+            _select(part, backup)
             return
     if not usable:
         raise CliError(f'Volume "{part.name}" has no backups. See "All hosts lost" in the manual.')
@@ -41,16 +41,23 @@ def choose_backup(
 
 
 def align_backups(parts: list[Part], stored: dict[str, list[VolumeBackup]]) -> None:
-    """Give a set's volumes the same capture, even if only some have a later backup. stored: by ID, for those that may change."""
+    """Keep volumes that were captured together in step, even if only some have a later backup.
+
+    stored: by volume ID, for the parts that may still change.
+    """
+    captures = {part.capture_id for part in parts} - {""}
     for part in parts:
-        times_ns = [
-            other.time_ns
-            for other in parts
-            if other.set_id == part.set_id and other.backup_id and other.time_ns
-        ]
-        for backup in stored.get(part.id, ()) if part.set_id else ():
-            if backup.volume_id == part.id and backup.time == min(times_ns) < part.time_ns:
-                part.backup_id, part.time_ns = backup.id, backup.time
+        for backup in stored.get(part.id, ()):
+            if (
+                backup.volume_id == part.id
+                and backup.capture_id in captures
+                and backup.time < part.time_ns
+            ):
+                _select(part, backup)
+
+
+def _select(part: Part, backup: VolumeBackup) -> None:
+    part.backup_id, part.capture_id, part.time_ns = backup.id, backup.capture_id, backup.time
 
 
 def start(client: Client, part: Part, kind: str, **flags: str) -> None:

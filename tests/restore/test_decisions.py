@@ -107,15 +107,15 @@ def test_a_volume_gets_its_own_last_backup_up_to_the_displayed_second():
 
 
 def test_volumes_that_are_used_together_get_the_same_capture():
-    times = {"data": [1, 2], "wal": [1], "unrelated": [1, 2]}
+    captures = {"data": ["a", "b"], "wal": ["a"], "unrelated": ["", ""]}
     stored = {
-        name: [VolumeBackup(id=str(n), time=n, volume_id=name, reason="") for n in times[name]]
-        for name in times
+        name: [
+            VolumeBackup(id=str(n), time=n, volume_id=name, reason="", capture_id=capture)
+            for n, capture in enumerate(ids, 1)
+        ]
+        for name, ids in captures.items()
     }
-    parts = [
-        Part("volume", "default", name, name, set_id)
-        for name, set_id in zip(times, "aab", strict=True)
-    ]
+    parts = [Part("volume", "default", name, name) for name in captures]
     for part in parts:
         choose_backup(part, stored[part.id], 0)
     align_backups(parts, stored)
