@@ -20,6 +20,7 @@ from nomadpy.simulator.replicas.scenario import FAILOVER, ReplicatedDatabase, ru
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import ALERTS
 from tests.support import selection
+from tests.support.server.alert_world import silence
 
 pytestmark = pytest.mark.slow
 
@@ -226,3 +227,14 @@ async def test_a_replica_that_a_restored_snapshot_does_not_know_can_be_recovered
         await asyncio.sleep(20)
         await start(db, host_volumes.RECOVER, force="true")
         await db.until_writing()
+
+
+async def test_failover_waits_until_an_announced_restart_is_overdue():
+    async with database(FAILOVER) as db:
+        old = db.disks.hosts[0]
+        await db.until_protected()
+        await silence(db, f"host/{old.name}", 150, kind="restart")
+        await old.crash(power=True)
+        await asyncio.sleep(120)
+        assert "announced a restart" in (await status(db)).failover_blocker
+        await db.until(lambda: db.losses, "the failover")
