@@ -53,6 +53,7 @@ def main() -> None:
     NOMADPY_TRANSIT_KEYS and NOMADPY_FILE_KEY hold the keyring's keys in hexadecimal, because other users can see arguments.
     """
     logging.disable()
+    sys.addaudithook(_forbid_network)
     try:
         transit_keys = list(map(bytes.fromhex, os.environ.get("NOMADPY_TRANSIT_KEYS", "").split()))
         passed_key = bytes.fromhex(os.environ.get("NOMADPY_FILE_KEY", "")) or None
@@ -62,6 +63,12 @@ def main() -> None:
     except NomadError as error:
         report = {"Error": error.message}
     json.dump(report, sys.stdout)
+
+
+def _forbid_network(event: str, _arguments: object) -> None:
+    """Threads and worker processes would bypass the simulated network."""
+    if event in ("socket.connect", "socket.getaddrinfo", "socket.sendto", "subprocess.Popen"):
+        raise PermissionError(f"a scratch server cannot use {event}")
 
 
 def verify(source: IO[bytes], keyring: Keyring) -> dict[str, Any]:
@@ -89,6 +96,7 @@ def _disk_with(contents: archive.Contents) -> MemoryFiles:
 
 async def _start_and_use(files: MemoryFiles, keyring: Keyring) -> dict[str, Any]:
     process = _build_server(files, keyring)
+    process.server.duties.is_scratch = True
     state = process.store.snapshot()
     report = _check_keys(state, keyring)
     await process.open()

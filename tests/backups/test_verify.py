@@ -18,6 +18,9 @@ from nomadpy.pki.keys import create_root_key
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import ConfigError, CorruptionError, NomadError
+from nomadpy.server.alerts.notifier import Notifier
+from nomadpy.server.backups.keeper import BackupKeeper
+from nomadpy.server.web_certificates.manager import CertificateManager
 from nomadpy.simulator.scratch_restore import verify
 from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
@@ -153,3 +156,17 @@ def test_keygen_creates_a_private_key_and_never_replaces_one(tmp_path, capsys):
     backup = encrypted(path, b"data")
     assert run(capsys, "operator", "snapshot", "keygen", str(path))[0] == 1
     assert decrypted(path, backup) == b"data"
+
+
+def test_the_scratch_server_takes_no_backups_sends_no_alerts_and_orders_no_certificates(
+    rows, monkeypatch
+):
+    started = []
+
+    async def record(duty):
+        started.append(duty.name)
+
+    for duty in (BackupKeeper, Notifier, CertificateManager):
+        monkeypatch.setattr(duty, "run", record)
+    verify(snapshot(rows), Keyring(KEK))
+    assert started == []

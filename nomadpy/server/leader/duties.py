@@ -99,6 +99,8 @@ class LeaderDuties:
         ):
             self.add(duty)
         self.active = False
+        self.is_scratch = False
+        """Whether this server only verifies a snapshot, and so must not use the credentials in it."""
         core.store.subscribe(self._on_change)
 
     def scale_by(self, autoscaler: Autoscaler) -> None:
@@ -137,7 +139,7 @@ class LeaderDuties:
     def _may_run(self, duty: Duty) -> bool:
         state = self._core.snapshot()
         if duty.is_external:
-            return not restore_mode.is_isolated(state)
+            return not (self.is_scratch or restore_mode.is_isolated(state))
         return not (duty.waits_for_restore and restore_mode.is_restoring(state))
 
     def _restore(self) -> None:
