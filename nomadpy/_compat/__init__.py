@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 FORMER = {
+    "agent.alloc_sync": {"models.allocations.lease": "stop_after_s"},
     "agent.devices.wire": {"agent.devices.wire": "fault=problem"},
     "agent.drivers.docker": {"agent.drivers.docker.driver": "DockerDriver"},
     "agent.drivers.raw_exec": {"agent.drivers.supervised": "signal_number"},

@@ -66,22 +66,27 @@ def test_a_database_survives_a_drain_a_lost_host_and_the_loss_of_all_hosts(site,
     sql(first, "create table drill as select 1 as n")
     nodes = {node["Name"]: node["ID"] for node in query(first, "node status")}
 
-    drain = Section("volume-backups", "Move a volume").inline(
+    drain = Section("volume-replicas", "Move a volume").inline(
         "nomadpy node drain -enable -move-volumes NODE"
     )
     assert "Warning" not in type_in(first, drain, examples={"NODE": nodes["first"]})
     nomadpy(first, "node eligibility -enable -self")
+    # The default drill recovers from a replica, and this one from a backup.
+    nomadpy(first, "volume replica disable -yes ledger-data")
     sql(second, "insert into drill values (2)")
     nomadpy(first, "volume backup create ledger-data")
     sql(second, "insert into drill values (3)")
 
     second.power_off()
-    lost, recover = Section("volume-backups", "Recover from a lost host").steps
-    examples = {"database": "ledger-data", "4beac7ec": nodes["second"], "-force": "-force -yes"}
-    type_in(first, lost, examples=examples)
+    recover = Section("volume-replicas", "Recover from a lost host").inline(
+        "nomadpy volume recover VOLUME"
+    )
+    examples = {"-force": "-force -yes"}
+    lost = f". /etc/nomadpy/admin.env; nomadpy node lost {nodes['second']}"
+    wait(lambda: not first.attempt(lost).returncode, "the node to be declared lost")
     refused = first.attempt(". /etc/nomadpy/admin.env; nomadpy volume recover -yes ledger-data")
     assert (refused.returncode, "may still be running" in refused.stdout) == (1, True)
-    type_in(first, recover, examples=examples)
+    type_in(first, recover, examples={"VOLUME": "-force -yes ledger-data"})
     assert sql(first, "select n from drill") == ["1", "2"]
     assert "Nothing was changed" in nomadpy(first, "volume recover ledger-data")
 
