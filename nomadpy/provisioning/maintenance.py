@@ -168,7 +168,7 @@ def _effect(local: Sequence[Allocation], *, drains: bool) -> str:
             "" if group.count > 1 else "Down until it starts on another host, or this one is back"
         )
     if group.count > len(local):
-        return "Served by its other instances meanwhile"
+        return "Served by its other instances"
     return "Down until the host is back"
 
 

@@ -116,7 +116,7 @@ class Session:
         return self._exchange(request)
 
     def probe(self, operation: str, **arguments: object) -> Any:
-        """Try a read-only operation on a new connection. If the host is unreachable, print nothing and return None."""
+        """Try an idempotent operation on a new connection. If the host is unreachable, print nothing and return None."""
         request = {"id": SystemEntropy().uuid(), "operation": operation, "arguments": arguments}
         self.disconnect()
         try:

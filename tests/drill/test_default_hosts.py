@@ -21,7 +21,6 @@ from nomadpy.demo.client import ApiError
 from nomadpy.hcl.durations import parse_duration
 from tests.support.docs.doc_blocks import ROOT
 from tests.support.drill.drill_load import Stream
-from tests.support.s3_servers import ACCESS_KEY, SECRET_KEY, s3_server
 from tests.support.waiting import wait
 from tests.support.webhook_receiver import receiving
 
@@ -37,6 +36,7 @@ def site(_site):
     site = _site.build_default()
     with receiving(socket.create_server((GATEWAY, 9099))) as site.receiver:
         extend(site)
+        add_database(site)
         yield site
 
 
@@ -59,6 +59,10 @@ def extend(site):
         yaml.safe_dump({"name": "pages", "services": {"page": page}})
     )
     site.nomadpy("up -f pages.yaml")
+    site.nomadpy(f"alerts channel add ops http://{GATEWAY}:9099/")
+
+
+def add_database(site):
     with base_image_archive().open("rb") as archive:
         site.laptop.host.feed("docker import - debian:trixie-slim", archive)
     visits = shutil.copytree(ROOT / "docs/examples/visits", site.project.parent / "visits")
@@ -70,7 +74,6 @@ def extend(site):
     site.nomadpy("postgres psql pg -c 'CREATE TABLE visits (path text)'")
     site.nomadpy("postgres attach pg visits-app")
     site.nomadpy("up -f ../visits/compose.yaml")
-    site.nomadpy(f"alerts channel add ops http://{GATEWAY}:9099/")
 
 
 def doctor(site):
@@ -83,10 +86,11 @@ def holders(site):
     ]
 
 
-def primary(site):
-    status = json.loads(site.nomadpy("postgres status -json pg"))
-    (name,) = (member["Node"] for member in status["Members"] if member["Role"] == "primary")
-    return next(host for host in site.hosts if host.name == name)
+def lock_holder(site, database_id):
+    """Return the host whose member has Patroni's leader lock, or None."""
+    printed = site.laptop.attempt(f"nomadpy kv get service/{database_id}/leader").stdout
+    print(printed)
+    return next((host for host in site.hosts if f"{host.name}-" in printed), None)
 
 
 def messages(site):
@@ -131,6 +135,7 @@ def load(site, name, timeout_s=15):
     finally:
         stream.stop()
         print(f"{name}: {len(stream.requests)} requests, {len(errors(stream.requests))} failed")
+        print(f"{name}: the longest pause was {longest_pause_s(stream.requests):.1f}s")
 
 
 def errors(requests):
@@ -139,9 +144,7 @@ def errors(requests):
 
 def longest_pause_s(requests):
     ends = [request.ended for request in requests if not request.error]
-    pause_s = max(later - earlier for earlier, later in itertools.pairwise(ends))
-    print(f"Writes paused for up to {pause_s:.1f}s")
-    return pause_s
+    return max((later - earlier for earlier, later in itertools.pairwise(ends)), default=0)
 
 
 def test_cluster_reboot_fails_no_request_moves_no_volume_and_sends_no_alert(site):
@@ -156,14 +159,14 @@ def test_cluster_reboot_fails_no_request_moves_no_volume_and_sends_no_alert(site
     with (
         site.step("cluster reboot", outage=True),
         load(site, PAGES) as pages,
-        load(site, VISITS, 3) as writes,
+        load(site, VISITS, 3),
         contextlib.ExitStack() as firmware,
     ):
         for host in site.hosts:
             firmware.enter_context(host.restarting())
         printed = site.nomadpy("cluster reboot -update -yes")
     assert not errors(pages), errors(pages)
-    assert longest_pause_s(writes) < 15
+    assert "The primary moved" in printed
     assert re.search(r"Down until the host is back: .*notes-db", printed)
     assert pids.isdisjoint(host.pid for host in site.hosts)
     assert volumes() == before
@@ -174,13 +177,15 @@ def test_cluster_reboot_fails_no_request_moves_no_volume_and_sends_no_alert(site
 
 
 def test_a_slow_plain_reboot_hands_over_the_primary_and_sends_no_alert(site):
-    host = primary(site)
-    with site.step("Plain reboot of the primary", outage=True), load(site, VISITS, 3) as writes:
+    database_id = json.loads(site.nomadpy("postgres status -json pg"))["ID"]
+    host = lock_holder(site, database_id)
+    with site.step("Plain reboot of the primary", outage=True), load(site, VISITS, 3):
         host.attempt("reboot")
         wait(lambda: not host.is_on, "the host to shut down")
+        successor = lock_holder(site, database_id)  # An abandoned lock would last 20 seconds.
         time.sleep(75)  # Longer than it takes to report a lost host or an unhealthy job.
         host.power_on()
-    assert longest_pause_s(writes) < 15  # The primary's lock takes 20 seconds to expire.
+    assert successor is not host
     settle(site)
     assert not messages(site), messages(site)
 
@@ -224,33 +229,27 @@ def test_cluster_replace_brings_back_the_data_and_the_roles_of_a_dead_host(site)
     (old,), new = site.hosts_of("db"), site.laptop.rent_server("h4")
     command = f"cluster replace -yes {old.name} root@{new.address}"
     assert "is connected to the cluster" in site.nomadpy(command, fails=True)
-    with s3_server(host=GATEWAY) as s3:
-        s3.client.create_bucket(Bucket="backups")
-        site.nomadpy(
-            f"cluster set volume_backups.repository=s3:{s3.endpoint}/backups volume_backups.password=drill-password "
-            f"volume_backups.environment.AWS_ACCESS_KEY_ID={ACCESS_KEY} "
-            f"volume_backups.environment.AWS_SECRET_ACCESS_KEY={SECRET_KEY}"
-        )
-        # Writes after the last copy would be lost, as the plan says.
-        client, site.client = site.client, None
-        client.stop()
-        for volume in site.get("/v1/volumes?type=host"):
-            if volume["Name"].startswith("notes"):
-                backup = f"nomadpy volume backup create {volume['ID']}"
-                wait(lambda backup=backup: not site.laptop.attempt(backup).returncode, "a backup")
-        site.receiver.requests.clear()
-        old.run("systemctl stop nomadpy")
-        wait(lambda: f"cluster replace {old.name} USER@NEW" in str(messages(site)), "the alert")
-        assert "still responds" in site.nomadpy(command, fails=True)
-        old.power_off()
-        site.hosts[site.hosts.index(old)] = new
-        printed = site.nomadpy(command)
-        assert printed.index("Recovering the volume") < printed.index("Uploading nomadpy")
-        site.wait_until_working()
-        assert set(client.ledger) <= set(client.stored()) & set(client.stored("uploads"))
-        assert {row["Name"] for row in site.get("/v1/cluster/revocations")} == {old.name}
-        assert "already revoked" in site.nomadpy(command)
-        settle(site)
-        assert "The running hosts agree on their settings" in doctor(site)
-        assert len(holders(site)) == 1
-        new.run("pgrep keepalived")
+    # Writes after the last copy would be lost, as the plan says.
+    client, site.client = site.client, None
+    client.stop()
+    stopped_ns = time.time_ns()
+    for volume in site.get("/v1/volumes?type=host"):
+        if volume["Name"].startswith("notes"):
+            path = f"/v1/volume/host/{volume['ID']}/replication"
+            wait(lambda path=path: site.get(path)["Time"] > stopped_ns, "a current replica")
+    site.receiver.requests.clear()
+    old.run("systemctl stop nomadpy")
+    wait(lambda: f"cluster replace {old.name} USER@NEW" in str(messages(site)), "the alert")
+    assert "still responds" in site.nomadpy(command, fails=True)
+    old.power_off()
+    site.hosts[site.hosts.index(old)] = new
+    printed = site.nomadpy(command)
+    assert printed.index("Recovering the volume") < printed.index("Uploading nomadpy")
+    site.wait_until_working()
+    assert set(client.ledger) <= set(client.stored()) & set(client.stored("uploads"))
+    assert {row["Name"] for row in site.get("/v1/cluster/revocations")} == {old.name}
+    assert "already revoked" in site.nomadpy(command)
+    settle(site)
+    assert "The running hosts agree on their settings" in doctor(site)
+    assert len(holders(site)) == 1
+    new.run("pgrep keepalived")

@@ -7,7 +7,7 @@ from pathlib import Path
 from nomadpy.provisioning.host.process import HostError, Report, attempt, run
 
 
-def boot_id(_report: Report | None = None) -> str:
+def boot_id() -> str:
     """Return the ID of the current boot, or "" on a system that has none."""
     file = Path("/proc/sys/kernel/random/boot_id")
     return file.read_text().strip() if file.exists() else ""
@@ -22,7 +22,8 @@ def check_boot(_report: Report) -> str:
     return boot_id()
 
 
-def reboot(_report: Report, boot: str) -> None:
-    """End the boot with this ID. A request that is repeated after the reboot does nothing."""
+def reboot(_report: Report, boot: str) -> str:
+    """End the boot with this ID, and return the current one. It is safe to repeat until the two differ."""
     if boot == boot_id() and attempt("systemctl", "is-system-running").stdout.strip() != "stopping":
         run("systemctl", "reboot", doing="rebooting")
+    return boot_id()

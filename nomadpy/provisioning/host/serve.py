@@ -23,7 +23,6 @@ Json = dict[str, Any]
 _LOCK = "/run/nomadpy-setup.lock"
 _READS: dict[str, Callable[..., object]] = {
     "inspect": agent.inspect,
-    "boot_id": power.boot_id,
     "check_boot": power.check_boot,
     "restore_status": restore.status,
     "restore_certificate": restore.certificate,

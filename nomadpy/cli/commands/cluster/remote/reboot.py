@@ -209,22 +209,21 @@ class _Rollout:
 
     def _restart(self, host: Host, boot: str) -> None:
         def boot_problem() -> str:
+            try:
+                current = host.probe("reboot", boot=boot)
+            except CliError as error:  # A logged-in user can inhibit the reboot for a while.
+                host.report(str(error))
+                current = boot
+            if current not in (None, boot):
+                return ""
             time.sleep(_PROBE_PAUSE_S)  # noqa: TID251
-            if (current := host.probe("boot_id")) is None:
-                return "it does not accept SSH connections"
-            return "it has not shut down yet" if current == boot else ""
+            return "it has not shut down" if current else "it does not accept SSH connections"
 
         host.report("Rebooting")
         self.client.close()  # The connection may lead to this host.
-        try:
-            host.call("reboot", boot=boot)
-        except CliError as error:
-            if not error.away:
-                raise
-        host.disconnect()
         if problem := lasting_problem(boot_problem, self._timeout_s):
             raise CliError(
-                f"{host.agent['name']} did not come back: {problem}. Check its console. "
+                f"{host.agent['name']} did not finish its reboot: {problem}. Check its console. "
                 "If it will not return, use `nomadpy cluster replace`."
             )
 
