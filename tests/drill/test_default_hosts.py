@@ -232,11 +232,9 @@ def test_cluster_replace_brings_back_the_data_and_the_roles_of_a_dead_host(site)
     # Writes after the last copy would be lost, as the plan says.
     client, site.client = site.client, None
     client.stop()
-    stopped_ns = time.time_ns()
     for volume in site.get("/v1/volumes?type=host"):
         if volume["Name"].startswith("notes"):
-            path = f"/v1/volume/host/{volume['ID']}/replication"
-            wait(lambda path=path: site.get(path)["Time"] > stopped_ns, "a current replica")
+            site.nomadpy(f"volume replica enable {volume['ID']}")
     site.receiver.requests.clear()
     old.run("systemctl stop nomadpy")
     wait(lambda: f"cluster replace {old.name} USER@NEW" in str(messages(site)), "the alert")

@@ -5,6 +5,7 @@ import pytest
 from nomadpy.api_client.client import Settings
 from nomadpy.cli.files.volume_spec import read_spec
 from nomadpy.models.nodes.host_volume import HostVolume
+from nomadpy.models.nodes.volume_backup import VolumeOperation
 from nomadpy.models.nodes.volume_replica import ONLY_NODE, ReplicationPolicy, ReplicationStatus
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.runtime.units import SECOND
@@ -102,3 +103,12 @@ def test_the_summary_reports_only_copies_that_exist(status, summary, step):
     lines = summarize([Protection(volume, status)], [], Settings(), 100 * SECOND)
     assert lines[0] == f"Data: {summary}. No off-site backup. No alert channel."
     assert step in lines[1]
+
+
+def test_an_earlier_backup_does_not_hide_a_failed_one():
+    failed = VolumeOperation(id="o", kind="backup", step="", error="the hook failed")
+    volume = HostVolume(name="data", last_backup_time=SECOND, operation=failed)
+    lines = summarize(
+        [Protection(volume, ReplicationStatus(state="off"))], [], Settings(), 55 * SECOND
+    )
+    assert "Backed up 54 seconds ago. The last backup of data failed" in lines[0]

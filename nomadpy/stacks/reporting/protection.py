@@ -94,6 +94,9 @@ def summarize(
         sentences.append(
             "No off-site backup" + f" of {_names(missing)}" * (len(missing) < len(volumes))
         )
+    if doubtful := [volume for volume, _ in volumes if _has_backup_problem(volume)]:
+        sentences.append(f"The last backup of {_names(doubtful)} failed or is not a point in time")
+        suggest("see why", "volume status", doubtful[0].name, scope=namespace)
     if not all(_is_scheduled(volume) for volume, _ in volumes):
         suggest("back it up", "backup enable", "URL")
     if not volumes[0].replica.has_alert_channel:
@@ -131,6 +134,11 @@ def _replica_clauses(volumes: Sequence[Protection], now_ns: int) -> list[str]:
         for entries, text in clauses
         if entries
     ]
+
+
+def _has_backup_problem(volume: HostVolume) -> bool:
+    last = volume.operation
+    return bool(volume.backup_warning or (last and last.kind == "backup" and last.error))
 
 
 def _is_scheduled(volume: HostVolume) -> bool:

@@ -163,4 +163,4 @@ async def test_the_alert_for_a_lost_node_with_backups_names_the_recovery_command
     async with storage(heartbeat_min_ttl_s=5.0) as s:
         await fail_writer_node(s)
         await s.until(lambda: alerts(s.world, "node-lost"))
-        assert "volume recover" in alerts(s.world, "node-lost")[0].next_step
+        assert "cluster replace" in alerts(s.world, "node-lost")[0].next_step
