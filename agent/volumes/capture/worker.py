@@ -51,7 +51,12 @@ def serve(work: Callable[[_T], None], kind: type[_T]) -> None:
         work(read(kind))
     except (CopyError, OSError, msgspec.DecodeError) as cause:
         error = CopyError.of(cause)
-        report(Report("error", (str(error), error.problem)))
+        with contextlib.suppress(BrokenPipeError):
+            report(Report("error", (str(error), error.problem)))
+    finally:
+        # An exception during the interpreter's shutdown would print a traceback.
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)
 
 
 def read(kind: type[_T]) -> _T:

@@ -57,7 +57,7 @@ def _promote(store: Store, job: Job) -> None:
             replica.promotion = Promotion(generation, job.volume.epoch, job.arrival_time)
             if job.may_link and replica.newest == generation:
                 replica.newest = None
-    # These names must be gone for good before a task changes the files.
+    # These names must be durably deleted before a task changes the files.
     store.collect()
     sync_file_system(store.directory)
 

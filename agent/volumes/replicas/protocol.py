@@ -76,7 +76,7 @@ class Batch(Message, frozen=True):
 
 
 class Outcome(Message, frozen=True):
-    """The numbers of a batch's files that were sent whole and did not change meanwhile."""
+    """The numbers of a batch's files that were sent whole and did not change in the meantime."""
 
     intact: list[int]
 
