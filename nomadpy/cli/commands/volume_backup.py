@@ -8,6 +8,7 @@ from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.cli.commands.volume import find_volume, read_volume
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, number, text
+from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.id_lookup import Row, full_node_id, in_namespace
 from nomadpy.cli.core.output import say, short, stamp, table, warn
 
@@ -182,7 +183,19 @@ def _operate(call: Call, kind: str, query: dict[str, str], success: str) -> int:
     if call.options.on("detach"):
         say(f"Started the {kind}")
         return 0
-    volume = follow_operation(call.client, volume, started)
+    if others := len(started.get("VolumeIDs", [])[1:]):
+        say(f"The {kind} includes {others} other volume{'s' * (others > 1)} that its jobs use.")
+    try:
+        volume = follow_operation(call.client, volume, started)
+    except KeyboardInterrupt:
+        stop = proposed(
+            call.client.settings,
+            "volume cancel",
+            [short(volume["ID"])],
+            namespace=volume["Namespace"],
+        )
+        warn(f"The {kind} continues. To stop it, run: {stop}")
+        raise
     say(success.format(backup=volume["Operation"]["BackupID"], now=short(volume["NodeID"])))
     if kind == "backup" and (cause := volume.get("BackupWarning")):
         warn(f"Warning: the backup is not a point-in-time copy: {cause}")

@@ -20,6 +20,7 @@ from nomadpy.server.host_volumes.rules import (
 from nomadpy.server.host_volumes.sets import VolumeSets
 from nomadpy.server.volume_operations import recovery, relocation_plans
 from nomadpy.server.volume_operations.lookup import VolumeLookup
+from nomadpy.server.volume_operations.progress import restore_time
 from nomadpy.server.volume_operations.relocation_plans import RelocationPlan
 from nomadpy.server.volume_operations.replica_calls import act_on_replica, identity_of
 from nomadpy.server.volume_operations.targets import Obstacles, choose_target, consumers
@@ -163,6 +164,14 @@ class Planner:
         warnings = plan.summary.warnings + recovery.unreachable_replicas(
             snapshot, volume, copy.time
         )
+        last = volume.operation
+        if last and copy.time < restore_time(volume) and copy.id != last.backup_id:
+            advice = (
+                f"; to keep it, recover with -backup {last.backup_id}" if last.backup_id else ""
+            )
+            warnings.append(
+                f"this copy predates the volume's last restore, and would undo it{advice}"
+            )
         summary = replace(
             plan.summary, writer_risk=next(filter(None, risks), ""), warnings=warnings
         )

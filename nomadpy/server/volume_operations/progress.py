@@ -126,6 +126,12 @@ def failed(volume: HostVolume, error: str, *, incomplete: bool) -> HostVolumeOpe
     return change(volume, after)
 
 
+def restore_time(volume: HostVolume) -> int:
+    """Return when the volume was restored, or 0 unless that was its last operation."""
+    last = volume.operation
+    return last.end_time if last and last.kind == "restore" and not last.error else 0
+
+
 def next_backup_ns(volume: HostVolume) -> int | None:
     """Return when a scheduled backup is due. Several missed backups result in a single catch-up run."""
     if volume.backup is None or volume.deleting or volume.restore_incomplete:

@@ -99,6 +99,8 @@ def plan_promotion(
             warnings.append(
                 f'volumes "{volume.name}" and "{member.name}" were copied at different times'
             )
+    if chosen != own[-1]:
+        warnings.append("the replica's other generations cannot be used afterward")
     oldest_ns = min(generation.time for generation in generations.values())
     summary = replace(
         _summary(snapshot, members, node, warnings),

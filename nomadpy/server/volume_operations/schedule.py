@@ -9,7 +9,7 @@ from nomadpy.models.nodes.volume_backup import DEFAULT_KEEP, MAX_KEEP
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.backups.policy import covers, has_current_settings, next_multiple, policy_of
 from nomadpy.server.host_volumes.rules import backup_problem
-from nomadpy.server.volume_operations.progress import CANCELED, next_backup_ns
+from nomadpy.server.volume_operations.progress import CANCELED, next_backup_ns, restore_time
 from nomadpy.state.reads import Reads
 
 MINUTE = 60 * SECOND
@@ -59,6 +59,9 @@ def due_ns(state: Reads, volume: HostVolume) -> int | None:
         late_ns = operation.end_time - (missed_ns or 0)
         step_ns = max((step for step in _RETRY_STEPS_NS if step <= late_ns), default=MINUTE)
         times.append(next_multiple(operation.end_time + step_ns // 2, step_ns))
+    if volume.backup is None and (restored_ns := restore_time(volume)):
+        # Until then, the newest backup has the data that the restore discarded.
+        times.append(next_multiple(restored_ns + RESULT_NS, MINUTE))
     first_ns = min(filter(None, times), default=None)
     if first_ns and volume.backup is None and operation and not operation.scheduled:
         # Whoever follows that operation must see its result before a backup replaces the record.

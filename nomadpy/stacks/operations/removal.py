@@ -11,13 +11,14 @@ from nomadpy.importers.compose.storage import anonymous_volume
 from nomadpy.importers.stack_storage import base_name
 from nomadpy.models.jobs.job import JobListStub
 from nomadpy.models.nodes.host_volume import HostVolumeStub
+from nomadpy.models.nodes.volume_backup import VolumeCopy
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.apply import remove
 from nomadpy.stacks.data_changes import discarded
 from nomadpy.stacks.deployed import StackState, attached_volumes, read_stack
 from nomadpy.stacks.record import Record, update_record
 from nomadpy.stacks.release import remember_generations
-from nomadpy.stacks.requests import delete_volume, host_volumes
+from nomadpy.stacks.requests import delete_volume, host_volumes, readable
 from nomadpy.stacks.stopping import stop_in_order
 
 _NO_VOLUME = "00000000-0000-0000-0000-000000000000"
@@ -61,9 +62,24 @@ def take_down(
         try:
             if volumes:
                 delete_volumes(client, state, active)
+                _report_copies(client, _doomed_volumes(state, active))
         finally:
             kept += close_record(client, state)
     return kept
+
+
+def _report_copies(client: Client, deleted: list[HostVolumeStub]) -> None:
+    """Only an operator deletes the copies that nodes have set aside."""
+    ids = {volume.id for volume in deleted}
+    rows = readable(client, "/v1/volumes/copies") if ids else None
+    if names := sorted(
+        {copy.name for copy in views(VolumeCopy, rows or []) if copy.volume_id in ids}
+    ):
+        client.warn(
+            one_line(
+                f"Set-aside copies of {', '.join(names)} remain. See `nomadpy volume copy list`."
+            )
+        )
 
 
 def _check_may_delete(client: Client, volumes: list[HostVolumeStub]) -> None:

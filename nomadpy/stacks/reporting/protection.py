@@ -113,7 +113,7 @@ def _read(client: Client, stub: HostVolumeStub) -> Protection:
 
 
 def _replica_clauses(volumes: Sequence[Protection], now_ns: int) -> list[str]:
-    copied = [entry for entry in volumes if entry.replica.time]
+    copied = [entry for entry in volumes if entry.replica.time and entry.replica.state != "off"]
     pending = [
         entry
         for entry in volumes

@@ -165,3 +165,18 @@ async def test_the_policys_backup_does_not_make_the_owners_request_fail(bucket, 
             await store.until(lambda: not store.volume.is_busy)
             await asyncio.sleep(5)
             assert (store.volume.operation.scheduled, store.volume.operation.error) == (False, "")
+
+
+async def test_a_recovery_does_not_silently_undo_a_restore(bucket):
+    async with storage() as store:
+        await bucket.connect(store)
+        await store.create(node_id=store.nodes[0].node.id)
+        await enable(store.world, interval=2000 * 3600 * SECOND)
+        await store.until(lambda: store.repository and not store.volume.is_busy)
+        await store.start(host_volumes.RESTORE, backup="0")
+        await store.until(lambda: len(store.repository) == 2 and not store.volume.is_busy)
+        await store.start(host_volumes.RESTORE, backup="0")
+        await store.until(lambda: not store.volume.is_busy)
+        await store.nodes[0].node.heartbeat("down")
+        plan = await store.world.get(host_volumes.PLAN_RECOVERY, store.volume.id)
+        assert "recover with -backup 0" in plan["Warnings"][-1]
