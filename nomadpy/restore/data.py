@@ -116,13 +116,34 @@ class DataRestore:
             if part.id in stored:
                 with part.attempt():
                     volumes.start(
-                        self._client, part, "recover", backup=part.backup_id, force="true"
+                        self._client,
+                        part,
+                        "recover",
+                        backup=part.backup_id,
+                        force="true",
+                        node_id=self._target(part),
                     )
                     self._client.report(f'Restoring volume "{part.name}"', "volume", part.name)
         for part in pending(parts, "volume"):
             if not part.error:
                 with part.attempt():
                     self._finish_recovery(part)
+
+    def _target(self, part: Part) -> str:
+        """Keep the old layout, which is known to fit. With the jobs on hold, every node looks empty to the servers."""
+        client, successors = self._client, self._journal.successors
+        volume = volumes.read(client, part)
+        pool = [
+            node.id
+            for node in database_volumes.list_nodes(client)
+            if volume.node_pool in ("", "all", node.node_pool)
+        ]
+        for node_id in volumes.rank_targets(volume.node_id, pool, successors):
+            if volumes.suits(client, part, node_id):
+                successors.setdefault(volume.node_id, node_id)
+                self._save()
+                return node_id
+        return ""
 
     def _needs_recovery(self, part: Part) -> bool:
         try:

@@ -12,14 +12,17 @@ from nomadpy.models.jobs.health import JobHealth
 from nomadpy.postgres.control import poll
 from nomadpy.restore.journal import Part
 from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.printable import one_line
 
-STALL_S = 180
+STALL_S = 900
+"""Fresh hosts have to pull or load every image."""
+_BLOCKED_S = 120
 
 
 def wait_until_healthy(client: Client, parts: list[Part]) -> None:
     """Wait while any job makes progress. One that then runs only some of its instances counts as restored."""
     seen: set[tuple[object, ...]] = set()
-    deadline_s = 0.0
+    progress_s = 0.0
     for _ in poll(float("inf")):
         waiting = []
         for part in (part for part in parts if not part.is_done):
@@ -33,14 +36,27 @@ def wait_until_healthy(client: Client, parts: list[Part]) -> None:
                 )
             elif status.state in (health.HEALTHY, health.SUCCEEDED, health.STOPPED):
                 part.is_done, part.note, part.error = True, status.state, ""
+                progress_s = SystemClock.monotonic()
             else:
                 waiting.append((part, status))
                 if (
                     progress := (part.namespace, part.name, status.state, status.running)
                 ) not in seen:
                     seen.add(progress)
-                    deadline_s = SystemClock.monotonic() + STALL_S
-        if not waiting or SystemClock.monotonic() > deadline_s:
+                    client.report(
+                        one_line(f"  {part.name} is {status.state}: {status.reason}").rstrip(": "),
+                        "job",
+                        part.name,
+                    )
+                    progress_s = SystemClock.monotonic()
+        is_settled = all(
+            row.state in (health.BLOCKED, health.FAILED)
+            or (row.state == health.DEGRADED and row.running)
+            for _, row in waiting
+        )
+        if not waiting or SystemClock.monotonic() > progress_s + (
+            _BLOCKED_S if is_settled else STALL_S
+        ):
             break
     for part, status in waiting:
         if status.state == health.DEGRADED and status.running:

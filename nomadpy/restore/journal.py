@@ -76,6 +76,8 @@ class Journal(msgspec.Struct, kw_only=True):
     saved_ns: int
     original: Original
     parts: list[Part]
+    successors: dict[str, str] = {}
+    """The new node that gets each old node's volumes."""
     is_released: bool = False
     is_finished: bool = False
 

@@ -12,6 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from nomadpy.importers.host_paths import why_not_data
+from nomadpy.jobspec.dependencies import all_dependencies
 from nomadpy.models.access.acl import Token
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.cluster.settings import REHEARSAL, RESTORE_HOLD, StoredSetting
@@ -19,6 +20,7 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.models.nodes.host_volume import PENDING, host_requests
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.entropy import Entropy
+from nomadpy.scheduler.dependencies import Dependencies
 from nomadpy.server.scheduling import new_evaluations
 from nomadpy.stacks.jobs import job_tasks
 from nomadpy.state import schema
@@ -73,7 +75,21 @@ def for_new_hosts(
                 schema.CSI_VOLUMES,
                 schema.CSI_ATTACHMENTS,
             )
+    with store.transaction(store.index + 1, now_ns) as tx:
+        _restart_in_order(tx, state)
     return store.snapshot()
+
+
+def _restart_in_order(tx: Transaction, state: Snapshot) -> None:
+    """Make services wait for their dependencies again, which the scheduler skips for one that has had an allocation.
+
+    A service that was running without a dependency, such as a stopped one, would wait forever.
+    """
+    known = Dependencies(state)
+    for job in live_jobs(state):
+        standings = {known.standing(job, needed).state for _, needed in all_dependencies(job)}
+        if job.type in ("service", "system") and standings == {"holds"}:
+            evals.delete(tx, [], [alloc.id for alloc in state.allocs_by_job(job.namespace, job.id)])
 
 
 def live_jobs(state: Reads) -> list[Job]:

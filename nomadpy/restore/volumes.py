@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Any
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.api_client.views import view, views
 from nomadpy.models.nodes.host_volume import HostVolume
@@ -58,6 +59,22 @@ def align_backups(parts: list[Part], stored: dict[str, list[VolumeBackup]]) -> N
 
 def _select(part: Part, backup: VolumeBackup) -> None:
     part.backup_id, part.capture_id, part.time_ns = backup.id, backup.capture_id, backup.time
+    part.note = "" if backup.consistent else "restored, but not from a point-in-time copy"
+
+
+def rank_targets(old_node: str, new_nodes: list[str], successors: dict[str, str]) -> list[str]:
+    """Prefer the node that has the old one's other volumes, and then those that replace the fewest old nodes."""
+    replaced = Counter(successors.values())
+    return sorted(new_nodes, key=lambda node: (node != successors.get(old_node), replaced[node]))
+
+
+def suits(client: Client, part: Part, node_id: str) -> bool:
+    """Whether a node can take a lost volume and run its jobs."""
+    try:
+        plan, _ = _get(client, part, "/recover", node_id=node_id, backup=part.backup_id)
+    except ApiError:
+        return False
+    return not any(f"node {plan['NodeName']}" in warning for warning in plan["Warnings"])
 
 
 def start(client: Client, part: Part, kind: str, **flags: str) -> None:

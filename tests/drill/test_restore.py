@@ -52,6 +52,19 @@ def assert_stored(site, host, numbers, flags=""):
     assert sql(site, "TABLE orders ORDER BY n", flags) == numbers
 
 
+def cut_power_during(laptop, host, command, condition):
+    (laptop.host.home / "output").write_text("")
+    with ThreadPoolExecutor() as pool:
+        run = pool.submit(
+            laptop.attempt, f"echo $$ >../pid; exec nomadpy {command}", ">../output 2>&1"
+        )
+        wait(lambda: run.done() or condition(), "the moment for the power cut", 900)
+        assert not run.done(), laptop.transcript
+        host.power_off()
+        laptop.host.run("kill $(cat pid)")
+    host.power_on()
+
+
 def now():
     return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
 
@@ -106,23 +119,14 @@ def test_a_rehearsal_leaves_the_original_alone(notes):
     copy.power_off()
 
 
-def test_a_restore_onto_fewer_hosts_resumes_after_a_power_cut(notes):
+def test_a_restore_onto_fewer_hosts_resumes_after_power_cuts(notes):
     lost_at = now()
     disaster.destroy(notes)
     host = notes.laptop.rent_server("new")
     notes.hosts.append(host)
     command, laptop = disaster.restore_command([host]), notes.laptop
-    (laptop.host.home / "output").touch()
-    with ThreadPoolExecutor() as pool:
-        first = pool.submit(
-            laptop.attempt, f"echo $$ >../pid; exec nomadpy {command}", ">../output 2>&1"
-        )
-        for line in ("Restoring the cluster's state", "Restoring volume"):
-            wait(lambda line=line: first.done() or line in laptop.transcript, line)
-        assert not first.done(), laptop.transcript
-        host.power_off()
-        laptop.host.run("kill $(cat pid)")
-    host.power_on()
+    cut_power_during(laptop, host, command, host.path("/var/lib/nomadpy/server/raft").exists)
+    cut_power_during(laptop, host, command, lambda: "Restoring volume" in laptop.transcript)
     wait(lambda: "not finished" in notes.get("/v1/cluster/status")["RestoreNotice"], "the server")
     assert not host.run("docker ps -aq")
 

@@ -26,7 +26,7 @@ from nomadpy.restore.hosts import (
     uncovered_places,
 )
 from nomadpy.restore.journal import Journal, Original, Part, Profile
-from nomadpy.restore.volumes import align_backups, choose_backup
+from nomadpy.restore.volumes import align_backups, choose_backup, rank_targets
 
 PLAIN, GPU = Profile(), Profile(node_pool="gpu")
 ORIGINAL = Original("", [], servers=3, dedicated_servers=3, nodes=[PLAIN, PLAIN, GPU])
@@ -120,6 +120,12 @@ def test_volumes_that_are_used_together_get_the_same_capture():
         choose_backup(part, stored[part.id], 0)
     align_backups(parts, stored)
     assert [part.backup_id for part in parts] == ["1", "1", "2"]
+
+
+def test_the_volumes_of_one_old_node_stay_together_and_those_of_others_spread():
+    successors = {"old-1": "new-1"}
+    assert rank_targets("old-1", ["new-2", "new-1"], successors)[0] == "new-1"
+    assert rank_targets("old-2", ["new-1", "new-2"], successors)[0] == "new-2"
 
 
 def test_a_database_is_restored_from_the_id_that_it_had_at_the_time():

@@ -25,7 +25,7 @@ from nomadpy.server.garbage_collection.collector import collect
 from nomadpy.server.ingress.node_roles import floating_peers
 from nomadpy.state.persistence import archive, persist
 from tests.server.snapshots.test_snapshots import restore, save
-from tests.support.server.alert_world import Outbox
+from tests.support.server.alert_world import Outbox, obey
 from tests.support.server.server_world import job, running
 from tests.support.server.volume_storage import ATTRIBUTES, Storage, StorageNode, storage
 
@@ -157,6 +157,22 @@ async def test_the_hold_survives_an_election_and_finished_jobs_do_not_run_again(
             "cron",
         }
         assert world.state.job("default", "service").version == 0
+
+
+async def test_services_start_in_the_order_of_their_dependencies():
+    async with running() as world:
+        old = await world.node("n0")
+        await world.register(job("db"))
+        await world.register(job("web", DependsOn=[{"Job": "db"}]))
+        await obey([old], 5)
+        assert len(old.wanted()) == 2
+        await restore(world, rewritten(world))
+        new = await world.node("n9")
+        await change(world, unset=[RESTORE_HOLD])
+        await asyncio.sleep(5)
+        assert [alloc.job_id for alloc in new.wanted()] == ["db"]
+        await obey([new], 5)
+        assert len(new.wanted()) == 2
 
 
 async def test_a_snapshot_neither_ends_a_rehearsal_nor_turns_a_cluster_into_one():
