@@ -17,7 +17,7 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
 from nomadpy.models.jobs.job import Job, JobListStub
-from nomadpy.models.nodes.host_volume import HostVolumeStub
+from nomadpy.models.nodes.host_volume import HostVolumeStub, host_requests, index_of, source_of
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.postgres import control, in_place, lifecycle
 from nomadpy.postgres import volumes as database_volumes
@@ -32,6 +32,7 @@ from nomadpy.stacks.record import DEPLOYED
 from nomadpy.stacks.stopping import stop_in_order, stop_order
 
 _DATABASE_KEY = "nomadpy_postgres"
+_UNDO_TIMES_KEPT = 100
 
 
 class Progress(msgspec.Struct):
@@ -42,6 +43,8 @@ class Progress(msgspec.Struct):
     undo_ns: int = 0
     is_changing: bool = False
     retired_nodes: dict[str, str] = {}
+    revisions: dict[str, int] = {}
+    """Each job's modify index once it was stopped."""
 
 
 class ApplicationPlan(NamedTuple):
@@ -72,9 +75,14 @@ def plan_application(
         documents[name] = document
     specs = [job for job in views(Job, documents.values()) if _DATABASE_KEY not in (job.meta or {})]
     earlier, warnings = _load(client, name), _release_warnings(client, stack, until_ns)
-    if earlier and earlier.until_ns == until_ns:
-        return ApplicationPlan(
-            name, earlier, documents, ["This resumes an unfinished restore.", *warnings]
+    has_run = earlier is not None and any(
+        earlier.revisions.get(job.id) != job.job_modify_index for job in specs
+    )
+    resumed = earlier.parts if earlier and earlier.until_ns == until_ns else []
+    if earlier and earlier.is_changing and has_run:
+        before = f" The data from before that restore is at -to {timestamp(earlier.undo_ns)}."
+        warnings.append(
+            f'"{name}" has run since an unfinished restore, so this one starts over.{before * bool(earlier.undo_ns)}'
         )
     if not documents:
         raise CliError(
@@ -93,6 +101,10 @@ def plan_application(
             raise CliError(
                 f'Database "{database.name}" has no backups. To restore only the volumes, add -databases=false.'
             )
+        begun = [part for part in resumed if (part.kind, part.name) == ("database", database.name)]
+        if begun and (database.state == "creating" or not has_run):
+            parts += begun
+            continue
         if database.state != "ready":
             raise CliError(
                 f'Database "{database.name}" is being created, restored or deleted. Rerun that command first.'
@@ -102,8 +114,9 @@ def plan_application(
         raise CliError(
             f'"{name}" has no volumes or databases with backups. See `nomadpy backup status`.'
         )
-    # An unfinished restore to another time has already stopped the jobs, and saved the data that an undo needs.
     progress = msgspec.structs.replace(earlier or Progress(0, []), until_ns=until_ns, parts=parts)
+    if has_run:
+        progress.undo_ns, progress.is_changing = 0, False
     stopped = {part.name for part in earlier.parts if part.kind == "job"} if earlier else set()
     for job in (job for batch in reversed(stop_order(specs)) for job in batch):
         if job.id in stopped or (not job.stop and (job.status != "dead" or job.type == "service")):
@@ -144,8 +157,29 @@ def _volume_parts(client: Client, stack: StackState, specs: list[Job], until_ns:
         else:
             volumes.choose_backup(part, volume_backups, until_ns, any_volume=counts[part.name] == 1)
     parts = [part for part in parts if part.backup_id]
-    volumes.align_backups(parts, stored)
+    # The application was stopped for the backups that an undo uses, so they match in any case.
+    is_undo = str(until_ns) in _undo_times(client, stack.name)
+    for ids in () if is_undo else _used_together(specs, stubs):
+        together = [part for part in parts if part.id in ids]
+        if len(together) > 1 and not volumes.choose_shared_capture(together, stored, until_ns):
+            names = ", ".join(part.name for part in together)
+            client.warn(
+                f"Warning: these volumes are used together, but have no backups from the same moment: {names}"
+            )
     return parts
+
+
+def _used_together(specs: list[Job], stubs: list[HostVolumeStub]) -> list[set[str]]:
+    """Group the IDs of the volumes that one allocation mounts, directly or through another."""
+    sets: list[set[str]] = []
+    instances = sorted({(stub.node_id, index_of(stub.name)) for stub in stubs})
+    for group in (group for job in specs for group in job.task_groups or ()):
+        for node_id, index in instances:
+            names = {source_of(request, index) for request in host_requests(group)}
+            ids = {stub.id for stub in stubs if stub.node_id == node_id and stub.name in names}
+            ids = ids.union(*(other for other in sets if other & ids))
+            sets = [*(other for other in sets if not other & ids), ids]
+    return sets
 
 
 def _attached(client: Client, name: str, specs: list[Job]) -> list[Database]:
@@ -180,17 +214,15 @@ def apply(client: Client, plan: ApplicationPlan, run: control.Runner) -> None:
     try:
         if pending(progress.parts, "database") or pending(progress.parts, "volume"):
             _stop(client, plan)
-            if not progress.is_changing:
-                _save_current_data(client, progress)
+            # Also when resuming, because anything may have written to a volume in the meantime.
+            _save_current_data(client, plan)
             _replace_data(client, plan, run)
+    except KeyboardInterrupt:
+        client.warn(_how_to_continue(plan))
+        raise
     except CliError as error:
         if progress.is_changing:
-            undo = f", or with -to {timestamp(progress.undo_ns)} to undo it" * bool(
-                progress.undo_ns
-            )
-            raise CliError(
-                f'{error}\n"{plan.name}" stays stopped. Rerun this command to finish the restore{undo}.'
-            ) from error
+            raise CliError(f"{error}\n{_how_to_continue(plan)}") from error
         _start(client, plan)
         raise CliError(
             f'{error}\n"{plan.name}" was started again with its data unchanged.'
@@ -199,6 +231,13 @@ def apply(client: Client, plan: ApplicationPlan, run: control.Runner) -> None:
     jobs.wait_until_healthy(
         client, [part for part in pending(progress.parts, "job") if not part.error]
     )
+
+
+def _how_to_continue(plan: ApplicationPlan) -> str:
+    progress = plan.progress
+    data = "may be partly restored" if progress.is_changing else "is unchanged"
+    undo = f", or with -to {timestamp(progress.undo_ns)} to undo it" * bool(progress.undo_ns)
+    return f'"{plan.name}" stays stopped, and its data {data}. Rerun this command to finish the restore{undo}.'
 
 
 def _stop(client: Client, plan: ApplicationPlan) -> None:
@@ -211,22 +250,33 @@ def _stop(client: Client, plan: ApplicationPlan) -> None:
     client.report(f'Stopping "{plan.name}"')
     if unfinished := stop_in_order(client, stubs):
         raise CliError(f"These jobs did not stop: {', '.join(unfinished)}. Check their nodes.")
+    plan.progress.revisions = {
+        stub.id: stub.job_modify_index
+        for stub in views(JobListStub, find(client, "/v1/jobs"))
+        if stub.id in plan.documents
+    }
 
 
-def _save_current_data(client: Client, progress: Progress) -> None:
-    times_ns = []
-    for part in pending(progress.parts, "volume"):
-        if volumes.read(client, part).restore_incomplete:
-            continue
-        client.report(f'Backing up the current data of volume "{part.name}"', "volume", part.name)
-        try:
-            volumes.run(client, part, "backup")
-        except ApiError as error:
-            if "is a rehearsal" not in error.body:
-                raise
-            return
-        times_ns += [backup.time for backup in volumes.backups(client, part)]
-    progress.undo_ns = (max([SystemClock.now_ns(), *times_ns]) // SECOND + 1) * SECOND
+def _save_current_data(client: Client, plan: ApplicationPlan) -> None:
+    progress = plan.progress
+    parts = pending(progress.parts, "volume")
+    while busy := [part for part in parts if volumes.read(client, part).is_busy]:
+        volumes.wait_until_idle(client, busy[0])
+    parts = [part for part in parts if not volumes.read(client, part).restore_incomplete]
+    client.report("Backing up the current data")
+    try:
+        volumes.back_up_together(client, parts)
+    except ApiError as error:
+        if "is a rehearsal" not in error.body:
+            raise
+        return
+    if progress.is_changing:
+        return  # An undo goes back to before the first attempt.
+    times_ns = [backup.time for part in parts for backup in volumes.backups(client, part)]
+    undo_ns = (max([SystemClock.now_ns(), *times_ns]) // SECOND + 1) * SECOND
+    times = [*_undo_times(client, plan.name), str(undo_ns)][-_UNDO_TIMES_KEPT:]
+    _put(client, f"{_key(plan.name)}/undo", {"times": " ".join(times)})
+    progress.undo_ns = undo_ns
     # Nothing may change until that second is over.
     time.sleep(2)  # noqa: TID251
 
@@ -300,7 +350,17 @@ def _load(client: Client, name: str) -> Progress | None:
         ) from error
 
 
+def _undo_times(client: Client, name: str) -> list[str]:
+    variable = find(client, f"/v1/var/nomad/jobs/{_key(name)}/undo")
+    return str(variable["Items"].get("times", "")).split() if variable else []
+
+
 def _save(client: Client, name: str, progress: Progress | None) -> None:
-    path = f"/v1/var/nomad/jobs/{_key(name)}"
-    items = {"progress": msgspec.json.encode(progress).decode()} if progress else {}
+    _put(
+        client, _key(name), {"progress": msgspec.json.encode(progress).decode()} if progress else {}
+    )
+
+
+def _put(client: Client, key: str, items: dict[str, str]) -> None:
+    path = f"/v1/var/nomad/jobs/{key}"
     put_variable(client, path, items, (find(client, path) or {}).get("ModifyIndex", 0))

@@ -57,6 +57,28 @@ def align_backups(parts: list[Part], stored: dict[str, list[VolumeBackup]]) -> N
                 _select(part, backup)
 
 
+def choose_shared_capture(
+    parts: list[Part], stored: dict[str, list[VolumeBackup]], until_ns: int
+) -> bool:
+    """Give the volumes the newest capture that all of them have, and return whether there is one."""
+    by_capture = [
+        {
+            backup.capture_id: backup
+            for backup in stored[part.id]
+            if backup.capture_id and backup.volume_id == part.id
+        }
+        for part in parts
+    ]
+    for capture_id in reversed(by_capture[0]):
+        shared = [captures[capture_id] for captures in by_capture if capture_id in captures]
+        # The capture precedes its first upload.
+        if len(shared) == len(parts) and any(is_within(row.time, until_ns) for row in shared):
+            for part, backup in zip(parts, shared, strict=True):
+                _select(part, backup)
+            return True
+    return False
+
+
 def _select(part: Part, backup: VolumeBackup) -> None:
     part.backup_id, part.capture_id, part.time_ns = backup.id, backup.capture_id, backup.time
     part.note = "" if backup.consistent else "restored, but not from a point-in-time copy"
@@ -115,6 +137,16 @@ def run(client: Client, part: Part, kind: str, **flags: str) -> HostVolume:
             if operation.error:
                 raise CliError(f'The {kind} of volume "{part.name}" failed: {operation.error}')
             return volume
+
+
+def back_up_together(client: Client, parts: list[Part]) -> None:
+    """Back up idle volumes. Backups that start together share a capture."""
+    for part in parts:
+        start(client, part, "backup")
+    for part in parts:
+        operation = wait_until_idle(client, part).operation
+        if operation is None or operation.scheduled or operation.step or operation.error:
+            run(client, part, "backup")
 
 
 def _get(client: Client, part: Part, route: str = "", **query: Any) -> tuple[Any, int]:
