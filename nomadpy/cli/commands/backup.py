@@ -189,7 +189,7 @@ def write_recovery_file(call: Call) -> int:
 
 
 @command(
-    "backup verify <recovery file>",
+    "backup verify <recovery-file>",
     "Check that a recovery file still works. This downloads the newest state snapshot to this machine, and starts a "
     "scratch server from it. No cluster is contacted.",
     operands=(1, 1),

@@ -20,6 +20,7 @@ from nomadpy.state.tables.images import in_namespace
 CALL_TIMEOUT_S = 30.0
 ATTEMPTS = 3
 RETRY_S = 5.0
+NODE_WAIT_S = 30
 
 
 class NodeTasks:
@@ -62,7 +63,7 @@ class NodeTasks:
             if (primary := await self.primary(item)) is None:
                 return TaskResult(note="Not tested, because the database has no primary")
             task = replace(primary[0], kind="database")
-        elif node_id := self._node_for(item):
+        elif node_id := await self._wait_for_node(item):
             task = BackupTask(
                 id="",
                 node_id=node_id,
@@ -82,6 +83,14 @@ class NodeTasks:
             return TaskResult(
                 note=f"Not tested, because its node is unreachable or needs an upgrade: {error.message}"
             )
+
+    async def _wait_for_node(self, item: BackupItem) -> str:
+        """A node learns of changed settings with its next heartbeat, and a skipped test waits for an hour."""
+        for _ in range(NODE_WAIT_S):
+            if node_id := self._node_for(item):
+                return node_id
+            await asyncio.sleep(1)
+        return ""
 
     def _node_for(self, item: BackupItem) -> str:
         """Data is restored only on a node that already has the namespace's data."""

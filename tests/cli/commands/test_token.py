@@ -42,10 +42,12 @@ EXTRA_ARGUMENTS = {
     "setup vault": ("-check",),
     "simulate change": ("-node-down=a",),
     "stack deploy": ("-c=compose.yaml",),
+    "backup restore": ("-to", "2026-01-01T00:00:00Z"),
     "var set": ("a", "b=c"),
 }
 NO_OPERAND = {
     "acl token create",
+    "backup enable",
     "cluster set",
     "export",
     "import",

@@ -17,6 +17,7 @@ from nomadpy.fsm.commands import (
     ACLRoleUpsert,
     AgentCertificatesUpsert,
     AllocAddressBind,
+    BackupRecordsUpdate,
     CatalogRegister,
     CertificatesRevoke,
     ClusterMetadataSet,
@@ -54,6 +55,7 @@ from nomadpy.fsm.commands import (
     SubnetClaim,
     UsageRecord,
     VariableLock,
+    VolumeReplicasWrite,
     WebCertificatesWrite,
 )
 from nomadpy.models.access.acl import JobACL, OneTimeToken, Policy, Role, RolePolicy, Token
@@ -159,7 +161,8 @@ def full() -> Snapshot:
     m.run(WebCertificatesWrite(rows=[certificate]))
     image = Image(namespace="default", name="web", blobs=(Blob(digest="sha256:c", size=1),))
     m.run(ImagePush(image=image, limit_bytes=1))
-    m.run(next(command for command in COMMANDS if isinstance(command, LeaseSet)))
+    for kind in (LeaseSet, VolumeReplicasWrite, BackupRecordsUpdate):
+        m.run(next(command for command in COMMANDS if isinstance(command, kind)))
     m.run(CSIVolumeSet(volume=StoredVolume(namespace="default", id="db", external_id="vol-1")))
     m.run(
         CSIAttachmentSet(
