@@ -24,7 +24,7 @@ from nomadpy.cli.core.output import say, warn
 from nomadpy.models.cluster.alerts import MAX_GRACE_S
 from nomadpy.models.jobs.health import HEALTHY, UNHEALTHY
 from nomadpy.models.nodes.node import Node
-from nomadpy.postgres.hosts import replicated_databases
+from nomadpy.postgres.hosts import Replicated, replicated_databases
 from nomadpy.postgres.operations import switch_over
 from nomadpy.provisioning import inventory, maintenance
 from nomadpy.provisioning.host import power
@@ -33,6 +33,7 @@ from nomadpy.runtime.printable import one_line
 _PROBE_PAUSE_S = 6
 """`ufw limit` blocks an address that opens six SSH connections in 30 seconds."""
 _STABLE_POLLS = 5
+_SWITCHOVER_ATTEMPTS = 3
 _REPORT_POLLS = 20
 
 
@@ -203,9 +204,29 @@ class _Rollout:
                 can_force=True,
             )
         for replicated in replicated_databases(client):
-            if replicated.has_primary_on(node.id) and not (self._force and replicated.problem()):
-                host.report(f'Switching over the database "{replicated.database.name}"')
+            self._switch_over(host, node, replicated)
+
+    def _switch_over(self, host: Host, node: Node, replicated: Replicated) -> None:
+        """An attempt fails during a leader election, and may have moved the primary regardless."""
+        for attempt in range(1, _SWITCHOVER_ATTEMPTS + 1):
+            if not replicated.has_primary_on(node.id) or (self._force and replicated.problem()):
+                return
+            host.report(f'Switching over the database "{replicated.database.name}"')
+            try:
                 switch_over(*replicated, member_runner(replicated.client))
+            except CliError as error:
+                if attempt == _SWITCHOVER_ATTEMPTS:
+                    raise
+                host.report(one_line(f"{error} Trying again once the database is healthy"))
+                self._wait(
+                    host,
+                    "was not rebooted",
+                    replicated.problem,
+                    can_force=True,
+                    stable_polls=_STABLE_POLLS,
+                )
+            else:
+                return
 
     def _restart(self, host: Host, boot: str) -> None:
         def boot_problem() -> str:
