@@ -150,5 +150,5 @@ class Pauser:
 
     def _expired(self) -> CopyError:
         return CopyError(
-            f"the changed files could not be copied within a pause of {self._limit_s:g}s", "pause"
+            f"the changed files could not be copied within a pause of {self._limit_s:.2g}s", "pause"
         )
