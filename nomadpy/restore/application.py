@@ -5,7 +5,6 @@ The current data is backed up first, so the restore can be undone. Progress is k
 
 from __future__ import annotations
 
-import hashlib
 import time
 from collections import Counter
 from typing import NamedTuple
@@ -28,7 +27,7 @@ from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.units import SECOND
 from nomadpy.stacks.deployed import StackState, read_stack, volume_sources
 from nomadpy.stacks.lock import DeployLock
-from nomadpy.stacks.record import DEPLOYED
+from nomadpy.stacks.record import DEPLOYED, restore_key
 from nomadpy.stacks.stopping import stop_in_order, stop_order
 
 _DATABASE_KEY = "nomadpy_postgres"
@@ -68,7 +67,7 @@ def plan_application(
     namespace = client.settings.namespace or "default"
     stack = read_stack(client, namespace, name)
     if lock:
-        lock.acquire(namespace, name if stack.jobs else _key(name))
+        lock.acquire(namespace, name if stack.jobs else restore_key(name))
         stack = read_stack(client, namespace, name)
     documents = dict(stack.jobs)
     if not documents and (document := find(client, f"/v1/job/{escaped(name)}")):
@@ -275,7 +274,7 @@ def _save_current_data(client: Client, plan: ApplicationPlan) -> None:
     times_ns = [backup.time for part in parts for backup in volumes.backups(client, part)]
     undo_ns = (max([SystemClock.now_ns(), *times_ns]) // SECOND + 1) * SECOND
     times = [*_undo_times(client, plan.name), str(undo_ns)][-_UNDO_TIMES_KEPT:]
-    _put(client, f"{_key(plan.name)}/undo", {"times": " ".join(times)})
+    _put(client, f"{restore_key(plan.name)}/undo", {"times": " ".join(times)})
     progress.undo_ns = undo_ns
     # Nothing may change until that second is over.
     time.sleep(2)  # noqa: TID251
@@ -334,13 +333,8 @@ def _start(client: Client, plan: ApplicationPlan) -> None:
     _save(client, plan.name, None)
 
 
-def _key(name: str) -> str:
-    """A job's ID can have characters that a variable's path cannot."""
-    return f"~restore-{hashlib.sha256(name.encode()).hexdigest()[:16]}"
-
-
 def _load(client: Client, name: str) -> Progress | None:
-    if (variable := find(client, f"/v1/var/nomad/jobs/{_key(name)}")) is None:
+    if (variable := find(client, f"/v1/var/nomad/jobs/{restore_key(name)}")) is None:
         return None
     try:
         return msgspec.json.decode(variable["Items"].get("progress", ""), type=Progress)
@@ -351,13 +345,15 @@ def _load(client: Client, name: str) -> Progress | None:
 
 
 def _undo_times(client: Client, name: str) -> list[str]:
-    variable = find(client, f"/v1/var/nomad/jobs/{_key(name)}/undo")
+    variable = find(client, f"/v1/var/nomad/jobs/{restore_key(name)}/undo")
     return str(variable["Items"].get("times", "")).split() if variable else []
 
 
 def _save(client: Client, name: str, progress: Progress | None) -> None:
     _put(
-        client, _key(name), {"progress": msgspec.json.encode(progress).decode()} if progress else {}
+        client,
+        restore_key(name),
+        {"progress": msgspec.json.encode(progress).decode()} if progress else {},
     )
 
 

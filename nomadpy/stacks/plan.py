@@ -36,6 +36,7 @@ from nomadpy.stacks.data_changes import (
 )
 from nomadpy.stacks.deployed import StackState, mounts_of, volume_sources
 from nomadpy.stacks.lock import DeployLock
+from nomadpy.stacks.record import warn_of_unfinished_restore
 from nomadpy.stacks.release_files import FileChange, changed_files
 from nomadpy.stacks.requests import job_versions, readable
 
@@ -211,6 +212,8 @@ class StackPlan:
 
 def plan_stack(client: Client, state: StackState, stack: Stack, scope: Scope) -> StackPlan:
     """Query the cluster for the effects of a deployment, and change nothing. Raises CliError."""
+    if any(job.stop for job in state.specs):
+        warn_of_unfinished_restore(client, state.namespace, state.name)
     checked = check_stack(
         client,
         stack,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import shlex
 from collections.abc import Callable
 
@@ -12,7 +13,7 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.importers.jobs.stack import MAX_VARIABLE_BYTES
 from nomadpy.importers.service_inputs import MountDefinition, ProjectIdentity
 from nomadpy.importers.stack_storage import Backing
-from nomadpy.stacks.requests import Row, find
+from nomadpy.stacks.requests import Row, find, readable
 
 SUBMITTED, DEPLOYED, FAILED, ROLLED_BACK = "submitted", "deployed", "failed", "rolled back"
 _ITEM = "record"
@@ -137,3 +138,17 @@ def _decode(variable: Row) -> Record:
             f'The variable "{variable["Path"]}" is not a valid stack record: {error}. Delete it with '
             f"`nomadpy var purge {shlex.quote(variable['Path'])}`; the stack loses its history, and running services keep their mounts."
         ) from error
+
+
+def restore_key(name: str) -> str:
+    """Return the name of the variable that tracks an application's restore. A job's ID may not be a valid path."""
+    return f"~restore-{hashlib.sha256(name.encode()).hexdigest()[:16]}"
+
+
+def warn_of_unfinished_restore(client: Client, namespace: str, name: str) -> None:
+    """Warn before a deployment starts services on volumes of which only some were restored."""
+    if readable(client, f"/v1/var/nomad/jobs/{restore_key(name)}", namespace=namespace):
+        client.warn(
+            f'Warning: a restore of "{name}" did not finish, so its data may be from different times. '
+            "To finish it, run `nomadpy backup restore` again."
+        )
