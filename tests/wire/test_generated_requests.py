@@ -64,6 +64,7 @@ OPERATIONS = sorted(
     key=lambda pair: ORDER.index(pair[0]),
 )
 NEVER_SUCCEEDS = (
+    "/v1/backup/",
     "/v1/acl/role/",
     "/v1/acl/binding-rule/",
     "/v1/scaling/policy/",
