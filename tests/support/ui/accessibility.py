@@ -38,4 +38,5 @@ def check_appearance(page, name):
                 page.screenshot(path=f"{directory}/{name}-{device}-{theme}.png", full_page=True)
         assert page.evaluate("document.documentElement.scrollWidth - innerWidth") <= 0
     assert page.locator(".problem").all_inner_texts() == []
-    assert serious_problems(page) == []
+    problems = serious_problems(page)
+    assert not problems, "\n".join(problems)

@@ -102,9 +102,10 @@ export default function Backups() {
 
 function Name({ item }: { item: Item }) {
   const page = { volume: to`/storage/volumes/${item.ID}`, database: to`/databases/${item.Name}` }[item.Kind];
+  const label = `${KINDS[item.Kind] ?? item.Kind} ${item.Name}`;
   return (
     <>
-      {KINDS[item.Kind] ?? item.Kind} {page ? <a href={withQuery(page, { namespace: item.Namespace })}>{item.Name}</a> : item.Name}
+      <div>{page ? <a href={withQuery(page, { namespace: item.Namespace })}>{label}</a> : label}</div>
       {item.Detail && <div class={item.Status === "failing" ? "bad" : "hint"}>{withCode(item.Detail)}</div>}
     </>
   );
