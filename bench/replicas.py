@@ -3,12 +3,13 @@
 Each case gets a new file system in a loop file, which needs about three times the volume's size. A task rewrites and syncs random
 pages in 1% of the files, with 1 ms between writes. Transfers use TLS and pass through the server, without a rate limit. The baseline is
 `rsync -a --no-whole-file` between two local directories, followed by `sync`. Throughput is the task's over a 5-minute interval with one
-transfer, relative to the 20 seconds before it. The stop time is the longest gap between its writes during `volume move`.
+transfer, relative to the 10 seconds before it. The stop time is the longest gap between its writes during `volume move`.
 """
 
 from __future__ import annotations
 
 import argparse
+import contextlib
 import itertools
 import os
 import re
@@ -21,6 +22,9 @@ from collections.abc import Callable
 from pathlib import Path
 from unittest import mock
 
+import psutil
+
+from nomadpy.agent.volumes.replicas import receiver
 from nomadpy.demo.client import until
 from tests.support.agent.replica_nodes import disk
 from tests.support.real_cluster import RealCluster, group, job, real_cluster, shell
@@ -33,7 +37,7 @@ CASES = {
     "100000-files": (100_000, 4096),
 }
 """The number of files, and the size of each."""
-INTERVAL_S, BASELINE_S = 300, 20
+INTERVAL_S, BASELINE_S = 300, 10
 CLIENT = 'client {\n  options {\n    "host_volumes.replica_rate" = "0"\n  }\n}\n'
 WRITER = """
 import glob, os, random, sys, time
@@ -68,6 +72,15 @@ def next_transfer(volume: Path) -> tuple[float, float]:
     return wait(is_running), wait(lambda: not is_running())
 
 
+def wait_for_receiver(cluster: RealCluster) -> None:
+    """Wait until the target has stored its hourly generation, which would otherwise delay the next transfer."""
+    for client in cluster.clients:
+        for child in psutil.Process(client.pid).children():
+            with contextlib.suppress(psutil.NoSuchProcess):
+                if receiver.__name__ in child.cmdline():
+                    child.wait(900)
+
+
 def create_volume(cluster: RealCluster, count: int, size: int) -> tuple[str, Path]:
     capability = {"AccessMode": "single-node-writer", "AttachmentMode": "file-system"}
     spec = {"Name": "data", "PluginID": "mkdir", "RequestedCapabilities": [capability]}
@@ -98,15 +111,20 @@ def measure(cluster: RealCluster, root: Path, count: int, size: int) -> str:
         job("writer", group(task, Volumes={"v": {"Name": "v", "Type": "host", "Source": "data"}}))
     )
     plain_first_s = plain_rsync(path, root / "plain")
-    time.sleep(5)
+    time.sleep(BASELINE_S)
     plain_next_s = plain_rsync(path, root / "plain")
     shutil.rmtree(root / "plain")
 
-    api.put(f"{url}/replication", {"Enabled": True, "Interval": 60 * 10**9})
+    api.put(f"{url}/replication", {"Enabled": True, "Interval": 3600 * 10**9})
     first_start_s, first_end_s = next_transfer(path)
     wait(lambda: api.get(f"{url}/replication")["Time"])
+    wait_for_receiver(cluster)
+    time.sleep(BASELINE_S)
+    # A changed policy starts a copy at once.
+    api.put(f"{url}/replication", {"Enabled": True, "Interval": 7200 * 10**9})
     start_s, end_s = next_transfer(path)
-    time.sleep(2)
+    wait_for_receiver(cluster)
+    time.sleep(1)
     status = api.get(f"{url}/replication")
     logs = "".join(client.log_file.read_text() for client in cluster.clients)
     sent_bytes = int(re.findall(r"sent_bytes\W+(\d+)", logs)[-1])
@@ -122,7 +140,7 @@ def measure(cluster: RealCluster, root: Path, count: int, size: int) -> str:
     return (
         f"{first_s:.1f}s ({first_s / plain_first_s:.1f}x) | {next_s:.1f}s ({next_s / plain_next_s:.1f}x) | "
         f"{sent_bytes / 1e6:.1f} MB | {status['Pause'] / 1e9:.2f}s | {1 - lost_s / INTERVAL_S:.1%} | "
-        f"{stop_s:.1f}s | {status['Problem']}"
+        f"{stop_s:.1f}s | {os.getloadavg()[0]:.0f} | {status['Problem']}"
     )
 
 
@@ -131,7 +149,9 @@ def main() -> None:
     parser.add_argument("--cases", nargs="+", choices=CASES, default=list(CASES))
     parser.add_argument("--file-systems", nargs="+", default=["ext4", "xfs"])
     arguments = parser.parse_args()
-    print("| Volume | File system | First copy | Next copy | Sent | Pause | Throughput | Move |")
+    print(
+        "| Volume | File system | First copy | Next copy | Sent | Pause | Throughput | Move | Load |"
+    )
     for name, kind in itertools.product(arguments.cases, arguments.file_systems):
         count, size = CASES[name]
         with (
