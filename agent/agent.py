@@ -27,11 +27,12 @@ from nomadpy.agent.endpoints import RESTORE_WAIT_S, Endpoints, Registry, Retaine
 from nomadpy.agent.fencing.base import Watchdogs
 from nomadpy.agent.fencing.host import HostWatchdogs
 from nomadpy.agent.garbage_collector import GarbageCollector
-from nomadpy.agent.hooks.disk_limit import FULL_PERCENT
+from nomadpy.agent.hooks.disk_limit import FULL_PERCENT, DiskLimitHook
 from nomadpy.agent.hooks.order import HookOrder, standard_hooks
 from nomadpy.agent.hooks.services import NodeServices
 from nomadpy.agent.images.node import NodeImages
 from nomadpy.agent.node.capacity import with_compute_for
+from nomadpy.agent.node.container_files import ContainerFiles
 from nomadpy.agent.node.events import NodeEvents
 from nomadpy.agent.node.metadata import Metadata
 from nomadpy.agent.node.pressure import Pressure
@@ -176,6 +177,7 @@ class Agent:
         self._init_templates(signed, overrides.renderer, overrides.connect_vault)
         self._vault_listeners = extensions.vault_listeners
         hooks = self._standard_hooks(signed, overrides.disk_migration or DiskMigration)
+        self.disk_limits = next(hook for hook in hooks.allocs if isinstance(hook, DiskLimitHook))
         hooks = hooks if extensions.more_hooks is None else hooks.then(extensions.more_hooks)
         self._events = NodeEvents(caller, self.credentials)
         orphans = self._orphan_sweep(hooks)
@@ -234,10 +236,19 @@ class Agent:
         self.identity = NodeIdentityToken(
             self._caller, self._clock, self.credentials, self.registration.registered
         )
+        self._full_percent = (config.pressure.disk if config.pressure else 0.0) or FULL_PERCENT
+        self.container_files = ContainerFiles(
+            self._drivers, self._clock, config.alloc_dir, self._full_percent
+        )
         self._pressure = (
             None
             if config.pressure is None
-            else Pressure(config.pressure, self._host_stats, self._changed)
+            else Pressure(
+                config.pressure,
+                self._host_stats,
+                self._changed,
+                self.container_files.separate_percent,
+            )
         )
         self.metadata = Metadata(config.meta, self._state, self._changed)
 
@@ -341,7 +352,6 @@ class Agent:
     def _standard_hooks(self, signed: Credentials, migration: type[DiskMigration]) -> HookOrder:
         config = self.config
         disk_rule = client_options.ENFORCE_DISKS.read(config.options).lower()
-        full_percent = (config.pressure.disk if config.pressure else 0.0) or FULL_PERCENT
         vault_api = None
         if self._vault_listeners is not None and config.vault:
             vault_api = VaultApiHook(
@@ -359,9 +369,10 @@ class Agent:
             node=lambda: self.registration.node,
             clock=self._clock,
             disk_enforced=disk_rule not in ("0", "false", "pressure"),
-            disk_evict_percent=full_percent if disk_rule == "pressure" else 0.0,
+            disk_evict_percent=self._full_percent if disk_rule == "pressure" else 0.0,
             volumes=self.volumes.meter,
-            volume_stop_percent=full_percent if self._enforce_sizes else 0.0,
+            containers=self.container_files,
+            volume_stop_percent=self._full_percent if self._enforce_sizes else 0.0,
             host_stats=self._host_stats,
             services=self.services,
             artifacts=Fetcher(

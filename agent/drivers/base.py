@@ -353,6 +353,31 @@ class MakesReady(Protocol):
 
 
 @runtime_checkable
+class StoresContainerFiles(Protocol):
+    """A driver whose tasks can write files outside their allocation directory."""
+
+    def container_stores(self) -> list[ContainerStore]:
+        """Return one store for each engine."""
+        ...
+
+
+class ContainerStore(Protocol):
+    """Where an engine keeps the files that its containers write."""
+
+    def storage_root(self) -> str:
+        """Return the directory that holds those files, or "" if it is unknown or on another host."""
+        ...
+
+    def task_ids(self) -> list[str]:
+        """Return the tasks that have a container."""
+        ...
+
+    async def stored_bytes(self, task_id: str) -> int:
+        """Return the size of a task's files there. Raises DriverError and OSError."""
+        ...
+
+
+@runtime_checkable
 class UsesCgroups(Protocol):
     """A driver whose tasks run in cgroups of their own, which are cheaper to read than `stats`."""
 

@@ -9,6 +9,8 @@ Usage covers the whole allocation directory: `alloc`, including logs, and each t
 | `pressure` | when the node's disk is nearly full and no other allocation exceeds its size by more |
 | `false` | never |
 
+Files that a container writes outside that directory count only under pressure, and only on the disk that holds them.
+
 Host volumes count as causes of disk pressure, so a minor offender is not evicted for a disk that a volume filled. With
 `host_volumes.enforce`, the writers of such a volume fail if it exceeds its declared size.
 """
@@ -20,13 +22,14 @@ from collections.abc import Awaitable, Callable
 
 from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.hooks.base import AllocHook, HookedAlloc, HookState
-from nomadpy.agent.node.pressure import used_percent
+from nomadpy.agent.node.container_files import SHARED, ContainerFiles
 from nomadpy.agent.task_env import group_of
-from nomadpy.agent.volumes.usage import VolumeMeter, VolumeUsage
+from nomadpy.agent.volumes.usage import Disk, VolumeMeter, VolumeUsage
 from nomadpy.agent.volumes.volume_mounts import writes_to
 from nomadpy.jobspec.canonical.defaults import EPHEMERAL_DISK
 from nomadpy.models.nodes.stats import HostStats
 from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.event_loop.ticks import next_tick
 
 LOOK_EVERY_S = 5.0
 COUNT_EVERY_S = 60.0
@@ -77,6 +80,11 @@ class DiskUse:
         self._counted_s = float("-inf")
         self._scan_duration_s = 0.0
 
+    @property
+    def used_bytes(self) -> int:
+        """The result of the latest count."""
+        return self._used
+
     async def over(self, limit: int) -> int:
         """Return the allocation's disk usage in bytes if it exceeds `limit`, or else 0.
 
@@ -108,6 +116,7 @@ class DiskLimitHook(AllocHook):
         host_stats: Callable[[], Awaitable[HostStats]] | None = None,
         volumes: VolumeMeter | None = None,
         volume_stop_percent: float = 0.0,
+        containers: ContainerFiles | None = None,
     ) -> None:
         """enforced: whether exceeding an explicit size fails an allocation immediately.
 
@@ -122,7 +131,8 @@ class DiskLimitHook(AllocHook):
         self._host_stats = host_stats
         self._volumes = volumes
         self._volume_stop_percent = volume_stop_percent
-        self._excess: dict[str, int] = {}
+        self._containers = containers or ContainerFiles({}, clock, "")
+        self._watched: dict[str, tuple[HookedAlloc, DiskUse]] = {}
         self._evicted_s = float("-inf")
         self._evicted_excess = 0
         self._recent_volumes: dict[str, tuple[VolumeUsage, float]] = {}
@@ -133,60 +143,92 @@ class DiskLimitHook(AllocHook):
         use = DiskUse(self._directories, self._clock, alloc_id, self._disk)
         reported_mb = 0
         reported_volumes: set[str] = set()
+        self._watched[alloc_id] = subject, use
         try:
             while True:
-                disk = group_of(subject.alloc).ephemeral_disk
-                limit_mb = disk.size_mb if disk is not None else 0
-                used = await use.over(limit_mb * _MIB) if limit_mb > 0 else 0
-                self._excess[alloc_id] = used and used - limit_mb * _MIB
-                message = (
-                    f"The allocation uses {-(-used // _MIB)} MiB of disk, but its limit is {limit_mb} "
-                    "MiB: raise `size` in `ephemeral_disk`, or write less data"
-                )
-                if used and self._enforced and limit_mb != EPHEMERAL_DISK["SizeMB"]:
-                    subject.fail(message)
+                limit_mb = _limit_mb(subject)
+                is_over = limit_mb > 0 and await use.over(limit_mb * _MIB)
+                if is_over and self._enforced and limit_mb != EPHEMERAL_DISK["SizeMB"]:
+                    subject.fail(self._message(alloc_id, SHARED))
                     return
-                if used and limit_mb != reported_mb:
-                    # Not evicted in the same round: the other allocations may not have been measured yet.
-                    reported_mb = limit_mb
-                    subject.say(message)
-                elif used and await self._must_evict(alloc_id):
-                    subject.fail(
-                        f"Evicted because the node's disk is at least {self._evict_percent:g}% full. {message}"
-                    )
-                    return
+                await self._containers.poll()
+                for disk in (SHARED, *self._containers.separate_disks()):
+                    if not self._excess(alloc_id, disk):
+                        continue
+                    if limit_mb != reported_mb:
+                        reported_mb = limit_mb
+                        subject.say(self._message(alloc_id, disk))
+                    elif await self._must_evict(alloc_id, disk):
+                        name = f"the disk of {disk}" if disk else "the node's disk"
+                        subject.fail(
+                            f"Evicted because {name} is at least {self._evict_percent:g}% full. "
+                            + self._message(alloc_id, disk)
+                        )
+                        return
                 if reason := await self._check_volumes(subject, reported_volumes):
                     subject.fail(reason)
                     return
-                await asyncio.sleep(LOOK_EVERY_S)
+                await next_tick(LOOK_EVERY_S)
         finally:
-            self._excess.pop(alloc_id, None)
+            self._watched.pop(alloc_id, None)
 
-    async def _must_evict(self, alloc_id: str) -> bool:
-        if not await self._is_worst_offender(alloc_id):
+    def users(self, disk: str) -> dict[str, int]:
+        """Return the bytes that each allocation stores on a disk; see ContainerFiles for the disk's name."""
+        return {alloc_id: self._used(alloc_id, disk) for alloc_id in self._watched}
+
+    def _used(self, alloc_id: str, disk: str) -> int:
+        in_directory = self._watched[alloc_id][1].used_bytes if disk == SHARED else 0
+        return in_directory + self._containers.used_bytes(alloc_id, disk)
+
+    def _excess(self, alloc_id: str, disk: str) -> int:
+        limit_mb = _limit_mb(self._watched[alloc_id][0])
+        return max(0, self._used(alloc_id, disk) - limit_mb * _MIB) if limit_mb > 0 else 0
+
+    def _largest_excess(self, disk: str) -> int:
+        return max((self._excess(alloc_id, disk) for alloc_id in self._watched), default=0)
+
+    def _message(self, alloc_id: str, disk: str) -> str:
+        containers_mb = self._containers.used_bytes(alloc_id, disk) // _MIB
+        part = f" ({containers_mb} MiB inside its containers)" if containers_mb else ""
+        return (
+            f"The allocation uses {-(-self._used(alloc_id, disk) // _MIB)} MiB of disk{part}, but its limit is "
+            f"{_limit_mb(self._watched[alloc_id][0])} MiB: raise `size` in `ephemeral_disk`, or write less data"
+        )
+
+    async def _must_evict(self, alloc_id: str, disk: str) -> bool:
+        if not await self._is_worst_offender(alloc_id, disk):
             return False
+        # Something else may have filled the disk since it was last measured.
+        for subject, use in list(self._watched.values()):
+            await use.over(_limit_mb(subject) * _MIB)
+        await self._containers.refresh()
         if self._volumes is not None:
-            # A volume may have filled the disk since it was last measured.
             await self._volumes.refresh()
-            if not await self._is_worst_offender(alloc_id):
-                return False
-        self._evicted_s, self._evicted_excess = self._clock.monotonic(), self._excess[alloc_id]
+        if not await self._is_worst_offender(alloc_id, disk):
+            return False
+        self._evicted_s = self._clock.monotonic()
+        self._evicted_excess = self._excess(alloc_id, disk)
         return True
 
-    async def _is_worst_offender(self, alloc_id: str) -> bool:
-        if not self._evict_percent or self._host_stats is None:
+    async def _is_worst_offender(self, alloc_id: str, name: str) -> bool:
+        disk = await self._measure(alloc_id, name) if self._evict_percent else None
+        if disk is None or disk.percent < self._evict_percent:
             return False
-        stats = await self._host_stats()
-        disk = stats.alloc_dir_stats
-        if disk is None or used_percent(stats).get("disk", 0.0) < self._evict_percent:
-            return False
-        largest = self._largest_volume_excess(await self._alloc_device(alloc_id))
-        excess = self._excess[alloc_id]
+        excess, largest = self._excess(alloc_id, name), self._largest_volume_excess(disk.device)
         return (
             self._clock.monotonic() - self._evicted_s >= EVICT_EVERY_S
-            and excess >= max(self._excess.values())
-            and _causes_pressure(excess, largest, disk.used, disk.available)
+            and excess >= max(1, self._largest_excess(name))
+            and _causes_pressure(excess, largest, disk.used, disk.free)
         )
+
+    async def _measure(self, alloc_id: str, name: str) -> Disk | None:
+        if name != SHARED:
+            return self._containers.disks.get(name)
+        if self._host_stats is None:
+            return None
+        if (stats := (await self._host_stats()).alloc_dir_stats) is None:
+            return None
+        return Disk(await self._alloc_device(alloc_id) or 0, stats.used, stats.available)
 
     async def _check_volumes(self, subject: HookedAlloc, reported: set[str]) -> str:
         """Warn about oversized volumes that are not in `reported` yet. Return why the allocation must fail, or ""."""
@@ -201,6 +243,7 @@ class DiskLimitHook(AllocHook):
             elif await self._fills_disk(volume, subject.alloc.id):
                 # Files may have been deleted since it was last measured.
                 await self._volumes.refresh()
+                await self._containers.refresh()
                 for current in self._oversized(subject):
                     if await self._fills_disk(current, subject.alloc.id):
                         return (
@@ -224,8 +267,12 @@ class DiskLimitHook(AllocHook):
         if not percent or not disk.size or 100 * disk.used < percent * disk.size:
             return False
         rivals = [self._largest_volume_excess(disk.device)]
-        if disk.device == await self._alloc_device(alloc_id):
-            rivals += self._excess.values()
+        names: dict[int | None, str] = {
+            each.device: name for name, each in self._containers.disks.items()
+        }
+        names[await self._alloc_device(alloc_id)] = SHARED
+        if disk.device in names:
+            rivals.append(self._largest_excess(names[disk.device]))
             if self._clock.monotonic() - self._evicted_s < EVICT_EVERY_S:
                 rivals.append(self._evicted_excess)
         return _causes_pressure(volume.excess_bytes, max(rivals), disk.used, disk.free)
@@ -250,6 +297,11 @@ class DiskLimitHook(AllocHook):
         if self._volumes is None or not (self._recent_volumes or self._usages()):
             return None
         return await self._volumes.device_of(self._directories.root(alloc_id))
+
+
+def _limit_mb(subject: HookedAlloc) -> int:
+    disk = group_of(subject.alloc).ephemeral_disk
+    return disk.size_mb if disk is not None else 0
 
 
 def _causes_pressure(excess: int, largest_excess: int, disk_used: int, disk_free: int) -> bool:

@@ -30,6 +30,7 @@ from nomadpy.agent.hooks.templates import AllocTemplatesHook, TemplatesHook
 from nomadpy.agent.hooks.values import ValuesHook
 from nomadpy.agent.hooks.vault import AllocVaultHook, VaultHook
 from nomadpy.agent.hooks.volumes import VolumesHook
+from nomadpy.agent.node.container_files import ContainerFiles
 from nomadpy.agent.services.certificates import Credentials
 from nomadpy.agent.template.task_templates import TemplateParts
 from nomadpy.agent.vault.task_vaults import TaskVaults
@@ -72,6 +73,7 @@ def standard_hooks(
     host_stats: Callable[[], Awaitable[HostStats]] | None = None,
     volumes: VolumeMeter | None = None,
     volume_stop_percent: float = 0.0,
+    containers: ContainerFiles | None = None,
 ) -> HookOrder:
     """Return the hooks that every client runs. consul: the login to an external Consul. vault_api: the built-in Vault's API.
 
@@ -89,6 +91,7 @@ def standard_hooks(
                 host_stats=host_stats,
                 volumes=volumes,
                 volume_stop_percent=volume_stop_percent,
+                containers=containers,
             ),
             AllocVaultHook(vaults),
             AllocTemplatesHook(templates),

@@ -70,7 +70,10 @@ class Pressure:
         limits: PressureLimits,
         measure: Callable[[], Awaitable[HostStats]],
         changed: Callable[[], None],
+        other_disks: Callable[[], Awaitable[float]] | None = None,
     ) -> None:
+        """other_disks: returns the usage percentage of the fullest other disk that tasks write to."""
+        self._other_disks = other_disks
         self._limits = limits
         self._measure = measure
         self._changed = changed
@@ -93,6 +96,8 @@ class Pressure:
         try:
             async with asyncio.timeout(MEASURE_S):
                 used = used_percent(await self._measure())
+                if self._other_disks is not None and (percent := await self._other_disks()):
+                    used["disk"] = max(used.get("disk", 0.0), percent)
         except (OSError, TimeoutError) as error:
             reason = without_errno(error) or f"timed out after {MEASURE_S:g} s"
             log.warning("failed to measure disk and memory usage", error=reason)

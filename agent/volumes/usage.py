@@ -40,6 +40,11 @@ class Disk(NamedTuple):
         """The usable bytes."""
         return self.used + self.free
 
+    @property
+    def percent(self) -> float:
+        """How full it is."""
+        return 100 * self.used / max(self.size, 1)
+
 
 class VolumeUsage(NamedTuple):
     """A measured volume. limit_bytes: its declared size, or 0."""
@@ -148,12 +153,12 @@ class VolumeMeter:
         if now() - self._failed_s.get(record.id, float("-inf")) < SCAN_EVERY_S:
             return
         try:
-            disk = self._disks[record.id] = await asyncio.to_thread(_disk_of, record.path)
+            disk = self._disks[record.id] = await asyncio.to_thread(disk_of, record.path)
             if not self._is_due(record, disk, now()):
                 return
             async with self._slots, asyncio.timeout(_SCAN_TIMEOUT_S):
                 started_s = now()
-                used = await _used_bytes(record.path)
+                used = await used_bytes(record.path)
         except OSError as error:
             if record.id not in self._failed_s:
                 reason = without_errno(error) or "timed out"
@@ -182,14 +187,15 @@ class VolumeMeter:
             self._changed()
 
 
-def _disk_of(path: str) -> Disk:
+def disk_of(path: str) -> Disk:
+    """Measure the file system that holds a path. Blocks, and raises OSError."""
     device, parent = os.stat(path).st_dev, os.path.dirname(path)
     # A directory with a project quota reports the quota instead of its file system.
     usage = shutil.disk_usage(parent if os.stat(parent).st_dev == device else path)
     return Disk(device, usage.used, usage.free)
 
 
-async def _used_bytes(path: str) -> int:
+async def used_bytes(path: str) -> int:
     """Count hard links once, and skip symlink targets and other mounts. Raises OSError."""
     command = ["du", "-skx", os.path.join(path, "")]
     done = await programs.run_async(command, None, stderr=asyncio.subprocess.DEVNULL)

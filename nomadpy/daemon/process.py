@@ -260,7 +260,7 @@ class Node:
             self._agent_calls.register(NODE_PORTS, ports.handle)
 
     def _serve_alerts(self) -> None:
-        checks = HostChecks(self.config, self._clock)
+        checks = HostChecks(self.config, self._clock, self.agent)
         if self.server is not None:
             server = self.server.server
             server.router.register(CHECK_SERVER, checks.handle)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -24,15 +25,15 @@ class Disk(NamedTuple):
     finding: Finding
 
 
-def measure_disks(config: Config) -> list[Disk]:
-    """Check each file system that holds Raft data, allocations or dynamic host volumes."""
+def measure_disks(config: Config, more: Iterable[str] = ()) -> list[Disk]:
+    """Check each file system that holds Raft data, allocations, dynamic host volumes or one of the `more` directories."""
     client, directories = config.client, [config.data_dir]
     directories += [config.server.data_dir] if config.server.enabled else []
     directories += (
         [client.alloc_dir, client.host_volumes_dir or client.alloc_dir] if client.enabled else []
     )
     by_device: dict[int, Disk] = {}
-    for directory in directories:
+    for directory in (*directories, *more):
         path = Path(directory).absolute()
         existing = next(parent for parent in (path, *path.parents) if os.path.exists(parent))
         usage = shutil.disk_usage(existing)

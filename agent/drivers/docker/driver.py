@@ -14,6 +14,7 @@ from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
 from nomadpy.agent.drivers.base import (
     PROBE_TIMED_OUT,
     BuiltInHealth,
+    ContainerStore,
     DriverError,
     DriverFingerprint,
     ExecInput,
@@ -31,6 +32,7 @@ from nomadpy.agent.drivers.config_schema import decode
 from nomadpy.agent.drivers.docker import host as docker_host
 from nomadpy.agent.drivers.docker import join as docker_join
 from nomadpy.agent.drivers.docker import stats as docker_stats
+from nomadpy.agent.drivers.docker import storage
 from nomadpy.agent.drivers.docker.attachment import Attachment
 from nomadpy.agent.drivers.docker.container_config.bind_sources import BindSources, release_sources
 from nomadpy.agent.drivers.docker.container_config.group_dns import with_group_names
@@ -157,6 +159,7 @@ class DockerDriver:
         self._cpu = cpu or CpuControl()
         self._hierarchies = cgroups.detect()
         self._info: dict[str, Any] | None = None
+        self._storage_root = ""
         self._clock = clock
         self._policy = policy or DockerPolicy()
         self._private = private or PrivatePaths()
@@ -199,6 +202,8 @@ class DockerDriver:
                 detected=False, healthy=False, description=f"Failed to connect to docker: {error}"
             )
         self._info = info
+        if self._engine.is_local():
+            self._storage_root = await asyncio.to_thread(storage.root_of, info)
         await self._maintain()
         attributes = {
             "driver.docker.version": str(version.get("Version", "")),
@@ -503,6 +508,23 @@ class DockerDriver:
         raw = await self._engine.stats(task.container)
         _, peak = await asyncio.to_thread(cgroups.memory_use, task.cgroups)
         return task.meter.read(raw, peak)
+
+    def container_stores(self) -> list[ContainerStore]:
+        """See StoresContainerFiles."""
+        return [self]
+
+    def storage_root(self) -> str:
+        """See ContainerStore."""
+        return self._storage_root
+
+    def task_ids(self) -> list[str]:
+        """See ContainerStore."""
+        return list(self._tasks)
+
+    async def stored_bytes(self, task_id: str) -> int:
+        """See ContainerStore."""
+        task = self._tasks.get(task_id)
+        return await storage.stored_bytes(self._engine, task.container) if task else 0
 
     def cgroups_of(self, task_id: str) -> list[str]:
         """See UsesCgroups."""

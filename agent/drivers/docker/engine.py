@@ -154,9 +154,10 @@ class DockerEngine:
         """Signal a container's init process. Raises EngineError 409 if it is not running."""
         await self._json("POST", f"/containers/{container}/kill", {"signal": signal})
 
-    async def inspect(self, container: str) -> dict[str, Any]:
-        """Inspect a container by ID or name. Raises EngineError 404."""
-        return await self._json("GET", f"/containers/{quote(container)}/json")
+    async def inspect(self, container: str, *, size: bool = False) -> dict[str, Any]:
+        """Inspect a container by ID or name. size: also measure its files. Raises EngineError 404."""
+        params = {"size": "1"} if size else None
+        return await self._json("GET", f"/containers/{quote(container)}/json", params)
 
     async def archive(self, container: str, path: str, most_bytes: int) -> bytes:
         """Return a container's file as a tar archive, truncated at most_bytes. Raises EngineError 404."""

@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any
 
 from nomadpy.agent.drivers.base import (
+    ContainerStore,
     DriverError,
     DriverFingerprint,
     ExecInput,
@@ -166,6 +167,10 @@ class PodmanDriver:
     async def stats(self, task_id: str) -> ResourceUsage:
         """Return the container's resource usage."""
         return await self._find(task_id).stats(task_id)
+
+    def container_stores(self) -> list[ContainerStore]:
+        """See StoresContainerFiles."""
+        return list(self._services.values())
 
     def cgroups_of(self, task_id: str) -> list[str]:
         """See UsesCgroups."""

@@ -69,6 +69,7 @@ class PodmanService(DockerDriver):
         info = await self._podman.native_info()
         self._host = host = info["host"]
         self._version = info["version"]["Version"]
+        self._storage_root = (info.get("store") or {}).get("graphRoot", "")
         await self._maintain()
         security = host["security"]
         attributes = {

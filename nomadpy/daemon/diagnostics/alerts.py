@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Sequence
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
@@ -15,13 +16,55 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.runtime.clock import Clock
 from nomadpy.workers.pool import WorkerEndedError, WorkerPool, WorkerStartError
 
+if TYPE_CHECKING:
+    from nomadpy.agent.agent import Agent
+    from nomadpy.agent.volumes.usage import VolumeUsage
+
 DELIVERY_TIMEOUT_S = 30.0
+_NAMED_USERS = 3
+_MIN_NAMED_BYTES = 10 << 20
+
+
+class _DiskUsers(NamedTuple):
+    """allocations: the bytes of each allocation, by a directory on their disk."""
+
+    allocations: dict[str, dict[str, int]]
+    volumes: list[VolumeUsage]
+
+    def largest_on(self, path: str) -> str:
+        """Return a clause that names the largest users of a directory's disk, or ""."""
+        device = _device_of(path)
+        sizes = [
+            (size, f"allocation {alloc_id[:8]}")
+            for directory, allocations in self.allocations.items()
+            if _device_of(directory) == device
+            for alloc_id, size in allocations.items()
+        ]
+        sizes += [
+            (volume.used_bytes, f"volume {volume.name}")
+            for volume in self.volumes
+            if volume.disk.device == device
+        ]
+        named = [
+            f"{name} ({size >> 20:,} MiB)"
+            for size, name in sorted(sizes, reverse=True)[:_NAMED_USERS]
+            if size >= _MIN_NAMED_BYTES
+        ]
+        return f", with the most used by {', '.join(named)}" if named else ""
+
+
+def _device_of(path: str) -> int | None:
+    try:
+        return os.stat(path).st_dev
+    except OSError:
+        return None
 
 
 class HostChecks:
     """Runs the inexpensive checks of `nomadpy doctor`."""
 
-    def __init__(self, config: Config, clock: Clock) -> None:
+    def __init__(self, config: Config, clock: Clock, agent: Agent | None = None) -> None:
+        self._agent = agent
         self._config = config
         self._clock = clock
         self._run: asyncio.Future[HostReport] | None = None
@@ -31,11 +74,21 @@ class HostChecks:
         now_ns = self._clock.now_ns()
         if self._run is None or self._run.done():
             self._run = asyncio.get_running_loop().run_in_executor(
-                None, self._check, request, now_ns
+                None, self._check, request, now_ns, self._disk_users()
             )
         return replace(await asyncio.shield(self._run), time=now_ns)
 
-    def _check(self, request: HostCheckRequest, now_ns: int) -> HostReport:
+    def _disk_users(self) -> _DiskUsers:
+        """Allocations are named by ID, because whoever can see a node's alerts may not see every namespace's jobs."""
+        if (agent := self._agent) is None:
+            return _DiskUsers({}, [])
+        allocations = {
+            disk or agent.config.alloc_dir: agent.disk_limits.users(disk)
+            for disk in ("", *agent.container_files.separate_disks())
+        }
+        return _DiskUsers(allocations, agent.volumes.meter.usages())
+
+    def _check(self, request: HostCheckRequest, now_ns: int, users: _DiskUsers) -> HostReport:
         from nomadpy.doctor.disks import measure_disks
         from nomadpy.doctor.reboots import reboot_reason
         from nomadpy.doctor.settings import check_certificates
@@ -52,13 +105,13 @@ class HostChecks:
             disks=tuple(
                 HostFinding(
                     status=finding.status,
-                    message=finding.message,
+                    message=finding.message + users.largest_on(path),
                     fix=finding.fix,
                     path=path,
                     used_bytes=used,
                     free_bytes=free,
                 )
-                for path, used, free, finding in measure_disks(config)
+                for path, used, free, finding in measure_disks(config, users.allocations)
             ),
             certificates=tuple(
                 HostFinding(status=status, message=message, fix=fix)

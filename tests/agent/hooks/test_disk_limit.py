@@ -12,8 +12,15 @@ import pytest
 from nomadpy.agent.alloc_dir.task_dir import MemoryDirectories
 from nomadpy.agent.hooks.base import HookState
 from nomadpy.agent.hooks.disk_limit import COUNT_EVERY_S, DiskLimitHook
+from nomadpy.agent.node import container_files
+from nomadpy.agent.node.pressure import Pressure, PressureLimits
+from nomadpy.agent.volumes import usage
+from nomadpy.config.model import Config
+from nomadpy.daemon.diagnostics.alerts import HostChecks
+from nomadpy.models.cluster.alerts import HostCheckRequest
 from nomadpy.models.jobs.job import EphemeralDisk
 from tests.support.agent.agent_world import LoopClock, allocation
+from tests.support.waiting import until
 
 MIB = 1 << 20
 
@@ -135,3 +142,109 @@ async def test_allocations_share_each_reading_of_the_disk() -> None:
                 *(hook.run(Subject(500), HookState(b"", nothing)) for _ in range(20))
             )
     assert disk.readings == 3
+
+
+class ContainerHost:
+    """A node with two allocations. The first is 10 MiB over its size, and the second has a container."""
+
+    def __init__(self, monkeypatch, *, separate, enforced=False):
+        self.percent, self.stored, self.scans, self.separate = 50, 0, 0, separate
+        self.small, self.large = Subject(300), Subject(500)
+        self.large.alloc = allocation(
+            number=2, group={"ephemeral_disk": EphemeralDisk(size_mb=500)}
+        )
+        monkeypatch.setattr(container_files, "disk_of", self.disk_of)
+        directories = Disk()
+        directories.used = 310 * MIB
+        self.files = container_files.ContainerFiles({"docker": self}, LoopClock(), "/")
+        self.hook = DiskLimitHook(
+            directories,
+            LoopClock(),
+            enforced=enforced,
+            evict_percent=0 if enforced else 95,
+            host_stats=self.host_stats,
+            containers=self.files,
+        )
+
+    def disk_of(self, path):
+        if self.separate and path == "/":
+            return usage.Disk(2, 50, 50)
+        return usage.Disk(1, self.percent, 100 - self.percent)
+
+    async def host_stats(self):
+        disk = self.disk_of("/")
+        stats = SimpleNamespace(used=disk.used, available=disk.free)
+        return SimpleNamespace(alloc_dir_stats=stats, memory=None)
+
+    def container_stores(self):
+        return [self]
+
+    def storage_root(self):
+        return "/dev/shm"
+
+    def task_ids(self):
+        return [f"{self.large.alloc.id}/web"]
+
+    async def stored_bytes(self, task_id):
+        self.scans += 1
+        return self.stored
+
+    @contextlib.asynccontextmanager
+    async def running(self):
+        async with asyncio.TaskGroup() as group:
+            tasks = [
+                group.create_task(self.hook.run(subject, HookState(b"", nothing)))
+                for subject in (self.small, self.large)
+            ]
+            yield
+            for task in tasks:
+                task.cancel()
+
+
+@pytest.mark.parametrize("separate", [False, True])
+async def test_the_container_that_filled_the_disk_is_evicted(monkeypatch, separate):
+    host = ContainerHost(monkeypatch, separate=separate)
+    async with host.running():
+        await asyncio.sleep(600)
+        assert host.scans == 0
+        host.percent = 80
+        await until(lambda: host.scans, seconds=600)
+        host.percent, host.stored = 97, 900 * MIB
+        await until(lambda: host.small.failed or host.large.failed, seconds=600)
+    assert "900 MiB inside its containers" in host.large.failed
+    assert ("the disk of /dev/shm" in host.large.failed) == separate
+    assert host.small.failed == ""
+
+
+async def test_container_files_do_not_count_against_a_strictly_enforced_size(monkeypatch):
+    host = ContainerHost(monkeypatch, separate=False, enforced=True)
+    host.percent, host.stored = 97, 900 * MIB
+    async with host.running():
+        await until(lambda: host.large.messages, seconds=600)
+        await asyncio.sleep(300)
+    assert host.large.failed == ""
+
+
+@pytest.mark.real_time
+async def test_a_full_engine_disk_stops_placements_and_its_report_names_the_largest_user(
+    monkeypatch,
+):
+    host = ContainerHost(monkeypatch, separate=True, enforced=True)
+    host.percent, host.stored = 97, 900 * MIB
+    pressure = Pressure(
+        PressureLimits(), host.host_stats, lambda: None, host.files.separate_percent
+    )
+    await pressure.look()
+    assert pressure.text == "disk at least 95% full"
+    agent = SimpleNamespace(
+        config=SimpleNamespace(alloc_dir="/"),
+        disk_limits=host.hook,
+        container_files=host.files,
+        volumes=SimpleNamespace(meter=SimpleNamespace(usages=list)),
+    )
+    async with host.running():
+        await until(lambda: host.large.messages)
+        checks = HostChecks(Config(data_dir="/"), LoopClock(), agent)
+        report = await checks.handle(None, HostCheckRequest())
+    (disk,) = (disk for disk in report.disks if disk.path == "/dev/shm")
+    assert disk.message.endswith(f"used by allocation {host.large.alloc.id[:8]} (900 MiB)")

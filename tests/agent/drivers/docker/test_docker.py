@@ -25,7 +25,7 @@ from nomadpy.agent.drivers.docker.container_config.labels import container_name
 from nomadpy.agent.drivers.docker.driver import DockerDriver
 from nomadpy.agent.drivers.docker.engine import EngineError
 from nomadpy.agent.drivers.docker.join import helper_name
-from nomadpy.agent.drivers.docker.policy import DockerPolicy
+from nomadpy.agent.drivers.docker.policy import DockerPolicy, VolumesPolicy
 from nomadpy.agent.network import namespaces
 from nomadpy.models.jobs.resources import PortMapping
 from nomadpy.runtime.clock import SystemClock
@@ -56,6 +56,22 @@ async def test_a_container_runs_with_its_directories_environment_and_labels(
     with pytest.raises(TaskNotFoundError):
         await driver.recover(started.handle, task)
     await driver.close()
+
+
+async def test_a_containers_layer_and_anonymous_volumes_are_measured(docker_host, tmp_path):
+    driver = make_driver(docker_host, volumes=VolumesPolicy(enabled=True))
+    script = "for d in / /anonymous /local; do dd if=/dev/zero of=$d/file bs=1M count=2; done"
+    task = make_task(tmp_path, script)
+    task.config["mount"] = [{"type": "volume", "target": "/anonymous"}]
+    await driver.fingerprint()
+    await driver.start(task)
+    try:
+        await driver.wait(task.id)
+        assert driver.storage_root() == (await driver._engine.info())["DockerRootDir"]
+        assert await driver.stored_bytes(task.id) >> 20 == 4
+    finally:
+        await driver.destroy(task.id)
+        await driver.close()
 
 
 async def test_the_pause_container_is_removed_with_a_recovered_task(
