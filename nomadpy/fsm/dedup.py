@@ -31,7 +31,7 @@ class Unrecorded(msgspec.Struct, frozen=True):
     value: bytes
 
 
-class Request(msgspec.Struct, frozen=True, array_like=True):
+class Request(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A request that was applied at `index` and `now_ns`. `error` is in wire form."""
 
     request_id: str

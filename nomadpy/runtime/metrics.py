@@ -3,6 +3,9 @@
 Record values with `count`, `gauge` and `observe`, or register a collector that sets gauges on demand. `json_body()` reports the
 last complete interval, and `prometheus_text()` reports totals since startup. Each type is limited to MAX_SERIES series, and
 drops are counted. Per-task and per-job gauges live in nomadpy/runtime/metric_table.py.
+
+Requests only append a duration to a list or increment an integer. Those are aggregated in bulk: before a rendering, at the end
+of an interval, and when a list is full.
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ import bisect
 import collections
 import functools
 import math
+import operator
 import re
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
@@ -24,6 +28,7 @@ from nomadpy.runtime.metric_table import GaugeTable
 
 INTERVAL_S = 10
 SAMPLES_KEPT = 256
+_MAX_PENDING = 256
 MAX_SERIES = 2_000
 MAX_CALLER_SERIES = 1_000
 DROPPED = "nomad.metrics.series_dropped"
@@ -48,15 +53,22 @@ class _Window:
         self.lowest = math.inf
         self.highest = -math.inf
 
-    def add(self, value: float) -> None:
-        self.count += 1
-        self.total += value
-        self.squares += value * value
+    def add(self, value: float, times: int = 1) -> None:
+        self.count += times
+        self.total += value * times
+        self.squares += value * value * times
         # Avoid min() and max() on this hot path: they cost more than all of the above.
         if value < self.lowest:
             self.lowest = value
         if value > self.highest:
             self.highest = value
+
+    def add_all(self, values: list[float]) -> None:
+        self.count += len(values)
+        self.total += sum(values)
+        self.squares += sum(map(operator.mul, values, values))
+        self.lowest = min(self.lowest, *values)
+        self.highest = max(self.highest, *values)
 
     def deviation(self) -> float:
         """The sample's standard deviation; 0 below two values."""
@@ -71,24 +83,27 @@ class _Interval:
 
     def __init__(self, started_ns: int) -> None:
         self.started_ns = started_ns
-        self.counters: dict[Key, _Window] = {}
-        self.timers: dict[Key, _Window] = {}
+        self.counters: dict[Key, _Window] = collections.defaultdict(_Window)
+        self.timers: dict[Key, _Window] = collections.defaultdict(_Window)
 
 
 class _Total:
     """A timer as Prometheus sees it: the sum and count since startup, and quantiles of recent values."""
 
-    __slots__ = ("count", "recent", "total")
+    __slots__ = ("count", "pending", "recent", "total")
 
     def __init__(self) -> None:
         self.count = 0
         self.total = 0.0
         self.recent: collections.deque[float] = collections.deque(maxlen=SAMPLES_KEPT)
+        self.pending: list[float] = []
 
-    def add(self, value: float) -> None:
-        self.count += 1
-        self.total += value
-        self.recent.append(value)
+    def aggregate(self, window: _Window) -> None:
+        window.add_all(self.pending)
+        self.count += len(self.pending)
+        self.total += sum(self.pending)
+        self.recent.extend(self.pending)
+        self.pending.clear()
 
 
 class Registry:
@@ -111,37 +126,30 @@ class Registry:
         self._counter_totals: dict[Key, float] = {}
         self._timer_totals: dict[Key, _Total] = {}
         self._caller_totals: dict[Key, float] = {}
+        self._pending_calls: dict[tuple[str, str], int] = {}
+        self._pending_meters: list[Meter] = []
         self._cumulative: set[str] = set()
         self.label_callers = True
         """Whether `count_for` adds the label `identity`."""
         self._dropped = 0
         self._finished: _Interval | None = None
+        # Timers read the monotonic clock anyway, so they check the wall clock only from this time on.
+        self._interval_end_s = -math.inf
         self._begin(self._clock.now_ns())
 
     def count(self, name: str, amount: float = 1, **labels: str) -> None:
         """Increment a counter by `amount`."""
-        key = (name, _labels(labels) if labels else ())
-        total = self._counter_totals.get(key)
-        if total is None and self._is_full(self._counter_totals):
-            return
-        self._counter_totals[key] = (total or 0.0) + amount
-        window = self._interval().counters.get(key)
-        if window is None:
-            window = self._current.counters[key] = _Window()
-        window.add(amount)
+        self._interval()
+        self._add_count((name, _labels(labels) if labels else ()), amount)
 
     def count_for(self, name: str, identity: str) -> None:
         """Count a request by caller. Callers are transient, so a new series evicts the least recently used one."""
-        key = (name, (("identity", identity),) if self.label_callers else ())
-        totals = self._caller_totals
-        totals[key] = totals.pop(key, 0.0) + 1
-        if len(totals) > MAX_CALLER_SERIES:
-            del totals[next(iter(totals))]
-        counters = self._interval().counters
-        if key not in counters and not self._is_full(counters):
-            counters[key] = _Window()
-        if key in counters:
-            counters[key].add(1)
+        if self.monotonic() >= self._interval_end_s:
+            self._interval()
+        calls, key = self._pending_calls, (name, identity)
+        calls[key] = calls.pop(key, 0) + 1
+        if len(calls) >= _MAX_PENDING:
+            self._aggregate_calls()
 
     def total(self, name: str, value: float, **labels: str) -> None:
         """Set a gauge that only grows, which Prometheus sees as a counter."""
@@ -179,11 +187,11 @@ class Registry:
             if self._is_full(self._timer_totals):
                 return
             total = self._timer_totals[key] = _Total()
-        total.add(milliseconds)
-        window = self._interval().timers.get(key)
-        if window is None:
-            window = self._current.timers[key] = _Window()
-        window.add(milliseconds)
+        if self.monotonic() >= self._interval_end_s:
+            self._interval()
+        total.pending.append(milliseconds)
+        if len(total.pending) >= _MAX_PENDING:
+            total.aggregate(self._current.timers[key])
 
     def meter(self, counters: tuple[str, ...], timer: str) -> Meter:
         """Return a meter that counts and times a hot operation."""
@@ -276,23 +284,55 @@ class Registry:
         now = self._clock.now_ns()
         # A clock that jumped back starts a new interval too: an interval in the future would never end.
         if not self._current.started_ns <= now < self._interval_end_ns:
+            self._aggregate()
             idle = now >= self._interval_end_ns + INTERVAL_S * 1_000_000_000
             finished = self._current
             started = now - now % (INTERVAL_S * 1_000_000_000)
             self._begin(started)
             self._finished = _Interval(started - INTERVAL_S * 1_000_000_000) if idle else finished
+        self._interval_end_s = self.monotonic() + (self._interval_end_ns - now) / 1e9
         return self._current
 
     def _begin(self, started_ns: int) -> None:
         self._current = _Interval(started_ns)
         self._interval_end_ns = started_ns + INTERVAL_S * 1_000_000_000
 
+    def _add_count(self, key: Key, amount: float, times: int = 1) -> None:
+        total = self._counter_totals.get(key)
+        if total is not None or not self._is_full(self._counter_totals):
+            self._counter_totals[key] = (total or 0.0) + amount * times
+            self._current.counters[key].add(amount, times)
+
+    def _aggregate(self) -> None:
+        """Add everything that is pending to the totals and to the current interval."""
+        for meter in self._pending_meters:
+            for name in meter._counters:
+                self._add_count((name, ()), 1, meter._pending)
+            meter._pending = 0
+        self._pending_meters.clear()
+        self._aggregate_calls()
+        for key, total in self._timer_totals.items():
+            if total.pending:
+                total.aggregate(self._current.timers[key])
+
+    def _aggregate_calls(self) -> None:
+        totals, counters = self._caller_totals, self._current.counters
+        for (name, identity), times in self._pending_calls.items():
+            key = (name, (("identity", identity),) if self.label_callers else ())
+            totals[key] = totals.pop(key, 0.0) + times
+            if len(totals) > MAX_CALLER_SERIES:
+                del totals[next(iter(totals))]
+            if key in counters or not self._is_full(counters):
+                counters[key].add(1, times)
+        self._pending_calls.clear()
+
     def _collect(self) -> dict[Key, float]:
-        """Run the collectors and return all gauges."""
+        """Run the collectors, bring all series up to date, and return all gauges."""
         self._collected = {}
         try:
             for collector in self._collectors:
                 collector(self)
+            self._aggregate()
             if dropped := self._dropped + sum(table.dropped for table in self._tables):
                 self._collected[DROPPED, ()] = dropped
             return {**self._gauges, **self._collected}
@@ -327,61 +367,43 @@ class Registry:
 class Meter:
     """Counts and times a hot operation: `started_s = meter.begin()`, then `meter.end(started_s)`.
 
-    Equivalent to `count` and `observe_since`, but it looks up the series only once per interval.
+    Equivalent to `count` and `observe_since`, without looking up the series.
     """
 
-    __slots__ = (
-        "_counted",
-        "_counted_in",
-        "_counters",
-        "_registry",
-        "_timed",
-        "_timed_in",
-        "_timer",
-    )
+    __slots__ = ("_counters", "_durations", "_pending", "_registry", "_timer")
 
     def __init__(self, registry: Registry, counters: tuple[str, ...], timer: str) -> None:
         self._registry = registry
         self._counters = counters
         self._timer = timer
-        self._counted_in: _Interval | None = None
-        self._counted: list[tuple[Key, _Window]] = []
-        self._timed_in: _Interval | None = None
-        self._timed: tuple[_Total, _Window] | None = None
+        self._pending = 0
+        self._durations: list[float] | None = None
 
     def begin(self) -> float:
         """Start an operation, and return the value to pass to `end`."""
         registry = self._registry
-        interval = registry._interval()
-        if interval is self._counted_in:
-            totals = registry._counter_totals
-            for key, window in self._counted:
-                totals[key] += 1
-                window.add(1)
-        else:
-            for name in self._counters:
-                registry.count(name)
-            keys: list[Key] = [(name, ()) for name in self._counters]
-            if all(key in interval.counters for key in keys):
-                self._counted = [(key, interval.counters[key]) for key in keys]
-                self._counted_in = interval
-        return registry.monotonic()
+        if (now_s := registry.monotonic()) >= registry._interval_end_s:
+            registry._interval()
+        if not self._pending:
+            registry._pending_meters.append(self)
+        self._pending += 1
+        return now_s
 
     def end(self, started_s: float) -> None:
         """Record the end of an operation, successful or not."""
-        registry = self._registry
-        took_ms = (registry.monotonic() - started_s) * 1000
-        if self._timed is not None and registry._interval() is self._timed_in:
-            total, window = self._timed
-            total.add(took_ms)
-            window.add(took_ms)
+        registry, durations = self._registry, self._durations
+        now_s = registry.monotonic()
+        took_ms = (now_s - started_s) * 1000
+        if (
+            durations is not None
+            and len(durations) < _MAX_PENDING
+            and now_s < registry._interval_end_s
+        ):
+            durations.append(took_ms)
             return
         registry.observe(self._timer, took_ms)
-        key: Key = (self._timer, ())
-        interval = registry._interval()
-        if key in interval.timers:
-            self._timed = registry._timer_totals[key], interval.timers[key]
-            self._timed_in = interval
+        if total := registry._timer_totals.get((self._timer, ())):
+            self._durations = total.pending
 
 
 def _labels(labels: dict[str, str]) -> Labels:

@@ -29,6 +29,10 @@ class Snapshot(Protocol):
         """The snapshot's log index."""
         ...
 
+    def table_index(self, *tables: str) -> int:
+        """The highest index at which any of these tables was written."""
+        ...
+
     def job(self, namespace: str, job_id: str) -> Job | None:
         """The newest version of a job."""
         ...

@@ -36,14 +36,12 @@ _BINS = {
 }
 """Maps each client status to its summary counter."""
 _NO_COUNTS = TaskGroupSummary()
-_PLAIN_DATA = frozenset(spec.name for spec in (schema.VARIABLES, schema.KV, schema.KV_TOMBSTONES))
-"""Tables that are written often, and from which nothing is derived."""
 
 
 def settle(tx: Transaction) -> None:
     """Write all derived rows. Called once, after the transaction's other writes."""
     changes = tx.changes()
-    if _PLAIN_DATA.issuperset([change.table for change in changes]):
+    if schema.PLAIN_DATA.issuperset([change.table for change in changes]):
         return
     allocs = [c for c in changes if c.table == "allocs"]
     finished = services.follow(tx, changes)

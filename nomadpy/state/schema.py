@@ -719,6 +719,9 @@ TABLES: dict[str, TableSpec[Any, Any]] = {
     spec.name: spec for spec in list(globals().values()) if isinstance(spec, TableSpec)
 }
 """Every table declared above, by name."""
+PLAIN_DATA = frozenset(spec.name for spec in (VARIABLES, KV, KV_TOMBSTONES))
+"""Tables that are written often, from which nothing is derived, and which the scheduler never reads."""
+SCHEDULING_INPUTS = frozenset(TABLES) - PLAIN_DATA
 
 FIRST_INDEXES: dict[str, int] = {
     **{spec.name: spec.first_index for spec in TABLES.values()},

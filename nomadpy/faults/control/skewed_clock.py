@@ -14,4 +14,4 @@ class SkewedClock(SystemClock):
 
     def now_ns(self) -> int:
         """Wall clock, Unix nanoseconds UTC."""
-        return super().now_ns() + self.offset_ns
+        return SystemClock.now_ns() + self.offset_ns

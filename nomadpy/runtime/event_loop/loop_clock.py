@@ -38,7 +38,7 @@ class LoopClock:
     def monotonic(self) -> float:
         """Seconds from an arbitrary start, excluding stalls. Never decreases."""
         now_s = self._clock.monotonic()
-        return now_s - self._stalled_s - max(0.0, now_s - self._expected_s)
+        return (now_s if now_s < self._expected_s else self._expected_s) - self._stalled_s
 
     async def run(self, has_peers: Callable[[], bool] = lambda: True) -> None:
         """Measure stalls until canceled."""

@@ -38,6 +38,7 @@ from nomadpy.state.engine.changes import Change, ChangeSet
 
 FEED_LIMIT = 20_000
 """The maximum number of change sets queued between passes. Beyond it, the table reloads the state."""
+_FOLLOWED = ("allocs", "nodes")
 _LOG_LIMIT = 50_000
 _MAX_CACHED_VIEWS = 32
 _MAX_CACHED_RANKINGS = 64
@@ -170,11 +171,11 @@ class NodeTable:
         self._individual_cache: tuple[AllocatedResources | None, bool] = (None, False)
 
     def note(self, changes: ChangeSet) -> None:
-        """Record one log entry's changes. Every entry must be recorded in order, or a later pass reloads the state."""
+        """Record one log entry's changes. Entries that change nodes or allocations must be recorded in order, or a later pass reloads the state."""
         if changes.restored or len(self._feed) >= FEED_LIMIT:
             self._gap = changes.index
         else:
-            kept = [change for change in changes.changes if change.table in ("allocs", "nodes")]
+            kept = [change for change in changes.changes if change.table in _FOLLOWED]
             if kept:
                 self._feed.append((changes.index, kept))
         self._seen_index = changes.index
@@ -191,8 +192,10 @@ class NodeTable:
         index = snapshot.index
         if index < self._index:
             return False
-        seen_index, gap = self._seen_index, self._gap
-        rebuild = gap > self._index or (index > self._index and seen_index < index)
+        seen_index, gap = max(self._index, self._seen_index), self._gap
+        rebuild = gap > self._index or (
+            seen_index < index and seen_index < snapshot.table_index(*_FOLLOWED)
+        )
         if rebuild:
             self._rows.clear()
             self._views.clear()

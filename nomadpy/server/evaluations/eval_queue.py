@@ -33,7 +33,7 @@ from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.settings import ServerSettings
 from nomadpy.state.engine.changes import Change, ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.schema import EVALS
+from nomadpy.state.schema import EVALS, SCHEDULING_INPUTS
 from nomadpy.state.tables import restore_mode
 
 log = logs.get(__name__)
@@ -46,6 +46,7 @@ class EvalQueue(Duty):
     """Keeps the broker and the blocked evaluations in sync with the state."""
 
     name = "eval-queue"
+    tables = SCHEDULING_INPUTS
 
     def __init__(self, core: Core) -> None:
         self._core = core

@@ -28,7 +28,14 @@ from nomadpy.server.frameworks.sessions import Sessions
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.scheduling.plan_applier import PlanApplier
 from nomadpy.state.engine.changes import Change, ChangeSet
-from nomadpy.state.schema import ALLOCS, FRAMEWORK_ROLES, FRAMEWORK_TASKS, FRAMEWORKS, NODES
+from nomadpy.state.schema import (
+    ALLOCS,
+    FRAMEWORK_ROLES,
+    FRAMEWORK_TASKS,
+    FRAMEWORKS,
+    NODES,
+    SCHEDULING_INPUTS,
+)
 from nomadpy.state.tables.plan_results import launch_refusal
 
 PAUSE_S, LONGEST_PAUSE_S = 0.02, 5.0
@@ -48,6 +55,7 @@ class Allocator(Duty):
     """Manages this leader's offers."""
 
     name = "offers"
+    tables = SCHEDULING_INPUTS
 
     def __init__(
         self, core: Core, sessions: Sessions, applier: PlanApplier, queue: EvalQueue

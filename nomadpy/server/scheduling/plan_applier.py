@@ -45,6 +45,7 @@ from nomadpy.server.scheduling.planning_gate import PlanningGate
 from nomadpy.server.scheduling.rejections import REASON, SUBSYSTEM, Rejections
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.schema import SCHEDULING_INPUTS
 
 log = logs.get(__name__)
 
@@ -64,6 +65,7 @@ class PlanApplier(Duty):
     """The leader's plan queue and its consumer."""
 
     name = "plan-applier"
+    tables = SCHEDULING_INPUTS
 
     def __init__(self, core: Core) -> None:
         self._core = core

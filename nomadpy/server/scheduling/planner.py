@@ -42,7 +42,7 @@ class Planner:
         self.deciding = False
 
     def note(self, changes: ChangeSet) -> None:
-        """Record an applied entry's changes. Must be called for every entry since the planner was created."""
+        """Record an applied entry's changes. Must be called for every entry that changes nodes or allocations."""
         self._table.note(changes)
         if not self.deciding:
             # Catch up incrementally instead of in one step when the next evaluation arrives.

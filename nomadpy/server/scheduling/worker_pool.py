@@ -18,6 +18,7 @@ from nomadpy.server.scheduling.plan_applier import PlanApplier
 from nomadpy.server.scheduling.worker import LocalWorker, RunBlocking, WorkerParts
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.schema import SCHEDULING_INPUTS
 
 LOOK_AT_SERVERS_S = 1.0
 
@@ -28,6 +29,7 @@ class WorkerPool(Duty):
     """
 
     name = "workers"
+    tables = SCHEDULING_INPUTS
 
     def __init__(
         self,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import statistics
 
 import pytest
 from hypothesis import given
@@ -192,6 +193,23 @@ def test_a_meter_is_equivalent_to_count_and_observe() -> None:
         meter.end(began_s)
         assert metered.json_body() == plain.json_body()
         assert metered.prometheus_text() == plain.prometheus_text()
+
+
+def test_bulk_aggregation_loses_no_call_and_keeps_intervals_apart(registry, clock):
+    meter, durations = registry.meter(("calls",), "took"), [n % 7 for n in range(1000)]
+    for took_ms in durations:
+        meter.end(meter.begin() - took_ms / 1000)
+        registry.count_for("by_caller", "a")
+    clock.forward(INTERVAL_S)
+    meter.end(meter.begin())
+    registry.count_for("by_caller", "a")
+    row = metrics_by_name(registry, "Samples")["took"]
+    expected = (1000, sum(durations), 0, 6, statistics.stdev(durations))
+    assert [row[key] for key in ("Count", "Sum", "Min", "Max", "Stddev")] == pytest.approx(
+        expected, rel=1e-3
+    )
+    assert [row["Count"] for row in metrics_by_name(registry, "Counters").values()] == [1000] * 2
+    assert registry.prometheus_text().count(" 1001.0\n") == 3
 
 
 def test_meters_obey_the_series_limit() -> None:

@@ -208,6 +208,17 @@ def test_a_table_that_missed_changes_reads_the_state_again() -> None:
     assert unsubscribed.view(job) is not before
 
 
+def test_missing_an_entry_that_changed_no_node_or_allocation_keeps_the_table() -> None:
+    world = World()
+    world.add_nodes(make_node("a"))
+    job, table = make_job("one", make_group("group")), NodeTable()
+    table.catch_up(world.snapshot)
+    before = table.view(job)
+    world.store.advance(world.store.index + 1)
+    assert table.catch_up(world.snapshot)
+    assert table.view(job) is before
+
+
 def test_table_never_reverts_to_an_older_snapshot() -> None:
     world = World()
     world.add_nodes(make_node("a"))
