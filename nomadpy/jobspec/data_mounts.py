@@ -6,6 +6,7 @@ import posixpath
 from collections.abc import Iterator
 from typing import Any, Literal, NamedTuple
 
+from nomadpy.jobspec.host_paths import why_not_data
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.task import Task
 
@@ -63,6 +64,37 @@ def detach_warnings(old: Job | None, new: Job) -> list[str]:
         f'this version detaches {mount.label} from {mount.target} in task "{mount.task}"; its data is kept'
         for mount in (detached_mounts(old, new) if old else ())
     ]
+
+
+def unmanaged_data(job: Job) -> Iterator[str]:
+    """Describe the host directories and Docker volumes that a job's containers write to, which the cluster cannot copy."""
+    for group in job.task_groups or ():
+        for task in group.tasks or ():
+            if task.driver in ("docker", "podman"):
+                yield from _container_data(task.config or {})
+
+
+def _container_data(config: dict[str, Any]) -> Iterator[str]:
+    mounts = [*_listed(config.get("mount")), *_listed(config.get("mounts"))]
+    for bind in _listed(config.get("volumes")):
+        source, target, options = [*str(bind).split(":"), "", ""][:3]
+        kind = "volume" if config.get("volume_driver") == "local" else "bind"
+        mounts.append(
+            {
+                "type": kind,
+                "source": source,
+                "target": target,
+                "readonly": "ro" in options.split(","),
+            }
+        )
+    for mount in mounts:
+        if not isinstance(mount, dict) or mount.get("readonly"):
+            continue
+        if (source := str(mount.get("source", ""))).startswith("/"):
+            if not why_not_data(source, str(mount.get("target", ""))):
+                yield f"the host directory {source}"
+        elif source and mount.get("type", "volume") == "volume":
+            yield f'the Docker volume "{source}"'
 
 
 def _mounts(group: TaskGroup, task: Task) -> Iterator[DataMount]:

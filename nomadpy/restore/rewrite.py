@@ -11,8 +11,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from nomadpy.importers.host_paths import why_not_data
+from nomadpy.jobspec.data_mounts import unmanaged_data
 from nomadpy.jobspec.dependencies import all_dependencies
+from nomadpy.jobspec.host_paths import why_not_data
 from nomadpy.models.access.acl import Token
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.cluster.settings import REHEARSAL, RESTORE_HOLD, StoredSetting
@@ -22,7 +23,6 @@ from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.dependencies import Dependencies
 from nomadpy.server.scheduling import new_evaluations
-from nomadpy.stacks.jobs import job_tasks
 from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.store import StateStore
@@ -110,36 +110,7 @@ def host_data(state: Reads, job: Job) -> Iterator[str]:
                 offer and not offer.id and not why_not_data(offer.path, "") for offer in offers
             ):
                 yield f'the static volume "{request.source}"'
-    for _, task in job_tasks(job):
-        if task.driver in ("docker", "podman"):
-            yield from _container_data(task.config or {})
-
-
-def _container_data(config: dict[str, Any]) -> Iterator[str]:
-    mounts = [*_listed(config.get("mount")), *_listed(config.get("mounts"))]
-    for bind in _listed(config.get("volumes")):
-        source, target, options = [*str(bind).split(":"), "", ""][:3]
-        kind = "volume" if config.get("volume_driver") == "local" else "bind"
-        mounts.append(
-            {
-                "type": kind,
-                "source": source,
-                "target": target,
-                "readonly": "ro" in options.split(","),
-            }
-        )
-    for mount in mounts:
-        if not isinstance(mount, dict) or mount.get("readonly"):
-            continue
-        if (source := str(mount.get("source", ""))).startswith("/"):
-            if not why_not_data(source, str(mount.get("target", ""))):
-                yield f"the host directory {source}"
-        elif source and mount.get("type", "volume") == "volume":
-            yield f'the Docker volume "{source}"'
-
-
-def _listed(value: Any) -> list[Any]:
-    return value if isinstance(value, list) else [value] * bool(value)
+    yield from unmanaged_data(job)
 
 
 def _remove_hosts(tx: Transaction, state: Snapshot) -> None:

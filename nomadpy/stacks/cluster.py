@@ -19,9 +19,9 @@ from nomadpy.importers.docker_needs import (
     Need,
     needs_of,
 )
-from nomadpy.importers.host_paths import why_not_data
 from nomadpy.importers.jobs.stack import JOB_FILE_KEY, Stack
 from nomadpy.importers.target import Cluster
+from nomadpy.jobspec.host_paths import why_not_data
 from nomadpy.models.images import PREFIX
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.network.overlay import NO_TUNNEL, NOT_JOINED

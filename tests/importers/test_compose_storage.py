@@ -4,9 +4,9 @@ import os
 
 import pytest
 
-from nomadpy.importers.host_paths import why_not_data
 from nomadpy.importers.model import slug
 from nomadpy.importers.stack_storage import INCOMPLETE, Backing, Deployed, StackStorage, Tree
+from nomadpy.jobspec.host_paths import why_not_data
 from nomadpy.stacks.deployed import mounts_of
 from tests.support.import_samples import imported
 

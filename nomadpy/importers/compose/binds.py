@@ -12,12 +12,12 @@ from typing import NamedTuple
 
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.docker import NEEDS_VOLUMES
-from nomadpy.importers.host_paths import why_not_data
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.model import File, Mount, Secret, identifier, slug
 from nomadpy.importers.report import NOT_TAKEN
 from nomadpy.importers.source import Field
 from nomadpy.importers.stack_storage import Backing, Seed, Tree, base_name
+from nomadpy.jobspec.host_paths import why_not_data
 
 __all__ = ["MAX_CARRIED_BYTES", "MAX_COPIED_BYTES"]
 

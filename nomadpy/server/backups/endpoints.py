@@ -43,6 +43,7 @@ _TABLES = (CLUSTER_SETTINGS.name, BACKUP_RECORDS.name, HOST_VOLUMES.name, IMAGES
 _SETTINGS = ("table", CLUSTER_SETTINGS.name)
 _PAUSED = "Backups are paused, because this cluster is a rehearsal or is still being restored"
 _CAPABILITIES = {
+    "job-data": "namespace:read-job",
     "database": "namespace:read-job",
     "images": "namespace:read-job",
     "csi-volume": "namespace:csi-list-volume",
@@ -81,7 +82,8 @@ class BackupEndpoints:
             )
 
         def read(state: Snapshot) -> Found:
-            items, policy = self._keeper.inventory().items, policy_of(state)
+            inventory = self._keeper.inventory()
+            items, policy = [*inventory.items, *inventory.job_data()], policy_of(state)
             if configured := list(self._snapshot_agents()):
                 items = [*(items[:1] if policy.enabled else ()), *configured, *items[1:]]
             visible, warnings = list(filter(is_visible, items)), list(self._warnings(state))

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from nomadpy.backups.layout import POSTGRES
 from nomadpy.backups.retention import DAY, HOUR
+from nomadpy.jobspec.data_mounts import unmanaged_data
 from nomadpy.models.cluster.backups import (
     RELAY_ENDPOINT,
     BackupItem,
@@ -19,6 +20,7 @@ from nomadpy.models.cluster.backups import (
 from nomadpy.models.images import Image, ImageKey
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.pki.keyring import Keyring
+from nomadpy.runtime.printable import one_line
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.backups import restore_tests
 from nomadpy.server.backups.policy import (
@@ -64,6 +66,25 @@ class Inventory:
         self.contents = hashlib.sha256(repr((known, saved_images)).encode()).hexdigest()[:16]
         items = [self._cluster_state(), *data, *_repositories(data), *self._unsupported()]
         self.items = [self._assessed(item) for item in items]
+
+    def job_data(self) -> Iterator[BackupItem]:
+        """Yield the jobs that keep data outside volumes. This reads every job, so `items` leaves them out."""
+        for job in self.state.jobs(None):
+            if job.stop or job.parent_id:
+                continue
+            places = list(dict.fromkeys(unmanaged_data(job)))
+            # In a group with volumes, a sticky disk only keeps the allocation near them.
+            places += [
+                f'the ephemeral disk of the group "{group.name}"'
+                for group in job.task_groups or ()
+                if (disk := group.ephemeral_disk)
+                and (disk.sticky or disk.migrate)
+                and not group.volumes
+            ]
+            if places:
+                item = BackupItem(kind="job-data", namespace=job.namespace, id=job.id, name=job.id)
+                detail = one_line(f"No backup covers {', '.join(places)}. Use a volume instead")
+                yield self._assessed(self._uncovered(item, detail))
 
     def _uncovered(self, item: BackupItem, remedy: str) -> BackupItem:
         if is_excluded(self.policy, item.namespace or "*", item.name) and item.name:

@@ -11,7 +11,7 @@ from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
 from nomadpy.api_client.volume_replicas import replication_status
 from nomadpy.importers.jobs.stack import Stack
-from nomadpy.jobspec.data_mounts import data_mounts
+from nomadpy.jobspec.data_mounts import data_mounts, unmanaged_data
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.preview import is_preview
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeStub
@@ -32,8 +32,11 @@ def protection_summary(client: Client, namespace: str, stack: Stack) -> list[str
     """Return the summary and the next steps, or nothing if the stack stores no lasting data."""
     mounts = [mount for job in stack.jobs for mount in data_mounts(view(Job, job.job))]
     names = {mount.source for mount in mounts if mount.kind == "volume"}
-    if not names or is_preview(stack.name):
+    if is_preview(stack.name):
         return []
+    if not names:
+        places = {place for job in stack.jobs for place in unmanaged_data(view(Job, job.job))}
+        return summarize([], sorted(places), client.settings, SystemClock().now_ns())
     try:
         stubs = views(HostVolumeStub, host_volumes(client, namespace))
         volumes = [

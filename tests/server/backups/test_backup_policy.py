@@ -23,7 +23,7 @@ from nomadpy.server.backups.policy import policy_of
 from nomadpy.server.volume_operations import schedule
 from tests.support.server.acl_world import managed
 from tests.support.server.backup_policy import STORAGE, SimulatedBucket, enable
-from tests.support.server.server_world import body, running
+from tests.support.server.server_world import body, job, running
 from tests.support.server.volume_storage import storage
 
 
@@ -82,6 +82,28 @@ async def test_excluded_volumes_and_a_disabled_policy_take_no_backups(bucket):
         await store.world.call(methods.DISABLE, calls.Write())
         await asyncio.sleep(30)
         assert (store.repository, len(bucket.saved_by)) == ([], 3)
+
+
+async def test_jobs_with_data_outside_volumes_are_listed_as_unprotected():
+    def container(name, **config):
+        spec = job(name, config={"image": "app", **config})
+        spec["TaskGroups"][0]["Tasks"][0]["Driver"] = "docker"
+        return spec
+
+    async with running() as world:
+        for spec in (
+            container("bind", volumes=["/srv/uploads:/data"]),
+            container("named", mount=[{"type": "volume", "source": "db", "target": "/data"}]),
+            container("reader", volumes=["/srv/site:/site:ro", "/run/docker.sock:/docker.sock"]),
+            job("sticky", group={"EphemeralDisk": {"Sticky": True}}),
+            job("stateless"),
+        ):
+            await world.register(spec)
+        _state, *items = (await world.get(methods.STATUS))["Items"]
+    assert {item["Name"]: item["Status"] for item in items} == dict.fromkeys(
+        ("bind", "named", "sticky"), "unprotected"
+    )
+    assert "the host directory /srv/uploads" in items[0]["Detail"]
 
 
 async def test_an_existing_repository_and_schedule_stay_as_they_are(bucket):

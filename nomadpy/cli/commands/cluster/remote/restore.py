@@ -230,6 +230,7 @@ def _print_result(journal: Journal, client: Client, hosts: list[Host]) -> None:
     else:
         addresses = ", ".join(host.hostname() for host in hosts if host.agent["node_id"])
         say(
+            "Anything that was written after those times is not in the restored cluster.\n"
             f'The context "{context}" reaches the cluster. Point your DNS records at: {addresses}\n'
             "Erase the old hosts before they start again, because they would write to the same backups."
         )

@@ -50,6 +50,7 @@ const KINDS: Record<string, string> = {
   repository: "Volume repository",
   "static-volume": "Static volume",
   "csi-volume": "CSI volume",
+  "job-data": "Files of the job",
 };
 
 const withCode = (text: string) => text.split("`").map((part, at) => (at % 2 ? <code key={at}>{part}</code> : part));
