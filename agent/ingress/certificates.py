@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import ssl
 import tempfile
 from collections.abc import Callable
@@ -84,7 +85,22 @@ class Certificates:
                 problems.append(f"the certificate of {bundle.host_names[0]} is unusable: {error}")
             else:
                 good.append(bundle)
+        served = {name for bundle in good for name in bundle.host_names}
+        waiting = [
+            name
+            for name in current.challenge_hosts
+            if served.isdisjoint((name, f"*.{name.partition('.')[2]}"))
+        ]
+        if waiting:
+            # Behind a proxy that redirects HTTP, even the first challenge needs a TLS handshake.
+            good.append(Bundle(host_names=waiting, pem=self._placeholder))
         return msgspec.structs.replace(current, bundles=good), problems
+
+    @functools.cached_property
+    def _placeholder(self) -> str:
+        from nomadpy.pki.web import placeholder_pem
+
+        return placeholder_pem()
 
     def forget(self) -> None:
         """Delete the keys, once no route needs them."""

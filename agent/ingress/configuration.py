@@ -348,12 +348,13 @@ class _Writer:
         )
 
     def _challenges(self) -> Iterator[str]:
+        """Answer over TLS too, because the CA follows the redirect of a proxy in front (RFC 8555, 8.3)."""
         bundles = self._site.bundles
         if bundles.challenge_hosts and re.fullmatch(r"[\w-]+", bundles.thumbprint, re.ASCII):
             hosts = self._file(filter(is_valid_host, bundles.challenge_hosts))
             yield (
                 f"http-request return status 200 content-type text/plain lf-string '%[path,field(4,/)].{bundles.thumbprint}' "
-                f"if !{{ ssl_fc }} {{ path -m beg /.well-known/ }} {{ var(txn.site) -m str -f {hosts} }} "
+                f"if {{ path -m beg /.well-known/ }} {{ var(txn.site) -m str -f {hosts} }} "
                 "{ path -m reg '^/[.]well-known/acme-challenge/[A-Za-z0-9_-]+$' }"
             )
 

@@ -20,7 +20,7 @@ from nomadpy.agent.ingress.haproxy import SOCKETS, STOP_S, Haproxy, Program, fin
 from nomadpy.agent.ingress.runtime_api import HaproxyError, Worker
 from nomadpy.agent.ingress.settings import KEEPALIVED_CONFIG, OFF, IngressSettings
 from nomadpy.agent.proxy.table import ANYWHERE, ServiceKey, Table, key_of
-from nomadpy.models.network.certificates import Bundle
+from nomadpy.models.network.certificates import Bundle, ChallengeRequest, ChallengeStatus
 from nomadpy.models.network.ingress import (
     FLOATING_ATTRIBUTE,
     HAPROXY_ATTRIBUTE,
@@ -83,6 +83,7 @@ class IngressController:
         self._synced: tuple[Worker, str] | None = None
         self._rejected: tuple[str, float, str] = ("", 0.0, "")
         self._loaded: list[Route] = []
+        self._served = Site()
         self._withheld: set[str] = set()
         """The backends that get no requests, because HAProxy failed to load their access rules."""
         self._problems: list[str] = []
@@ -102,6 +103,22 @@ class IngressController:
             self._changed.set()
         if self._floating is not None:
             self._floating.peers, self._floating.is_drained = peers, is_drained
+
+    async def challenge_status(self, _: object, request: ChallengeRequest) -> ChallengeStatus:
+        """Report whether the running HAProxy answers a host name's ACME challenges."""
+        for problem in self._problems:
+            if (
+                problem.startswith("cannot listen")
+                and f" port {self._settings.http_port}:" in problem
+            ):
+                return ChallengeStatus(problem=problem)
+        site, host = self._served, request.host_name
+        prefixes = (prefix for route in site.routes for prefix in route.prefixes)
+        return ChallengeStatus(
+            is_ready=site.bundles.thumbprint == request.thumbprint
+            and host in site.bundles.challenge_hosts
+            and any(prefix.startswith(f"{host}/") for prefix in prefixes)
+        )
 
     async def depart(self) -> None:
         """Pass on the floating IP, because the host is shutting down."""
@@ -230,7 +247,7 @@ class IngressController:
         if self.haproxy.is_configured:
             await self.haproxy.stop(gracefully=True)
             self._certificates.forget()
-            self._installed = ""
+            self._installed, self._served = "", Site()
             log.info("HAProxy stopped")
 
     async def _apply(self, program: Program, desired: _DesiredState, problems: list[str]) -> None:
@@ -263,7 +280,7 @@ class IngressController:
             self._withheld = set()
         elif self._installed != config.text:
             await asyncio.to_thread(haproxy.install, program, config, check=False)
-        self._installed, self._loaded = config.text, site.routes
+        self._installed, self._loaded, self._served = config.text, site.routes, site
 
     async def _withhold(
         self, worker: Worker, config: Configuration, routes: list[Route], problems: list[str]

@@ -9,7 +9,7 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
-from cryptography.x509.oid import ExtendedKeyUsageOID
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from nomadpy.pki.certificate_authority import (
     authority_identifier,
@@ -84,6 +84,16 @@ def issue_from_ca(ca_cert: bytes, ca_key: bytes, host_name: str, *, now_ns: int)
         .sign(signer, signature_hash(signer))
     )
     return key_pair(certificate_pem(certificate), private_key_pem(key))
+
+
+def placeholder_pem() -> str:
+    """Return a self-signed certificate that is valid for no host name, followed by its key."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name(
+        [x509.NameAttribute(NameOID.COMMON_NAME, "nomadpy: certificate not issued yet")]
+    )
+    builder = certificate_builder(name, name, key.public_key(), 0, timedelta(days=200 * 365))
+    return (certificate_pem(builder.sign(key, hashes.SHA256())) + private_key_pem(key)).decode()
 
 
 def key_pair(chain_pem: bytes, key_pem: bytes) -> KeyPair:

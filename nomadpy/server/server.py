@@ -331,7 +331,10 @@ class Server:
         HostEndpoints(services, self.alerts.poller)
         self.duties.add(
             CertificateManager(
-                self.core, keyring, lambda reads: wanted_certificates(reads, settings.ingress_tags)
+                self.core,
+                keyring,
+                lambda reads: wanted_certificates(reads, settings.ingress_tags),
+                self.router,
             )
         )
         self._reports = AllocReports(self.core)

@@ -77,7 +77,7 @@ from nomadpy.models.nodes.node import Node as NodeFacts
 from nomadpy.rpc.acl_guard import Guard
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.dispatch import Dispatcher
-from nomadpy.rpc.methods import job_logs
+from nomadpy.rpc.methods import job_logs, web_certificates
 from nomadpy.rpc.network import Network
 from nomadpy.rpc.pool import Pool
 from nomadpy.runtime.clock import Clock
@@ -298,6 +298,15 @@ class ClientParts:
             on_reload=lambda: self._check_rules(networks),
             end_with_agent=settings.destroy_on_exit,
         )
+        controller = IngressController(
+            haproxy,
+            Certificates(haproxy.directory, caller, lambda: _proof(agent), self._entropy),
+            ingress,
+            publish=lambda attributes: agent.publish_attributes("ingress", attributes),
+            node_address=agent.host_ip,
+            end_with_agent=settings.destroy_on_exit,
+        )
+        self._calls.register(web_certificates.CHALLENGE, controller.challenge_status)
         self.proxy = NodeProxy(
             ProxyClient(str(Path(settings.data_dir) / "proxy")),
             caller,
@@ -325,14 +334,7 @@ class ClientParts:
             errors_changed=lambda problems: agent.publish_attributes(
                 "proxy", attribute_of(problems)
             ),
-            ingress=IngressController(
-                haproxy,
-                Certificates(haproxy.directory, caller, lambda: _proof(agent), self._entropy),
-                ingress,
-                publish=lambda attributes: agent.publish_attributes("ingress", attributes),
-                node_address=agent.host_ip,
-                end_with_agent=settings.destroy_on_exit,
-            ),
+            ingress=controller,
             end_with_agent=settings.destroy_on_exit,
             on_stats=(lambda _: None) if usage is None else usage.traffic.update,
             on_ingress_counts=(lambda _: None) if usage is None else usage.traffic.add_ingress,

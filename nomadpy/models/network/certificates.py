@@ -131,3 +131,18 @@ class Bundles(Call, frozen=True, kw_only=True, omit_defaults=True):
     bundles: list[Bundle] = msgspec.field(default_factory=list)
     challenge_hosts: list[str] = msgspec.field(default_factory=list)
     thumbprint: str = ""
+
+
+class ChallengeRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """ClientIngress.Challenge: the leader checks whether a node would pass a host name's HTTP-01 challenge."""
+
+    node_id: str
+    host_name: str
+    thumbprint: str
+
+
+class ChallengeStatus(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """problem: why waiting will not make the node ready, or ""."""
+
+    is_ready: bool = False
+    problem: str = ""

@@ -3,9 +3,15 @@
 from __future__ import annotations
 
 from nomadpy.models import calls
-from nomadpy.models.network.certificates import Bundles, BundlesRequest, CertificateWrite
+from nomadpy.models.network.certificates import (
+    Bundles,
+    BundlesRequest,
+    CertificateWrite,
+    ChallengeRequest,
+    ChallengeStatus,
+)
 from nomadpy.rpc.authorization import in_listed_namespaces
-from nomadpy.rpc.method import AGENTS, Method, read, write
+from nomadpy.rpc.method import AGENTS, SERVERS, Method, read, write
 
 LIST = read("Ingress.ListCertificates", "namespace:read-job", authorize=in_listed_namespaces)
 UPLOAD = write("Ingress.UploadCertificate", CertificateWrite, "namespace:submit-job")
@@ -15,4 +21,11 @@ RENEW = write("Ingress.RenewCertificate", calls.Write, "namespace:submit-job")
 
 BUNDLES = Method(
     name="Ingress.Bundles", request=BundlesRequest, reply=Bundles, where="read", roles=AGENTS
+)
+CHALLENGE = Method(
+    name="ClientIngress.Challenge",
+    request=ChallengeRequest,
+    reply=ChallengeStatus,
+    where="node",
+    roles=SERVERS,
 )

@@ -23,7 +23,7 @@ from nomadpy.pki.pem import plain_path
 from nomadpy.pki.web import KeyPair, key_pair, new_key, signing_request
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError
-from nomadpy.server.web_certificates.order_error import OrderError
+from nomadpy.server.web_certificates.order_error import ChallengeError, OrderError
 from nomadpy.server.web_certificates.renewal_info import certificate_id
 
 log = logs.get(__name__)
@@ -128,7 +128,7 @@ def order_certificate(
             for challenge in authz.body.challenges
         )
         reason = next(filter(None, failed)).detail
-        raise OrderError(f"validation failed: {reason}") from None
+        raise ChallengeError(f"validation failed: {reason}") from None
     except errors.IssuanceError as failure:
         raise OrderError(f"the CA did not issue it: {failure.error.detail}") from None
     except errors.TimeoutError:

@@ -20,6 +20,7 @@ from nomadpy.models.network.certificates import (
 )
 from nomadpy.pki.keyring import Keyring
 from nomadpy.pki.web import KeyPair, issue_from_ca, new_key
+from nomadpy.rpc.caller import Caller
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConfigError, CorruptionError, InvalidRequestError, NomadError
 from nomadpy.runtime.units import SECOND
@@ -28,9 +29,10 @@ from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.web_certificates import orders, renewal_info
-from nomadpy.server.web_certificates.order_error import OrderError
+from nomadpy.server.web_certificates.order_error import ChallengeError, OrderError
 from nomadpy.server.web_certificates.plan import Issuers, attempting, plan
 from nomadpy.server.web_certificates.private_keys import PrivateKeys
+from nomadpy.server.web_certificates.readiness import unready_nodes
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
@@ -42,7 +44,9 @@ PAUSE_S = 0.5
 """The minimum time between two rounds."""
 RETRY_S = 5.0
 ANNOUNCE_S = 5.0
-"""How long clients get to start answering a new host name's challenges. A failed validation costs minutes of backoff."""
+"""The least time that clients get to load a new host name, because older ones cannot report that they have."""
+VALIDATIONS = 3
+"""How often an order is tried in a row while some node cannot answer, since the CA may pick another address."""
 BATCH = 50
 MAX_ORDERS = 4
 """Concurrent orders."""
@@ -73,7 +77,10 @@ class CertificateManager(Duty):
         core: Core,
         keyring: Keyring,
         wanted: Callable[[Snapshot], Iterable[WantedCertificate]],
+        caller: Caller | None = None,
     ) -> None:
+        """caller: reaches the nodes. Without it, orders do not wait for them."""
+        self._caller = caller
         self._core = core
         self._keyring = keyring
         self._keys = PrivateKeys(core, keyring)
@@ -266,7 +273,7 @@ class CertificateManager(Duty):
     async def _order(self, row: StoredCertificate, account_key: bytes, settings: AcmeBlock) -> None:
         result: KeyPair | OrderError
         try:
-            result = await orders.order(settings, account_key, row.name, row.chain_pem)
+            result = await self._order_when_ready(row, account_key, settings)
             log.info("ingress certificate issued", namespace=row.namespace, host_name=row.name)
         except OrderError as error:
             log.warning("failed to order ingress certificate", host_name=row.name, error=str(error))
@@ -284,6 +291,30 @@ class CertificateManager(Duty):
                 await asyncio.sleep(RETRY_S)
         self._ordering.discard(row.key)
         self._changed.set()
+
+    async def _order_when_ready(
+        self, row: StoredCertificate, account_key: bytes, settings: AcmeBlock
+    ) -> KeyPair:
+        """Wait for the nodes first, because a failed validation costs minutes of backoff. Raises OrderError."""
+        unready: dict[str, str] = {}
+        if self._caller and settings.challenge == "http-01" and "*" not in row.name:
+            nodes, thumbprint = self._core.snapshot().nodes(), orders.thumbprint(account_key)
+            unready = await unready_nodes(self._caller, nodes, row.name, thumbprint)
+        # The second to fourth attempts come within the hour, and need the rest of the CA's allowance for failures.
+        repeats = VALIDATIONS - 1 if row.attempts not in (1, 2, 3) else 0
+        while True:
+            try:
+                return await orders.order(settings, account_key, row.name, row.chain_pem)
+            except ChallengeError as error:
+                if not unready:
+                    raise
+                now_s = self._core.clock.now_ns() / SECOND
+                if not repeats or self._queue.wait_s(now_s):
+                    name, problem = min(unready.items())
+                    advice = f'. Node "{name}" {problem}. Fix that, or remove the node from the DNS records'
+                    raise ChallengeError(str(error), advice=advice) from None
+                self._queue.take([row], now_s)
+                repeats -= 1
 
     def _with_result(
         self, row: StoredCertificate, result: KeyPair | OrderError, directory: str

@@ -19,7 +19,12 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
 from nomadpy.models.network.certificates import IngressCertificate
-from nomadpy.models.network.ingress import FLOATING_ATTRIBUTE, HAPROXY_ATTRIBUTE, IngressRoute
+from nomadpy.models.network.ingress import (
+    FLOATING_ATTRIBUTE,
+    HAPROXY_ATTRIBUTE,
+    PROBLEMS_ATTRIBUTE,
+    IngressRoute,
+)
 from nomadpy.models.nodes.node import Node, NodeListStub
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.stacks.reporting.declared_ports import closed_ports
@@ -36,6 +41,8 @@ _MAX_URLS = 50
 _MAX_NODES = 10
 _EXAMPLE_NAME = re.compile(r"(^|\.)(example(\.(com|net|org))?|invalid)$")
 """Nobody can create public records for these (RFC 2606)."""
+_PLACEHOLDER = re.compile(r"self.signed certificate")
+"""OpenSSL's verdict on what a node serves until the CA has issued a certificate."""
 _CLOCK = SystemClock()
 
 
@@ -101,6 +108,14 @@ def check_route(
         for address in addresses:
             if (probe := probe_url(parts, address)).connected:
                 addresses[:] = [address]
+                if (
+                    certificate
+                    and certificate.source == "acme"
+                    and _PLACEHOLDER.fullmatch(probe.untrusted)
+                ):
+                    return Probe(
+                        "The TLS handshake failed, because the node has no certificate for this name."
+                    )
                 return probe
             failures.append(probe)
         return failures[0]
@@ -152,13 +167,18 @@ def _entrances(client: Client) -> Entrances:
     )
     reached = resolve(host.hostname or "") or []
     stubs = [stub for stub in views(NodeListStub, readable(client, "/v1/nodes")) if stub.address]
-    floating, serving = list[str](), []
+    floating, serving, conflicting = list[str](), [], set[str]()
     for stub in [stub for stub in stubs if stub.status == "ready"][:_MAX_NODES]:
         attributes = view(Node, readable(client, f"/v1/node/{stub.id}") or {}).attributes or {}
         floating += attributes.get(FLOATING_ATTRIBUTE, "").split()[:1]
+        if "cannot listen on 0.0.0.0" in attributes.get(PROBLEMS_ATTRIBUTE, ""):
+            conflicting.add(stub.address)
         if HAPROXY_ATTRIBUTE in attributes:
             serving.append(stub.address)
-    preferred = sorted(dict.fromkeys([*floating, *reached, *serving]), key=_is_loopback)
+    preferred = sorted(
+        dict.fromkeys([*floating, *reached, *serving]),
+        key=lambda address: (_is_loopback(address), address in conflicting),
+    )
     known = {*preferred, *(stub.address for stub in stubs)}
     if not _is_local(client):
         known = {address for address in known if not _is_loopback(address)}

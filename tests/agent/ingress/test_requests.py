@@ -80,6 +80,7 @@ async def test_https_has_http2_forwarded_headers_a_redirect_and_an_access_log(tm
         assert (moved.status, moved.headers["location"]) == (308, [f"{SECURE}:{node.https}/a?b=c"])
         challenge = f"{PLAIN}/.well-known/acme-challenge"
         assert (await node.get(f"{challenge}/a-B_1")).text == "a-B_1.print"
+        assert (await node.get(f"{SECURE}/.well-known/acme-challenge/a")).text == "a.print"
         assert (await node.get(f"{challenge}/%3Cscript%3E")).status == 308
         assert not await node.responds("https://unknown.example.org/", "--insecure")
         assert "broken.example.org is unusable" in node.attributes["unique.ingress.problems"]

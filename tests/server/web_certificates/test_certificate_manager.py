@@ -18,16 +18,19 @@ from nomadpy.models.network.certificates import (
     BundlesRequest,
     CertificateUpload,
     CertificateWrite,
+    ChallengeStatus,
     StoredCertificate,
     WantedCertificate,
 )
+from nomadpy.models.network.ingress import HAPROXY_ATTRIBUTE
 from nomadpy.pki.issuing import create_ca
 from nomadpy.pki.web import issue_from_ca, key_pair
+from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.methods import jobs, keyring, namespaces, web_certificates
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.server.health.assess import assess
 from nomadpy.server.web_certificates import orders, renewal_info
-from nomadpy.server.web_certificates.order_error import OrderError
+from nomadpy.server.web_certificates.order_error import ChallengeError, OrderError
 from nomadpy.server.web_certificates.plan import Issuers, plan
 from nomadpy.state import schema
 from tests.support.server.routed_jobs import routed_job
@@ -122,6 +125,45 @@ async def test_a_certificate_is_ordered_once_and_renewed_by_the_next_leader(ca):
         (started_s, account, _), (renewed_s, same_account, _) = ca.orders
         assert account == same_account
         assert 60 <= renewed_s - started_s < 70
+
+
+async def ingress_node(world, name, status):
+    node, dispatcher = await world.node(name, attributes={HAPROXY_ATTRIBUTE: "3.0"}), Dispatcher()
+
+    async def respond(*_):
+        return status()
+
+    dispatcher.register(web_certificates.CHALLENGE, respond)
+    return node.attached(dispatcher, world.leader.address)
+
+
+@pytest.mark.parametrize(("ready_s", "ordered_s"), [(30, 30), (HOUR_S, 65)])
+async def test_an_order_waits_for_a_slow_node_but_not_forever(ca, ready_s, ordered_s):
+    async with running(acme=ACME) as world:
+        ca.world, clock = world, asyncio.get_running_loop().time
+        began_s = clock()
+        async with await ingress_node(
+            world, "slow", lambda: ChallengeStatus(is_ready=clock() > began_s + ready_s)
+        ):
+            await world.register(site())
+            await world.until(lambda: row(world).chain_pem, seconds=100)
+        assert ordered_s <= ca.orders[0][0] - began_s < ordered_s + 5
+
+
+async def test_a_port_conflict_delays_no_order_and_is_named_if_every_validation_fails(ca):
+    async with running(acme=ACME) as world:
+        ca.world, ca.error = world, ChallengeError("404")
+        conflict = ChallengeStatus(problem="cannot listen on port 80")
+        async with await ingress_node(world, "taken", lambda: conflict):
+            await world.register(site())
+            error = await world.until(lambda: row(world).error, seconds=20)
+            assert error.startswith('404. Node "taken" cannot listen on port 80.')
+            assert len(ca.orders) == 3
+
+            await world.register(site(host="b.example.org", name="b"))
+            await world.until(lambda: len(ca.orders) == 5)
+            ca.error = None
+            await world.until(lambda: row(world, name="b.example.org").chain_pem, seconds=5)
 
 
 async def test_failures_back_off_and_show_in_the_jobs_health(ca):
