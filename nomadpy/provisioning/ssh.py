@@ -24,7 +24,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.logins import Login, ssh_configuration
 from nomadpy.provisioning import host
 from nomadpy.runtime.entropy import SystemEntropy
-from nomadpy.runtime.python_versions import SUPPORTED
+from nomadpy.runtime.python_versions import RANGE, SUPPORTED
 
 _OPTIONS = (
     "-T",
@@ -48,11 +48,11 @@ _PYTHONS = " ".join(f"python{major}.{minor}" for major, minor in reversed(SUPPOR
 _START = f'import json, sys; print("{_READY}", flush=True); exec(json.loads(sys.stdin.readline()))'
 _SHELL = (
     f"exec 2>&1; for python in /usr/bin/python3 python3 {_PYTHONS}; do "
-    f'if $python -I -c "import sys; sys.exit(sys.version_info < {SUPPORTED[0]})" 2>/dev/null; then '
+    f'if $python -I -c "import sys; sys.exit(sys.version_info[:2] not in {SUPPORTED})" 2>/dev/null; then '
     f'set -- "$(command -v $python)" -I -c {shlex.quote(_START)}; '
     f'[ "$(id -u)" = 0 ] || set -- sudo -H -S -p "$(printf "{_PASSWORD}\\n ")" "$@"; '
     'exec "$@"; fi; done; '
-    'echo "Python 3.11 or later is missing. On Debian 12, Ubuntu 24.04 or later, run: apt-get install python3"; exit 1'
+    f'echo "Python {RANGE} is missing. Install one of those versions. On Debian 12 or Ubuntu 24.04, run: apt-get install python3"; exit 1'
 )
 _LOADER = """
 package = sys.modules[{package!r}] = type(sys)({package!r})

@@ -8,10 +8,11 @@ from pathlib import Path
 import pytest
 from packaging.markers import Marker
 from packaging.requirements import Requirement
+from packaging.specifiers import SpecifierSet
 from packaging.tags import compatible_tags, cpython_tags
 from packaging.utils import canonicalize_name, parse_wheel_filename
 
-from nomadpy.runtime.python_versions import SUPPORTED
+from nomadpy.runtime.python_versions import RANGE, SUPPORTED
 
 ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
@@ -88,3 +89,9 @@ def test_the_hashes_of_gotpl_are_pinned():
         "sha256:96db2210287ac6fb7748f20eb61e440d91fafc83263f607680493dffd4bc24b3",
         "sha256:a98f1e8d3af98f74f987b71964b33cf2ad1be22f80d6fee9add9c40ef333523d",
     ]
+
+
+def test_the_metadata_and_the_manual_state_the_supported_pythons():
+    allowed = SpecifierSet(PROJECT["requires-python"])
+    assert tuple((3, minor) for minor in range(100) if f"3.{minor}.1" in allowed) == SUPPORTED
+    assert f"Python {RANGE}" in (ROOT / "docs/how-to/install.md").read_text()

@@ -40,7 +40,7 @@ def checkout(directory: Path) -> None:
 
 
 def minimal_debian_path(directory: Path) -> str:
-    """A folder with links to the programs that every Debian has, to curl, and to the Python that ./run would install."""
+    """A folder with links to the programs that every Debian has, to curl, to uv and to Python."""
     rows = subprocess.run(
         ["dpkg-query", "-W", "-f", "${Package} ${Essential} ${Priority}\n"],
         capture_output=True,
@@ -58,6 +58,7 @@ def minimal_debian_path(directory: Path) -> str:
     programs = {Path(file).name for file in files if Path(file).parent.name in ("bin", "sbin")}
     directory.mkdir()
     (directory / "python3").symlink_to(Path(sys.base_prefix, "bin", "python3"))
+    (directory / "uv").symlink_to(Path(sys.executable).with_name("uv"))
     for name in sorted({*programs, *EXTRA_TOOLS} - {"python3"}):
         if executable := shutil.which(name, path="/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin"):
             (directory / name).symlink_to(executable)
@@ -67,7 +68,7 @@ def minimal_debian_path(directory: Path) -> str:
 def pasted_text() -> list[str]:
     """Return the README's setup, the tutorial's first command, and a request for the web UI."""
     readme = blocks_of(ROOT / "README.md")
-    setup = [block.text for block in readme if block.language == "sh" and not block.mark]
+    setup = [block.text for block in readme if Path(__file__).name in block.mark]
     return [
         *setup,
         f"{steps_of(TUTORIAL)[0].command} > /dev/null 2>&1 &\n",

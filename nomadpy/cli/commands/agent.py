@@ -9,6 +9,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, many, number, text
 from nomadpy.cli.core.output import each_line, say
+from nomadpy.cli.core.unsupported import require_linux
 from nomadpy.runtime.errors import NomadError
 
 FLAGS = (
@@ -82,6 +83,7 @@ def agent(call: Call) -> int:
     Switches are bool, numbers are int, repeatable flags are lists of str (servers are split on commas), and the rest
     are str.
     """
+    require_linux()
     values = {name.replace("-", "_"): value for name, value in call.options.given.items()}
     if "servers" in values:
         values["servers"] = [a for word in values["servers"] for a in word.split(",") if a]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag
+from nomadpy.cli.core.unsupported import require_linux
 
 
 @command(
@@ -16,6 +17,7 @@ from nomadpy.cli.core.flags import Flag
 )
 def demo(call: Call) -> int:
     """Run a demo cluster on this machine."""
+    require_linux()
     from nomadpy.demo.show import show
 
     return show(once=call.options.on("once"))

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import sys
+
+from nomadpy.api_client.errors import CliError
+
 _ENTERPRISE = "It is available only in Nomad Enterprise."
 _BUILT_IN_MESH = "Connect upstreams use the built-in proxy and need no setup."
 _VAULT = "A dev agent reads Vault secrets from variables. To use a real Vault, add a vault block to its configuration."
@@ -88,3 +92,13 @@ def flag_reason(command: str, flag: str) -> str:
         if name == flag or (name.endswith("*") and flag.startswith(name[:-1])):
             return explanation
     return ""
+
+
+def require_linux() -> None:
+    """Raise CliError if this machine cannot run an agent."""
+    if sys.platform != "linux":
+        raise CliError(
+            "Agents run only on Linux. To use this machine with a Linux server or virtual machine, run: "
+            "nomadpy cluster init -ssh USER@HOST\n"
+            "To add a host to a cluster, run: nomadpy cluster add USER@HOST"
+        )

@@ -19,6 +19,7 @@ from nomadpy.cli.commands.cluster.remote.commands import INIT_FLAGS, VERBOSE_INS
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
 from nomadpy.cli.core.output import now_ns, say, warn
+from nomadpy.cli.core.unsupported import require_linux
 from nomadpy.runtime.errors import NomadError
 
 _SHARED = (
@@ -125,6 +126,7 @@ def init(call: Call) -> int:
     for flag in INIT_FLAGS:
         if flag.name in options.given:
             raise UsageError(f"-{flag.name} requires -ssh")
+    require_linux()
     return _init_this_host(call)
 
 
@@ -192,6 +194,7 @@ node ID and tasks. A working member is left as it is.""",
 )
 def join(call: Call) -> int:
     """Join or rejoin a cluster."""
+    require_linux()
     from nomadpy.cli.commands.cluster.join_steps import enter
     from nomadpy.pki.join_token import decode
 
