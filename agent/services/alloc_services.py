@@ -392,6 +392,7 @@ class AllocServices:
                 started_s=functools.partial(self._started_s, spec.task),
                 read=functools.partial(self._image_outcome, spec) if spec.from_image else None,
                 diagnose=self._describe_listeners,
+                namespace=subject.alloc.namespace,
                 pauses=lambda: [running.task.pause for running in self._tasks.values()],
             )
             for identity, (spec, location, _) in desired.items()

@@ -26,7 +26,7 @@ from nomadpy.agent.services.check_rules import (
     is_healthy,
     must_restart,
 )
-from nomadpy.agent.services.port_gates import gate_outcome
+from nomadpy.agent.services.port_gates import OPTIONAL_WAIT_S, WATCH_S, UnusedPorts
 from nomadpy.agent.services.probes import Probes, RunScript, url_of
 from nomadpy.models.jobs.service import AllocCheckStatus
 from nomadpy.runtime import logs
@@ -77,7 +77,9 @@ class Check:
         read: Callable[[], Outcome] | None = None,
         diagnose: Callable[[Check], Awaitable[str]] | None = None,
         pauses: Callable[[], list[TaskPause]] = list,
+        namespace: str = "",
     ) -> None:
+        self.namespace = namespace
         self.spec = spec
         self.place = place
         self.record = record
@@ -173,6 +175,7 @@ class Checks:
         self._allowed = allowed
         self._netns_of = inside
         self._probes = Probes(inside)
+        self._unused_ports = UnusedPorts()
         self._due: list[tuple[float, int, Check]] = []
         self._number = itertools.count()
         self._wake = asyncio.Event()
@@ -256,12 +259,17 @@ class Checks:
             self._schedule(check, first_run_s)
             self._wake.set()
             return
-        earlier_diagnosis = check.diagnosis
+        earlier_diagnosis, may_open = check.diagnosis, False
         try:
             outcome = await self._outcome(check)
             if check.spec.gate:
                 uptime_s = started_s - check.started_s() if check.has_target() else 0
-                outcome = gate_outcome(check.spec, outcome, uptime_s)
+                is_open = outcome.status == "success"
+                may_open = not is_open and uptime_s < WATCH_S
+                outcome = self._unused_ports.outcome(check.namespace, check.spec, outcome, uptime_s)
+                if check.has_passed and not (is_open and uptime_s < OPTIONAL_WAIT_S):
+                    # A gate never closes again, and reports a port as open only if a full wait would have seen that.
+                    outcome = check.record.outcome
             await self._diagnose(check, outcome)
         except Exception as bug:
             log.exception("unexpected error in health check", check=check.spec.definition.name)
@@ -282,7 +290,7 @@ class Checks:
         if check.diagnosis not in ("", earlier_diagnosis) and check.record.status == "failure":
             check.failure_lasts = True
             check.changed()
-        if check.spec.gate and check.has_passed:
+        if check.spec.gate and check.has_passed and not may_open:
             return
         self._schedule(check, self._next_run_s(check))
         self._wake.set()

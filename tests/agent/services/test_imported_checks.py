@@ -259,6 +259,20 @@ async def test_only_a_required_port_that_stays_closed_fails_a_deployment(listeni
         assert release.verdict is verdict
 
 
+@pytest.mark.parametrize(("opens_late", "wait_s"), [(False, 5), (True, 60)])
+async def test_only_a_port_that_never_opened_gets_a_short_wait_next_time(
+    listening, opens_late, wait_s
+):
+    release = Release(None, tags=["nomadpy.await-port=80"])
+    release.driver.script("a", Script(runs_s=100, exit_code=1), Script())
+    async with release.running():
+        assert all((await release.traffic(80))[63:])
+        listening.update([80] * opens_late)
+        assert all(await release.traffic(10))
+        listening.clear()
+        assert wait_s <= (await release.traffic(100)).count(False) <= wait_s + 10
+
+
 async def test_an_images_health_check_replaces_the_port_gate(listening):
     release = Release(None, image="healthy", tags=["nomadpy.require-port=80"])
     async with release.running():
