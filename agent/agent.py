@@ -199,6 +199,7 @@ class Agent:
             observers=extensions.observers,
             before_removal=extensions.before_removal,
             image_archive=self.images.archive,
+            registry_login=self.images.login,
             watchdogs=overrides.watchdogs or self._host_watchdogs(),
         )
         self._departing = context.departing

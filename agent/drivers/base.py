@@ -11,6 +11,8 @@ from typing import Any, Protocol, runtime_checkable
 
 import msgspec
 
+from nomadpy.models.calls.images import RegistryLogin
+from nomadpy.models.images import LoadPlan
 from nomadpy.models.jobs.resources import AllocatedTaskResources, PortMapping
 from nomadpy.models.nodes.stats import ResourceUsage, TaskResourceUsage
 from nomadpy.runtime.errors import DefiniteError, NotFoundError
@@ -337,6 +339,21 @@ class Preparing(Protocol):
 
     async def image_archive(self, reference: str, tag: str) -> AsyncIterator[bytes]:
         """Fetch a cluster image of the task's namespace, as an archive that names it `tag`. Raises NomadError."""
+        ...
+
+
+@runtime_checkable
+class ProvidesImages(Protocol):
+    """Further services that the agent's `Preparing` has for container drivers. They raise NomadError."""
+
+    async def partial_archive(
+        self, reference: str, tag: str, plan: LoadPlan
+    ) -> AsyncIterator[bytes]:
+        """Like `image_archive`, without the layers that the daemon has."""
+        ...
+
+    async def registry_login(self, image: str) -> RegistryLogin:
+        """The login that the task's namespace has for an image's registry."""
         ...
 
 

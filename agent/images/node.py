@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-import tarfile
+import re
 import weakref
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
@@ -16,15 +16,17 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from nomadpy.agent.endpoints import Registry
+from nomadpy.agent.images.archive import load_archive
 from nomadpy.agent.images.blobs import BlobStore
 from nomadpy.models.calls.images import (
     BlobRequest,
     ImageBackupRequest,
     ImageSources,
     NodeImagesRequest,
+    RegistryLogin,
     SyncResult,
 )
-from nomadpy.models.images import Blob, BlobProgress, Image
+from nomadpy.models.images import Blob, BlobProgress, Image, LoadPlan
 from nomadpy.rpc.caller import Caller, Stream
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import images
@@ -36,6 +38,7 @@ from nomadpy.runtime.errors import (
     InvalidRequestError,
     NomadError,
     NotFoundError,
+    UnsupportedError,
 )
 
 if TYPE_CHECKING:
@@ -51,6 +54,8 @@ SYNC_S = 10.0
 AVOID_STALLED_S = 15.0
 AVOID_DAMAGED_S = 600.0
 COLLECT_S = 60.0
+LOGIN_TIMEOUT_S = 5.0
+_PLATFORM = re.compile(r"[a-z0-9]{1,20}/[a-z0-9_]{1,20}")
 
 
 class _RootFS(msgspec.Struct):
@@ -59,6 +64,8 @@ class _RootFS(msgspec.Struct):
 
 class _Config(msgspec.Struct):
     rootfs: _RootFS
+    os: object = ""
+    architecture: object = ""
 
 
 class NodeImages:
@@ -154,10 +161,22 @@ class NodeImages:
             problem = f"{problem or 'no ready node has a copy'}, and {restored.problem}"
         if missing:
             return SyncResult(missing=missing, problem=problem or "no ready node has a copy")
-        await self._check_layers(image)
-        return SyncResult()
+        config = await self._checked_config(image)
+        platform = f"{config.os or 'linux'}/{config.architecture}"
+        return SyncResult(platform=platform if _PLATFORM.fullmatch(platform) else "")
 
-    async def archive(self, alloc_id: str, reference: str, tag: str) -> AsyncIterator[bytes]:
+    async def login(self, alloc_id: str, image: str) -> RegistryLogin:
+        """Return the login that an allocation's namespace has for an image's registry. Raises NomadError."""
+        try:
+            return await self._caller.call(
+                images.LOGIN, self._request(alloc_id, image), timeout_s=LOGIN_TIMEOUT_S
+            )
+        except UnsupportedError:
+            return RegistryLogin()
+
+    async def archive(
+        self, alloc_id: str, reference: str, tag: str, plan: LoadPlan | None = None
+    ) -> AsyncIterator[bytes]:
         """Fetch an image of an allocation's namespace, and return it as input for `docker load`.
 
         Raises NotFoundError if the namespace has no such image. Other errors may be temporary.
@@ -171,7 +190,7 @@ class NodeImages:
                     f"{result.problem}; if its nodes are lost, push the image again"
                 )
             if not result.busy:
-                return self._tar(sources.image, tag)
+                return load_archive(self.blobs, sources.image, tag, plan or LoadPlan())
 
     async def _back_up(self, _: CallContext, request: ImageBackupRequest) -> SyncResult:
         if (backups := self.backups()) is None:
@@ -212,7 +231,7 @@ class NodeImages:
                     stall.reschedule(asyncio.get_running_loop().time() + STALL_S)
             raise NotFoundError(f"blob {blob.digest} ended after {offset} bytes")
 
-    async def _check_layers(self, image: Image) -> None:
+    async def _checked_config(self, image: Image) -> _Config:
         """Require the layers that the configuration lists.
 
         Docker does not read a layer whose digest it already has. Without this check, a configuration could borrow
@@ -221,30 +240,18 @@ class NodeImages:
         config, *layers = image.blobs
         text = b"".join([data async for data in self.blobs.read(image.namespace, config)])
         try:
-            listed = _listed_layers(text)
+            parsed = _parse_config(text)
         except (ValueError, RecursionError) as error:
             raise InvalidRequestError(f"invalid image configuration: {error}") from error
-        if listed != [layer.digest for layer in layers]:
+        if (parsed.rootfs.diff_ids or []) != [layer.digest for layer in layers]:
             raise InvalidRequestError(
                 "the image's layers differ from rootfs.diff_ids in its configuration; upload the uncompressed layers"
             )
-
-    async def _tar(self, image: Image, tag: str) -> AsyncIterator[bytes]:
-        """Wrap the blobs in a new archive, so that the only tag in it is ours."""
-        config, *layers = (_file_name(blob) for blob in image.blobs)
-        manifest = json.dumps([{"Config": config, "RepoTags": [tag], "Layers": layers}]).encode()
-        yield _header("manifest.json", len(manifest)) + manifest + _padding(len(manifest))
-        for blob in dict.fromkeys(image.blobs):
-            yield _header(_file_name(blob), blob.size)
-            async for data in self.blobs.read(image.namespace, blob):
-                yield data
-            if padding := _padding(blob.size):
-                yield padding
-        yield bytes(2 * tarfile.BLOCKSIZE)
+        return parsed
 
 
-def _listed_layers(config: bytes) -> list[str]:
-    """Return `rootfs.diff_ids`. Raises ValueError."""
+def _parse_config(config: bytes) -> _Config:
+    """Raises ValueError."""
 
     def unambiguous(pairs: list[tuple[str, object]]) -> dict[str, object]:
         # Go matches keys without regard to case and merges duplicates, so Docker could see another list.
@@ -255,18 +262,4 @@ def _listed_layers(config: bytes) -> list[str]:
         return dict(pairs)
 
     parsed = json.loads(config, object_pairs_hook=unambiguous)
-    return msgspec.convert(parsed, _Config).rootfs.diff_ids or []
-
-
-def _file_name(blob: Blob) -> str:
-    return blob.digest.removeprefix("sha256:")
-
-
-def _header(name: str, size: int) -> bytes:
-    member = tarfile.TarInfo(name)
-    member.size = size
-    return member.tobuf()
-
-
-def _padding(size: int) -> bytes:
-    return bytes(-size % tarfile.BLOCKSIZE)
+    return msgspec.convert(parsed, _Config)

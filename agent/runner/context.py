@@ -14,6 +14,7 @@ from nomadpy.agent.runner.observers import TaskObserver
 from nomadpy.agent.services.cluster_reads import ClusterReads
 from nomadpy.agent.state.local_state import LocalState
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.calls.images import RegistryLogin
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY, MAX_GRACE_PERIOD_S, STACK_KEY
 from nomadpy.models.jobs.task import Task
@@ -30,7 +31,7 @@ class RunnerContext:
     unhealthy_check: describes a check that is keeping an allocation from becoming healthy, or returns "".
     exhausted_check: describes a check with `fail_deployment` that has used up its retries, or returns "".
     before_removal: gets a terminal allocation and the time it arrived, just before its directory is removed.
-    image_archive: see NodeImages.archive.
+    image_archive, registry_login: see NodeImages.archive and NodeImages.login.
     guard_volumes: gets an allocation ID, writable volumes and a callback for task events, and waits until they are safe to mount.
     """
 
@@ -42,7 +43,7 @@ class RunnerContext:
     entropy: Entropy
     node: Callable[[], Node]
     region: str
-    image_archive: Callable[[str, str, str], Awaitable[AsyncIterator[bytes]]]
+    image_archive: Callable[..., Awaitable[AsyncIterator[bytes]]]
     max_kill_timeout_s: float = 30.0
     hooks: HookOrder = field(default_factory=HookOrder)
     contacted: asyncio.Event = field(default_factory=asyncio.Event)
@@ -54,6 +55,7 @@ class RunnerContext:
     guard_volumes: Callable[[str, list[str], Callable[[str], None]], Awaitable[None]] | None = None
     watchdogs: Watchdogs | None = None
     limits_imported_jobs: bool = False
+    registry_login: Callable[[str, str], Awaitable[RegistryLogin]] | None = None
 
     def kill_timeout_ns(self, task: Task, job: Job | None = None) -> int:
         """How long the task has to exit after its kill signal."""

@@ -41,7 +41,9 @@ from nomadpy.agent.variable_access import explain_denial
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.calls import Read
+from nomadpy.models.calls.images import RegistryLogin
 from nomadpy.models.envelope import Answer, QueryOptions
+from nomadpy.models.images import LoadPlan
 from nomadpy.models.jobs.task import Task
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import variables
@@ -199,6 +201,17 @@ class TaskSetup:
     async def image_archive(self, reference: str, tag: str) -> AsyncIterator[bytes]:
         """See Preparing."""
         return await self._context.image_archive(self.alloc.id, reference, tag)
+
+    async def partial_archive(
+        self, reference: str, tag: str, plan: LoadPlan
+    ) -> AsyncIterator[bytes]:
+        """See ProvidesImages."""
+        return await self._context.image_archive(self.alloc.id, reference, tag, plan)
+
+    async def registry_login(self, image: str) -> RegistryLogin:
+        """See ProvidesImages."""
+        login = self._context.registry_login
+        return await login(self.alloc.id, image) if login else RegistryLogin()
 
     # -- for the runner ---------------------------------------------------------------------------
 

@@ -26,6 +26,8 @@ class ImageSource(NamedTuple):
 
     name: its name in the cluster. tag: its name in the local Docker. build: the arguments of `docker build`, or none
     for an existing image. dockerfile: the text of an inline Dockerfile. local_only: whether it must not be pulled.
+    secrets: environment variables for the build. bases: the images to build first, in order. has_login: whether the task
+    has its own registry credentials.
     """
 
     name: str
@@ -33,3 +35,10 @@ class ImageSource(NamedTuple):
     build: tuple[str, ...] = ()
     dockerfile: str = ""
     local_only: bool = False
+    secrets: tuple[tuple[str, str], ...] = ()
+    bases: tuple[ImageSource, ...] = ()
+    has_login: bool = False
+
+    def __repr__(self) -> str:
+        """Omit the secrets."""
+        return f"ImageSource({self.name!r}, {self.tag!r})"

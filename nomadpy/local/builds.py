@@ -1,76 +1,231 @@
-"""Build images with the local Docker, and upload those that no registry has."""
+"""Build images for the cluster's nodes, and upload those that the nodes cannot pull."""
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
 import tempfile
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Collection, Iterable
+from functools import cached_property
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.progress import Meter, meter_of
+from nomadpy.api_client.settings import proposed
 from nomadpy.importers.target import ImageSource
-from nomadpy.local.images import push_image, valid_name
+from nomadpy.local.docker_cli import (
+    BUILD_HOST_VARIABLE,
+    Docker,
+    DockerTimeoutError,
+    LocalImage,
+    builder,
+)
+from nomadpy.local.images import (
+    look_up,
+    node_architectures,
+    push_local,
+    running_architecture,
+    valid_name,
+)
+from nomadpy.models.images import PREFIX, ImageTarget, runs_on
+from nomadpy.models.registries import parse_image
 from nomadpy.runtime.printable import each_line, one_line
 
-_INSPECT_TIMEOUT_S = 60
 _COLOR = re.compile(r"\x1b\[[0-9;]*m")
+_ELSEWHERE = f"To build on another machine over SSH, set {BUILD_HOST_VARIABLE}=USER@HOST."
 
 
 class ImageBuilder:
-    """The images of one deployment. Each is built and uploaded once."""
+    """The images of one deployment. Each is built and uploaded once. Methods raise CliError."""
 
-    def __init__(self, client: Client, namespace: str, *, attached: bool = False) -> None:
-        """attached: Docker inherits stdout and stderr, unless the listener is a `Meter`. Otherwise, only a failed build's error has its output."""
+    def __init__(
+        self,
+        client: Client,
+        namespace: str,
+        *,
+        attached: bool = False,
+        build_host: str = "",
+        pulled: Collection[str] = (),
+        before_upload: Callable[[], object] = lambda: None,
+    ) -> None:
+        """attached: Docker inherits stdout and stderr, unless the listener is a `Meter`. Otherwise, only a failed build's error has its output.
+
+        build_host: see `Docker`. pulled: images that the nodes are known to pull successfully.
+        """
         self._client, self._namespace, self._attached = client, namespace, attached
+        self._docker, self._pulled, self._before_upload = builder(build_host), pulled, before_upload
         self._provided: dict[tuple[object, ...], str] = {}
-        self._built: dict[str, str] = {}
+        self._builds: dict[tuple[object, ...], LocalImage] = {}
+        self._uploaded: dict[str, str] = {}
+        self.architectures: dict[str, list[str]] = {}
+        """By tag, the CPUs of the nodes that may run an image, or none to allow any. The default is the default node pool's."""
+        self.inspected: dict[str, LocalImage] = {}
+        """By tag, the images that were found or built."""
+
+    def pool_architectures(self, pool: str = "") -> list[str]:
+        """Return the CPUs in a node pool, most common first, or none if they are unknown."""
+        return self._target.architectures.get(pool, [])
 
     def build_all(self, sources: Iterable[ImageSource]) -> None:
-        """Call this first, because a service may use the tag that a later one builds. Raises CliError."""
+        """Call this first, because a service may use the tag that a later one builds."""
         for source in sources:
             if source.build:
                 self.provide(source)
 
     def provide(self, source: ImageSource) -> str:
-        """Return what a task's `image` is set to. Raises CliError."""
+        """Return what a task's `image` is set to."""
         key = source.tag, source.build, source.dockerfile
         if key not in self._provided:
             self._provided[key] = self._provide(source)
         return self._provided[key]
 
+    @cached_property
+    def _target(self) -> ImageTarget:
+        return look_up(self._client, self._namespace) or ImageTarget(
+            architectures=node_architectures(self._client)
+        )
+
     def _provide(self, source: ImageSource) -> str:
         if source.build:
-            self._build(source)
-        elif source.tag in self._built:
-            return self._built[source.tag]
-        elif not source.local_only and not _is_only_local(source.tag):
-            return source.tag
-        name = source.name if source.build else source.tag.rpartition("/")[2].partition(":")[0]
-        pushed = push_image(self._client, source.tag, name, namespace=self._namespace)
+            platform = self._platform(source)
+            for base in source.bases:
+                self._built(base, _own_platform(base) or platform)
+            return self._upload(source, source.name, self._docker, self._built(source, platform))
+        if source.tag in self._uploaded or source.tag.startswith(PREFIX):
+            return self._uploaded.get(source.tag, source.tag)
+        return self._existing(source)
+
+    def _existing(self, source: ImageSource) -> str:
+        from nomadpy.local import image_origins
+
+        tag, parsed = source.tag, parse_image(source.tag)
+        name = parsed.repository.rpartition("/")[2]
+        architecture = self._architecture(source, name)
+        docker, image = self._find(source, architecture)
+        if image and (
+            source.local_only
+            or image_origins.is_only_local(
+                docker,
+                tag,
+                image,
+                was_pulled=tag in self._pulled,
+                if_unknown=self._can_run(source, image),
+            )
+        ):
+            return self._upload(source, name, docker, image)
+        if source.has_login or not image_origins.needs_own_login(
+            tag, self._target.registries, self._pulled
+        ):
+            return tag
+        words = ["-username", "USER", parsed.registry]
+        hint = proposed(self._client.settings, "registry login", words, namespace=self._namespace)
+        advice = f"To let the nodes pull it themselves, run: {hint}"
+        if image is None or not self._can_run(source, image):
+            self._client.report(one_line(f"Pulling {tag}"), "image", tag)
+            try:
+                image = image_origins.pull(docker, tag, architecture, image)
+            except CliError as error:
+                # The nodes may have credentials of their own.
+                self._client.warn(each_line([f"{tag} needs a login, and {error}", advice]))
+                return tag
+        self._client.warn(one_line(f"{tag} is private, so your copy is uploaded. {advice}"))
+        return self._upload(source, name, docker, image) if image else tag
+
+    def _find(self, source: ImageSource, architecture: str) -> tuple[Docker, LocalImage | None]:
+        """Look on the build host, then on this machine. Images from registries need no Docker."""
+        problem = "Docker has no such image"
+        for docker in [self._docker, Docker()] if self._docker.ssh_url else [self._docker]:
+            try:
+                if image := docker.image(source.tag, architecture):
+                    self.inspected[source.tag] = image
+                    return docker, image
+            except CliError as error:
+                if docker.ssh_url or isinstance(error, DockerTimeoutError):
+                    raise
+                problem = str(error)
+        if source.local_only:
+            raise CliError(f"Cannot save image {source.tag!r}: {problem}")
+        return self._docker, None
+
+    def _allowed(self, source: ImageSource) -> list[str]:
+        return self.architectures.get(source.tag, self.pool_architectures())
+
+    def _can_run(self, source: ImageSource, image: LocalImage) -> bool:
+        allowed, usable = self._allowed(source), runs_on(image.architecture)
+        return not (allowed and usable) or not set(allowed).isdisjoint(usable)
+
+    def _architecture(self, source: ImageSource, name: str) -> str:
+        """Among mixed nodes, an image keeps its architecture, because its service may have a volume on one of them."""
+        allowed = self._allowed(source)
+        if (
+            len(allowed) > 1
+            and (current := running_architecture(self._client, self._namespace, valid_name(name)))
+            in allowed
+        ):
+            return current
+        return allowed[0] if allowed else ""
+
+    def _platform(self, source: ImageSource) -> str:
+        if chosen := _own_platform(source) or os.environ.get("DOCKER_DEFAULT_PLATFORM"):
+            return chosen
+        architecture = self._architecture(source, source.name)
+        return architecture and f"linux/{architecture}"
+
+    def _upload(self, source: ImageSource, name: str, docker: Docker, image: LocalImage) -> str:
+        if not self._can_run(source, image):
+            allowed = self._allowed(source)
+            advice = (
+                "Check `platform`, DOCKER_DEFAULT_PLATFORM and the base image."
+                if source.build
+                else f"Build or pull it with --platform=linux/{allowed[0]}."
+            )
+            raise CliError(
+                one_line(
+                    f"No jobs were changed: {source.tag} is for {image.architecture}, but its nodes are {' or '.join(allowed)}. {advice}"
+                )
+            )
+        if not self._uploaded:
+            self._before_upload()
+        pushed = push_local(self._client, docker, image, name, namespace=self._namespace)
         self._client.report(
             one_line(f"Uploaded {source.tag}: {pushed.summary}"), "image", source.tag
         )
-        if pushed.warning:
+        if pushed.warning and not self._uploaded:
             self._client.warn(pushed.warning)
-        self._built[source.tag] = pushed.reference
+        self._uploaded[source.tag], self.inspected[source.tag] = pushed.reference, image
         return pushed.reference
 
-    def _build(self, source: ImageSource) -> None:
+    def _built(self, source: ImageSource, platform: str) -> LocalImage:
+        """Build an image, unless another service has the same build."""
+        key = source.build, source.dockerfile, source.secrets, platform
+        if (image := self._builds.get(key)) is None:
+            self._build(source, platform)
+            if (image := self._docker.image(source.tag)) is None:
+                raise CliError(
+                    f"Docker does not have {source.tag} after building it. Use a builder that loads its images."
+                )
+            self._builds[key] = image
+        elif {source.tag, f"{source.tag}:latest"}.isdisjoint(image.repo_tags or ()):
+            self._docker.run("tag", "--", image.id, source.tag)
+        return image
+
+    def _build(self, source: ImageSource, platform: str) -> None:
         if shutil.which("docker") is None:
             raise CliError(f"Cannot build {source.name}: the docker command is not on PATH.")
         self._client.report(one_line(f"Building {source.tag}"), "image", source.tag)
         meter, tail = meter_of(self._client.listener), deque[str](maxlen=20)
         is_attached = self._attached and not isinstance(self._client.listener, Meter)
         meter.advance(valid_name(source.name), "building")
+        flags = [f"--platform={platform}"] if platform and not _own_platform(source) else []
         with tempfile.TemporaryFile() as dockerfile:
             dockerfile.write(source.dockerfile.encode())
             dockerfile.seek(0)
             with subprocess.Popen(
-                ["docker", "build", f"--tag={source.tag}", *source.build],
+                ["docker", "build", f"--tag={source.tag}", *flags, *source.build],
+                env=self._docker.environment | dict(source.secrets),
                 stdin=dockerfile,
                 stdout=None if is_attached else subprocess.PIPE,
                 stderr=None if is_attached else subprocess.STDOUT,
@@ -82,16 +237,21 @@ class ImageBuilder:
                         meter.advance(valid_name(source.name), f"building: {line.strip()}")
         if build.returncode:
             head = f"The build of {source.name} failed, so no jobs were changed."
-            raise CliError(each_line([head, *tail]))
+            raise CliError(each_line([head, *tail, *self._build_advice(platform)]))
+
+    def _build_advice(self, platform: str) -> list[str]:
+        try:
+            native = self._docker.architecture
+        except CliError:
+            if url := self._docker.ssh_url:
+                return [f"Check that this works: ssh {url} docker version"]
+            return [f"The Docker daemon is unreachable. {_ELSEWHERE}"]
+        if platform and native not in platform.split("/"):
+            return [f"Building for {platform} on {native} needs emulation. {_ELSEWHERE}"]
+        return []
 
 
-def _is_only_local(tag: str) -> bool:
-    """Whether the local Docker has the image, and has neither pulled it from a registry nor pushed it to one."""
-    words = ["docker", "image", "inspect", "--format={{len .RepoDigests}}", "--", tag]
-    try:
-        done = subprocess.run(words, capture_output=True, timeout=_INSPECT_TIMEOUT_S, check=False)
-    except FileNotFoundError:
-        return False
-    except (OSError, subprocess.TimeoutExpired) as error:
-        raise CliError(f"Cannot look for {tag} in the local Docker: {error}") from error
-    return done.stdout.strip() == b"0"
+def _own_platform(source: ImageSource) -> str:
+    return next(
+        (word.partition("=")[2] for word in source.build if word.startswith("--platform=")), ""
+    )

@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
-import subprocess
-import tempfile
 import time
+import zlib
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
 
-from nomadpy.api_client.client import Client
+from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.api_client.progress import meter_of
+from nomadpy.local.docker_cli import Docker, LocalImage
 from nomadpy.local.image_archive import ImageArchive, read_archive
+from nomadpy.local.image_export import ImageExport, config_digest
 from nomadpy.models.images import (
     CHUNK_BYTES,
     MAX_NAME_LENGTH,
@@ -23,6 +28,7 @@ from nomadpy.models.images import (
     Blob,
     BlobProgress,
     ImageManifest,
+    ImageTarget,
     PushStatus,
     is_name,
 )
@@ -34,6 +40,9 @@ RETRY_S = 1.0
 RENEW_S = 300.0
 """How often a long upload repeats its manifest, so that it is not collected as abandoned."""
 REPLICATION_S = 300.0
+FAST_LINK_BYTES_PER_S = 30 << 20
+"""Above this rate, compressing a chunk takes longer than sending it."""
+_MAX_NODES = 20
 _CLOCK = SystemClock()
 _OPERATION = "pushing image"
 
@@ -63,17 +72,70 @@ def push_image(client: Client, local_tag: str, name: str, *, namespace: str = ""
 
     name: characters that an image name cannot have are replaced. namespace: overrides the client's.
     """
+    docker = Docker()
+    target = look_up(client, namespace) or ImageTarget()
+    image = docker.image(local_tag, next(iter(target.architectures.get("", ())), ""))
+    if image is None:
+        raise CliError(
+            f"Cannot save image {local_tag!r}: Docker has no such image. See `docker images`."
+        )
+    return push_local(client, docker, image, name, namespace=namespace)
+
+
+def push_local(
+    client: Client, docker: Docker, image: LocalImage, name: str, *, namespace: str = ""
+) -> PushedImage:
+    """Like `push_image`, for an inspected image."""
     meter_of(client.listener).advance(valid_name(name), "exporting the image")
-    with tempfile.TemporaryDirectory(prefix="nomadpy-image-") as directory:
-        path = Path(directory) / "image.tar"
-        command = ["docker", "save", "-o", str(path), "--", _one_image(local_tag)]
-        try:
-            saved = subprocess.run(command, capture_output=True, text=True, check=False)
-        except OSError as error:
-            raise CliError(f"Cannot run docker: {error}. Install the Docker CLI.") from error
-        if saved.returncode:
-            raise CliError(f"Cannot save image {local_tag!r}: {saved.stderr.strip()}")
-        return push_archive(client, path, valid_name(name), namespace=namespace)
+    target = look_up(client, namespace, [config_digest(image), *image.layers]) or ImageTarget()
+    with contextlib.ExitStack() as cleanup:
+        export = ImageExport(docker, image, {blob.digest: blob for blob in target.blobs}, cleanup)
+        return _Upload(client, export, valid_name(name), namespace).run()
+
+
+def look_up(client: Client, namespace: str, digests: Sequence[str] = ()) -> ImageTarget | None:
+    """Return what a namespace has and needs, or None if the servers are too old to tell. Raises CliError."""
+    query = {"namespace": namespace} if namespace else {}
+    try:
+        response = client.put(
+            "/v1/images/lookup", {"Digests": digests}, query, doing="looking up images"
+        )
+    except ApiError:
+        return None  # Any other cause also fails the upload or the deployment that follows.
+    return msgspec.convert(response, ImageTarget)
+
+
+def node_architectures(client: Client) -> dict[str, list[str]]:
+    """Like `ImageTarget.architectures`, from a sample of the nodes that the token can read. Raises CliError."""
+    pools = defaultdict[str, Counter[str]](Counter)
+    with contextlib.suppress(ApiError):
+        for stub in [stub for stub in client.get("/v1/nodes") if stub["Status"] == "ready"][
+            :_MAX_NODES
+        ]:
+            pools[stub["NodePool"]][_architecture_of(client, stub["ID"])] += 1
+    pools[""] = pools["default"]
+    return {
+        pool: [name for name, _ in counts.most_common() if name] for pool, counts in pools.items()
+    }
+
+
+def running_architecture(client: Client, namespace: str, name: str) -> str:
+    """Return the architecture of the newest image of this name that a job uses, or "". Raises CliError."""
+    query = {"namespace": namespace}
+    with contextlib.suppress(ApiError):
+        listed = client.get("/v1/images", {**query, "prefix": name})
+        if used := [image for image in listed if image["Name"] == name and image["Jobs"]]:
+            image = max(used, key=lambda image: image["PushTime"])
+            if platform := image.get("Platform"):
+                return str(platform).partition("/")[2]
+            for alloc in client.get(f"/v1/job/{escaped(image['Jobs'][0])}/allocations", query):
+                if alloc["ClientStatus"] == "running":
+                    return _architecture_of(client, alloc["NodeID"])
+    return ""
+
+
+def _architecture_of(client: Client, node_id: str) -> str:
+    return str((client.get(f"/v1/node/{node_id}")["Attributes"] or {}).get("cpu.arch", ""))
 
 
 def push_archive(client: Client, path: Path, name: str, *, namespace: str = "") -> PushedImage:
@@ -89,14 +151,16 @@ def valid_name(text: str) -> str:
     return re.sub(r"[^a-z0-9]+", "-", text.lower())[:MAX_NAME_LENGTH].strip("-") or "image"
 
 
-def _one_image(tag: str) -> str:
-    """Add the default tag, because `docker save` would otherwise write every tag of the repository."""
-    is_exact = ":" in tag.rpartition("/")[2] or re.fullmatch(r"[0-9a-f]{12,64}", tag)
-    return tag if is_exact else f"{tag}:latest"
+def _compressed(data: bytes) -> bytes | None:
+    """Return a chunk in gzip format, or None if that saves too little."""
+    packed = zlib.compress(data, 4, wbits=31)
+    return packed if len(packed) < 0.95 * len(data) else None
 
 
 class _Upload:
-    def __init__(self, client: Client, archive: ImageArchive, name: str, namespace: str) -> None:
+    def __init__(
+        self, client: Client, archive: ImageArchive | ImageExport, name: str, namespace: str
+    ) -> None:
         self._client = client
         self._archive = archive
         self._manifest = ImageManifest(name=name, config=archive.config, layers=archive.layers)
@@ -105,6 +169,7 @@ class _Upload:
         self._meter = meter_of(client.listener)
         self._remaining: dict[str, int] = {}
         self._total_bytes = 0
+        self._is_fast_link = False
 
     def run(self) -> PushedImage:
         failures = 0
@@ -149,29 +214,49 @@ class _Upload:
 
     def _send(self, image: str, blob: Blob, deadline_s: float) -> None:
         file = self._archive.open(blob.digest)
-        # An empty chunk returns the offset at which an interrupted upload resumes.
-        offset, data = 0, b""
-        while _CLOCK.monotonic() < deadline_s:
-            response = self._client.raw(
-                "PUT",
-                f"/v1/image/{image}/blob/{blob.digest}",
-                data=data,
-                query={**self._query, "offset": str(offset)},
-                headers={"Content-Type": "application/octet-stream"},
-            )
-            if response.status != 200:
-                raise self._client.failed(response, _OPERATION)
-            if data:
-                self._sent[blob.digest] = self._sent.get(blob.digest, 0) + len(data)
-            offset = msgspec.json.decode(response.body, type=BlobProgress).offset
-            self._remaining[blob.digest] = blob.size - offset
-            done_bytes = self._total_bytes - sum(self._remaining.values())
-            text = f"{size(done_bytes)} of {size(self._total_bytes)}"
-            self._meter.advance(self._manifest.name, text, done_bytes / self._total_bytes)
-            if offset >= blob.size:
-                return
+
+        def read(offset: int) -> tuple[bytes, bytes | None]:
             file.seek(offset)
             data = file.read(CHUNK_BYTES)
+            return data, None if self._is_fast_link else _compressed(data)
+
+        # An empty chunk returns the offset at which an interrupted upload resumes.
+        offset = self._put(image, blob, 0, b"", None) if blob.size > CHUNK_BYTES else 0
+        with ThreadPoolExecutor(1) as reader:
+            chunk = reader.submit(read, offset)
+            while offset < blob.size and _CLOCK.monotonic() < deadline_s:
+                data, packed = chunk.result()
+                if not data:
+                    raise CliError(
+                        f"The exported layer {blob.digest} is incomplete. Build or pull the image again."
+                    )
+                end = offset + len(data)
+                chunk = reader.submit(read, end)
+                if (offset := self._put(image, blob, offset, data, packed)) != end:
+                    chunk = reader.submit(read, offset)
+
+    def _put(self, image: str, blob: Blob, offset: int, data: bytes, packed: bytes | None) -> int:
+        """Send a chunk, and return where the next one starts."""
+        body, began_s = packed or data, _CLOCK.monotonic()
+        response = self._client.raw(
+            "PUT",
+            f"/v1/image/{image}/blob/{blob.digest}",
+            data=body,
+            query={**self._query, "offset": str(offset)},
+            headers={"Content-Type": "application/octet-stream"}
+            | ({"Content-Encoding": "gzip"} if packed else {}),
+        )
+        if response.status != 200:
+            raise self._client.failed(response, _OPERATION)
+        self._is_fast_link |= len(body) > FAST_LINK_BYTES_PER_S * (_CLOCK.monotonic() - began_s)
+        if data:
+            self._sent[blob.digest] = self._sent.get(blob.digest, 0) + len(data)
+        offset = msgspec.json.decode(response.body, type=BlobProgress).offset
+        self._remaining[blob.digest] = blob.size - offset
+        done_bytes = self._total_bytes - sum(self._remaining.values())
+        text = f"{size(done_bytes)} of {size(self._total_bytes)}"
+        self._meter.advance(self._manifest.name, text, done_bytes / self._total_bytes)
+        return offset
 
     def _wait_for_copies(self, status: PushStatus) -> int:
         copies, index, deadline_s = status.copies, 0, _CLOCK.monotonic() + REPLICATION_S

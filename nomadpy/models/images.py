@@ -7,16 +7,21 @@ the image, and the configuration lists the digests of the layers.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 import msgspec
 
 from nomadpy.models.base import Wire
+from nomadpy.models.jobs.constraint import Constraint
 from nomadpy.models.jobs.job import Job, TaskGroup
 
 IMAGES_FORMAT = 10
 IMAGE_MOUNTS_FORMAT = 11
+PLATFORM_FORMAT = 12
+ARCHITECTURE_TARGET = "${attr.cpu.arch}"
+PLATFORM_PATTERN = "^(?P<image>"
+"""Starts the regular expression of the constraint that servers derive from an image, and tells it apart from a user's."""
 DATA_DIRECTORY = "/data"
 """The directory of an image that `image_mount` mounts."""
 
@@ -42,6 +47,13 @@ NAME = re.compile(r"[a-z0-9]+(?:(?:\.|__?|-+)[a-z0-9]+)*")
 """One path component of a Docker repository name."""
 DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 
+_COMPATIBLE = {
+    "386": ("386", "amd64"),
+    "arm": ("arm", "arm64"),
+    "x86_64": ("amd64",),
+    "aarch64": ("arm64",),
+}
+
 ImageKey = tuple[str, str, str]
 """Namespace, name and digest."""
 
@@ -56,7 +68,8 @@ class Image(Wire, frozen=True, kw_only=True):
 
     nodes: those with a verified copy. upload_node: the one that is receiving an upload, or "". complete: an upload has
     finished. unused_since: Unix nanoseconds, or 0 while a job version refers to the image. backup_time: Unix nanoseconds;
-    it is unset until the first backup, which keeps the encoding of earlier log formats.
+    it is unset until the first backup, which keeps the encoding of earlier log formats. platform: `OS/ARCHITECTURE`
+    from the configuration, if the first upload recorded it.
     """
 
     namespace: str
@@ -70,6 +83,7 @@ class Image(Wire, frozen=True, kw_only=True):
     create_index: int = 0
     modify_index: int = 0
     backup_time: int | msgspec.UnsetType = msgspec.UNSET
+    platform: str | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def digest(self) -> str:
@@ -102,6 +116,25 @@ class ImageStub(Wire, frozen=True, kw_only=True):
     push_time: int
     expiry_time: int
     backup_time: int = 0
+    platform: str = ""
+
+
+class ImageQuery(Wire, frozen=True, kw_only=True):
+    """digests: the blobs of an image that is about to be pushed."""
+
+    digests: list[str] = msgspec.field(default_factory=list)
+
+
+class ImageTarget(Wire, frozen=True, kw_only=True):
+    """What a builder needs to know about a namespace.
+
+    blobs: the requested ones that it has. architectures: the CPUs of each node pool, most common first; "" is its default
+    pool. registries: those for which it has a login.
+    """
+
+    blobs: list[Blob] = msgspec.field(default_factory=list)
+    architectures: dict[str, list[str]] = msgspec.field(default_factory=dict)
+    registries: list[str] = msgspec.field(default_factory=list)
 
 
 class ImageManifest(Wire, frozen=True, kw_only=True):
@@ -128,9 +161,29 @@ class BlobProgress(Wire, frozen=True, kw_only=True):
     offset: int = 0
 
 
+class LoadPlan(NamedTuple):
+    """present: the layers of each image that the daemon has. for_containerd: whether it uses that image store."""
+
+    present: Sequence[Sequence[str]] = ()
+    for_containerd: bool = False
+
+
 class Reference(NamedTuple):
     name: str
     digest: str
+
+
+def runs_on(architecture: str) -> tuple[str, ...]:
+    """Return the CPUs that can run an image's programs, or none if the image does not say."""
+    if architecture in ("", "unknown"):
+        return ()
+    return _COMPATIBLE.get(architecture, (architecture,))
+
+
+def architecture_constraints(job: Job, group: TaskGroup) -> list[Constraint]:
+    """Return the constraints on a group's CPU. One with `is_set` turns off the check of its images' platforms."""
+    lists = (job.constraints, group.constraints, *(task.constraints for task in group.tasks or ()))
+    return [rule for rules in lists for rule in rules or () if rule.l_target == ARCHITECTURE_TARGET]
 
 
 def is_name(text: str) -> bool:

@@ -38,5 +38,7 @@ def stack_job(
             name = slug(stack, os.path.normpath(image))
             config["image"] = provide(ImageSource(name, name, ("--", context)))
         elif not config.get("force_pull") and not config.get("load"):
-            config["image"] = provide(ImageSource(slug(stack, task["Name"]), image))
+            config["image"] = provide(
+                ImageSource(slug(stack, task["Name"]), image, has_login=bool(config.get("auth")))
+            )
     return JobText(job["ID"], job["Namespace"], submission["Source"], job, submission)

@@ -8,7 +8,7 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.api_client.views import view
-from nomadpy.models.images import DATA_DIRECTORY
+from nomadpy.models.images import ARCHITECTURE_TARGET, DATA_DIRECTORY
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.nodes.host_volume import HostVolumeStub
 from nomadpy.stacks.requests import Row
@@ -62,6 +62,8 @@ def _job(volume: HostVolumeStub, image: str) -> Row:
     job = image_job(_job_id(volume), volume.namespace, volume.node_id, image, "seed")
     (group,) = job["TaskGroups"]
     (task,) = group["Tasks"]
+    # No program of the image runs, so any CPU will do.
+    group["Constraints"] = [{"LTarget": ARCHITECTURE_TARGET, "Operand": "is_set"}]
     group["Volumes"] = {"data": {"Name": "data", "Type": "host", "Source": volume.name}}
     task["VolumeMounts"] = [{"Volume": "data", "Destination": DATA_DIRECTORY}]
     task["Config"]["seed_volumes"] = [DATA_DIRECTORY]

@@ -41,8 +41,13 @@ def saved(path, layers: dict[str, bytes | str], *, config="abc.json", images=1):
     [
         {"a/layer.tar": LAYER, "b/layer.tar": "../a/layer.tar"},
         {"blobs/sha256/a": LAYER, "blobs/sha256/b": gzip.compress(LAYER)},
+        {"a": LAYER, "b": bytes.fromhex("28b52ffd0458650000286c617965720100ec508b16c09c14b1")},
     ],
-    ids=["legacy with a repeated layer", "OCI with a compressed layer"],
+    ids=[
+        "legacy with a repeated layer",
+        "OCI with a compressed layer",
+        "output of the zstd command",
+    ],
 )
 def test_layers_are_identified_by_their_uncompressed_content(tmp_path, layers):
     with read_archive(saved(tmp_path / "image.tar", layers)) as archive:

@@ -9,9 +9,9 @@ from nomadpy.local import builds
 
 def test_a_service_gets_the_image_that_a_later_service_builds(monkeypatch):
     pushed = SimpleNamespace(reference="uploaded", summary="", warning="")
-    monkeypatch.setattr(builds, "push_image", lambda *_, **__: pushed)
-    monkeypatch.setattr(builds, "_is_only_local", lambda _: False)
-    monkeypatch.setattr(builds.ImageBuilder, "_build", lambda *_: None)
+    monkeypatch.setattr(builds, "push_local", lambda *_, **__: pushed)
+    monkeypatch.setattr(builds, "look_up", lambda *_: builds.ImageTarget())
+    monkeypatch.setattr(builds.ImageBuilder, "_built", lambda *_: builds.LocalImage("id"))
     sources = [ImageSource("worker", "app"), ImageSource("web", "app", build=(".",))]
     images = builds.ImageBuilder(Client(Settings()), "default")
     images.build_all(sources)

@@ -26,7 +26,7 @@ LONG = ("vault.md", *WITH_POSTGRES)
 NOT_RUN = {
     "docs/how-to/compose.md": 2,
     "docs/how-to/volume-replicas.md": 2,
-    "README.md": 2,
+    "README.md": 3,
     "docs/how-to/hosts.md": 2,
     "CONTRIBUTING.md": 1,
     "config/README.md": 1,

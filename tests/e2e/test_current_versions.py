@@ -57,6 +57,18 @@ def test_stack_data_is_uploaded_and_seeded_on_docker_28(current_programs):
     run_tests("tests/e2e/test_stack_data.py", "-k", "an_update_and_its_rollback or registry")
 
 
+@pytest.mark.parametrize("containerd", ["true", "false"])
+def test_images_are_built_with_buildx_and_uploaded_from_either_image_store(
+    current_programs, containerd
+):
+    flags = f"--feature=containerd-snapshotter={containerd}"
+    run_tests(
+        "tests/e2e/test_stack_images.py",
+        "tests/e2e/buildx_checks.py",
+        NOMADPY_TEST_DOCKERD_FLAGS=flags,
+    )
+
+
 def test_csi_plugins_work_in_privileged_containers(current_programs):
     wrapper = ["unshare", "--mount", "sh", "-ec", PRIVATE_DEVICES, "sh"]
     run_tests("tests/e2e/csi_container_checks.py", wrapper=wrapper)

@@ -208,6 +208,30 @@ def test_a_build_gets_its_arguments():
     assert (result.group().tasks[0].config["image"], result.missing) == ("built", [])
 
 
+def test_a_build_gets_its_secrets_and_the_services_that_it_builds_on():
+    text = """
+services:
+  web: {build: {additional_contexts: {base: "service:base"}, secrets: [a, {source: b, target: t}]}}
+  base: {build: {context: base}, image: "base:1", profiles: [build]}
+secrets: {a: {file: "a,b"}, b: {environment: TOKEN}}
+"""
+    sources = []
+    options = {"provide_image": lambda s: sources.append(s) or "built", "is_file": "a,b".__eq__}
+    project(text, {".env": "TOKEN=hunter2"}, **options)
+    [web] = sources
+    assert web.build[:3] == (
+        '--secret="id=a","src=a,b"',
+        '--secret="id=t","env=NOMADPY_BUILD_SECRET_1"',
+        "--build-context=base=docker-image://base:1",
+    )
+    assert web.secrets == (("NOMADPY_BUILD_SECRET_1", "hunter2"),)
+    assert [base.tag for base in web.bases] == ["base:1"]
+    assert any("secrets" in str(field) for field in project(text, **options).missing)
+    for name, error in ("web", "forms a cycle"), ("other", "not a service"):
+        with pytest.raises(InvalidRequestError, match=error):
+            project(text.replace("service:base", f"service:{name}"), **options)
+
+
 def test_a_project_directory_is_a_volume_a_copy_or_reported():
     listed = {"new": [], "conf": ["x/y"], "db": ["rows"]}
     result = service(

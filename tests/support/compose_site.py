@@ -37,9 +37,9 @@ class Site:
 
 
 @contextlib.contextmanager
-def compose_site():
+def compose_site(*docker_flags):
     with contextlib.ExitStack() as cleanup:
-        daemons = PrivateDocker(), PrivateDocker()
+        daemons = PrivateDocker(flags=docker_flags), PrivateDocker(flags=docker_flags)
         for daemon in daemons:
             cleanup.callback(daemon.remove)
         host = cleanup.enter_context(lan())("h1", 11)

@@ -19,11 +19,18 @@ from tests.support.docker_daemon import PrivateDocker, import_image
 from tests.support.network_namespaces import own_host
 from tests.support.partners import HOME, install
 
-PACKAGES = "docker.io docker-cli haproxy podman runc catatonit passt".split()
+PACKAGES = "docker.io docker-cli docker-buildx haproxy podman runc catatonit passt".split()
 PROGRAMS = """docker dockerd docker-proxy docker-init containerd containerd-shim-runc-v2 runc haproxy
-    podman conmon netavark rootlessport catatonit pasta""".split()
+    docker-buildx podman conmon netavark rootlessport catatonit pasta""".split()
 KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
-_PROGRAM_DIRECTORIES = ("bin", "sbin", "libexec/docker", "lib/podman", "libexec/podman")
+_PROGRAM_DIRECTORIES = (
+    "bin",
+    "sbin",
+    "libexec/docker",
+    "libexec/docker/cli-plugins",
+    "lib/podman",
+    "libexec/podman",
+)
 
 
 def sid_programs(directory="sid", packages=PACKAGES, programs=PROGRAMS) -> Path:

@@ -63,7 +63,8 @@ class PrivateDocker:
     live_restore: whether they also survive a graceful shutdown.
     """
 
-    def __init__(self, *, live_restore: bool = True) -> None:
+    def __init__(self, *, live_restore: bool = True, flags: tuple[str, ...] = ()) -> None:
+        self._flags = flags
         self._live_restore = live_restore
         # Not pytest's directory: Unix socket paths must be short, and overlays must be unmounted before deletion.
         self.root = Path(tempfile.mkdtemp(prefix="dockerd-", dir="/tmp"))
@@ -175,6 +176,7 @@ class PrivateDocker:
                     f"--pidfile={self.root}/docker.pid",
                     *(["--live-restore"] if self._live_restore else []),
                     *options,
+                    *self._flags,
                 ],
                 stdout=log,
                 stderr=log,

@@ -40,14 +40,14 @@ def python_partner(name, *requirements, venv_flags=("-p", "/usr/bin/python3")):
     return installed
 
 
-def debian_program(package, name):
+def debian_program(package, name, directory="usr/bin"):
     """Return the path of a program from PATH, or unpack its Debian package. Installing it would start a service."""
     root = HOME / f"debian-{package}"
-    unpacked = root / "usr/bin" / name
+    unpacked = root / directory / name
     if path := shutil.which(name) or shutil.which(unpacked):
         return Path(path)
     HOME.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory() as directory:
-        install("apt-get", "download", "-qq", package, cwd=directory)
-        subprocess.run(["dpkg", "-x", *Path(directory).glob("*.deb"), root], check=True)
+    with tempfile.TemporaryDirectory() as scratch:
+        install("apt-get", "download", "-qq", package, cwd=scratch)
+        subprocess.run(["dpkg", "-x", *Path(scratch).glob("*.deb"), root], check=True)
     return unpacked

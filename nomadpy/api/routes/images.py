@@ -7,8 +7,8 @@ from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import body_bytes, body_of, go_int, write_options
 from nomadpy.api.response import write_response
 from nomadpy.api.rpc_handlers import reader, writer
-from nomadpy.models.calls.images import ImageChunk, ImagePushRequest
-from nomadpy.models.images import CHUNK_BYTES, ImageManifest
+from nomadpy.models.calls.images import ImageChunk, ImageLookupRequest, ImagePushRequest
+from nomadpy.models.images import CHUNK_BYTES, ImageManifest, ImageQuery
 from nomadpy.rpc.methods import images
 from nomadpy.runtime.errors import TooLargeError
 
@@ -18,6 +18,15 @@ async def push(api: Api, request: Request) -> Reply:
     manifest = await body_of(api, request, ImageManifest)
     call = ImagePushRequest(manifest=manifest, options=write_options(api, request))
     return await write_response(request, await api.caller.call(images.PUSH, call))
+
+
+async def lookup(api: Api, request: Request) -> Reply:
+    """PUT or POST /v1/images/lookup: return what the namespace already has, and what its nodes can run."""
+    query = await body_of(api, request, ImageQuery)
+    call = ImageLookupRequest(digests=query.digests, options=write_options(api, request))
+    return await write_response(
+        request, await api.caller.call(images.LOOKUP, call), index_header=False
+    )
 
 
 async def upload(api: Api, request: Request) -> Reply:
@@ -39,6 +48,7 @@ async def upload(api: Api, request: Request) -> Reply:
 ROUTES = [
     Route("GET", "/v1/images", reader(images.LIST)),
     Route("PUT POST", "/v1/images", push),
+    Route("PUT POST", "/v1/images/lookup", lookup),
     Route("PUT", "/v1/image/{image}/blob/{digest}", upload),
     Route("DELETE", "/v1/image/{image}", writer(images.DELETE)),
 ]

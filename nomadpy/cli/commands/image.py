@@ -62,12 +62,13 @@ def list_(call: Call) -> int:
             ", ".join(image["Jobs"]),
             age(image["PushTime"]),
             age(image["BackupTime"]) if image.get("BackupTime") else "never",
+            image.get("Platform") or "unknown",
         ]
         for image in sorted(
             images, key=lambda image: (image["Namespace"], image["Name"], -image["PushTime"])
         )
     ]
-    header = "Name|Digest|Namespace|Size|Status|Copies|Jobs|Pushed|Backed Up"
+    header = "Name|Digest|Namespace|Size|Status|Copies|Jobs|Pushed|Backed Up|Platform"
     say(table(header, rows) if rows else "No images found")
     return 0
 

@@ -216,6 +216,7 @@ def sources_of(call: Call, paths: list[str], name: str, services: Sequence[str] 
         strict=options.on("strict"),
         prune=options.on("prune"),
         attach_builds=True,
+        build_host=options.text("build-host"),
         keep_missing=options.on("keep-missing"),
         clear_missing=options.on("clear-missing"),
         ignore_mount_options=options.on("ignore-mount-options"),

@@ -66,6 +66,11 @@ _SELECTION_FLAGS = (
         *_SELECTION_FLAGS,
         *APPLYING,
         text("ttl", "How long a preview lasts after this deployment. Defaults to 72h.", "duration"),
+        text(
+            "build-host",
+            "Build with this machine's Docker, over SSH. Defaults to NOMADPY_BUILD_HOST.",
+            "user@host",
+        ),
         Flag("no-deps", "Do not deploy the dependencies of the named services."),
         many(
             "reseed",

@@ -40,6 +40,7 @@ GROUPS = {
     "plugin": "Inspect CSI plugins",
     "postgres": "Run PostgreSQL with failover and backups",
     "quota": "Manage resource quotas",
+    "registry": "Manage logins for image registries",
     "recommendation": "Review and apply resource recommendations",
     "scaling": "Inspect scaling policies",
     "sentinel": "Manage job admission policies",

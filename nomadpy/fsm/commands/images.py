@@ -23,6 +23,7 @@ class ImageUpdate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True,
     removed: list[str] = []
     unused_since: int | None = None
     backup_time: int = 0
+    platform: str = ""
 
 
 class ImageDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=109):

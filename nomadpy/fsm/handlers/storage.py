@@ -120,6 +120,7 @@ def apply_image_update(tx: Transaction, c: commands.ImageUpdate) -> None:
         removed=c.removed,
         unused_since=c.unused_since,
         backup_time=c.backup_time,
+        platform=c.platform,
     )
 
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os.path
+from collections.abc import Callable
 
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.source import Field
 from nomadpy.importers.target import ImageSource
 
+_MAX_DEPTH = 20
 _PAIRS = {"args": "--build-arg", "labels": "--label", "additional_contexts": "--build-context"}
 _VALUES = {"target": "--target", "network": "--network", "shm_size": "--shm-size"}
 _SWITCHES = {"no_cache": "--no-cache", "pull": "--pull"}
@@ -31,15 +33,69 @@ def image_of(project: Project, name: str, service: Field) -> str:
         return provide(ImageSource(cluster_name, tag, local_only=policy == "never"))
     service.accept(pull_policy="build")
     service.accept(pull_policy="never")
+    sources: dict[str, ImageSource] = {}
+    _add_source(project, (name,), service, sources)
+    *bases, source = sources.values()
+    return provide(source._replace(bases=tuple(bases)))
+
+
+def _add_source(
+    project: Project, chain: tuple[str, ...], service: Field, sources: dict[str, ImageSource]
+) -> None:
+    """Add the build of the last service in `chain`, after those that it uses as contexts."""
+
+    def base_tag(name: str, entry: Field) -> str:
+        base = project.root["services"].entries().get(name)
+        if base is None or not base["build"]:
+            raise entry.error(f'names "{name}", which is not a service with a build section')
+        if name in chain or len(chain) > _MAX_DEPTH:
+            raise entry.error(f"forms a cycle, or a chain of more than {_MAX_DEPTH} builds")
+        if name not in sources:
+            _add_source(project, (*chain, name), base, sources)
+        return sources[name].tag
+
+    build, cluster_name = service["build"], project.scoped(chain[-1])
     inline = "" if build.is_text else build["dockerfile_inline"].text()
     platform = service["platform"].text()
-    words = [*([f"--platform={platform}"] if platform else []), *_arguments(project, build)]
-    return provide(
-        ImageSource(cluster_name, service["image"].text(cluster_name), tuple(words), inline)
+    flags, secrets = _secrets(project, build)
+    words = [
+        *([f"--platform={platform}"] if platform else []),
+        *flags,
+        *_arguments(project, build, base_tag),
+    ]
+    tag = service["image"].text(cluster_name)
+    sources[chain[-1]] = ImageSource(
+        cluster_name, tag, tuple(words), inline, secrets=tuple(secrets.items())
     )
 
 
-def _arguments(project: Project, build: Field) -> list[str]:
+def _secrets(project: Project, build: Field) -> tuple[list[str], dict[str, str]]:
+    """Return flags and environment variables. Values stay out of the arguments, which other users can list."""
+    flags, environment = list[str](), {}
+    for entry in () if build.is_text else build["secrets"]:
+        name = (entry if entry.is_text else entry["source"]).required()
+        declared = project.declared("secrets", name, entry)
+        declared.ignore("name")
+        file, variable = declared["file"], declared["environment"].text()
+        if file and project.inputs.is_file(path := project.path(file.text(), file)):
+            source = f"src={path}"
+        elif variable in project.variables:
+            carrier = f"NOMADPY_BUILD_SECRET_{len(flags)}"
+            environment[carrier], source = project.variables[variable], f"env={carrier}"
+        else:
+            entry.skip(
+                f'the build does not get the secret "{name}", because its file or variable is missing'
+            )
+            continue
+        fields = f"id={name if entry.is_text else entry['target'].text(name)}", source
+        # Docker parses the flag as CSV.
+        flags.append(
+            "--secret=" + ",".join('"' + field.replace('"', '""') + '"' for field in fields)
+        )
+    return flags, environment
+
+
+def _arguments(project: Project, build: Field, base_tag: Callable[[str, Field], str]) -> list[str]:
     context = (build if build.is_text else build["context"]).text(".")
     remote = "://" in context or context.startswith("git@")
     context = context if remote else project.path(context, build)
@@ -52,6 +108,8 @@ def _arguments(project: Project, build: Field) -> list[str]:
             value = entry.text(project.variables.get(name, ""))
             if key == "additional_contexts" and ":" not in value:
                 value = project.path(value, build)
+            elif key == "additional_contexts" and value.startswith("service:"):
+                value = f"docker-image://{base_tag(value.removeprefix('service:'), entry)}"
             if entry or name in project.variables:
                 words.append(f"{flag}={name}={value}")
     if build["dockerfile_inline"]:

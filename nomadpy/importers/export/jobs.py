@@ -17,6 +17,7 @@ from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.interpolate import interpolate, references
 from nomadpy.jobspec.parsing.decode import decode
 from nomadpy.jobspec.parsing.document import read_json
+from nomadpy.models.images import PLATFORM_PATTERN
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.nodes.proxy import REDIRECTED_PREFIX
 from nomadpy.runtime.units import SECOND
@@ -214,7 +215,9 @@ class Unit:
             for constraint in holder["Constraints"]
         ):
             attribute = re.sub(r"^\$\{|\}$", "", constraint["LTarget"].text())
-            if attribute.startswith(_IMPLIED):
+            if attribute.startswith(_IMPLIED) or str(constraint["RTarget"].value).startswith(
+                PLATFORM_PATTERN
+            ):
                 constraint.ignore("Operand", "RTarget")
                 continue
             yield constraint, attribute, constraint["Operand"].text(), constraint["RTarget"].text()

@@ -12,6 +12,22 @@ class ImagePushRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
     options: WriteOptions = WriteOptions()
 
 
+class ImageLookupRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    digests: list[str] = []
+    options: WriteOptions = WriteOptions()
+
+
+class RegistryLogin(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Empty if the namespace has no login for the registry."""
+
+    username: str = ""
+    password: str = ""
+
+    def __repr__(self) -> str:
+        """Omit the password."""
+        return f"RegistryLogin({self.username!r})"
+
+
 class ImageChunk(Call, frozen=True, kw_only=True, omit_defaults=True):
     """Part of a blob. image: `NAME@DIGEST`."""
 
@@ -64,6 +80,7 @@ class SyncResult(Call, frozen=True, kw_only=True, omit_defaults=True):
     missing: list[str] = []
     busy: bool = False
     problem: str = ""
+    platform: str = ""
 
 
 class BlobRequest(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -18,6 +18,13 @@ UPLOAD = Method(
     where="any",
     needs=("namespace:submit-job",),
 )
+LOOKUP = Method(
+    name="Image.Lookup",
+    request=images.ImageLookupRequest,
+    reply=Answer,
+    where="any",
+    needs=("namespace:submit-job",),
+)
 DELETE = write("Image.Delete", calls.Write, "namespace:submit-job")
 
 # From clients.
@@ -25,6 +32,13 @@ LOCATE = Method(
     name="Image.Locate",
     request=images.NodeImagesRequest,
     reply=images.ImageSources,
+    where="any",
+    roles=AGENTS,
+)
+LOGIN = Method(
+    name="Image.Login",
+    request=images.NodeImagesRequest,
+    reply=images.RegistryLogin,
     where="any",
     roles=AGENTS,
 )

@@ -16,23 +16,29 @@ from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.calls.images import (
     BlobRequest,
     ImageChunk,
+    ImageLookupRequest,
     ImagePushRequest,
     ImageSources,
     NodeImagesRequest,
+    RegistryLogin,
     RetainedBlobs,
     SyncResult,
 )
 from nomadpy.models.envelope import Answer
 from nomadpy.models.images import (
     IMAGES_FORMAT,
+    MAX_LAYERS,
+    PLATFORM_FORMAT,
     PREFIX,
     BlobProgress,
     Image,
     ImageStub,
+    ImageTarget,
     PushStatus,
     images_of,
     parse_reference,
 )
+from nomadpy.models.registries import LOGINS, login_path, parse_image, registry_of_path
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import images
 from nomadpy.runtime.errors import (
@@ -44,6 +50,7 @@ from nomadpy.runtime.errors import (
 )
 from nomadpy.server.endpoint_base import Services, commit, written
 from nomadpy.server.images import decide
+from nomadpy.server.images.platforms import pool_architectures
 from nomadpy.server.images.rules import check_manifest, not_pushed
 from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.server.reads.query import Found
@@ -51,7 +58,7 @@ from nomadpy.server.reads.visibility import visible_to
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import IMAGES
-from nomadpy.state.tables.images import jobs_by_reference
+from nomadpy.state.tables.images import in_namespace, jobs_by_reference
 
 PUSH_ATTEMPTS = 3
 SYNC_TIMEOUT_S = 25.0
@@ -65,8 +72,11 @@ class Images:
         self._core = services.core
         self._queries = services.queries
         self._router = services.router
+        self._keyring = services.keyring
         register = services.router.register
         register(images.LIST, self.list)
+        register(images.LOOKUP, self.lookup)
+        register(images.LOGIN, self.login)
         register(images.PUSH, self.push)
         register(images.UPLOAD, self.upload)
         register(images.DELETE, self.delete)
@@ -88,6 +98,47 @@ class Images:
 
         return await self._queries.answer(request.options, [("table", IMAGES.name)], read)
 
+    async def lookup(self, _: CallContext, request: ImageLookupRequest) -> Answer:
+        """Tell a builder what it can skip and what to build for. Tokens that deploy often cannot read nodes."""
+        if len(request.digests) > MAX_LAYERS + 1:
+            raise InvalidRequestError(f"an image can have at most {MAX_LAYERS} layers")
+        await self._queries.consistent()
+        snapshot, namespace, digests = (
+            self._core.snapshot(),
+            request.options.namespace,
+            set(request.digests),
+        )
+        stored = (image for image in in_namespace(snapshot, namespace) if image.complete)
+        blobs = {blob: None for image in stored for blob in image.blobs if blob.digest in digests}
+        target = ImageTarget(
+            blobs=[*blobs],
+            architectures=pool_architectures(snapshot, namespace),
+            registries=[
+                registry_of_path(row.path) for row in snapshot.variables(namespace, LOGINS)
+            ],
+        )
+        return written(target)
+
+    async def login(self, _: CallContext, request: NodeImagesRequest) -> RegistryLogin:
+        """Return the login for an image's registry, in the namespace of one of the node's live allocations."""
+        await self._queries.consistent()
+        snapshot = self._core.snapshot()
+        known_node(snapshot, request.node_id, request.secret_id)
+        alloc = snapshot.alloc(request.alloc_id)
+        if alloc is None or alloc.node_id != request.node_id or client_terminal(alloc):
+            raise NotFoundError(f"allocation {request.alloc_id[:36]} is not on this node")
+        path = login_path(parse_image(request.reference).registry)
+        variable = snapshot.variable(alloc.namespace, path)
+        if variable is None:
+            return RegistryLogin()
+        root = snapshot.root_key(variable.sealed.key_id)
+        if root is None:
+            raise NotFoundError(f'the key of variable "{path}" is missing')
+        items = self._keyring.decrypt(
+            self._keyring.open(root), alloc.namespace, path, variable.sealed
+        )
+        return RegistryLogin(username=items.get("username", ""), password=items.get("password", ""))
+
     async def push(self, _: CallContext, request: ImagePushRequest) -> Answer:
         """Start or resume an upload, and report the missing blobs. When none is missing, the image is complete."""
         core, manifest = self._core, request.manifest
@@ -105,8 +156,15 @@ class Images:
             )
         )
         if not result.missing and not result.busy:
+            # Recording it for an image that is already in use would change the jobs at their next registration.
+            is_recorded = core.log_format() >= PLATFORM_FORMAT and not image.complete
             await core.propose(
-                ImageUpdate(key=image.key, create_index=image.create_index, added=image.upload_node)
+                ImageUpdate(
+                    key=image.key,
+                    create_index=image.create_index,
+                    added=image.upload_node,
+                    platform=result.platform if is_recorded else "",
+                )
             )
         snapshot = core.snapshot()
         stored = decide.NamespaceImages(snapshot, image.namespace)
@@ -232,4 +290,5 @@ def _stub(snapshot: Snapshot, image: Image, jobs: list[str]) -> ImageStub:
         push_time=image.push_time,
         expiry_time=image.unused_since + decide.UNUSED_NS if is_unused else 0,
         backup_time=image.backup_time or 0,
+        platform=image.platform or "",
     )

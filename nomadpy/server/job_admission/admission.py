@@ -38,6 +38,7 @@ from nomadpy.models.network.overlay import SINCE_FORMAT as NETWORK_FORMAT
 from nomadpy.runtime.errors import InvalidRequestError, ValidationError
 from nomadpy.server.csi.rules import plugin_errors
 from nomadpy.server.identity.claims import undefined_claims, with_exposed_defaults
+from nomadpy.server.images.platforms import with_platform_constraints
 from nomadpy.server.images.rules import image_errors
 from nomadpy.server.ingress.admission import (
     route_warnings,
@@ -180,7 +181,9 @@ def admit(
     has_acme = bool(settings.acme or snapshot.rows(CLUSTER_SETTINGS).get("acme.accept_terms"))
     job, dropped = without_newer_settings(job, log_format)
     job, ignored_policy = without_interruption_policy(job, log_format)
+    job, wrong_platforms = with_platform_constraints(snapshot, job)
     notes = (
+        *wrong_platforms,
         *dropped,
         *ignored_policy,
         *blocked,

@@ -28,6 +28,7 @@ from nomadpy.models.access.variable import (
 )
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer
 from nomadpy.models.network.middleware import VARIABLES as INGRESS_VARIABLES
+from nomadpy.models.registries import LOGINS
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import variables
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, UnsupportedError
@@ -301,7 +302,7 @@ def check(request: calls.VariableApply) -> None:
 
 
 def path_error(path: str) -> str:
-    """Return why a path is invalid, or "". Under nomad/, only jobs, job templates and the ingress can have
+    """Return why a path is invalid, or "". Under nomad/, only jobs, job templates, registries and the ingress can have
     variables.
     """
     if not path:
@@ -316,7 +317,7 @@ def path_error(path: str) -> str:
             '"nomad" is a reserved top-level directory path, but you may write variables to '
             '"nomad/jobs", "nomad/job-templates", or below'
         )
-    if parts[1] == "jobs" or path.startswith(INGRESS_VARIABLES):
+    if parts[1] == "jobs" or path.startswith((INGRESS_VARIABLES, LOGINS)):
         return ""
     if parts[1] == "job-templates":
         if len(parts) == 3:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import os
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import cached_property
 
 from nomadpy.api_client.client import Client, escaped
@@ -19,6 +19,7 @@ from nomadpy.importers.report import Finding
 from nomadpy.importers.service_inputs import Fallbacks, ProjectIdentity
 from nomadpy.importers.stack_storage import PrivateValues, StackStorage, base_name
 from nomadpy.importers.target import ImageSource
+from nomadpy.local.docker_cli import LocalImage, builder
 from nomadpy.models.jobs.preview import is_preview
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import NomadError
@@ -107,12 +108,17 @@ class ComposeConversion:
             running.supply(inputs, self._sources.services) if self._sources.keep_missing else inputs
         )
 
-    def finish(self, draft: Stack, provide: Provide = None) -> Stack:
-        """Upload the mounted files, and return the final form of the draft's jobs."""
+    def finish(
+        self,
+        draft: Stack,
+        provide: Provide = None,
+        inspected: Mapping[str, LocalImage] | None = None,
+    ) -> Stack:
+        """Upload the mounted files, and return the final form of the draft's jobs. inspected: known images, by tag."""
         if not self.inputs.compose_semantics:
             return draft
         self._images.dry_run = False
-        self._inspect_images(draft)
+        self._inspect_images(draft, inspected or {})
         job_ids = {job.id for job in draft.jobs}
         stack = self._release(provide, job_ids)
         # A task that is replaced anyway gets its missing volumes now. The plan names what it loses.
@@ -224,15 +230,23 @@ class ComposeConversion:
                 raise
             return {}
 
-    def _inspect_images(self, draft: Stack) -> None:
-        by_image: dict[str, list[str] | None] = {}
-        platform = f"linux/{node_architecture(self._client)}"
+    @cached_property
+    def _platform(self) -> str:
+        return f"linux/{node_architecture(self._client)}"
+
+    def _inspect_images(self, draft: Stack, inspected: Mapping[str, LocalImage]) -> None:
+        by_image: dict[str, list[str] | None] = {
+            tag: image.volumes for tag, image in inspected.items() if image.architecture
+        }
         for _, task in (pair for job in draft.jobs for pair in job_tasks(job.job)):
             image = (task.config or {})["image"]
             if image not in by_image:
                 try:
                     by_image[image] = local_docker.image_volumes(
-                        image, platform, self._client.listener
+                        image,
+                        self._platform,
+                        self._client.listener,
+                        builder(self._sources.build_host),
                     )
                 except CliError as error:
                     by_image[image] = None

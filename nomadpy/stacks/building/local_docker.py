@@ -14,6 +14,7 @@ from typing import IO, Any
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.progress import Listener, ProgressEvent, log_event
 from nomadpy.importers.model import slug
+from nomadpy.local.docker_cli import Docker
 from nomadpy.models.images import DATA_DIRECTORY, MAX_IMAGE_BYTES, PREFIX
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.building.data_images import WHITEOUT
@@ -22,24 +23,26 @@ _LABEL = "com.docker.compose."
 _QUERY_TIMEOUT_S = 60
 
 
-def image_volumes(image: str, platform: str, report: Listener = log_event) -> list[str]:
+def image_volumes(
+    image: str, platform: str, report: Listener = log_event, docker: Docker | None = None
+) -> list[str]:
     """Return an image's VOLUME paths, pulling it if necessary. platform: the nodes'. Raises CliError."""
     is_in_cluster = image.startswith(PREFIX)
     name = image.partition("@")[2] if is_in_cluster else image
-    try:
-        [inspected] = _inspect("image", [name])
-    except CliError as error:
-        if is_in_cluster or "no such image" not in str(error).lower():
-            raise
+    docker, architecture = docker or Docker(), platform.partition("/")[2]
+    inspected = docker.image(name, architecture)
+    if inspected is None and not is_in_cluster:
         report(ProgressEvent(one_line(f"Pulling {image} to find its volumes"), "image", image))
         try:
-            _docker("pull", "--quiet", "--", image, timeout_s=None)
+            docker.run("pull", "--quiet", "--", image, timeout_s=None)
         except CliError as failure:
             if "no matching manifest" not in str(failure):
                 raise
-            _docker("pull", "--quiet", f"--platform={platform}", "--", image, timeout_s=None)
-        [inspected] = _inspect("image", [name])
-    return sorted((inspected.get("Config") or {}).get("Volumes") or ())
+            docker.run("pull", "--quiet", f"--platform={platform}", "--", image, timeout_s=None)
+        inspected = docker.image(name, architecture)
+    if inspected is None:
+        raise CliError(f"Docker has no such image: {name}")
+    return inspected.volumes
 
 
 def compose_volumes(project: str) -> dict[str, list[str]]:

@@ -23,20 +23,25 @@ from nomadpy.importers.stack_storage import StackStorage
 from nomadpy.importers.target import ImageSource
 from nomadpy.local.application import is_compose
 from nomadpy.local.builds import ImageBuilder
+from nomadpy.local.docker_cli import LocalImage
 from nomadpy.local.job_file import read_job
-from nomadpy.models.jobs.job import Job
+from nomadpy.models.images import architecture_constraints
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.task import Task
 from nomadpy.runtime.errors import NomadError
+from nomadpy.scheduler.operators import holds
 from nomadpy.stacks.building.conversion import ComposeConversion
 from nomadpy.stacks.building.identity import check_identity
 from nomadpy.stacks.building.missing_inputs import RunningInputs
 from nomadpy.stacks.building.sources import Sources, report_findings
 from nomadpy.stacks.cluster import check_nodes, describe
-from nomadpy.stacks.deployed import read_stack
+from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.job_files import stack_job
 from nomadpy.stacks.jobs import job_tasks, stack_jobs
 from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.operations.removal import ActiveServices
 from nomadpy.stacks.plan import Scope, StackPlan, plan_stack
+from nomadpy.stacks.requests import create_namespace
 from nomadpy.stacks.selection import only, selected_jobs
 from nomadpy.stacks.stored_inputs import read_variables, variables_path
 
@@ -136,8 +141,9 @@ def _build_compose(
     report_findings(report, client.warn, strict=sources.strict)
     conversion.check(draft, full_stack)
     identity = conversion.identity
+    provide = images.build(client, sources, draft, conversion.state)
     return (
-        conversion.finish(draft, images.build(client, sources, draft)),
+        conversion.finish(draft, provide, images.inspected),
         {job.id for job in full_stack.jobs},
         identity,
     )
@@ -165,7 +171,7 @@ def _build_jobs(
         lock.acquire(full_stack.jobs[0].namespace, full_stack.name)
     state = read_stack(client, full_stack.jobs[0].namespace, full_stack.name)
     identity = check_identity(client, sources, state, full_stack)
-    provide = images.build(client, sources, _selected(sources, full_stack))
+    provide = images.build(client, sources, _selected(sources, full_stack), state)
     return (
         _selected(sources, _job_stack(client, sources, provide)),
         {job.id for job in full_stack.jobs},
@@ -185,12 +191,13 @@ class _ImageSources:
 
     def __init__(self) -> None:
         self._sources: list[ImageSource] = []
+        self.inspected: dict[str, LocalImage] = {}
 
     def collect(self, source: ImageSource) -> str:
         self._sources.append(source)
         return source.tag
 
-    def build(self, client: Client, sources: Sources, draft: Stack) -> _Provide:
+    def build(self, client: Client, sources: Sources, draft: Stack, state: StackState) -> _Provide:
         """Check the draft, and build the images that its jobs use."""
         check_nodes(client, draft, lambda _: None)
         namespaces = sorted({job.namespace for job in draft.jobs})
@@ -199,11 +206,52 @@ class _ImageSources:
                 f"The jobs are in several namespaces ({', '.join(namespaces)}). Deploy each one with -f."
             )
         _check_types(client, draft)
-        tasks = (task for job in draft.jobs for _, task in job_tasks(job.job))
-        tags = {str((task.config or {}).get("image")) for task in tasks}
-        images = ImageBuilder(client, namespaces[0], attached=sources.attach_builds)
-        images.build_all(source for source in self._sources if source.tag in tags)
+        [namespace] = namespaces
+
+        def before_upload() -> None:
+            if create_namespace(client, namespace):
+                client.report(f'Created namespace "{namespace}"', "namespace", namespace)
+
+        images = ImageBuilder(
+            client,
+            namespace,
+            attached=sources.attach_builds,
+            build_host=sources.build_host,
+            pulled={
+                _image(task) for job in state.specs if job.stable for _, task in job_tasks(job)
+            },
+            before_upload=before_upload,
+        )
+        tags = images.architectures
+        for job in (view(Job, text.job) for text in draft.jobs if self._sources):
+            for group, task in job_tasks(job):
+                cpus = _architectures(job, group, images.pool_architectures(job.node_pool))
+                tags[_image(task)] = [
+                    cpu for cpu in tags.get(_image(task), ()) if cpu in cpus
+                ] or cpus
+        used = [source for source in self._sources if source.tag in tags]
+        images.build_all(used)
+        for source in used:
+            images.provide(source)
+        self.inspected = images.inspected
         return lambda source: images.provide(source) if source.tag in tags else source.tag
+
+
+def _image(task: Task) -> str:
+    return str((task.config or {}).get("image"))
+
+
+def _architectures(job: Job, group: TaskGroup, present: list[str]) -> list[str]:
+    """See `ImageBuilder.architectures`. present: those in the job's node pool."""
+    rules = architecture_constraints(job, group)
+    if any(rule.operand == "is_set" for rule in rules):
+        return []
+    allowed = [
+        cpu
+        for cpu in present
+        if all(holds(rule.operand or "=", cpu, rule.r_target) for rule in rules)
+    ]
+    return allowed or present
 
 
 def _job_stack(client: Client, sources: Sources, provide: _Provide) -> Stack:

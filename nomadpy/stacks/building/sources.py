@@ -39,6 +39,7 @@ class Sources:
     strict: bool = False
     prune: bool = False
     attach_builds: bool = False
+    build_host: str = ""
     keep_missing: bool = False
     clear_missing: bool = False
     ignore_mount_options: bool = False

@@ -57,6 +57,7 @@ def update(
     removed: Collection[str],
     unused_since: int | None,
     backup_time: int = 0,
+    platform: str = "",
 ) -> None:
     """Add and remove copies. The first copy completes the upload."""
     before = tx.rows(schema.IMAGES).get(key)
@@ -70,6 +71,7 @@ def update(
         complete=before.complete or bool(added),
         unused_since=before.unused_since if unused_since is None else unused_since,
         backup_time=backup_time or before.backup_time,
+        platform=platform or before.platform,
         modify_index=tx.index,
     )
     tx.put(schema.IMAGES, key, row)

@@ -20,9 +20,9 @@ from nomadpy.agent.images.backups import ImageBackups
 from nomadpy.agent.images.node import NodeImages
 from nomadpy.models import calls
 from nomadpy.models.access.namespace import Namespace, Places
-from nomadpy.models.calls.images import ImageChunk, ImagePushRequest
+from nomadpy.models.calls.images import ImageChunk, ImageLookupRequest, ImagePushRequest
 from nomadpy.models.envelope import WriteOptions
-from nomadpy.models.images import MAX_UPLOADS, PREFIX, Blob, ImageManifest
+from nomadpy.models.images import MAX_UPLOADS, PREFIX, Blob, ImageManifest, LoadPlan
 from nomadpy.models.nodes.node import NodePool
 from nomadpy.models.nodes.volume_backup import RESTIC_ATTRIBUTE, VolumeBackup
 from nomadpy.rpc.dispatch import Dispatcher
@@ -53,9 +53,9 @@ def blob_of(data: bytes) -> Blob:
 
 
 class FakeImage:
-    def __init__(self, *layers: bytes, config: bytes = b"") -> None:
+    def __init__(self, *layers: bytes, config: bytes = b"", **fields) -> None:
         listed = [blob_of(layer).digest for layer in layers]
-        self.config = config or json.dumps({"rootfs": {"diff_ids": listed}}).encode()
+        self.config = config or json.dumps({"rootfs": {"diff_ids": listed}, **fields}).encode()
         self.data = {blob_of(data).digest: data for data in (self.config, *layers)}
         self.manifest = ImageManifest(
             name="web", config=blob_of(self.config), layers=tuple(map(blob_of, layers))
@@ -140,8 +140,8 @@ class Cluster:
         await self.world.register(spec, namespace=namespace)
         return await self.world.until(lambda: self.world.state.allocs_by_job(namespace, "web"))
 
-    async def load(self, alloc, reference: str) -> tarfile.TarFile:
-        chunks = await self.stores[alloc.node_id].archive(alloc.id, reference, "the:tag")
+    async def load(self, alloc, reference: str, plan=None) -> tarfile.TarFile:
+        chunks = await self.stores[alloc.node_id].archive(alloc.id, reference, "the:tag", plan)
         return tarfile.TarFile(fileobj=io.BytesIO(b"".join([chunk async for chunk in chunks])))
 
 
@@ -163,6 +163,72 @@ async def test_only_the_changed_layer_is_sent_and_no_layer_enters_the_log(tmp_pa
         for node in await cluster.copies(new):
             assert cluster.files(node) >= set(new.data.values())
         assert len(msgspec.msgpack.encode(cluster.row(new))) < 1000
+
+
+async def test_a_lookup_finds_only_the_namespaces_own_finished_blobs(tmp_path):
+    async with cluster_of(tmp_path, nodes=1) as cluster:
+        new = FakeImage(BASE, b"two")
+        await cluster.push(FakeImage(BASE, b"one"))
+        await cluster.begin(new)
+        for namespace, blobs in ("default", [blob_of(BASE)]), ("other", []):
+            request = ImageLookupRequest(
+                digests=list(new.data), options=WriteOptions(namespace=namespace)
+            )
+            assert body(await cluster.call(images.LOOKUP, request))["Blobs"] == msgspec.to_builtins(
+                blobs
+            )
+
+
+async def test_a_node_leaves_out_only_the_layers_that_docker_has_in_the_same_order(tmp_path):
+    async with cluster_of(tmp_path, nodes=1) as cluster:
+        image = FakeImage(BASE, b"two", b"top")
+        await cluster.push(image)
+        (alloc,) = await cluster.run(image.reference)
+        plan = LoadPlan([[blob_of(layer).digest for layer in (BASE, b"one", b"top")]])
+        archive = await cluster.load(alloc, image.reference, plan)
+        assert [archive.extractfile(member).read() for member in archive][1:] == [
+            image.config,
+            b"two",
+            b"top",
+        ]
+
+
+async def test_an_image_is_placed_only_on_nodes_with_its_architecture(tmp_path):
+    async with cluster_of(tmp_path, nodes=1) as cluster:
+        world, [intel] = cluster.world, cluster.nodes.values()
+        for_arm, for_intel = (FakeImage(BASE, architecture=cpu) for cpu in ("arm64", "amd64"))
+        await cluster.push(for_arm)
+        await cluster.push(for_intel)
+        assert cluster.row(for_arm).platform == "linux/arm64"
+
+        async def nodes_of(spec):
+            await world.register(spec)
+            await world.settled()
+            allocs = world.state.allocs_by_job("default", "web")
+            return [alloc.node_id for alloc in allocs if alloc.desired_status == "run"]
+
+        spec = job(config={"image": for_arm.reference})
+        assert await nodes_of(spec) == []
+        arm = await world.node("n1", attributes={**intel.node.attributes, "cpu.arch": "arm64"})
+        assert await nodes_of(spec) == [arm.id]
+
+        stored = msgspec.json.encode(world.state.job("default", "web")).decode()
+        assert await nodes_of(json.loads(stored.replace(for_arm.id, for_intel.id))) == [intel.id]
+
+        await arm.heartbeat("down")
+        await nodes_of(
+            spec | {"Constraints": [{"LTarget": "${attr.cpu.arch}", "Operand": "is_set"}]}
+        )
+        assert "arm64" not in str(world.state.job("default", "web").task_groups[0].constraints)
+
+
+async def test_a_node_gets_a_registry_login_only_for_its_own_allocations(tmp_path):
+    async with cluster_of(tmp_path, nodes=2) as cluster:
+        (alloc,) = await cluster.run("ghcr.io/team/app")
+        (other,) = cluster.stores.keys() - {alloc.node_id}
+        assert not (await cluster.stores[alloc.node_id].login(alloc.id, "ghcr.io/a")).password
+        with pytest.raises(NotFoundError, match="not on this node"):
+            await cluster.stores[other].login(alloc.id, "ghcr.io/a")
 
 
 async def test_a_new_leader_replaces_the_copy_of_a_lost_node(tmp_path):

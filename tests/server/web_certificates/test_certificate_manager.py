@@ -134,7 +134,7 @@ async def ingress_node(world, name, status):
         return status()
 
     dispatcher.register(web_certificates.CHALLENGE, respond)
-    return node.attached(dispatcher, world.leader.address)
+    return node.attached(dispatcher, world.leading.address)
 
 
 @pytest.mark.parametrize(("ready_s", "ordered_s"), [(30, 30), (HOUR_S, 65)])
@@ -143,7 +143,7 @@ async def test_an_order_waits_for_a_slow_node_but_not_forever(ca, ready_s, order
         ca.world, clock = world, asyncio.get_running_loop().time
         began_s = clock()
         async with await ingress_node(
-            world, "slow", lambda: ChallengeStatus(is_ready=clock() > began_s + ready_s)
+            world, "n1", lambda: ChallengeStatus(is_ready=clock() > began_s + ready_s)
         ):
             await world.register(site())
             await world.until(lambda: row(world).chain_pem, seconds=100)
@@ -154,10 +154,10 @@ async def test_a_port_conflict_delays_no_order_and_is_named_if_every_validation_
     async with running(acme=ACME) as world:
         ca.world, ca.error = world, ChallengeError("404")
         conflict = ChallengeStatus(problem="cannot listen on port 80")
-        async with await ingress_node(world, "taken", lambda: conflict):
+        async with await ingress_node(world, "n1", lambda: conflict):
             await world.register(site())
             error = await world.until(lambda: row(world).error, seconds=20)
-            assert error.startswith('404. Node "taken" cannot listen on port 80.')
+            assert error.startswith('404. Node "n1" cannot listen on port 80.')
             assert len(ca.orders) == 3
 
             await world.register(site(host="b.example.org", name="b"))

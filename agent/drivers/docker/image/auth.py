@@ -11,9 +11,10 @@ import json
 from pathlib import Path
 from typing import Any
 
-from nomadpy.agent.drivers.base import DriverError, Preparing
+from nomadpy.agent.drivers.base import DriverError, Preparing, ProvidesImages
 from nomadpy.agent.drivers.docker.policy import AuthPolicy, DockerTaskConfig, TaskAuth
 from nomadpy.hcl.text_files import read_text
+from nomadpy.models.registries import DOCKER_HUB, parse_image
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 
@@ -40,6 +41,24 @@ async def find_header(
         log.warning("pulling without credentials", image=image, reason=error.message)
         preparing.tell(f"Pulling without credentials: {error.message}")
         return ""
+
+
+async def namespace_auth(image: str, preparing: Preparing) -> TaskAuth | None:
+    """Return the login from `nomadpy registry login`, if there is one. Raises NomadError."""
+    login = await preparing.registry_login(image) if isinstance(preparing, ProvidesImages) else None
+    if login is None or not login.password:
+        return None
+    registry = parse_image(image).registry
+    address = "https://index.docker.io/v1/" if registry == DOCKER_HUB else registry
+    return TaskAuth(username=login.username, password=login.password, server_address=address)
+
+
+def login_advice(image: str, namespace: str) -> str:
+    """Return what to do about a pull that the registry rejected."""
+    return (
+        "Check the image's name. If it is private, store a valid login: "
+        f"nomadpy registry login -namespace {namespace} -username USER {parse_image(image).registry}"
+    )
 
 
 async def _header_with_timeout(image: str, auth: TaskAuth | None, policy: AuthPolicy) -> str:

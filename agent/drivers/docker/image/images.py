@@ -13,6 +13,7 @@ import collections
 import contextlib
 import hashlib
 import os
+import weakref
 from collections.abc import AsyncIterator
 from functools import partial
 from pathlib import Path
@@ -21,14 +22,15 @@ from typing import Any
 import msgspec
 
 from nomadpy.agent.alloc_dir.safe_directories import OutsideError, pinned_file
-from nomadpy.agent.drivers.base import DriverError, Preparing, TaskConfig
+from nomadpy.agent.drivers.base import DriverError, Preparing, ProvidesImages, TaskConfig
 from nomadpy.agent.drivers.config_schema import seconds
 from nomadpy.agent.drivers.docker.engine import DockerEngine, EngineError
-from nomadpy.agent.drivers.docker.image.auth import find_header
+from nomadpy.agent.drivers.docker.image.auth import find_header, login_advice, namespace_auth
 from nomadpy.agent.drivers.docker.image.pulls import Pulls
 from nomadpy.agent.drivers.docker.image.transfers import Transfers
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
-from nomadpy.models.images import PREFIX, parse_reference
+from nomadpy.models.images import PREFIX, LoadPlan, parse_reference
+from nomadpy.models.registries import is_rejection
 from nomadpy.runtime import logs
 from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.clock import Clock
@@ -53,11 +55,13 @@ class Pulled(msgspec.Struct, frozen=True, kw_only=True):
     """An image that this client pulled. unused_since_ns: wall-clock time, or 0 while in use.
 
     namespaces: if it was pulled with a job's credentials, the namespaces that have pulled it; otherwise empty.
+    layers: those of an image that was loaded from the cluster.
     """
 
     names: list[str]
     unused_since_ns: int = 0
     namespaces: list[str] = []
+    layers: list[str] = []
 
 
 class Images:
@@ -84,6 +88,7 @@ class Images:
         self._timers: set[asyncio.TimerHandle] = set()
         # Held while an image is looked up for a task, and while one is removed.
         self._guard = asyncio.Lock()
+        self._loading = weakref.WeakValueDictionary[str, asyncio.Lock]()
         self._changed = asyncio.Event()
         self._collector: asyncio.Task[None] | None = None
 
@@ -204,18 +209,33 @@ class Images:
             )
         scope = hashlib.sha256(f"{task.namespace}/{reference.digest}".encode()).hexdigest()
         tag = f"{PREFIX}{reference.name}:{scope[:32]}"
+        # Services that share a build have the same image under different names, and start together.
+        async with self._loading.setdefault(scope, asyncio.Lock()):
+            return await self._take_loaded(tag) or await self._load_from_cluster(
+                name, tag, config, preparing
+            )
+
+    async def _take_loaded(self, tag: str) -> str:
+        scope = tag[tag.rindex(":") :]
         assert self._pulled is not None
         await self._transfers.settle(tag)
         # Docker's own tags prove nothing, because a task with `load` can set any tag.
-        for known in [image for image, pulled in self._pulled.items() if tag in pulled.names]:
-            if image := await self.take(known):
+        for known, pulled in list(self._pulled.items()):
+            is_same = any(name.startswith(PREFIX) and name.endswith(scope) for name in pulled.names)
+            if is_same and (image := await self.take(known)):
                 return image
+        return ""
+
+    async def _load_from_cluster(
+        self, name: str, tag: str, config: DockerTaskConfig, preparing: Preparing
+    ) -> str:
+        assert self._pulled is not None
         preparing.tell("Loading image from the cluster")
         limit = config.image_pull_timeout or self._policy.image_pull_timeout
 
         async def load() -> None:
             async with asyncio.timeout(seconds(limit, "image_pull_timeout") or None):
-                await self._engine.load_archive(await preparing.image_archive(name, tag))
+                await self._load_new_layers(name, tag, preparing)
 
         try:
             await self._transfers.run(tag, load)
@@ -228,13 +248,45 @@ class Images:
                 recoverable=not isinstance(error, NotFoundError),
             ) from error
         # With the containerd image store, an image's ID is not the digest of its configuration.
-        image = await self.take(reference.digest) or await self.take(tag)
-        if not image:
+        details = await self._engine.image(name.partition("@")[2]) or await self._engine.image(tag)
+        if details is None or not (image := await self.take(str(details["Id"]))):
             raise DriverError(f"`{name}` is still missing after loading it", recoverable=True)
         before = self._pulled.get(image, Pulled(names=[]))
-        self._pulled[image] = msgspec.structs.replace(before, names=sorted({*before.names, tag}))
+        layers = (details.get("RootFS") or {}).get("Layers") or []
+        self._pulled[image] = msgspec.structs.replace(
+            before, names=sorted({*before.names, tag}), layers=layers
+        )
         self._save()
         return image
+
+    async def _load_new_layers(self, name: str, tag: str, preparing: Preparing) -> None:
+        # Podman rejects an archive that lacks layers.
+        if self._policy.plugin != "docker" or not isinstance(preparing, ProvidesImages):
+            await self._engine.load_archive(await preparing.image_archive(name, tag))
+            return
+        for_containerd = "io.containerd.snapshotter" in str(
+            (await self._engine.info()).get("DriverStatus")
+        )
+        plan = LoadPlan(
+            [] if self._transfers.is_suspect(tag) else await self._loaded_layers(), for_containerd
+        )
+        try:
+            await self._engine.load_archive(await preparing.partial_archive(name, tag, plan))
+        except EngineError as error:
+            if not plan.present:
+                raise
+            log.info("loading image again with all layers", image=name, reason=error.message)
+            await self._engine.load_archive(
+                await preparing.partial_archive(name, tag, plan._replace(present=()))
+            )
+
+    async def _loaded_layers(self) -> list[list[str]]:
+        assert self._pulled is not None
+        async with self._guard:
+            existing = {str(image["Id"]) for image in await self._engine.images()}
+        return [
+            row.layers for image, row in self._pulled.items() if row.layers and image in existing
+        ]
 
     async def _refresh(
         self, name: str, task: TaskConfig, config: DockerTaskConfig, preparing: Preparing
@@ -257,6 +309,13 @@ class Images:
         quiet: bool = False,
     ) -> None:
         limit = config.image_pull_timeout or self._policy.image_pull_timeout
+        has_job_auth, login_error = config.auth is not None, ""
+        if not has_job_auth:
+            try:
+                config = msgspec.structs.replace(config, auth=await namespace_auth(name, preparing))
+            except NomadError as error:
+                # A public image must start while the servers are unreachable.
+                login_error = error.message
         header = await find_header(name, config, self._policy.auth, preparing)
         waiting = [(name, header, task.namespace)] if header and config.auth else []
 
@@ -275,6 +334,14 @@ class Images:
         self._private_pulls += waiting
         try:
             await self._transfers.run(name, pull)
+        except DriverError as error:
+            # A job's own credentials may come from a variable that is being rotated.
+            if has_job_auth or not is_rejection(error.message):
+                raise
+            if login_error:
+                message = f"{error.message}. The namespace's registry logins are unavailable: {login_error}"
+                raise DriverError(message, recoverable=True) from error
+            raise DriverError(f"{error.message}. {login_advice(name, task.namespace)}") from error
         finally:
             for entry in waiting:
                 self._private_pulls.remove(entry)
@@ -385,6 +452,12 @@ class Images:
         for image, pulled in list(self._pulled.items()):
             if not pulled.unused_since_ns or now_ns < pulled.unused_since_ns + self._delay_ns:
                 continue
+            # A load may rely on this image's layers.
+            while pulled.layers and (
+                loads := [lock for lock in self._loading.values() if lock.locked()]
+            ):
+                async with loads[0]:
+                    pass
             try:
                 async with self._guard:
                     if image in self._uses:

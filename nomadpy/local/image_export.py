@@ -1,0 +1,121 @@
+"""Read an image from Docker, exporting as little as the cluster's stored blobs allow."""
+
+from __future__ import annotations
+
+import contextlib
+import gzip
+import hashlib
+import os
+import tempfile
+from collections.abc import Mapping
+from functools import cached_property
+from pathlib import Path
+from typing import IO
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.local.docker_cli import Docker, LocalImage
+from nomadpy.local.image_archive import (
+    UNREADABLE,
+    ImageArchive,
+    decompressed,
+    measure,
+    read_archive,
+)
+from nomadpy.models.images import DIGEST, MAX_CONFIG_BYTES, MAX_IMAGE_BYTES, Blob
+
+MIN_SKIPPED_BYTES = 16 << 20
+"""With less to skip, `docker save` is faster than a push."""
+_MAX_REMEMBERED = 200
+
+
+class ImageExport:
+    """Like ImageArchive. Methods raise CliError."""
+
+    def __init__(
+        self,
+        docker: Docker,
+        image: LocalImage,
+        stored: Mapping[str, Blob],
+        cleanup: contextlib.ExitStack,
+    ) -> None:
+        """stored: the image's blobs that the cluster has, by digest. cleanup: removes the temporary files."""
+        self._docker, self._image, self._cleanup = docker, image, cleanup
+        self._blobs = dict(stored)
+        self._files: dict[str, IO[bytes] | gzip.GzipFile] = {}
+        config = stored.get(config_digest(image))
+        new_layers = set(image.layers) - stored.keys()
+        if config is None or new_layers:
+            config = self._receive(new_layers)
+        self.config = config or self._archive.config
+        self.layers = (
+            [self._blobs[digest] for digest in image.layers] if config else self._archive.layers
+        )
+        _remember(image, self.config.digest)
+
+    def open(self, digest: str) -> IO[bytes] | gzip.GzipFile:
+        """Return a blob as a seekable file, even one that the cluster turns out to have lost."""
+        return self._files.get(digest) or self._archive.open(digest)
+
+    def _receive(self, layers: set[str]) -> Blob | None:
+        """Export only these layers. Returns the configuration, or None if the whole image has to be saved."""
+        skipped_bytes = sum(blob.size for blob in self._blobs.values())
+        # Docker compresses what it pushes, which is several times slower than saving it.
+        is_mostly_new = not self._image.in_containerd and skipped_bytes < 0.75 * self._image.size
+        if not self._docker.ssh_url and (skipped_bytes < MIN_SKIPPED_BYTES or is_mostly_new):
+            return None
+        from nomadpy.local.layer_receiver import receive_layers
+
+        try:
+            config, files = receive_layers(self._docker, self._image, layers, self._directory)
+            if all(
+                self._add(path, MAX_IMAGE_BYTES).digest == digest for digest, path in files.items()
+            ):
+                return self._add(config, MAX_CONFIG_BYTES)
+        except (CliError, *UNREADABLE):
+            pass  # Saving works with every daemon, and reports any problem with the image.
+        return None
+
+    def _add(self, path: Path, limit_bytes: int) -> Blob:
+        file = decompressed(self._cleanup.enter_context(path.open("rb")), self._cleanup)
+        blob = measure(file, limit_bytes)
+        self._files[blob.digest], self._blobs[blob.digest] = file, blob
+        return blob
+
+    @cached_property
+    def _directory(self) -> Path:
+        return Path(
+            self._cleanup.enter_context(tempfile.TemporaryDirectory(prefix="nomadpy-image-"))
+        )
+
+    @cached_property
+    def _archive(self) -> ImageArchive:
+        path, image = self._directory / "image.tar", self._image
+        # With -o, Docker would also sync the file.
+        with path.open("wb") as file:
+            self._docker.run("save", *image.selector, "--", image.id, stdout=file, timeout_s=None)
+        return self._cleanup.enter_context(read_archive(path, self._blobs))
+
+
+def config_digest(image: LocalImage) -> str:
+    """Return the digest by which the cluster knows an image. The containerd image store reveals it only in an export."""
+    with contextlib.suppress(OSError, ValueError):
+        if image.in_containerd and DIGEST.fullmatch(digest := _record(image).read_text()):
+            return digest
+    return image.id
+
+
+def _remember(image: LocalImage, digest: str) -> None:
+    if not image.in_containerd:
+        return
+    with contextlib.suppress(OSError):
+        path = _record(image)
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        path.write_text(digest)
+        for old in sorted(path.parent.iterdir(), key=os.path.getmtime)[:-_MAX_REMEMBERED]:
+            old.unlink()
+
+
+def _record(image: LocalImage) -> Path:
+    cache = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
+    key = repr((image.id, image.architecture, image.layers))
+    return Path(cache, "nomadpy/images", hashlib.sha256(key.encode()).hexdigest())

@@ -1,0 +1,61 @@
+"""Decide whether nodes can pull an image that a service names, or whether it has to be uploaded."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.local import registries
+from nomadpy.local.docker_cli import Docker, LocalImage
+from nomadpy.local.layer_receiver import REPOSITORY
+from nomadpy.models.registries import DOCKER_HUB, parse_image
+
+
+def is_only_local(
+    docker: Docker, tag: str, image: LocalImage, *, was_pulled: bool, if_unknown: bool
+) -> bool:
+    """Whether the image was neither pulled from a registry nor pushed to one. was_pulled: nodes have pulled this tag."""
+    if not image.in_containerd:
+        return all(f"/{REPOSITORY}@" in name for name in image.repo_digests or ())
+    if was_pulled:
+        return False
+    # This store gives every image a digest, so only the registry can tell.
+    name = parse_image(tag)._replace(version=image.id)
+    status = registries.anonymous_status(name)
+    if status not in registries.DENIED:
+        return if_unknown if status == registries.UNREACHABLE else status == 404
+    is_official = name.registry == DOCKER_HUB and name.repository.startswith("library/")
+    if is_official or not registries.has_docker_login(name.registry):
+        return True
+    flags = ["--insecure"] if registries.is_loopback(name.registry) else []
+    with contextlib.suppress(CliError):
+        docker.run(
+            "manifest", "inspect", *flags, "--", f"{name.registry}/{name.repository}@{image.id}"
+        )
+        return False
+    return True
+
+
+def needs_own_login(tag: str, logins: Collection[str], pulled: Collection[str]) -> bool:
+    """Whether only the user can pull an image. logins: the namespace's registries. pulled: images that nodes have pulled."""
+    name = parse_image(tag)
+    if name.registry in logins or any(parse_image(other)[:2] == name[:2] for other in pulled):
+        return False
+    return (
+        registries.has_docker_login(name.registry)
+        and registries.anonymous_status(name) in registries.DENIED
+    )
+
+
+def pull(
+    docker: Docker, tag: str, architecture: str, present: LocalImage | None
+) -> LocalImage | None:
+    """Pull an image for the nodes, without replacing the one that the user runs. Raises CliError."""
+    flags = [f"--platform=linux/{architecture}"] if architecture else []
+    docker.run("pull", "--quiet", *flags, "--", tag, timeout_s=None)
+    image = docker.image(tag, architecture)
+    if image and present and not present.in_containerd and "@" not in tag:
+        docker.run("tag", "--", present.id, tag)
+        return docker.image(image.id)
+    return image

@@ -1,0 +1,91 @@
+"""Check what a registry allows, with or without a login. The user's own Docker credentials are never used here."""
+
+from __future__ import annotations
+
+import base64
+import http.client
+import json
+import os
+import re
+import urllib.error
+import urllib.request
+from pathlib import Path
+from urllib.parse import urlencode, urlsplit
+
+from nomadpy.models.registries import DOCKER_HUB, ImageName, registry_host
+
+TIMEOUT_S = 5.0
+DENIED = (401, 403)
+UNREACHABLE = 0
+_MAX_TOKEN_BYTES = 1 << 20
+_LOOPBACK = re.compile(r"(localhost|127(\.\d+){3})(:\d+)?")
+_MANIFESTS = (
+    "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, "
+    "application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json"
+)
+
+
+def has_docker_login(registry: str) -> bool:
+    """Whether the user has run `docker login` for a registry, or has a credential helper for it."""
+    directory = os.environ.get("DOCKER_CONFIG") or os.path.expanduser("~/.docker")
+    try:
+        config = json.loads(Path(directory, "config.json").read_bytes())
+        addresses = [*(config.get("auths") or ()), *(config.get("credHelpers") or ())]
+        return registry in map(registry_host, addresses)
+    except (OSError, ValueError, TypeError, AttributeError):
+        return False
+
+
+def anonymous_status(image: ImageName) -> int:
+    """Return the HTTP status of an image's manifest, or UNREACHABLE. A HEAD request does not count as a pull."""
+    return _status("HEAD", image.registry, f"{image.repository}/manifests/{image.version}", "")
+
+
+def login_status(registry: str, username: str, password: str) -> int:
+    """Return the HTTP status with which a registry responds to a login, or UNREACHABLE."""
+    basic = base64.b64encode(f"{username}:{password}".encode()).decode()
+    return _status("GET", registry, "", f"Basic {basic}")
+
+
+def is_loopback(registry: str) -> bool:
+    """Docker allows plain HTTP for these registries."""
+    return _LOOPBACK.fullmatch(registry) is not None
+
+
+def _status(method: str, registry: str, path: str, login: str) -> int:
+    host = "registry-1.docker.io" if registry == DOCKER_HUB else registry
+    url = f"{'http' if is_loopback(host) else 'https'}://{host}/v2/{path}"
+    try:
+        status, challenge, _ = _request(method, url, "")
+        if status != 401:
+            return status
+        if challenge.lower().startswith("bearer"):
+            fields = dict(re.findall(r'(realm|service|scope)="([^"]*)"', challenge))
+            realm = urlsplit(fields.pop("realm"))
+            is_local = realm.scheme == "http" and is_loopback(host) and is_loopback(realm.netloc)
+            if realm.scheme != "https" and not is_local:
+                return UNREACHABLE
+            query = "&".join(filter(None, (realm.query, urlencode(fields))))
+            status, _, body = _request("GET", realm._replace(query=query).geturl(), login)
+            if status != 200:
+                return status
+            granted = json.loads(body)
+            login = f"Bearer {granted.get('token') or granted['access_token']}"
+        return _request(method, url, login)[0] if login else status
+    except (OSError, ValueError, KeyError, AttributeError, http.client.HTTPException):
+        return UNREACHABLE
+
+
+def _request(method: str, url: str, authorization: str) -> tuple[int, str, bytes]:
+    """Return the status, the authentication challenge and the body."""
+    headers = {"Accept": _MANIFESTS if method == "HEAD" else "*/*", "User-Agent": "nomadpy"}
+    request = urllib.request.Request(url, headers=headers, method=method)  # noqa: S310 - the caller checks the scheme
+    if authorization:
+        request.add_unredirected_header("Authorization", authorization)
+    proxies = urllib.request.ProxyHandler({} if is_loopback(request.host) else None)
+    try:
+        with urllib.request.build_opener(proxies).open(request, timeout=TIMEOUT_S) as response:
+            return response.status, "", response.read(_MAX_TOKEN_BYTES)
+    except urllib.error.HTTPError as error:
+        with error:
+            return error.code, error.headers.get("WWW-Authenticate", ""), b""
