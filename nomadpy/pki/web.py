@@ -11,6 +11,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from nomadpy.models.network.certificates import PLACEHOLDER_NAME
 from nomadpy.pki.certificate_authority import (
     authority_identifier,
     certificate_builder,
@@ -89,9 +90,7 @@ def issue_from_ca(ca_cert: bytes, ca_key: bytes, host_name: str, *, now_ns: int)
 def placeholder_pem() -> str:
     """Return a self-signed certificate that is valid for no host name, followed by its key."""
     key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name(
-        [x509.NameAttribute(NameOID.COMMON_NAME, "nomadpy: certificate not issued yet")]
-    )
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, PLACEHOLDER_NAME)])
     builder = certificate_builder(name, name, key.public_key(), 0, timedelta(days=200 * 365))
     return (certificate_pem(builder.sign(key, hashes.SHA256())) + private_key_pem(key)).decode()
 

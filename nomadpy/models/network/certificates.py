@@ -11,6 +11,8 @@ from nomadpy.models.base import Wire
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import QueryOptions, WriteOptions
 
+PLACEHOLDER_NAME = "nomadpy: certificate not issued yet"
+"""The subject of the certificate that a node serves until ACME has issued one."""
 CERTIFICATES_FORMAT = 10
 
 Kind = Literal["acme", "cluster", "reference", "uploaded", "account"]

@@ -12,6 +12,7 @@ from concurrent.futures import Future
 from typing import NamedTuple, TypeVar
 from urllib.parse import SplitResult, quote
 
+from nomadpy.models.network.certificates import PLACEHOLDER_NAME
 from nomadpy.pki.pem import system_context
 from nomadpy.runtime.error_text import without_errno
 
@@ -32,6 +33,9 @@ class Probe(NamedTuple):
     connected: bool = True
     is_silent: bool = False
     """Whether a port sent nothing. The proxy accepts connections even if the task does not."""
+
+
+_NOT_ISSUED = Probe("The node has no certificate for this name yet.")
 
 
 def in_background(work: Callable[[], T]) -> Future[T]:
@@ -85,6 +89,8 @@ def probe_url(url: SplitResult, address: str, context: ssl.SSLContext | None = N
         sock.settimeout(_RESPONSE_TIMEOUT_S)
         if url.scheme == "https":
             sock = (context or system_context()).wrap_socket(sock, server_hostname=url.hostname)
+            if PLACEHOLDER_NAME.encode() in (sock.getpeercert(binary_form=True) or b""):
+                return _NOT_ISSUED
         connection = http.client.HTTPConnection(address, port)
         connection.sock = sock
         headers = {"Host": url.netloc, "User-Agent": "nomadpy-up"}
@@ -94,7 +100,8 @@ def probe_url(url: SplitResult, address: str, context: ssl.SSLContext | None = N
     except ssl.SSLCertVerificationError as error:
         unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
-        return probe_url(url, address, unverified)._replace(untrusted=error.verify_message)
+        probe = probe_url(url, address, unverified)
+        return probe if probe == _NOT_ISSUED else probe._replace(untrusted=error.verify_message)
     except ssl.SSLError:
         return Probe("The TLS handshake failed.")
     except (OSError, ValueError, http.client.HTTPException) as error:

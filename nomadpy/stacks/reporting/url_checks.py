@@ -41,8 +41,6 @@ _MAX_URLS = 50
 _MAX_NODES = 10
 _EXAMPLE_NAME = re.compile(r"(^|\.)(example(\.(com|net|org))?|invalid)$")
 """Nobody can create public records for these (RFC 2606)."""
-_PLACEHOLDER = re.compile(r"self.signed certificate")
-"""OpenSSL's verdict on what a node serves until the CA has issued a certificate."""
 _CLOCK = SystemClock()
 
 
@@ -108,14 +106,6 @@ def check_route(
         for address in addresses:
             if (probe := probe_url(parts, address)).connected:
                 addresses[:] = [address]
-                if (
-                    certificate
-                    and certificate.source == "acme"
-                    and _PLACEHOLDER.fullmatch(probe.untrusted)
-                ):
-                    return Probe(
-                        "The TLS handshake failed, because the node has no certificate for this name."
-                    )
                 return probe
             failures.append(probe)
         return failures[0]

@@ -1,10 +1,13 @@
 """A node answers ACME challenges before it has a certificate, and reports when it does."""
 
+import asyncio
 import socket
+from urllib.parse import urlsplit
 
 import pytest
 
 from nomadpy.models.network.certificates import Bundles, ChallengeRequest
+from nomadpy.stacks.reporting.probes import probe_url
 from tests.support.agent.ingress_world import HOST, ingress_node, route
 from tests.support.waiting import until
 
@@ -34,4 +37,6 @@ async def test_a_node_is_ready_once_it_has_its_port_and_answers_over_http_and_tl
         await until(lambda: answers("http"))
         await until(lambda: answers("https"))
         assert not await node.responds(f"https://{HOST}/")
+        url = urlsplit(f"https://{HOST}:{node.https}/")
+        assert "no certificate" in (await asyncio.to_thread(probe_url, url, "127.0.0.1")).error
         await node.certify(HOST, challenge_hosts=[HOST], thumbprint="print")

@@ -151,6 +151,9 @@ def registry() -> Iterator[Registry]:
     """Run a registry for the duration of the block."""
 
     class Handler(BaseHTTPRequestHandler):
+        # Docker tries TLS first. The containerd image store falls back only if the error has a status line.
+        default_request_version = "HTTP/1.0"
+
         def do_GET(self) -> None:
             if not served.admits(self.headers.get("Authorization", "")):
                 self.send_response(401)
