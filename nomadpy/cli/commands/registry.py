@@ -26,6 +26,7 @@ _MAX_PASSWORD_LENGTH = 32 << 10
 def login(call: Call) -> int:
     """Check a login with its registry, and store it."""
     registry, username = _registry(call), call.options.text("username")
+    verb = "Replaced" if _has_login(call, registry) else "Stored"
     if not username:
         raise UsageError("-username is required")
     password = _password()
@@ -36,7 +37,7 @@ def login(call: Call) -> int:
         )
     body = {"Items": {"username": username, "password": password}}
     stored = call.client.put(f"/v1/var/{login_path(registry)}", body, doing="storing the login")
-    say(f'Stored the login for {registry} in namespace "{stored["Namespace"]}"')
+    say(f'{verb} the login for {registry} in namespace "{stored["Namespace"]}"')
     if status != 200:
         warn(
             f"The login was not checked, because this machine got no usable response from {registry}."
@@ -53,11 +54,9 @@ def login(call: Call) -> int:
 def logout(call: Call) -> int:
     """Delete a login."""
     registry = _registry(call)
-    path = login_path(registry)
-    listed = call.client.get("/v1/vars", {"prefix": path}, doing="listing logins")
-    if all(row["Path"] != path for row in listed or ()):
+    if not _has_login(call, registry):
         raise CliError(f"This namespace has no login for {registry}. See `nomadpy registry list`.")
-    call.client.delete(f"/v1/var/{path}", doing="deleting the login")
+    call.client.delete(f"/v1/var/{login_path(registry)}", doing="deleting the login")
     say(f"Deleted the login for {registry}")
     return 0
 
@@ -79,6 +78,12 @@ def list_(call: Call) -> int:
         rows = [[row["Registry"], row["Namespace"], age(row["ModifyTime"])] for row in logins]
         say(table("Registry|Namespace|Updated", rows) if rows else "No registry logins found")
     return 0
+
+
+def _has_login(call: Call, registry: str) -> bool:
+    path = login_path(registry)
+    listed = call.client.get("/v1/vars", {"prefix": path}, doing="listing logins")
+    return any(row["Path"] == path for row in listed or ())
 
 
 def _registry(call: Call) -> str:
