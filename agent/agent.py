@@ -73,6 +73,7 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import NodeReply
 from nomadpy.models.cluster.settings import APPLIED_ATTRIBUTE, LOCAL
 from nomadpy.models.jobs.job import find_group
+from nomadpy.models.network.overlay import NAT_ATTRIBUTE
 from nomadpy.models.nodes.node import (
     FEATURES,
     FEATURES_ATTRIBUTE,
@@ -614,7 +615,9 @@ class Agent:
                 **self.volumes.attributes(),
                 **self.csi.plugins.attributes(),
                 **peer_attribute(
-                    config.options, (fingerprint.attributes or {}).get(ADDRESS_ATTRIBUTE, "")
+                    config.options,
+                    (fingerprint.attributes or {}).get(NAT_ATTRIBUTE)
+                    or (fingerprint.attributes or {}).get(ADDRESS_ATTRIBUTE, ""),
                 ),
                 **{
                     name: value

@@ -11,6 +11,7 @@ import psutil
 from nomadpy.agent.fingerprint.parts import FingerprintConfig, Part
 from nomadpy.config.interfaces import FLOATING_LABEL, default_interface, default_interface_ipv6
 from nomadpy.models.jobs.resources import NetworkResource
+from nomadpy.models.network.overlay import FORWARDED_ATTRIBUTE, NAT_ATTRIBUTE, PUBLIC_ATTRIBUTE
 from nomadpy.models.nodes.node import NodeNetworkAddress, NodeNetworkResource
 
 if TYPE_CHECKING:
@@ -28,11 +29,11 @@ def fingerprint(config: FingerprintConfig) -> Part:
     addresses = {
         name: entries for name, entries in psutil.net_if_addrs().items() if name != FLOATING_LABEL
     }
-    device = config.network_interface or default_interface() or default_interface_ipv6() or "lo"
+    device = config.network_interface or _device(config.cluster_address, addresses)
     if device not in addresses:
         raise OSError(f"network interface {device!r} does not exist")
     speed = config.network_speed or _speed(device)
-    device_addresses = _usable(addresses[device])
+    device_addresses = _usable(addresses[device], config.cluster_address)
     networks = [
         NetworkResource(
             mode="host",
@@ -45,7 +46,7 @@ def fingerprint(config: FingerprintConfig) -> Part:
     ]
     node_networks = []
     for name, entries in addresses.items():
-        aliased = _aliased(config, name, device, _usable(entries))
+        aliased = _aliased(config, name, device, _usable(entries, config.cluster_address))
         if aliased:
             node_networks.append(
                 NodeNetworkResource(
@@ -59,18 +60,36 @@ def fingerprint(config: FingerprintConfig) -> Part:
     attributes = {}
     if device_addresses:
         attributes["unique.network.ip-address"] = str(device_addresses[0])
+        if config.nat_address or config.behind_nat:
+            attributes[NAT_ATTRIBUTE] = config.nat_address or str(device_addresses[0])
+    if config.public_address:
+        attributes[PUBLIC_ATTRIBUTE] = config.public_address
+        if all(
+            entry.address != config.public_address for row in addresses.values() for entry in row
+        ):
+            attributes[FORWARDED_ATTRIBUTE] = "true"
     return Part(attributes=attributes, networks=networks, node_networks=node_networks)
 
 
-def _usable(entries: list[snicaddr]) -> list[_Address]:
-    """Return the reachable addresses, IPv4 first. Link-local addresses need a zone, so they are omitted."""
+def _device(cluster_address: str, addresses: dict[str, list[snicaddr]]) -> str:
+    if not cluster_address:
+        return default_interface() or default_interface_ipv6() or "lo"
+    for name, entries in addresses.items():
+        if any(entry.address == cluster_address for entry in entries):
+            return name
+    # While a private link is down, tasks must not move to a public one.
+    raise OSError(f"no network interface has the advertised address {cluster_address}")
+
+
+def _usable(entries: list[snicaddr], preferred: str) -> list[_Address]:
+    """Return the reachable addresses, `preferred` and then IPv4 first. Link-local addresses need a zone, so they are omitted."""
     addresses: list[_Address] = []
     for entry in entries:
         if entry.family in _FAMILIES:
             address = ipaddress.ip_address(entry.address.partition("%")[0])
             if not address.is_link_local:
                 addresses.append(address)
-    return sorted(addresses, key=lambda address: address.version)
+    return sorted(addresses, key=lambda address: (str(address) != preferred, address.version))
 
 
 def _aliased(

@@ -25,6 +25,7 @@ class FingerprintConfig(msgspec.Struct, frozen=True, kw_only=True):
     "lo". network_speed: Mbit/s. cpu_total_compute: MHz. reservable_cores: "0-3,6". reserved_*: withheld from tasks,
     in MHz and MiB. reserved_ports: "22,8000-8010". host_networks, host_volumes: by name. http_addr: the advertised
     address. version: the value of `nomad.version`, for tools that compare versions.
+    cluster_address: the local address that tasks use. nat_address: the address that is forwarded to this host.
     """
 
     data_dir: str = "/"
@@ -47,6 +48,10 @@ class FingerprintConfig(msgspec.Struct, frozen=True, kw_only=True):
     http_addr: str = ""
     version: str = "2.0.0"
     query_aws: bool = False
+    cluster_address: str = ""
+    nat_address: str = ""
+    behind_nat: bool = False
+    public_address: str = ""
 
 
 class Part(msgspec.Struct, frozen=True, kw_only=True):

@@ -6,22 +6,20 @@ import shutil
 import socket
 import sys
 from collections.abc import Iterator
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Network
 from pathlib import Path
 
 import psutil
 
 from nomadpy.agent.network.plugins import search_path
 from nomadpy.agent.overlay.membership import BRIDGE, VXLAN, WIREGUARD
-from nomadpy.models.network.overlay import ClusterNetwork
+from nomadpy.models.network.overlay import ClusterNetwork, overlapping
 from nomadpy.runtime import programs
 from nomadpy.runtime.errors import DefiniteError
 
 _TIMEOUT_S = 60.0
 _MANAGED_INTERFACES = (BRIDGE, WIREGUARD, VXLAN)
 _PACKAGES = {"ip": "iproute2", "bridge": "iproute2", "nft": "nftables", "wg": "wireguard-tools"}
-_SHORTEST_SPECIFIC_PREFIX = 8
-"""Shorter prefixes are default routes in disguise, such as a VPN's 0.0.0.0/1."""
 
 
 class OverlayError(DefiniteError):
@@ -65,21 +63,26 @@ def routes() -> Iterator[tuple[str, IPv4Network]]:
         yield fields[0], IPv4Network((address, int.from_bytes(mask).bit_count()), strict=False)
 
 
-def conflict(config: ClusterNetwork) -> str:
-    """Return which address or route of the host overlaps the cluster's ranges, or ""."""
+def networks_in_use() -> list[tuple[str, str]]:
+    """Return the host's IPv4 addresses and routes, each after its interface, without the cluster network's own."""
     in_use = [
-        (name, IPv4Network(IPv4Address(entry.address)))
+        (name, entry.address)
         for name, entries in psutil.net_if_addrs().items()
         for entry in entries
         if entry.family == socket.AF_INET
     ]
-    in_use += [route for route in routes() if route[1].prefixlen >= _SHORTEST_SPECIFIC_PREFIX]
+    in_use += [(name, str(network)) for name, network in routes()]
+    return [(name, network) for name, network in in_use if name not in _MANAGED_INTERFACES]
+
+
+def conflict(config: ClusterNetwork) -> str:
+    """Return which address or route of the host overlaps the cluster's ranges, or ""."""
+    in_use = networks_in_use()
     for flag, cidr in (("cidr", config.cidr), ("service-cidr", config.service_cidr)):
-        target = IPv4Network(cidr)
         for name, network in in_use:
-            if name not in _MANAGED_INTERFACES and network.overlaps(target):
+            if overlaps := overlapping([cidr], [network]):
                 return (
-                    f"{network} on interface {name} overlaps {cidr}: choose a free range with "
+                    f"{overlaps[0]} on interface {name} overlaps {cidr}: choose a free range with "
                     f"`nomadpy network enable -{flag}`"
                 )
     return ""

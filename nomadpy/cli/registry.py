@@ -98,6 +98,7 @@ COMMANDS: dict[str, Entry] = {
     "cluster ca": Entry("trust", "ca", "Print or save the cluster's CA certificates"),
     "cluster init": Entry("cluster.commands", "init", "Create a cluster, here or over SSH"),
     "cluster add": Entry("cluster.remote.commands", "add", "Add hosts over SSH"),
+    "cluster address": Entry("cluster.commands", "address", "Change a host's addresses"),
     "cluster remove": Entry("cluster.remote.commands", "remove", "Drain and uninstall a host"),
     "cluster reboot": Entry("cluster.remote.commands", "reboot", "Reboot hosts one at a time"),
     "cluster replace": Entry("cluster.remote.commands", "replace", "Replace a dead host"),

@@ -150,7 +150,11 @@ MAX_HEADER_KB = Option("ingress.max_header_kb", lambda text: _number(text, 16, 2
 TRUSTED_PROXIES = Option("ingress.trusted_proxies", _listed(lambda text: str(ipaddress.ip_network(text))), "",
                          "The CIDRs whose forwarded headers are kept")
 READ_ONLY_LOGS = Option("logs.read_only", switch, "false", "Mount the log directory read-only in tasks")
+ADVERTISED = Option("network.advertised", _matching("local|nat|off", '"local", "nat" or "off"'), "off",
+                    "Also use the advertised IP address for tunnels and task ports. It is on an interface (`local`), or forwarded to the host (`nat`)")
 CONFINE = Option("network.confine", switch, "false", "Apply network policy to the requests that the agent sends for a job")
+PUBLIC_ADDRESS = Option("network.public_address", lambda text: text and str(ipaddress.ip_address(text)), "",
+                        "The IP address at which users reach this node, for URLs and DNS advice")
 PROXY_ADDRESSES = Option("proxy.addresses", _listed(lambda text: str(ipaddress.ip_address(text))), "",
                          "The service proxy's listen addresses, instead of loopback and the task bridges")
 DENY_LOCAL = Option("proxy.deny_local", switch, "false", "Reject services that have a loopback or link-local address")

@@ -16,11 +16,18 @@ _PER_SERVER = (
     *("bootstrap_expect", "data_dir", "enabled_schedulers", "encrypt", "license_path", "log_file"),
     *("non_voting_server", "num_schedulers", "raft_", "redundancy_zone", "rejoin_after_leave"),
     *("retry_", "server_join", "start_", "upgrade_version", "default_scheduler_config"),
+    *("cluster_network.cidr", "cluster_network.service_cidr", "cluster_network.node_prefix"),
 )
 """Prefixes. Every other server setting takes effect wherever the leader is."""
 _PER_CLIENT = (
     *("artifacts.cache_size", "dns.addresses", "driver.", "fingerprint.", "firewall.manage"),
-    *("ingress.haproxy", "proxy.addresses", "proxy.port"),
+    *(
+        "ingress.haproxy",
+        "network.advertised",
+        "network.public_address",
+        "proxy.addresses",
+        "proxy.port",
+    ),
 )
 
 _Settings = Iterator[tuple[str, Any]]

@@ -102,6 +102,11 @@ class Session:
         for line in text.splitlines():
             self._output(f"[{self.destination}] {line}")
 
+    def log_in(self) -> None:
+        """Open the connection now, with any prompts that it needs. Raises CliError."""
+        if self._process is None:
+            self._connect()
+
     def call(self, operation: str, **arguments: object) -> Any:
         """Run an operation once and return its result. Raises CliError, with `away` set if the outcome is unknown."""
         request = {"id": SystemEntropy().uuid(), "operation": operation, "arguments": arguments}

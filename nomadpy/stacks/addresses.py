@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import re
 from collections.abc import Iterator
@@ -10,7 +11,9 @@ from urllib.parse import urlsplit
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError
+from nomadpy.models.network.addresses import is_host_local
 from nomadpy.models.network.middleware import REFUSE_ALL
+from nomadpy.models.network.overlay import FORWARDED_ATTRIBUTE, NAT_ATTRIBUTE, PUBLIC_ATTRIBUTE
 from nomadpy.stacks.requests import Row, readable
 
 if TYPE_CHECKING:
@@ -80,10 +83,29 @@ def _ports(client: Client, job_id: str, namespace: str) -> Iterator[Row]:
         "task_states": False,
         "filter": selected,
     }
+    public = functools.cache(functools.partial(_public_address, client))
     for alloc in readable(client, "/v1/allocations", **query) or ():
         if alloc["DesiredStatus"] == "run":
             shared = (alloc.get("AllocatedResources") or {}).get("Shared") or {}
-            yield from shared.get("Ports") or ()
+            is_bridge = any(row.get("Mode") == "bridge" for row in shared.get("Networks") or ())
+            for port in shared.get("Ports") or ():
+                node = alloc.get("NodeID", "")
+                yield port | {"HostIP": public(node, port["HostIP"], on_every_address=is_bridge)}
+
+
+def _public_address(client: Client, node_id: str, address: str, *, on_every_address: bool) -> str:
+    """Return where users reach a port at one of a node's addresses."""
+    if not node_id or is_host_local(address):
+        return address
+    attributes = (readable(client, f"/v1/node/{node_id}") or {}).get("Attributes") or {}
+    if address != attributes.get("unique.network.ip-address"):
+        return address
+    public = (
+        attributes.get(PUBLIC_ATTRIBUTE)
+        if on_every_address or FORWARDED_ATTRIBUTE in attributes
+        else ""
+    )
+    return str(public or attributes.get(NAT_ATTRIBUTE, address))
 
 
 def _port_url(port: Row) -> str:
@@ -129,9 +151,11 @@ def _node_address(client: Client) -> str:
         if error.code != 403:
             raise
         return api_host
-    ready = sorted(
-        node["Address"] for node in nodes if node["Status"] == "ready" and node["Address"]
+    ready = {
+        node["Address"]: node for node in nodes if node["Status"] == "ready" and node["Address"]
+    }
+    if not ready or api_host in ready or (len(nodes) == 1 and not client.settings.ssh):
+        return api_host
+    return _public_address(
+        client, ready[min(ready)].get("ID", ""), min(ready), on_every_address=True
     )
-    if client.settings.ssh and ready and api_host not in ready:
-        return str(ready[0])
-    return api_host if api_host in ready or len(nodes) == 1 or not ready else str(ready[0])

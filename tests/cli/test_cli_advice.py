@@ -148,6 +148,26 @@ def test_a_jobs_urls_are_its_routes_or_else_its_ports(agent, client, service, ur
     assert job_urls(client, {"ID": "web", "TaskGroups": [{"Services": [service]}]}, "") == [url]
 
 
+@pytest.mark.parametrize(
+    ("mode", "forwarded", "host"),
+    [("bridge", False, "100.64.0.2"), ("host", True, "100.64.0.2"), ("host", False, "10.0.0.2")],
+)
+def test_a_url_has_the_public_address_if_the_port_is_open_there(
+    agent, client, mode, forwarded, host
+):
+    attributes = {
+        "unique.network.ip-address": "10.0.0.2",
+        "unique.network.public-address": "100.64.0.2",
+    }
+    attributes |= {"unique.network.public-forwarded": "true"} if forwarded else {}
+    shared = {"Networks": [{"Mode": mode}], "Ports": [{"HostIP": "10.0.0.2", "Value": 8080}]}
+    agent.routes["GET /v1/node/n"] = {"Attributes": attributes}
+    agent.routes["GET /v1/allocations"] = [
+        {"NodeID": "n", "DesiredStatus": "run", "AllocatedResources": {"Shared": shared}}
+    ]
+    assert job_urls(client, {"ID": "web", "TaskGroups": []}, "") == [f"http://{host}:8080"]
+
+
 @pytest.mark.parametrize("drivers", [["exec", "raw_exec"], ["raw_exec"]])
 def test_the_example_job_uses_a_driver_that_the_cluster_has(agent, capsys, tmp_path, drivers):
     agent.routes["GET /v1/nodes"] = [

@@ -24,6 +24,7 @@ WITH_POSTGRES = ("postgres.md", "web-app.md")
 LONG = ("vault.md", *WITH_POSTGRES)
 # Skip only commands that run the entire test suite or need files outside the repository.
 NOT_RUN = {
+    "docs/how-to/cloud-networks.md": 1,
     "docs/how-to/compose.md": 2,
     "docs/how-to/volume-replicas.md": 2,
     "README.md": 3,

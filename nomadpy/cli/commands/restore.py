@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from nomadpy.cli.commands.cluster.remote.commands import INIT_FLAGS, VERBOSE_INSTALL
+from nomadpy.cli.commands.cluster.remote.commands import CHECK_FLAGS, INIT_FLAGS, VERBOSE_INSTALL
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
 from nomadpy.cli.core.hints import proposed
@@ -51,6 +51,7 @@ responds. If it is interrupted, rerun it from any machine.""",
         ),
         Flag("install-packages", "Install missing distribution packages. Defaults to true."),
         *(flag for flag in INIT_FLAGS if flag.name in ("wheels", "ssh-option", "yes")),
+        *CHECK_FLAGS,
         _DRY_RUN,
         VERBOSE_INSTALL,
     ),

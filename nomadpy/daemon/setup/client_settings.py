@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import ipaddress
 import os
 from pathlib import Path
+
+from msgspec.structs import replace
 
 from nomadpy import NOMAD_COMPATIBLE
 from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
@@ -16,8 +19,10 @@ from nomadpy.agent.settings import AgentConfig
 from nomadpy.agent.template.settings import TemplateSettings
 from nomadpy.agent.template.settings import Wait as TemplateWait
 from nomadpy.config import client_options
+from nomadpy.config.addresses import is_ip, split_host_port
 from nomadpy.config.blocks import ClientTemplate
 from nomadpy.config.byte_sizes import parse_size
+from nomadpy.config.cluster_network import ClientNetworkBlock
 from nomadpy.config.integrations.consul import external_consul
 from nomadpy.config.integrations.vault import vault_clusters
 from nomadpy.config.model import Config
@@ -147,6 +152,19 @@ def _artifact_settings(config: Config, private: PrivatePaths) -> ArtifactSetting
     return settings
 
 
+def _advertised_ip(config: Config, http: str, kind: str) -> str:
+    """Return the advertised IP address if tasks and tunnels follow it and it is of this kind, or else ""."""
+    client, host = config.client, split_host_port(http)[0]
+    applies = client_options.ADVERTISED.read(client.options) == kind and is_ip(host)
+    return str(ipaddress.ip_address(host)) if applies and not client.network_interface else ""
+
+
+def overlay_settings(config: Config, http: str) -> ClientNetworkBlock:
+    """Build the node's settings for the cluster network."""
+    block = config.client.cluster_network
+    return replace(block, address=block.address or _advertised_ip(config, http, "nat"))
+
+
 def fingerprint_config(config: Config, http: str) -> FingerprintConfig:
     """Build the operator's fingerprint overrides."""
     client = config.client
@@ -181,6 +199,10 @@ def fingerprint_config(config: Config, http: str) -> FingerprintConfig:
         host_volumes=_static_volumes(config),
         http_addr=http,
         version=NOMAD_COMPATIBLE,
+        cluster_address=_advertised_ip(config, http, "local"),
+        nat_address=_advertised_ip(config, http, "nat"),
+        behind_nat=client.cluster_network.behind_nat,
+        public_address=client_options.PUBLIC_ADDRESS.read(client.options),
     )
 
 

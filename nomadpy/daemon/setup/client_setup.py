@@ -66,7 +66,12 @@ from nomadpy.daemon.gauges.collect import (
 from nomadpy.daemon.settings import rpc_address
 from nomadpy.daemon.setup.agent_ports import consul_ports, own_ports
 from nomadpy.daemon.setup.alloc_networks import NodeNetworks
-from nomadpy.daemon.setup.client_settings import agent_config, fingerprint_config, network_settings
+from nomadpy.daemon.setup.client_settings import (
+    agent_config,
+    fingerprint_config,
+    network_settings,
+    overlay_settings,
+)
 from nomadpy.daemon.setup.devices import build_devices, driver_plugins
 from nomadpy.daemon.setup.held_allocations import HeldAllocations
 from nomadpy.daemon.setup.observability import usage_recorder
@@ -267,7 +272,7 @@ class ClientParts:
             ),
         )
         self.overlay: Overlay = Overlay(
-            config.client.cluster_network,
+            overlay_settings(config, self._http),
             networks.membership,
             networks.kernel(),
             caller,

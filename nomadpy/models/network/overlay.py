@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from ipaddress import IPv4Network
 from typing import Literal
 
@@ -17,6 +18,23 @@ NOT_JOINED = "the node has not joined yet: if this lasts, upgrade its agent"
 NO_TUNNEL = "local"
 PROBLEM_ATTRIBUTE = "unique.network.cluster.unavailable"
 """The node attribute that explains why new allocations do not join the cluster network."""
+NAT_ATTRIBUTE = "unique.network.nat-address"
+"""The attribute of a node behind NAT: the address that is forwarded to it, or its own if there is none."""
+PUBLIC_ATTRIBUTE = "unique.network.public-address"
+"""The node attribute with the address at which users reach it, if that is not its cluster address."""
+FORWARDED_ATTRIBUTE = "unique.network.public-forwarded"
+"""Set if the public address is not on an interface, so that NAT leads from it to the tasks' host ports."""
+
+_RANGES = (
+    ("10.64.0.0/12", "10.63.0.0/16"),
+    ("10.24.0.0/13", "10.23.0.0/16"),
+    ("10.208.0.0/12", "10.207.0.0/16"),
+    # These suit hosts that route all of 10.0.0.0/8.
+    ("198.18.0.0/16", "198.19.0.0/16"),
+    ("172.28.0.0/15", "172.27.0.0/16"),
+)
+"""The first pair avoids the default networks of AWS, Google Cloud (10.128.0.0/9), DigitalOcean, Hetzner, Docker and Podman."""
+_SHORTEST_SPECIFIC_PREFIX = 8
 
 SubnetState = Literal["active", "retired", "released"]
 
@@ -87,6 +105,22 @@ class SubnetReleaseRequest(Wire, frozen=True, kw_only=True):
 def gateway_of(subnet: str) -> str:
     """Return the node's own address in its subnet, which is also the source of what the host sends to other nodes."""
     return str(IPv4Network(subnet).network_address + 1)
+
+
+def overlapping(ranges: Iterable[str], in_use: Iterable[str]) -> list[str]:
+    """Return the IPv4 addresses and routes that overlap a range. Default routes, such as a VPN's 0.0.0.0/1, do not count."""
+    blocks = [IPv4Network(cidr) for cidr in ranges]
+    return [
+        str(network)
+        for network in (IPv4Network(text, strict=False) for text in in_use)
+        if network.prefixlen >= _SHORTEST_SPECIFIC_PREFIX and any(map(network.overlaps, blocks))
+    ]
+
+
+def free_ranges(in_use: Iterable[str]) -> tuple[str, str] | None:
+    """Return a `cidr` and a `service_cidr` for hosts with these IPv4 addresses and routes."""
+    networks = list(in_use)
+    return next((pair for pair in _RANGES if not overlapping(pair, networks)), None)
 
 
 def settings_problem(config: ClusterNetwork) -> str:

@@ -9,6 +9,8 @@ MODULES = (
     "process",
     "packages",
     "versions",
+    "survey",
+    "probes",
     "agent",
     "switch",
     "power",

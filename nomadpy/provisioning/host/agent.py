@@ -10,8 +10,8 @@ import time
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from nomadpy.provisioning.host import files, packages, versions
-from nomadpy.provisioning.host.process import HostError, Report, run, stream
+from nomadpy.provisioning.host import files, packages, survey, versions
+from nomadpy.provisioning.host.process import HostError, Report, attempt, run, stream
 
 UNIT = Path("/etc/systemd/system/nomadpy.service")
 EXEC_START = re.compile(r"^ExecStart=(\S.*?) agent\b((?:.*\\\n)*.*)$", re.MULTILINE)
@@ -75,7 +75,7 @@ def inspect(_report: Report, script: str) -> dict[str, Any]:
 
 
 def enroll(report: Report, environment: str, arguments: list[str]) -> None:
-    """Run `cluster init` or `cluster join` from an environment, and report its warnings."""
+    """Run `cluster init`, `join` or `address` from an environment, and report its warnings."""
     unit_text = UNIT.read_text() if UNIT.exists() else None
     if unit_text is None:
         versions.select(Path(environment))
@@ -89,6 +89,12 @@ def enroll(report: Report, environment: str, arguments: list[str]) -> None:
         if unit_text is not None and UNIT.read_text() != unit_text:
             files.write(UNIT, unit_text)
             run("systemctl", "daemon-reload", doing="reloading systemd")
+
+
+def has_command(_report: Report, words: list[str]) -> bool:
+    """Return whether the agent's version has a CLI command."""
+    result = attempt(service().environment / "bin/nomadpy", *words, "-help")
+    return f"Usage: nomadpy {' '.join(words)}" in result.stdout + result.stderr
 
 
 def credentials(_report: Report, ca_file: str) -> dict[str, str]:
@@ -137,9 +143,17 @@ def uninstall(report: Report, agent: dict[str, Any]) -> None:
 def _retire_identity(report: Report, agent: dict[str, Any], config_dir: Path) -> None:
     """Rename the files that belong to the revoked member, so that the host can be added again as a new one."""
     suffix = time.strftime(".removed-%Y%m%d-%H%M%S")
-    generated = ("nomadpy.hcl", "zz-nomadpy.hcl", "nomadpy-servers.hcl", "admin.env")
+    generated = (
+        "nomadpy.hcl",
+        "zz-nomadpy.hcl",
+        "nomadpy-servers.hcl",
+        "admin.env",
+        survey.MEASURED_FILE,
+    )
     paths = [Path(path) for path in agent["identity_paths"] if path]
-    paths += [Path(agent["data_dir"], name) for name in ("trust.json", "restore")]
+    paths += [
+        Path(agent["data_dir"], name) for name in ("trust.json", "restore", "advertised-interface")
+    ]
     paths += [config_dir / name for name in generated]
     for path in filter(Path.exists, paths):
         try:

@@ -15,7 +15,16 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from nomadpy.provisioning.host import agent, packages, power, restore, switch, versions
+from nomadpy.provisioning.host import (
+    agent,
+    packages,
+    power,
+    probes,
+    restore,
+    survey,
+    switch,
+    versions,
+)
 from nomadpy.provisioning.host.process import HostError
 
 Json = dict[str, Any]
@@ -23,6 +32,11 @@ Json = dict[str, Any]
 _LOCK = "/run/nomadpy-setup.lock"
 _READS: dict[str, Callable[..., object]] = {
     "inspect": agent.inspect,
+    "has_command": agent.has_command,
+    "survey": survey.survey,
+    "probe_listen": probes.listen,
+    "probe_send": probes.send,
+    "probe_collect": probes.collect,
     "check_boot": power.check_boot,
     "restore_status": restore.status,
     "restore_certificate": restore.certificate,
@@ -34,6 +48,8 @@ _OPERATIONS: dict[str, Callable[..., object]] = {
     **_READS,
     "install_packages": packages.install,
     "upgrade_packages": packages.upgrade,
+    "open_firewall": survey.open_firewall,
+    "save_measured": survey.save_measured,
     "reboot": power.reboot,
     "upload": versions.upload,
     "install": versions.install,

@@ -78,7 +78,7 @@ def reach_of(state: Snapshot, namespace: str, server_addresses: Iterable[str]) -
         denied += [
             value
             for name, value in (node.attributes or {}).items()
-            if name.endswith(("ip-address", "public-ipv4"))
+            if name.endswith(("ip-address", "public-ipv4", "public-address"))
         ]
         for network in (node.node_resources.node_networks if node.node_resources else None) or ():
             denied += [address.address for address in network.addresses or ()]

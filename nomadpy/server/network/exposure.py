@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.network.exposure import Exposure, HostPorts, HostPortsRequest, OpenPort
+from nomadpy.models.network.overlay import PUBLIC_ATTRIBUTE
 from nomadpy.models.nodes.node import Node
 from nomadpy.rpc.authorization import granted
 from nomadpy.rpc.dispatch import CallContext
@@ -62,7 +63,10 @@ class Exposures:
             rows += (
                 _visible(row, context) for row in open_ports.of_host(host.name, host.node, report)
             )
-            if report and report.has_public_address and host.node:
+            if host.node and (
+                PUBLIC_ATTRIBUTE in (host.node.attributes or {})
+                or (report and report.has_public_address)
+            ):
                 public.append(host.name)
             await asyncio.sleep(0)
         exposure = Exposure(

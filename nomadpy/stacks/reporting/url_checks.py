@@ -25,6 +25,7 @@ from nomadpy.models.network.ingress import (
     PROBLEMS_ATTRIBUTE,
     IngressRoute,
 )
+from nomadpy.models.network.overlay import PUBLIC_ATTRIBUTE
 from nomadpy.models.nodes.node import Node, NodeListStub
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.stacks.reporting.declared_ports import closed_ports
@@ -160,11 +161,12 @@ def _entrances(client: Client) -> Entrances:
     floating, serving, conflicting = list[str](), [], set[str]()
     for stub in [stub for stub in stubs if stub.status == "ready"][:_MAX_NODES]:
         attributes = view(Node, readable(client, f"/v1/node/{stub.id}") or {}).attributes or {}
+        address = attributes.get(PUBLIC_ATTRIBUTE, stub.address)
         floating += attributes.get(FLOATING_ATTRIBUTE, "").split()[:1]
         if "cannot listen on 0.0.0.0" in attributes.get(PROBLEMS_ATTRIBUTE, ""):
-            conflicting.add(stub.address)
+            conflicting.update((address, stub.address))
         if HAPROXY_ATTRIBUTE in attributes:
-            serving.append(stub.address)
+            serving.append(address)
     preferred = sorted(
         dict.fromkeys([*floating, *reached, *serving]),
         key=lambda address: (_is_loopback(address), address in conflicting),

@@ -12,8 +12,10 @@ from nomadpy.models.jobs.job import TaskGroup
 from nomadpy.models.jobs.resources import PortMapping
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.network.addresses import destination_of, is_host_local
+from nomadpy.models.network.overlay import NAT_ATTRIBUTE
 from nomadpy.models.nodes.proxy import ProxiedInstance, Scope
 from nomadpy.state.reads import Reads
+from nomadpy.state.tables.alloc_endpoints import endpoint_of
 from nomadpy.state.tables.node_subnets import contains, node_subnet
 
 _LOOPBACK = "127.0.0.0/8"
@@ -28,8 +30,12 @@ def for_dns(reads: Reads, row: ServiceRegistration, instance: ProxiedInstance) -
 def for_proxy(reads: Reads, row: ServiceRegistration, instance: ProxiedInstance) -> ProxiedInstance:
     """Return the instance with its scope, or at its mapped host port if the address is valid only on its own node."""
     scope, alloc = scope_of(reads, row), reads.alloc(row.alloc_id)
-    if not scope or alloc is None:
+    if alloc is None:
         return instance
+    nat_address = _attribute(reads, row, NAT_ATTRIBUTE)
+    if not scope:
+        is_behind_nat = nat_address and row.address == _node_address(reads, row)
+        return _through_nat(reads, alloc, instance, nat_address) if is_behind_nat else instance
     mapping = next(
         (
             mapping
@@ -42,9 +48,23 @@ def for_proxy(reads: Reads, row: ServiceRegistration, instance: ProxiedInstance)
     )
     if mapping is None:
         return replace(instance, scope=scope)
+    if nat_address and mapping.host_ip == _node_address(reads, row):
+        return replace(instance, scope=scope, host_address=nat_address, host_port=mapping.value)
     if scope == "node":
         return replace(instance, address=mapping.host_ip, port=mapping.value)
     return replace(instance, scope=scope, host_address=mapping.host_ip, host_port=mapping.value)
+
+
+def _through_nat(
+    reads: Reads, alloc: Allocation, instance: ProxiedInstance, nat_address: str
+) -> ProxiedInstance:
+    """A host port's address is private to its site. Other nodes use the tunnel if they can, and else the NAT address."""
+    instance = replace(instance, scope="node", host_address=nat_address, host_port=instance.port)
+    mapping = next((port for port in _ports(alloc) if port.value == instance.port), None)
+    if mapping is None or (endpoint := endpoint_of(reads, alloc.id)) is None:
+        return instance
+    port = mapping.to if mapping.to > 0 else mapping.value
+    return replace(instance, scope="cluster", address=endpoint.address, port=port)
 
 
 def scope_of(reads: Reads, row: ServiceRegistration) -> Scope:
@@ -80,8 +100,12 @@ def may_be_local(reads: Reads, row: ServiceRegistration) -> bool:
 
 
 def _node_address(reads: Reads, row: ServiceRegistration) -> str:
+    return _attribute(reads, row, "unique.network.ip-address")
+
+
+def _attribute(reads: Reads, row: ServiceRegistration, name: str) -> str:
     node = reads.node(row.node_id)
-    return (node.attributes or {}).get("unique.network.ip-address", "") if node else ""
+    return (node.attributes or {}).get(name, "") if node else ""
 
 
 def _is_on_local_bridge(alloc: Allocation, group: TaskGroup, address: str) -> bool:

@@ -174,7 +174,7 @@ def test_a_short_name_reaches_every_instance_on_an_undeclared_port_with_the_call
 
     wait(both_instances_respond, "both instances to answer")
     [cluster.virtual] = resolve(cluster.web, "db")
-    assert cluster.virtual.startswith("10.159.")
+    assert cluster.virtual.startswith("10.63.")
     db_addresses = {cluster.db2.address, cluster.db3.address}
     wait(
         lambda: resolve(cluster.web, "db.alloc.nomad") == db_addresses, "DNS to list both instances"

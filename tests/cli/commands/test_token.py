@@ -14,6 +14,7 @@ from tests.support.cli.faking import fake_agent, run
 METHOD = ("-type=JWT", "-max-token-ttl=1h", "-token-locality=local", "-config={}")
 EXTRA_ARGUMENTS = {
     "stack env set": ("-env-file=.env",),
+    "cluster address": ("-advertise=192.0.2.1",),
     "cluster set": ("a=b",),
     "cluster revoke": ("-serial=ab",),
     "acl auth-method create": ("-name=a", *METHOD),

@@ -11,7 +11,9 @@ from nomadpy.models.jobs.resources import (
     PortMapping,
 )
 from nomadpy.models.jobs.service import Service, ServiceRegistration
-from nomadpy.models.network.overlay import NodeSubnet
+from nomadpy.models.network.overlay import NAT_ATTRIBUTE, NodeSubnet
+from nomadpy.models.network.policy import AllocEndpoint, Profile
+from nomadpy.models.nodes.node import Node
 from nomadpy.models.nodes.proxy import ProxiedInstance, reachable_instances
 from nomadpy.state import schema
 from nomadpy.state.engine.store import StateStore
@@ -20,7 +22,7 @@ from nomadpy.state.tables.instance_addresses import for_dns, for_proxy
 LOCAL, CLUSTER, HOST = "172.26.64.2", "10.160.0.2", "192.0.2.1"
 
 
-def addresses(view, address, *, port=8000, reported=True, mode="bridge"):
+def addresses(view, address, *, port=8000, reported=True, mode="bridge", nat=""):
     """What the instance's own node, another member and a node outside the cluster network connect to."""
     group = TaskGroup(
         name="g", networks=[NetworkResource(mode=mode)], services=[Service(address_mode="alloc")]
@@ -37,6 +39,18 @@ def addresses(view, address, *, port=8000, reported=True, mode="bridge"):
     store = StateStore()
     with store.transaction(2, 0, "test") as tx:
         tx.put(schema.ALLOCS, "a", alloc)
+        if nat:
+            attributes = {"unique.network.ip-address": HOST, NAT_ATTRIBUTE: nat}
+            tx.put(schema.NODES, "own", Node(id="own", attributes=attributes))
+        if nat and mode == "bridge":
+            endpoint = AllocEndpoint(
+                address=CLUSTER,
+                alloc_id="a",
+                node_id="own",
+                job_id="j",
+                profile=Profile(namespace="default", job="j"),
+            )
+            tx.put(schema.ALLOC_ENDPOINTS, CLUSTER, endpoint)
         tx.put(
             schema.NODE_SUBNETS, "10.160.0.0/24", NodeSubnet(subnet="10.160.0.0/24", node_id="own")
         )
@@ -67,6 +81,17 @@ def test_a_cluster_address_is_used_only_by_members():
     direct = f"{CLUSTER}:8000"
     assert addresses(for_proxy, CLUSTER) == [direct, direct, f"{HOST}:20000"]
     assert addresses(for_dns, CLUSTER) == [direct, direct, None]
+
+
+def test_other_nodes_never_get_the_private_address_of_a_host_behind_nat():
+    nat, forwarded, tunnel = "100.64.0.1", "100.64.0.1:20000", f"{CLUSTER}:8000"
+    assert addresses(for_proxy, HOST, port=20000, nat=nat) == [tunnel, tunnel, forwarded]
+    assert addresses(for_proxy, CLUSTER, nat=nat) == [tunnel, tunnel, forwarded]
+    assert addresses(for_proxy, HOST, port=20000, mode="host", nat=nat) == [
+        f"{HOST}:20000",
+        forwarded,
+        forwarded,
+    ]
 
 
 def test_host_addresses_and_the_operators_networks_are_left_alone():

@@ -37,13 +37,22 @@ class StepResult:
 
 
 @contextlib.contextmanager
-def default_site(logs, *, hosts=3, image="provisioned", record=print):
-    """Yield a site whose hosts are rented but not yet set up. `deploy` does the rest."""
+def default_site(logs, *, hosts=3, image="provisioned", record=print, rent=None):
+    """Yield a site whose hosts are rented but not yet set up. `deploy` does the rest.
+
+    rent: given the laptop, returns a context manager for the hosts, which are otherwise on the lab's LAN.
+    """
+
+    def on_the_lan(laptop):
+        return contextlib.nullcontext(
+            [laptop.rent_server(f"h{n + 1}", image) for n in range(hosts)]
+        )
+
     print(f"The hosts' journals are in {logs}")
     with running_lab(logs) as lab:
         laptop = Laptop(lab, "notes")
-        servers = [laptop.rent_server(f"h{number + 1}", image) for number in range(hosts)]
         with (
+            (rent or on_the_lan)(laptop) as servers,
             pebble(80, lifetime_s=86400, address=servers[0].address, bind=GATEWAY) as acme,
             contextlib.closing(DefaultSite(lab, laptop, servers, acme, record)) as site,
         ):
@@ -52,6 +61,8 @@ def default_site(logs, *, hosts=3, image="provisioned", record=print):
 
 class DefaultSite:
     """init_command, add_command, up_command: the README's commands, with the addresses of these hosts."""
+
+    allows_vxlan = True
 
     def __init__(self, lab, laptop, hosts, acme, record):
         self.lab, self.laptop, self.hosts, self.project = lab, laptop, hosts, laptop.project
@@ -75,7 +86,8 @@ class DefaultSite:
         self.nomadpy(
             f"cluster set acme.directory={self._acme.directory} acme.ca_pem=@../pebble.pem"
         )
-        self.nomadpy("network enable -allow-unencrypted")
+        if self.allows_vxlan:
+            self.nomadpy("network enable -allow-unencrypted")
 
     def deploy(self):
         """Create the cluster, deploy the application, and start the client."""

@@ -9,13 +9,19 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.cluster.address_flags import advertised_host, public_address
 from nomadpy.cli.commands.cluster.machine import (
     ADOPTED_CONFIG,
     Machine,
     configuration,
     defaults_text,
 )
-from nomadpy.cli.commands.cluster.remote.commands import INIT_FLAGS, VERBOSE_INSTALL
+from nomadpy.cli.commands.cluster.remote.commands import (
+    ADDRESS_FLAGS,
+    INIT_FLAGS,
+    PUBLIC_ADDRESS,
+    VERBOSE_INSTALL,
+)
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
 from nomadpy.cli.core.output import now_ns, say, warn
@@ -57,6 +63,7 @@ _SHARED = (
     ),
     text("node", "Node name. Defaults to the hostname.", "name"),
     Flag("no-service", "Run the agent in the background instead of as a systemd service."),
+    PUBLIC_ADDRESS,
     Flag("raw-exec", "Enable the raw_exec driver. This is the default for users other than root."),
     VERBOSE_INSTALL,
 )
@@ -216,6 +223,46 @@ def join(call: Call) -> int:
     return 0
 
 
+@command(
+    "cluster address [options] [<host>]",
+    """Change a host's cluster address or public address. The host is a node name or USER@HOST, and defaults to this machine.
+
+RPC, tunnels and task ports all use the cluster address. Over SSH, the command first checks that the other hosts reach
+it. The agent restarts, and gets its former configuration back if it does not rejoin. Tasks keep running, and keep their
+ports until they are replaced.""",
+    examples=(
+        "nomadpy cluster address -advertise 10.0.0.2 web1",
+        "nomadpy cluster address -public-address 203.0.113.10 web1",
+    ),
+    flags=(
+        text("advertise", "IP address that other hosts use to reach this one.", "addr"),
+        PUBLIC_ADDRESS,
+        *(flag for flag in _SHARED if flag.name in ("config-dir", "data-dir", "no-service")),
+        *ADDRESS_FLAGS,
+    ),
+    operands=(0, 1),
+)
+def address(call: Call) -> int:
+    """Change a host's addresses."""
+    if not (call.options.text("advertise") or call.options.text("public-address")):
+        raise UsageError("Pass -advertise, -public-address or both")
+    if call.operands:
+        from nomadpy.cli.commands.cluster.remote.address import change_host_address
+
+        change_host_address(call)
+        return 0
+    from nomadpy.cli.commands.cluster.address_steps import change_address
+
+    with _explained("changing the address"):
+        machine = _machine(call, server=False, client=False, region="", founding=False)
+        change_address(
+            machine._replace(raw_exec=False),
+            as_service=_as_service(call),
+            dry_run=call.options.on("dry-run"),
+        )
+    return 0
+
+
 def _install_packages(call: Call, machine: Machine) -> None:
     if not call.options.on("install-packages"):
         return
@@ -277,7 +324,8 @@ def _machine(call: Call, *, server: bool, client: bool, region: str, founding: b
         node=options.text("node"),
         bind=options.text("bind"),
         raw_exec=options.on("raw-exec"),
-        advertise=_advertised_host(options.text("advertise")),
+        advertise=advertised_host(options.text("advertise")),
+        public_address=public_address(options.text("public-address")),
     )
     if adopted or (config_dir / ADOPTED_CONFIG).exists():
         from nomadpy.cli.commands.cluster.adoption import adopt
@@ -285,23 +333,6 @@ def _machine(call: Call, *, server: bool, client: bool, region: str, founding: b
         return adopt(machine, own_data_dir=bool(data), own_region=bool(region), founding=founding)
     # Without root, raw_exec is the only built-in way to run a process.
     return machine._replace(raw_exec=machine.raw_exec or not root)
-
-
-def _advertised_host(address: str) -> str:
-    from nomadpy.config.addresses import is_any, split_host_port
-
-    try:
-        host, port = split_host_port(address)
-    except NomadError as error:
-        raise UsageError(f"Invalid -advertise: {error.message}") from error
-    if port:
-        raise UsageError(
-            f"-advertise {address} must not include a port, because it applies to both HTTP and RPC. "
-            "To advertise other ports, use an advertise block in the configuration."
-        )
-    if is_any(host):
-        raise UsageError(f"-advertise {address} is not an address that other hosts can connect to")
-    return host
 
 
 def _as_service(call: Call) -> bool:

@@ -8,11 +8,12 @@ import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from nomadpy.agent.overlay.host import networks_in_use
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.commands.cluster.adoption import describe_adoption
 from nomadpy.cli.commands.cluster.features import enable_acme, report_network
 from nomadpy.cli.commands.cluster.files import make_folders, private_key, write
-from nomadpy.cli.commands.cluster.machine import FIRST_START_TEXT, Machine, admin_text
+from nomadpy.cli.commands.cluster.machine import Machine, admin_text, first_start_text
 from nomadpy.cli.commands.cluster.membership import (
     Member,
     how_it_runs,
@@ -32,6 +33,7 @@ from nomadpy.config.addresses import split_host_port
 from nomadpy.config.cluster_defaults import new_cluster_settings
 from nomadpy.config.interfaces import host_ip_addresses
 from nomadpy.models.access.root_key import RootKey
+from nomadpy.models.network.overlay import free_ranges
 from nomadpy.pki.certificate_authority import create_ca, load_ca
 from nomadpy.pki.issuing import certify
 from nomadpy.pki.requests import public_key_of
@@ -71,7 +73,7 @@ def found(machine: Machine, *, as_service: bool, backup: Backup | None = None) -
     restored_token = backup.admin_token if backup else None
     secret = restored_token.secret_id if restored_token else _admin_secret(machine)
     if not running(machine):
-        write(machine.first_start, FIRST_START_TEXT)
+        write(machine.first_start, first_start_text(initial_ranges(plan, backup)))
         ca_file = Path(plan.config.tls.ca_file)
         write(machine.admin_file, admin_text(plan.addresses.http, ca_file, secret), 0o600)
         _certify(plan, ca)
@@ -91,7 +93,7 @@ def found(machine: Machine, *, as_service: bool, backup: Backup | None = None) -
     if backup is None:
         report_network(node.client(secret), None, _NETWORK_WAIT_S)
         _print_created(node, secret, as_service=as_service)
-        addresses = [machine.advertise, *host_ip_addresses()]
+        addresses = [machine.advertise, machine.public_address, *host_ip_addresses()]
         if os.geteuid() == 0 and any_public(addresses):
             offer_closed_ports(node.client(secret), addresses, may_prompt=True)
     else:
@@ -99,6 +101,19 @@ def found(machine: Machine, *, as_service: bool, backup: Backup | None = None) -
             _wait_for_own_node(node, secret)
         _print_restored(node, backup, as_service=as_service)
         warn(backup.revocation_warning)
+
+
+def initial_ranges(plan: Plan, backup: Backup | None = None) -> dict[str, str | int]:
+    """Return the backup's ranges, or else ones that are free on this host. Returns none if the operator has set them."""
+    names = ("cidr", "service_cidr", "node_prefix")
+    origins = filter(None, (plan.config.origin(f"server.cluster_network.{name}") for name in names))
+    if any(plan.machine.first_start.name not in origin for origin in origins):
+        return {}
+    if backup and backup.network.modify_index:
+        # A restore keeps a network that is in use, and the surviving nodes' subnets must fit into it.
+        return {name: getattr(backup.network, name) for name in names}
+    ranges = free_ranges(network for _, network in networks_in_use())
+    return dict(zip(names, ranges or (), strict=False))
 
 
 def _wait_for_own_node(node: Member, secret: str) -> None:
@@ -272,6 +287,16 @@ def _print_rebuild_steps(node: Member, backup: Backup, secret: str) -> None:
         )
 
 
+def update_admin_address(node: Member) -> bool:
+    """Point admin.env at the host's current address, and return whether it changed."""
+    file = node.machine.admin_file
+    before = file.read_text() if file.exists() else ""
+    after = _ADDRESS_LINE.sub(f"export NOMAD_ADDR={shlex.quote(f'https://{node.address}')}", before)
+    if after != before:
+        write(file, after, 0o600)
+    return after != before
+
+
 def _resume(node: Member, *, requested: Machine, as_service: bool) -> None:
     """Start the agent of an existing member, and keep admin.env pointing at its current address."""
     machine = node.machine
@@ -281,13 +306,8 @@ def _resume(node: Member, *, requested: Machine, as_service: bool) -> None:
     if (process := start(machine, as_service=as_service)) is not None:
         node.wait_until_started(process)
     changes = [] if was_running else ["Its agent was not running and was started."]
-    if machine.admin_file.exists():
-        before = machine.admin_file.read_text()
-        line = f"export NOMAD_ADDR={shlex.quote(f'https://{node.address}')}"
-        after = _ADDRESS_LINE.sub(line, before)
-        if after != before:
-            write(machine.admin_file, after, 0o600)
-            changes.append(f"Updated the address in {machine.admin_file}.")
+    if update_admin_address(node):
+        changes.append(f"Updated the address in {machine.admin_file}.")
     say_already_member(node, "a", changes)
     if machine.admin_file.exists():
         say(f"\nLog in:  . {machine.admin_file}\nTo add a host:  nomadpy cluster token create")

@@ -115,6 +115,8 @@ def _install(plan: Plan, admission: dict[str, Any]) -> None:
     # It may list only CAs and servers that no longer exist. The agent fetches it again when it starts.
     remove_file(Path(plan.config.data_dir, trust_file.FILE))
     if introduction := admission.get("Introduction"):
+        # With a state directory but no record, the agent would choose its address as old releases did.
+        plan.addresses.network.record()
         state_dir = Path(plan.config.client.state_dir)
         state_dir.mkdir(mode=0o711, parents=True, exist_ok=True)
         write(state_dir / INTRO_TOKEN_FILE, introduction, 0o600)

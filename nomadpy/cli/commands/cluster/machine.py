@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from nomadpy.config.client_options import ADVERTISED, PUBLIC_ADDRESS
 from nomadpy.config.cluster_defaults import quoted, render
 
 CONFIG = "nomadpy.hcl"
@@ -29,6 +30,7 @@ class Machine(NamedTuple):
     """The choices made on the command line. For bind, advertise, node and dc, "" means the agent's default.
 
     adopted: `config_dir` was written for Nomad, so our files have names that its owner is unlikely to use.
+    address_kind: the client option `network.advertised`, or "" to leave it out.
     """
 
     config_dir: Path
@@ -42,6 +44,8 @@ class Machine(NamedTuple):
     raw_exec: bool = False
     advertise: str = ""
     adopted: bool = False
+    address_kind: str = ""
+    public_address: str = ""
 
     @property
     def role(self) -> str:
@@ -141,6 +145,11 @@ def configuration(machine: Machine, servers: Sequence[str] = ()) -> str:
         lines += ["client {", "  enabled = true"]
         if servers and not machine.server:
             lines += [f"  servers = [{known}]"]
+        options = {ADVERTISED: machine.address_kind, PUBLIC_ADDRESS: machine.public_address}
+        if entries := [
+            f'    "{key.name}" = {quoted(text)}' for key, text in options.items() if text
+        ]:
+            lines += ["", "  options {", *entries, "  }"]
         lines += ["}", ""]
     if machine.client and machine.raw_exec:
         lines += ['plugin "raw_exec" {', "  config {", "    enabled = true", "  }", "}", ""]
@@ -186,6 +195,12 @@ server {
   bootstrap_expect = 1
 }
 """
+
+
+def first_start_text(ranges: Mapping[str, str | int]) -> str:
+    """Return the contents of `machine.first_start`. ranges: the cluster network's, which the first leader stores."""
+    lines = "".join(f"    {name} = {quoted(value)}\n" for name, value in ranges.items())
+    return FIRST_START_TEXT.removesuffix("}\n") + f"\n  cluster_network {{\n{lines}  }}\n}}\n"
 
 
 def admin_text(address: str, ca: Path, token: str) -> str:

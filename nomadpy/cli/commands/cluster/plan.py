@@ -6,6 +6,7 @@ flags that were passed; an edited one is left as it is.
 
 from __future__ import annotations
 
+import ipaddress
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -14,14 +15,16 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.cluster.files import Addresses, write
 from nomadpy.cli.commands.cluster.machine import Machine, configuration, defaults_text, servers_text
 from nomadpy.cli.core.output import warn
-from nomadpy.config.addresses import split_host_port
+from nomadpy.config.addresses import is_any, is_ip, is_loopback, split_host_port
+from nomadpy.config.client_options import ADVERTISED, PUBLIC_ADDRESS
 from nomadpy.config.cluster_defaults import inherited_settings
+from nomadpy.config.interfaces import HostNetwork, usable_address
 from nomadpy.config.load import load_text
 from nomadpy.config.model import Config
 from nomadpy.hcl.text_files import read_text
 from nomadpy.runtime.errors import ConfigError
 
-_CHANGEABLE = ("node", "dc", "bind", "advertise", "raw_exec")
+_CHANGEABLE = ("node", "dc", "bind", "advertise", "raw_exec", "public_address")
 
 
 class Plan:
@@ -30,8 +33,8 @@ class Plan:
     is_new: the host has no generated file yet. is_edited: it has one that must be kept as it is.
     """
 
-    def __init__(self, requested: Machine) -> None:
-        """Raises CliError if the resulting configuration is invalid."""
+    def __init__(self, requested: Machine, *, moves: bool = False) -> None:
+        """moves: give an existing host one cluster address, like a new one. Raises CliError if the result is invalid."""
         self.machine, self._servers = requested, list[str]()
         self.is_new = not requested.config_file.exists()
         self.is_edited = False
@@ -51,6 +54,15 @@ class Plan:
                 f"To keep it and add TLS, pass -adopt {requested.config_dir}."
             )
         self.addresses = Addresses(self.machine, text)
+        is_fresh = self.is_new and not requested.adopted and not _has_run(self.addresses.config)
+        has_changed = moves or (
+            self.machine.address_kind and (requested.advertise or requested.bind)
+        )
+        if is_fresh or (has_changed and not self.is_edited):
+            unified = _with_one_address(self.machine, self.addresses.network)
+            if unified != self.machine:
+                self.machine = unified
+                self.addresses = Addresses(unified, configuration(unified, self._servers))
         self.config = self.addresses.config
         self.machine = as_configured(self.machine, self.config)
         if self.is_new and self.config.tls.cert_file != str(self.machine.certificate):
@@ -58,7 +70,7 @@ class Plan:
                 f"{self.config.origin('tls.cert_file')}tls.cert_file would override the certificate that the cluster issues. "
                 f"Rename that file so that it sorts before {requested.config_file.name}, or comment out its tls block."
             )
-        if not self.is_new:
+        if not (self.is_new or moves):
             warn_of_ignored_flags(requested, self.config)
 
     def write(self, servers: Sequence[str] = (), *, datacenter: str = "") -> None:
@@ -83,6 +95,28 @@ class Plan:
         write(self.machine.defaults_file, defaults_text(settings))
 
 
+def _has_run(config: Config) -> bool:
+    return Path(config.server.data_dir, "raft").exists() or Path(config.client.state_dir).exists()
+
+
+def _with_one_address(machine: Machine, network: HostNetwork) -> Machine:
+    """Make RPC, tunnels and task ports agree. On its own, an agent chooses their addresses separately, as Nomad does."""
+    config, address = network.config, split_host_port(network.advertise("http"))[0]
+    if machine.advertise or (machine.bind and not is_any(machine.bind)):
+        if not is_ip(address) or is_loopback(address):
+            return machine._replace(address_kind="")
+        is_local = network.interface_of(str(ipaddress.ip_address(address)))
+        return machine._replace(address_kind="local" if is_local else "nat")
+    is_automatic = is_any(config.bind_addr) and not any(
+        name.startswith(("advertise.", "addresses.")) for name in config.origins
+    )
+    primary = usable_address(network.interfaces.get(network.preferred, ())[:1])
+    if is_automatic and primary and primary != address:
+        # The agent would prefer a private alias, such as DigitalOcean's anchor IP, which other hosts cannot reach.
+        return machine._replace(advertise=f"{{{{ GetInterfaceIP `{network.preferred}` }}}}")
+    return machine
+
+
 def as_configured(machine: Machine, config: Config) -> Machine:
     """Return the machine with the roles, region and data directory that the agent will use."""
     return machine._replace(
@@ -100,6 +134,10 @@ def warn_of_ignored_flags(requested: Machine, config: Config) -> None:
         "-dc": (requested.dc, config.datacenter),
         "-bind": (requested.bind, config.bind_addr),
         "-advertise": (requested.advertise, split_host_port(config.advertise.rpc)[0]),
+        "-public-address": (
+            config.client.enabled and requested.public_address,
+            config.client.options.get(PUBLIC_ADDRESS.name),
+        ),
         "-server": (requested.server, config.server.enabled),
         "-raw-exec": (
             requested.raw_exec and config.client.enabled,
@@ -112,6 +150,8 @@ def warn_of_ignored_flags(requested: Machine, config: Config) -> None:
         warn(
             f"Warning: this host keeps its configuration, so {', '.join(ignored)} had no effect. "
             f"To change it, edit {requested.config_file} and restart the agent."
+            + " To change an address, run `nomadpy cluster address`."
+            * bool({"-advertise", "-public-address"} & {*ignored})
         )
 
 
@@ -134,6 +174,8 @@ def _generated_from(machine: Machine, text: str) -> tuple[Machine, list[str]] | 
         bind=config.bind_addr if "bind_addr" in config.origins else "",
         advertise=config.advertise.rpc,
         raw_exec="raw_exec" in config.plugins,
+        address_kind=config.client.options.get(ADVERTISED.name, ""),
+        public_address=config.client.options.get(PUBLIC_ADDRESS.name, ""),
     )
     servers = config.server.server_join.retry_join or config.client.servers
     # The header's wording differs between releases.

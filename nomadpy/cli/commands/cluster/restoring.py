@@ -15,6 +15,7 @@ from nomadpy.models.access.root_key import RootKey
 from nomadpy.runtime.errors import ConfigError, CorruptionError
 from nomadpy.state.persistence import archive
 from nomadpy.state.tables import restore_mode
+from nomadpy.state.tables.node_subnets import cluster_network
 
 
 class Backup:
@@ -42,6 +43,7 @@ class Backup:
             )
         self._ca = ca
         self._root_keys = list(state.root_keys())
+        self.network = cluster_network(state)
         self.hosts_lost = hosts_lost
         self.has_volumes = any(True for _ in state.host_volumes())
         self._nodes = {node.id: node.name for node in state.nodes() if node.status != "down"}

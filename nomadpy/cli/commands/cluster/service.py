@@ -142,6 +142,15 @@ def stop(machine: Machine, *, as_service: bool) -> None:
         )
 
 
+def restart(machine: Machine, *, as_service: bool) -> AgentProcess | None:
+    """Restart the agent without changing its unit. Returns the process if it runs in the background. Raises CliError."""
+    if as_service and UNIT.exists():
+        _run("systemctl", "restart", UNIT.name)
+        return None
+    stop(machine, as_service=False)
+    return start_in_background(machine)
+
+
 def start_in_background(machine: Machine) -> AgentProcess:
     """Start an agent that outlives this command and logs to the data directory."""
     with log_file(machine).open("ab") as log:

@@ -25,6 +25,16 @@ _USER = text(
     "user",
 )
 VERBOSE_INSTALL = Flag("verbose", "Print each step of the installation, even in a terminal.")
+PUBLIC_ADDRESS = text(
+    "public-address",
+    "IP address at which users reach the host, for URLs and DNS advice. Setup over SSH detects it.",
+    "addr",
+)
+CHECK_FLAGS = (
+    Flag("open-firewall", "Add the ufw or firewalld rules that the hosts lack, without prompting."),
+    Flag("ignore-checks", "Continue even if the checks of the hosts and their network fail."),
+)
+ADDRESS_FLAGS = (*CHECK_FLAGS, _DRY_RUN, _USER, *_SSH)
 INIT_FLAGS = (
     text(
         "context", "With -ssh, the name of the context to save. Defaults to the node name.", "name"
@@ -33,6 +43,7 @@ INIT_FLAGS = (
         "tunnel",
         "With -ssh, reach the API through SSH. This is the default if port 4646 is unreachable.",
     ),
+    *CHECK_FLAGS,
     _WHEELS,
     *_SSH,
 )
@@ -43,6 +54,8 @@ _NEW_HOST = (
         "Address that other hosts use to reach this one. For one host only.",
         "addr",
     ),
+    PUBLIC_ADDRESS,
+    *CHECK_FLAGS,
     text("bind", "Address to listen on. For one host only.", "addr"),
     text("node", "Node name. Defaults to the hostname. For one host only.", "name"),
     text("dc", "Datacenter. Defaults to the server's datacenter.", "datacenter"),
@@ -59,7 +72,8 @@ _NEW_HOST = (
     "cluster add [options] <user@host>...",
     """Add hosts to the cluster over SSH, as root or with sudo.
 
-Shows a plan, installs missing packages and this version of nomadpy, and joins each host with a single-use token. Hosts
+Measures how the hosts reach each other, chooses their addresses, and shows a plan. Then installs missing packages and
+this version of nomadpy on all of them in parallel, and joins each with a single-use token. Hosts
 become clients unless you pass -server. It is safe to rerun. Requires a management token.""",
     examples=("nomadpy cluster add -server -client root@203.0.113.11 root@203.0.113.12",),
     flags=(

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import base64
+import itertools
 import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from pathlib import PurePosixPath
-from typing import Any
+from typing import Any, TypeVar
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
@@ -25,6 +26,7 @@ from nomadpy.provisioning.inventory import Login, Member
 from nomadpy.provisioning.ssh import Session, host_source, parse_destination
 
 Json = dict[str, Any]
+T = TypeVar("T")
 
 _CONCURRENCY = 8
 _POLL_S = 1.0
@@ -110,10 +112,39 @@ class Connections(ExitStack):
 
     def open(self, login: Login) -> Host:
         """Connect to a host and inspect it. Raises CliError."""
-        host = Host(login.destination, self._options or login.options, _print_line)
+        host = self._log_in(login)
+        host.inspect()
+        return host
+
+    def open_many(self, logins: Sequence[Login]) -> list[Host]:
+        """Like `open`. Only the logins run one at a time, because each may prompt."""
+        hosts = [self._log_in(login) for login in logins]
+        in_parallel(Host.inspect, hosts)
+        return hosts
+
+    def open_saved(self, members: Sequence[Member], limit: int) -> list[Host]:
+        """Connect to the members that this machine has a login for, and leave out those that fail."""
+        logins = filter(None, (inventory.saved_login(member.id) for member in members))
+        hosts = []
+        for login in list(dict.fromkeys(logins))[:limit]:
+            with suppress(CliError):
+                hosts.append(self._log_in(login, keeps_options=True))
+
+        def is_member(host: Host) -> bool:
+            try:
+                host.inspect()
+            except CliError:
+                return False
+            return any(member.id in host.ids for member in members)
+
+        return list(itertools.compress(hosts, in_parallel(is_member, hosts)))
+
+    def _log_in(self, login: Login, *, keeps_options: bool = False) -> Host:
+        options = login.options if keeps_options else self._options or login.options
+        host = Host(login.destination, options, _print_line)
         host.progress = self._progress
         self.callback(host.close)
-        host.inspect()
+        host.log_in()
         return host
 
     def login(self, member: Member) -> Login:
@@ -208,7 +239,7 @@ def confirm(call: Call, plan: Sequence[str], *, required: bool = False) -> bool:
     return True
 
 
-def in_parallel(step: Callable[[Host], str], hosts: Sequence[Host]) -> list[str]:
+def in_parallel(step: Callable[[Host], T], hosts: Sequence[Host]) -> list[T]:
     """Run a step on each host and return the results. Raises one CliError with every failure."""
     pool = ThreadPoolExecutor(_CONCURRENCY)
     try:

@@ -60,7 +60,7 @@ def replace_host(call: Call) -> None:
         addition = Addition(
             Call(Options(inherited | call.options.given | roles), []), client, [new], others
         )
-        if not confirm(call, job.plan(addition.plan()), required=True):
+        if not confirm(call, job.plan(addition.plan(connections)), required=True):
             return
         try:
             job.recover_volumes(is_last_chance=False)

@@ -22,6 +22,7 @@ from nomadpy.cli.commands.cluster.remote.hosts import (
     lasting_problem,
     load_bundle,
 )
+from nomadpy.cli.commands.cluster.remote.network_check import NetworkCheck
 from nomadpy.cli.commands.cluster.remote.servers import unhealthy_servers
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import Options, UsageError
@@ -52,7 +53,7 @@ def restore_cluster(call: Call, until_ns: int) -> None:
     try:
         recovery = recovery_file.read(Path(call.operand()))
         with Connections(call) as connections:
-            hosts = [connections.open(Login(destination)) for destination in destinations]
+            hosts = connections.open_many([Login(destination) for destination in destinations])
             _Restore(call, recovery, hosts, until_ns, advertised).run()
     except NomadError as error:
         raise CliError(f"Error restoring the cluster: {error.message}") from error
@@ -97,6 +98,7 @@ class _Restore:
             )
         )
         self._bundle = load_bundle(call)
+        self._check = NetworkCheck(call)
 
     def run(self) -> None:
         journal = self._journal
@@ -108,6 +110,7 @@ class _Restore:
                 )
             return
         self._check_original()
+        self._check_network()
         if not confirm(self._call, self._plan()):
             return
         client = self._set_up_hosts()
@@ -126,6 +129,19 @@ class _Restore:
             new_hosts.check_original_is_off(self._journal, self._hosts)
             check_no_newer_snapshot(self._recovery, self._newest)
 
+    def _check_network(self) -> None:
+        """Hosts that an interrupted run has set up keep their addresses, and their agents may be stopped."""
+        if not all(host.agent for host in self._hosts):
+            for host, role in self._roles.items():
+                advertise = "" if host.agent else self._advertised.get(host, "")
+                self._check.add(
+                    host,
+                    is_server=role.is_server,
+                    is_client=bool(role.profile),
+                    advertise=advertise,
+                )
+        self._check.run(may_stop=not any(host.agent for host in self._hosts))
+
     def _plan(self) -> list[str]:
         journal = self._journal
         action = "Rehearse the restore of" if journal.is_rehearsal else "Restore"
@@ -135,6 +151,7 @@ class _Restore:
         ]
         for host, role in self._roles.items():
             lines += setup.plan_host(self._call_for(host), host, self._bundle, f"Become a {role}")
+            lines += self._check.plan(host)
         counts = Counter(part.kind for part in journal.parts if not part.is_done)
         lines += [f"Restore {count} {kind}{'s' * (count != 1)}" for kind, count in counts.items()]
         if journal.is_rehearsal:
@@ -171,10 +188,12 @@ class _Restore:
             lambda: unhealthy_servers(client, [i for host in others for i in host.ids]), _READY_S
         ):
             raise CliError(f"The restored server is not ready: {problem}. Rerun this command.")
+        joining = {}
         for host, environment in zip(others, environments[1:], strict=True):
             self._claim(host)
             role = "server" if self._roles[host].is_server else "client"
-            setup.join_host(client, host, environment, role, self._flags(host))
+            joining[host] = setup.Joining(environment, role, self._flags(host))
+        setup.join_hosts(client, joining)
         if servers := [host for host in others if host.agent["server_id"]]:
             setup.wait_for_voters(client, servers)
             client.locate()
@@ -202,7 +221,7 @@ class _Restore:
         return Client(context.settings(), listener=show_event)
 
     def _flags(self, host: Host) -> list[str]:
-        flags = self._roles[host].flags
+        flags = self._roles[host].flags + ([] if host.agent else self._check.configure(host))
         if self._names[host] != host.facts["hostname"]:
             flags.append(f"-node={self._names[host]}")
         if host in self._advertised:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from nomadpy.api_client import contexts
@@ -23,6 +25,7 @@ from nomadpy.cli.commands.cluster.remote.hosts import (
     lasting_problem,
     load_bundle,
 )
+from nomadpy.cli.commands.cluster.remote.network_check import NetworkCheck
 from nomadpy.cli.commands.cluster.remote.servers import server_health
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import UsageError
@@ -35,7 +38,7 @@ from nomadpy.provisioning.host import packages
 from nomadpy.provisioning.inventory import Login, Member
 from nomadpy.provisioning.ssh import parse_destination
 
-_PER_HOST = ("advertise", "bind", "node")
+_PER_HOST = ("advertise", "public-address", "bind", "node")
 _FORWARDED = (*_PER_HOST, "server", "client", "dc", "raw-exec", "adopt", "config-dir", "data-dir")
 _TOKEN_TTL_NS = 30 * 60 * 10**9
 _READY_S = 120
@@ -62,13 +65,28 @@ def create_cluster(call: Call) -> None:
         plan = plan_host(
             call, host, bundle, f"Create a cluster with this host as its first {roles}"
         )
+        check = NetworkCheck(call)
+        if not is_rerun:
+            check.add(
+                host,
+                is_server=True,
+                is_client=_runs_jobs(call),
+                advertise=options.text("advertise"),
+            )
+        check.run()
+        plan += check.plan(host)
         if email:
             plan.append(
                 f"Get HTTPS certificates for {email} with ACME, accepting the CA's terms of service"
             )
         if not confirm(call, [*plan, "Save a context on this machine, and make it the default"]):
             return
-        arguments = ["cluster", "init", *_flags(call, (*_FORWARDED, "region"))]
+        arguments = [
+            "cluster",
+            "init",
+            *check.configure(host),
+            *_flags(call, (*_FORWARDED, "region")),
+        ]
         _enroll(host, prepare_host(call, host, bundle), arguments)
         context = save_context(call, host)
     client = Client(context.settings(), answer_s=60)
@@ -76,6 +94,7 @@ def create_cluster(call: Call) -> None:
         enable_acme(client, email)
     if is_rerun:  # Otherwise the host has just reported this.
         report_network(client, host.ids, _READY_S)
+    check.repeat_warnings()
     _offer_closed_ports(call, client, [host])
     route = f"through SSH to {context.ssh}" if context.ssh else f"at {context.address}"
     say(
@@ -105,7 +124,7 @@ def add_hosts(call: Call) -> None:
     with Connections(call) as connections:
         hosts = open_new_hosts(connections, destinations, members)
         addition = Addition(call, client, hosts, members)
-        if not confirm(call, addition.plan()):
+        if not confirm(call, addition.plan(connections), required=addition.moves_tasks):
             return
         addition.run()
     say(f"\nIn the cluster: {', '.join(host.agent['name'] for host in hosts)}")
@@ -118,7 +137,7 @@ def open_new_hosts(
     ssh_options = next(
         (login.options for login in map(connections.login, members) if login.options), ()
     )
-    return [connections.open(Login(destination, ssh_options)) for destination in destinations]
+    return connections.open_many([Login(destination, ssh_options) for destination in destinations])
 
 
 class Addition:
@@ -130,9 +149,15 @@ class Addition:
         self._call, self._client, self._hosts, self._members = call, client, hosts, members
         self._bundle = load_bundle(call)
         self._role = "server" if call.options.on("server") else "client"
+        self._check = NetworkCheck(call)
 
-    def plan(self) -> list[str]:
-        """Describe the steps. Raises CliError for a host that cannot join."""
+    @property
+    def moves_tasks(self) -> bool:
+        """Whether the plan changes the address of a member that runs tasks."""
+        return any(not peer.is_idle for peer in self._check.layout.moves)
+
+    def plan(self, connections: Connections) -> list[str]:
+        """Check the hosts, and describe the steps. Raises CliError for a host that cannot join."""
         call, hosts, members, bundle = self._call, self._hosts, self._members, self._bundle
         if others := {m.version for m in members if m.is_server and m.is_up} - {bundle.version}:
             warn(
@@ -142,7 +167,19 @@ class Addition:
         _check_names(call, hosts, members)
         is_server = self._role == "server"
         step = f"Join the cluster as a {'server and client' if is_server and _runs_jobs(call) else self._role}"
-        plan = [line for host in hosts for line in plan_host(call, host, bundle, step)]
+        steps, check = {host: plan_host(call, host, bundle, step) for host in hosts}, self._check
+        if new_hosts := [host for host in hosts if not host.agent]:
+            for host in new_hosts:
+                check.add(
+                    host,
+                    is_server=is_server,
+                    is_client=_runs_jobs(call),
+                    advertise=call.options.text("advertise"),
+                )
+            check.add_cluster(connections, self._client, members, bundle.version)
+        check.run()
+        plan = check.plan_moves()
+        plan += [line for host in hosts for line in (*steps[host], *check.plan(host))]
         new_servers = sum(is_server and not host.agent for host in hosts)
         if new_servers and new_servers + sum(member.is_server for member in members) == 2:
             plan += _two_server_warning(next(host for host in hosts if not host.agent))
@@ -151,9 +188,19 @@ class Addition:
     def run(self) -> None:
         """Install and join each host, and report the settings on which hosts then differ."""
         call, client, hosts = self._call, self._client, self._hosts
+        check = self._check
         environments = in_parallel(lambda host: prepare_host(call, host, self._bundle), hosts)
-        for host, environment in zip(hosts, environments, strict=True):
-            join_host(client, host, environment, self._role, _flags(call, _FORWARDED))
+        for host in check.moving:
+            check.move(client, host)
+        join_hosts(
+            client,
+            {
+                host: Joining(
+                    environment, self._role, [*check.configure(host), *_flags(call, _FORWARDED)]
+                )
+                for host, environment in zip(hosts, environments, strict=True)
+            },
+        )
         if self._role == "server":
             wait_for_voters(client, [host for host in hosts if host.agent["server_id"]])
             client.locate()  # The context must know the new servers before the first one fails.
@@ -161,6 +208,7 @@ class Addition:
         for finding in check_hosts(lambda path: client.raw("GET", path)):
             if finding.is_problem:
                 warn(f"Warning: {finding.message}. {finding.fix}")
+        check.repeat_warnings()
         _offer_closed_ports(call, client, hosts)
 
 
@@ -254,12 +302,35 @@ def _enroll(host: Host, environment: str, arguments: list[str]) -> None:
     host.report(f"{host.agent['name']} is running, and advertises {host.agent['advertised']}")
 
 
-def join_host(client: Client, host: Host, environment: str, role: str, flags: list[str]) -> None:
-    """Join a host with a single-use token."""
+class Joining(NamedTuple):
+    """How a host joins. environment: the path of its installation. flags: for `cluster join`."""
+
+    environment: str
+    role: str
+    flags: list[str]
+
+
+def join_hosts(client: Client, hosts: Mapping[Host, Joining]) -> None:
+    """Join hosts at the same time, each with a single-use token."""
+
+    def join(host: Host) -> None:
+        _enroll(
+            host, hosts[host].environment, ["cluster", "join", *hosts[host].flags, tokens[host]]
+        )
+
+    with contextlib.ExitStack() as stack:
+        tokens = {
+            host: stack.enter_context(_join_token(client, hosts[host].role)) for host in hosts
+        }
+        in_parallel(join, list(hosts))
+
+
+@contextlib.contextmanager
+def _join_token(client: Client, role: str) -> Iterator[str]:
     request = {"Role": role, "TTL": _TOKEN_TTL_NS, "Uses": 1}
     token = client.put("/v1/cluster/join-token", request, doing="creating a join token")
     try:
-        _enroll(host, environment, ["cluster", "join", *flags, token["Token"]])
+        yield token["Token"]
     finally:
         try:
             client.delete(f"/v1/cluster/join-token/{token['ID']}")

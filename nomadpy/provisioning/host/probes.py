@@ -1,0 +1,140 @@
+"""Send and receive the packets that show which IPv4 addresses and ports hosts reach each other on.
+
+A TCP listener greets with a random name, so another machine with the same private address is not mistaken for it. UDP
+probes get no reply. A raw socket records them after they pass the firewall, which also works on a port that a tunnel holds.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import select
+import socket
+import struct
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from nomadpy.provisioning.host.process import Report
+
+TIMEOUT_S = 3.5
+"""Long enough for two retransmissions of a lost SYN."""
+_LISTEN_S = 300
+_MTUS = (576, 1280, 1360, 1380, 1400, 1420, 1440, 1450, 1460, 1480, 1492, 1500, 8500, 8896, 9000)
+_ROUNDS = 3
+_HEADER_BYTES = 28
+_MAX_ARRIVALS = 10_000
+_IP_MTU_DISCOVER, _IP_PMTUDISC_PROBE, _SO_ATTACH_FILTER, _SO_RCVBUFFORCE = 10, 3, 26, 33
+
+_receivers: list[_Receiver] = []
+
+
+class _Receiver(threading.Thread):
+    """arrivals: the size of the largest packet and its source address, by the number of the probe."""
+
+    def __init__(self, name: str, ports: list[int]) -> None:
+        super().__init__(daemon=True)
+        self.arrivals: dict[int, tuple[int, str]] = {}
+        self.is_done = threading.Event()
+        self.listeners: dict[int, socket.socket] = {}
+        self._greeting = name.encode()
+        self._raw = _raw_socket(self._greeting)
+        for port in ports:
+            with contextlib.suppress(OSError):
+                self.listeners[port] = socket.create_server(("", port))
+
+    def run(self) -> None:
+        sockets = [self._raw, *self.listeners.values()]
+        deadline = time.monotonic() + _LISTEN_S  # noqa: TID251
+        with contextlib.ExitStack() as stack:
+            for sock in sockets:
+                stack.enter_context(sock).setblocking(False)
+            while time.monotonic() < deadline:  # noqa: TID251
+                is_done = self.is_done.is_set()
+                ready = select.select(sockets, [], [], 0.1)[0]
+                if is_done and self._raw not in ready:
+                    return
+                for sock in ready:
+                    with contextlib.suppress(OSError):
+                        self._serve(sock)
+
+    def _serve(self, sock: socket.socket) -> None:
+        if sock is not self._raw:
+            with sock.accept()[0] as connection:
+                connection.sendall(self._greeting)
+            return
+        packet, (source, _) = sock.recvfrom(1 << 16)
+        _, greeting, rest = packet.partition(self._greeting)
+        if greeting and len(self.arrivals) < _MAX_ARRIVALS:
+            number = int.from_bytes(rest[:4])
+            self.arrivals[number] = max(self.arrivals.get(number, (0, "")), (len(packet), source))
+
+
+def listen(report: Report, name: str, ports: list[int]) -> list[int]:
+    """Receive probes until `collect` is called or the session ends. Returns the TCP ports that were free."""
+    collect(report)
+    receiver = _Receiver(name, ports)
+    receiver.start()
+    _receivers.append(receiver)
+    return list(receiver.listeners)
+
+
+def collect(_report: Report) -> list[tuple[int, int, str]] | None:
+    """Stop listening. Returns each UDP probe's number, size and source, or None if this session was not listening."""
+    if not _receivers:
+        return None
+    receiver = _receivers.pop()
+    receiver.is_done.set()
+    receiver.join()
+    return [(number, *arrival) for number, arrival in receiver.arrivals.items()]
+
+
+def send(
+    _report: Report, tcp: list[tuple[int, str, int, str]], udp: list[tuple[int, str, int, str]]
+) -> list[tuple[int, str]]:
+    """Send probes, each given as a number, address, port and name. A TCP probe without a name accepts any listener.
+
+    Returns the number and local address of each TCP probe that succeeded.
+    """
+    with ThreadPoolExecutor(256) as pool:
+        sources = pool.map(lambda probe: _connect(*probe[1:]), tcp)
+        list(pool.map(lambda probe: _send_datagrams(*probe), udp))
+        return [(probe[0], source) for probe, source in zip(tcp, sources, strict=True) if source]
+
+
+def _connect(address: str, port: int, name: str) -> str:
+    with contextlib.suppress(OSError), socket.create_connection((address, port), TIMEOUT_S) as sock:
+        if not name or sock.recv(len(name)) == name.encode():
+            return str(sock.getsockname()[0])
+    return ""
+
+
+def _send_datagrams(number: int, address: str, port: int, name: str) -> None:
+    with socket.socket(type=socket.SOCK_DGRAM) as sock:
+        sock.setblocking(False)
+        # This forbids fragmentation, and needs no ICMP, which providers' firewalls often drop.
+        sock.setsockopt(socket.IPPROTO_IP, _IP_MTU_DISCOVER, _IP_PMTUDISC_PROBE)
+        for mtu in _MTUS * _ROUNDS:
+            payload = (name.encode() + number.to_bytes(4)).ljust(mtu - _HEADER_BYTES)
+            with contextlib.suppress(OSError):
+                sock.sendto(payload, (address, port))
+            time.sleep(0.005)  # noqa: TID251
+
+
+def _raw_socket(prefix: bytes) -> socket.socket:
+    """Return a socket for UDP packets whose payload starts like `prefix`, so that a busy tunnel cannot flood it."""
+    import ctypes
+
+    load_word, jump_if_equal, keep_bytes = 0x20, 0x15, 0x06
+    steps = (
+        (load_word, 0, 0, _HEADER_BYTES),
+        (jump_if_equal, 0, 1, int.from_bytes(prefix[:4])),
+        (keep_bytes, 0, 0, 1 << 16),
+        (keep_bytes, 0, 0, 0),
+    )
+    code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
+    sock = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_UDP)
+    program = struct.pack("HP", len(steps), ctypes.addressof(code))
+    sock.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, program)
+    with contextlib.suppress(PermissionError):  # An unprivileged container keeps the default.
+        sock.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, 8 << 20)
+    return sock

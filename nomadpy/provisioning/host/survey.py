@@ -1,0 +1,110 @@
+"""Collect the facts that setup checks before it installs anything, and add firewall rules on request."""
+
+from __future__ import annotations
+
+import errno
+import json
+import re
+import shlex
+import shutil
+import socket
+import time
+from pathlib import Path
+from typing import Any
+
+from nomadpy.provisioning.host import files
+from nomadpy.provisioning.host.process import Report, attempt, run
+
+MEASURED_FILE = "01-measured-network.hcl"
+_CHOOSES_ADDRESSES = re.compile(
+    r'^[^#\n]*\b(advertise|addresses|ports|bind_addr|network_interface)"?\s*[={:]', re.MULTILINE
+)
+_TIMEOUT_S = 30
+
+
+def survey(_report: Report, ports: list[int], config_dir: str, data_dir: str) -> dict[str, Any]:
+    """Return the fields of `Survey` in provisioning/network/facts.py. It has no addresses if `ip` is missing."""
+    routes, links = _ip("route"), _ip("address", "show", "up")
+    defaults = [route for route in routes if route.get("dst") == "default"]
+    uplink = min(defaults, key=lambda route: route.get("metric", 0)).get("dev") if defaults else ""
+    addresses = [
+        {"ip": entry["local"], "interface": link["ifname"], "mtu": link["mtu"]}
+        for link in sorted(links, key=lambda link: link.get("ifname") != uplink)
+        for entry in link.get("addr_info", ())
+        if entry.get("scope") == "global" and not entry.get("label", "").startswith("nomadpy")
+    ]
+    wireguard = attempt("unshare", "--net", "ip", "link", "add", "probe", "type", "wireguard")
+    configs = {
+        file.name: file.read_text(errors="replace")
+        for file in Path(config_dir).glob("*")
+        if file.suffix in (".hcl", ".json") and file.is_file()
+    }
+    generated = configs.pop("nomadpy.hcl", "")
+    return {
+        "addresses": addresses,
+        "uplink": uplink or "",
+        "routes": [
+            route["dst"]
+            for route in routes
+            if route not in defaults and not route.get("dev", "").startswith("nomadpy")
+        ],
+        "has_wireguard": wireguard.returncode == 0,
+        "busy_ports": [(port, _listener(port)) for port in ports if _is_busy(port)],
+        "free_mb": {path: _free_mb(Path(path)) for path in ("/opt/nomadpy", data_dir)},
+        "has_ufw": "Status: active" in attempt("ufw", "status", timeout_s=_TIMEOUT_S).stdout,
+        "zones": _firewalld_zones({address["interface"] for address in addresses}),
+        "is_custom": "bind_addr" in generated
+        or any(map(_CHOOSES_ADDRESSES.search, configs.values())),
+        "is_pinned": bool(re.search(r'rpc\s*= "\w', generated)),
+        "has_public_address": "network.public_address" in generated,
+        "time_s": time.time(),  # noqa: TID251
+    }
+
+
+def open_firewall(_report: Report, commands: list[str]) -> None:
+    """Run the commands that the user has agreed to. Raises HostError."""
+    for command in commands:
+        run(*shlex.split(command), doing=f"running `{command}`")
+
+
+def save_measured(_report: Report, config_dir: str, text: str) -> None:
+    """Store the settings that the measurements call for, or remove earlier ones if `text` is empty."""
+    if text:
+        files.write(Path(config_dir, MEASURED_FILE), text)
+    else:
+        files.remove(Path(config_dir, MEASURED_FILE))
+
+
+def _ip(*words: str) -> list[dict[str, Any]]:
+    result = attempt("ip", "-4", "-json", *words, timeout_s=_TIMEOUT_S)
+    return [] if result.returncode else list(json.loads(result.stdout or "[]"))
+
+
+def _is_busy(port: int) -> bool:
+    try:
+        socket.create_server(("", port)).close()
+    except OSError as error:
+        return error.errno == errno.EADDRINUSE
+    return False
+
+
+def _listener(port: int) -> str:
+    listing = attempt("ss", "-Hltnp", f"sport = :{port}", timeout_s=_TIMEOUT_S).stdout
+    return name[1] if (name := re.search(r'\("([\w .:-]+)"', listing)) else "another program"
+
+
+def _free_mb(path: Path) -> int:
+    return shutil.disk_usage(next(filter(Path.exists, (path, *path.parents)))).free >> 20
+
+
+def _firewalld_zones(interfaces: set[str]) -> dict[str, str]:
+    def query(flag: str) -> str:
+        result = attempt("firewall-cmd", flag, timeout_s=_TIMEOUT_S)
+        return "" if result.returncode else result.stdout.strip()
+
+    if not query("--state"):
+        return {}
+    return {
+        name: query(f"--get-zone-of-interface={name}") or query("--get-default-zone")
+        for name in interfaces
+    }

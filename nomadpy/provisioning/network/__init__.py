@@ -1,0 +1,1 @@
+"""Measure how hosts reach each other before they are set up, and decide what follows from that."""

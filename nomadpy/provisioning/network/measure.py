@@ -1,0 +1,128 @@
+"""Survey hosts, and have them probe each other."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, NamedTuple, TypeVar
+
+import msgspec
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.config.addresses import is_loopback
+from nomadpy.doctor.firewall_commands import PortRange
+from nomadpy.provisioning.host import probes
+from nomadpy.provisioning.network.facts import (
+    API,
+    RPC,
+    TASKS,
+    VXLAN,
+    WEB,
+    Path,
+    Paths,
+    Peer,
+    Survey,
+    needed_ports,
+)
+from nomadpy.provisioning.ssh import Session
+from nomadpy.runtime.entropy import SystemEntropy
+
+T = TypeVar("T")
+
+SAMPLE = 8
+"""Every new host is measured against this many others, so that the work does not grow with the square of their number."""
+
+
+class _Probe(NamedTuple):
+    sender: Peer | None
+    receiver: Peer
+    address: str
+    port: PortRange
+
+
+def survey(peer: Peer, session: Session, config_dir: str, data_dir: str) -> None:
+    """Fill in what the host and the user's SSH configuration report. Raises CliError."""
+    ports = [port.first for port in (API, RPC, *WEB)]
+    facts = session.call("survey", ports=ports, config_dir=config_dir, data_dir=data_dir)
+    peer.survey = msgspec.convert(facts, Survey)
+    peer.clock_offset_s = peer.survey.time_s - time.time()  # noqa: TID251
+    with contextlib.suppress(OSError, UnicodeError):  # Only a jump host may know the name.
+        address = socket.gethostbyname(session.hostname())
+        peer.ssh_address = "" if is_loopback(address) else address
+
+
+def measure(peers: Sequence[Peer], sessions: Mapping[Peer, Session]) -> Paths:
+    """Probe every candidate address concurrently. Peers without a session only receive TCP probes. Raises CliError."""
+    names = {peer: SystemEntropy().uuid() for peer in peers}
+    planned = list(_probes(peers, sessions))
+    paths: Paths = defaultdict(Path)
+    if not planned:
+        return paths
+
+    def listen(peer: Peer) -> Any:
+        ports = {p.port for p in planned if p.receiver is peer and p.port.protocol == "tcp"}
+        # A member's agent may be restarting, and must find its ports free.
+        ports -= {peer.api, peer.rpc} if peer.current else set()
+        return sessions[peer].call("probe_listen", name=names[peer], ports=[p.last for p in ports])
+
+    def send(sender: Peer | None) -> Any:
+        batch: dict[str, list[tuple[int, str, int, str]]] = {"tcp": [], "udp": []}
+        for number, (origin, receiver, address, port) in enumerate(planned):
+            # Two sites can use the same private address, and the sender would then reach itself.
+            if origin is sender and not (sender and sender.has(address)):
+                is_named = port.protocol == "udp" or port.last in listening.get(receiver, ())
+                batch[port.protocol].append(
+                    (number, address, port.last, names[receiver] * is_named)
+                )
+        return (
+            sessions[sender].call("probe_send", **batch) if sender else probes.send(print, **batch)
+        )
+
+    listening = _on_each(listen, sessions)
+    sent = _on_each(send, [None, *sessions])
+    received = _on_each(lambda peer: sessions[peer].call("probe_collect"), sessions)
+    if lost := [peer.name for peer, rows in received.items() if rows is None]:
+        raise CliError(
+            f"The connection to {lost[0]} dropped during the network check. Rerun this command."
+        )
+    sources = {number: source for rows in sent.values() for number, source in rows}
+    arrivals = {
+        number: (size, source) for rows in received.values() for number, size, source in rows
+    }
+    for number, (sender, receiver, address, port) in enumerate(planned):
+        path = paths[sender, receiver, address]
+        path.source = sources.get(number, path.source)
+        path.mtu, path.seen_as = max((path.mtu, path.seen_as), arrivals.get(number, (0, "")))
+        if number in sources or number in arrivals:
+            path.open.add(port)
+        elif port not in (TASKS, *WEB) or port.last in listening[receiver]:
+            path.blocked.add(port)
+    return paths
+
+
+def _probes(peers: Sequence[Peer], sessions: Mapping[Peer, Session]) -> Iterator[_Probe]:
+    sample = sorted(peers, key=lambda peer: not peer.is_server)[:SAMPLE]
+    for receiver in peers:
+        if receiver in sessions and receiver.is_client and receiver.public and not receiver.current:
+            yield from (_Probe(None, receiver, receiver.public, port) for port in WEB)
+        for sender in sessions:
+            pair = {sender, receiver}
+            if len(pair) == 1 or pair.isdisjoint(sample) or not any(p.is_changing for p in pair):
+                continue
+            for port in needed_ports(sender, receiver):
+                has_listener = receiver in sessions or (
+                    receiver.current and port in (receiver.api, receiver.rpc)
+                )
+                # A member drops VXLAN from addresses that have not joined.
+                if has_listener and not (port == VXLAN and receiver.current):
+                    yield from (_Probe(sender, receiver, ip, port) for ip in receiver.candidates)
+
+
+def _on_each(step: Callable[[T], Any], items: Iterable[T]) -> dict[T, Any]:
+    keys = list(items)
+    with ThreadPoolExecutor(64) as pool:
+        return dict(zip(keys, pool.map(step, keys), strict=True))
