@@ -10,6 +10,7 @@ from jepsen_style.lab.lan import private_lan
 from jepsen_style.lab.providers import PROVIDERS, running_site
 from msgspec.structs import replace
 
+from nomadpy.api_client.errors import CliError
 from nomadpy.config.load import load_text
 from nomadpy.faults.network_isolation import CURRENT_NETWORK, own_network
 from nomadpy.models.network.overlay import ClusterNetwork, free_ranges, settings_problem
@@ -115,6 +116,18 @@ class TestProbes:
         assert problems(layout) == []
         first.survey = replace(first.survey, has_wireguard=False)
         assert problems(layout) == [("wireguard", "fail")]
+
+    def test_a_host_without_raw_sockets_leaves_no_listener_on_the_others(self, machines):
+        with running_site(PROVIDERS["digitalocean"]) as cloud:
+            first, ssh = machines.rent(cloud), machines.directory / "ssh"
+            ssh.write_text(
+                ssh.read_text().replace(" sh -c", " setpriv --bounding-set -net_raw sh -c")
+            )
+            machines.rent(cloud)
+            with pytest.raises(CliError, match="not permitted"):
+                machines.layout()
+            survey(first, machines.sessions[first], str(machines.directory), "/")
+        assert first.survey.busy_ports == []
 
     def test_a_client_that_nothing_reaches_opens_the_tunnel_itself(self, machines):
         with (

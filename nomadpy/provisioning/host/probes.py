@@ -18,7 +18,8 @@ from nomadpy.provisioning.host.process import Report
 
 TIMEOUT_S = 3.5
 """Long enough for two retransmissions of a lost SYN."""
-_LISTEN_S = 300
+_LISTEN_S = 90
+"""After a connection is lost without notice, a rerun finds the ports free again this much later."""
 _MTUS = (576, 1280, 1360, 1380, 1400, 1420, 1440, 1450, 1460, 1480, 1492, 1500, 8500, 8896, 9000)
 _ROUNDS = 3
 _HEADER_BYTES = 28

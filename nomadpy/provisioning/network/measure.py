@@ -7,7 +7,7 @@ import socket
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
@@ -82,12 +82,20 @@ def measure(peers: Sequence[Peer], sessions: Mapping[Peer, Session]) -> Paths:
             sessions[sender].call("probe_send", **batch) if sender else probes.send(print, **batch)
         )
 
-    listening = _on_each(listen, sessions)
-    sent = _on_each(send, [None, *sessions])
-    received = _on_each(lambda peer: sessions[peer].call("probe_collect"), sessions)
+    def collect() -> dict[Peer, Any]:
+        return _on_each(lambda peer: sessions[peer].call("probe_collect"), sessions)
+
+    try:
+        listening = _on_each(listen, sessions)
+        sent = _on_each(send, [None, *sessions])
+    except CliError:
+        collect()  # The agents need the ports.
+        raise
+    received = collect()
     if lost := [peer.name for peer, rows in received.items() if rows is None]:
         raise CliError(
-            f"The connection to {lost[0]} dropped during the network check. Rerun this command."
+            f"The connection to {lost[0]} dropped during the network check. Rerun this command.",
+            away=True,
         )
     sources = {number: source for rows in sent.values() for number, source in rows}
     arrivals = {
@@ -123,6 +131,11 @@ def _probes(peers: Sequence[Peer], sessions: Mapping[Peer, Session]) -> Iterator
 
 
 def _on_each(step: Callable[[T], Any], items: Iterable[T]) -> dict[T, Any]:
-    keys = list(items)
-    with ThreadPoolExecutor(64) as pool:
-        return dict(zip(keys, pool.map(step, keys), strict=True))
+    pool = ThreadPoolExecutor(64)
+    try:
+        futures = {key: pool.submit(step, key) for key in items}
+        wait(futures.values())
+    finally:
+        # After Ctrl-C, the threads end when their connections are closed.
+        pool.shutdown(wait=False, cancel_futures=True)
+    return {key: future.result() for key, future in futures.items()}

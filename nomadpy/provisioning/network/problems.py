@@ -119,7 +119,10 @@ def _reachability(layout: Layout, receiver: Peer) -> Iterator[Finding]:
         is_behind_nat = receiver.is_forwarded(address) or layout.is_outbound_only(receiver)
         if is_behind_nat and TASKS in ports and ports <= {TASKS, PROXY}:
             message += ", so only the tasks on the cluster network can be reached there"
-        elif not is_fatal:
+            fix = "That includes Compose services. Open these ports to the other hosts only for tasks that need them."
+            yield Finding("network", "warn", message, fix)
+            continue
+        if not is_fatal:
             message += next(
                 (f", so {text}" for port, text in _CONSEQUENCES.items() if port in ports), ""
             )

@@ -102,6 +102,8 @@ def _has_run(config: Config) -> bool:
 def _with_one_address(machine: Machine, network: HostNetwork) -> Machine:
     """Make RPC, tunnels and task ports agree. On its own, an agent chooses their addresses separately, as Nomad does."""
     config, address = network.config, split_host_port(network.advertise("http"))[0]
+    if machine.public_address == address:  # A copy would outlive the next change of the address.
+        machine = machine._replace(public_address="")
     if machine.advertise or (machine.bind and not is_any(machine.bind)):
         if not is_ip(address) or is_loopback(address):
             return machine._replace(address_kind="")

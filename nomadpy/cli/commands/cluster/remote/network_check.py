@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.views import view
 from nomadpy.cli.commands.cluster.address_flags import advertised_host, public_address
 from nomadpy.cli.commands.cluster.remote.hosts import (
@@ -24,12 +24,23 @@ from nomadpy.doctor.findings import Finding
 from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.provisioning import inventory
 from nomadpy.provisioning.inventory import Member
-from nomadpy.provisioning.network.facts import API, RPC, Peer, tcp
+from nomadpy.provisioning.network.facts import API, RPC, Paths, Peer, tcp
 from nomadpy.provisioning.network.layout import Layout
 from nomadpy.provisioning.network.measure import SAMPLE, measure, survey
 from nomadpy.provisioning.network.problems import find_problems
 
 _MOVE_S = 120
+
+
+def _measured(peers: Sequence[Peer], sessions: dict[Peer, Host]) -> Paths:
+    """A host that cannot run the probes, such as a container without raw sockets, can still run an agent."""
+    try:
+        return measure(peers, sessions)
+    except CliError as error:
+        if error.away:
+            raise
+        warn(f"Warning: the network was not checked, so hosts use their default addresses. {error}")
+        return measure(peers, {})
 
 
 class NetworkCheck:
@@ -63,10 +74,13 @@ class NetworkCheck:
         self, connections: Connections, client: Client, members: Sequence[Member], version: str = ""
     ) -> None:
         """Add the servers and a sample of the clients. A cluster's only host may move if it runs `version`."""
-        self._network = view(
-            ClusterNetwork,
-            client.get("/v1/network/status", doing="querying the cluster network")["Config"],
-        )
+        try:
+            status = client.get("/v1/network/status", doing="querying the cluster network")
+            self._network = view(ClusterNetwork, status["Config"])
+        except ApiError as error:
+            if error.code != 404:  # Older servers have no cluster network.
+                raise
+            self._network = ClusterNetwork()
         servers = {row["ID"]: row["Address"] for row in inventory.cluster_status(client)["Servers"]}
         live = [member for member in members if member.is_up]
         known = {member_id for host in self._peers for member_id in host.ids}
@@ -117,7 +131,7 @@ class NetworkCheck:
                 )
         peers, applied = [*self._peers.values(), *self._without_login], set[tuple[Host, str]]()
         while True:
-            self.layout = Layout(peers, measure(peers, sessions), self._network)
+            self.layout = Layout(peers, _measured(peers, sessions), self._network)
             if not self._open_firewalls(applied):
                 break
         self._problems = find_problems(self.layout)
