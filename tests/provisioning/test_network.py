@@ -197,6 +197,14 @@ def test_an_unreachable_server_fails_with_the_command_that_moves_it():
     assert problem.fix.endswith("nomadpy cluster address -advertise 10.0.0.1 h1")
 
 
+def test_a_host_that_nothing_reaches_keeps_its_default_address():
+    new = host(2, facts={"has_wireguard": False})
+    assert (
+        laid_out([new, host(1, current="100.64.0.1")], lambda *_: True).addresses[new]
+        == new.primary
+    )
+
+
 def test_a_client_needs_only_one_server():
     peers = [host(3, is_server=False), host(1, current="10.0.0.1"), host(2, current="10.0.0.2")]
     assert problems(laid_out(peers, lambda ip, _: ip == "10.0.0.1")) == [("network", "warn")]

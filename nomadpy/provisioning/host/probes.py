@@ -6,6 +6,7 @@ probes get no reply. A raw socket records them after they pass the firewall, whi
 
 from __future__ import annotations
 
+import array
 import contextlib
 import select
 import socket
@@ -123,8 +124,6 @@ def _send_datagrams(number: int, address: str, port: int, name: str) -> None:
 
 def _raw_socket(prefix: bytes) -> socket.socket:
     """Return a socket for UDP packets whose payload starts like `prefix`, so that a busy tunnel cannot flood it."""
-    import ctypes
-
     load_word, jump_if_equal, keep_bytes = 0x20, 0x15, 0x06
     steps = (
         (load_word, 0, 0, _HEADER_BYTES),
@@ -132,9 +131,9 @@ def _raw_socket(prefix: bytes) -> socket.socket:
         (keep_bytes, 0, 0, 1 << 16),
         (keep_bytes, 0, 0, 0),
     )
-    code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
+    code = array.array("B", b"".join(struct.pack("HBBI", *step) for step in steps))
     sock = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_UDP)
-    program = struct.pack("HP", len(steps), ctypes.addressof(code))
+    program = struct.pack("HP", len(steps), code.buffer_info()[0])
     sock.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, program)
     with contextlib.suppress(PermissionError):  # An unprivileged container keeps the default.
         sock.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, 8 << 20)

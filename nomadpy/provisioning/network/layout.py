@@ -113,10 +113,12 @@ class Layout:
         """Return how many hosts miss the RPC port, how many ports are missed in all, and whether VXLAN would be exposed."""
         blocked = [self.blocked(other, peer, address) for other in self.others(peer)]
         has_vxlan = any(self.tunnel(peer, other) == VXLAN for other in self.others(peer))
+        # A private address is the safer one only if it works.
+        is_reached = any(self.paths[other, peer, address].open for other in self.others(peer))
         return (
             sum(peer.rpc in ports for ports in blocked),
             sum(map(len, blocked)),
-            has_vxlan and self.is_on_internet(peer, address),
+            has_vxlan and (self.is_on_internet(peer, address) or not is_reached),
         )
 
     def _should_move(self, peer: Peer) -> bool:

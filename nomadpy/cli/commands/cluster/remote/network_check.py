@@ -287,7 +287,9 @@ class NetworkCheck:
         if self._options.on("dry-run") or not (
             self._options.on("open-firewall") or (may_prompt and agreed("Add these rules now?"))
         ):
-            say("The rules were not added. A run with -open-firewall adds them.")
+            say(
+                "The rules were not added. Add them yourself, or pass -open-firewall when you set up a host."
+            )
             return False
         in_parallel(lambda host: host.call("open_firewall", commands=missing[host]), list(missing))
         applied.update((host, command) for host in missing for command in missing[host])
