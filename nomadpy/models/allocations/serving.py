@@ -8,6 +8,7 @@ from nomadpy.models.allocations.allocation import Allocation, TaskState
 from nomadpy.models.allocations.health_events import IMAGE_CHECK_FAILED, last_image_result
 from nomadpy.models.jobs.job import find_group
 from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.network.service_tags import ELECTED_TAG
 
 _HEALTH_TAG = "nomadpy.health="
 
@@ -29,6 +30,11 @@ def not_serving(allocs: Iterable[Allocation], services: Iterable[ServiceRegistra
     """Return the IDs of the allocations that have a main task down or a check that is not passing."""
     unready = {row.alloc_id for row in services if is_unready(row)}
     return {alloc.id for alloc in allocs if alloc.id in unready or not _tasks_work(alloc)}
+
+
+def elected(services: Iterable[ServiceRegistration]) -> set[str]:
+    """Return the IDs of the allocations that lead their peers. Updating them last takes only one handover."""
+    return {row.alloc_id for row in services if not row.status and ELECTED_TAG in (row.tags or ())}
 
 
 def _tasks_work(alloc: Allocation) -> bool:

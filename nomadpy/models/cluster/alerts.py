@@ -32,6 +32,7 @@ KINDS = {
     "volume-full": "namespace:host-volume-read",
     "image-backup-failed": "namespace:read-job",
     "deployment-failed": "namespace:read-job",
+    "job-failed-over": "namespace:read-job",
     "job-unhealthy": "namespace:read-job",
     "periodic-run-missed": "namespace:read-job",
     "ingress-certificate": "namespace:read-job",

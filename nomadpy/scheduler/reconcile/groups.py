@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from nomadpy.models import gotime
 from nomadpy.models.allocations import interruptions
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
-from nomadpy.models.allocations.serving import not_serving
+from nomadpy.models.allocations.serving import elected, not_serving
 from nomadpy.models.allocations.terminal_status import client_terminal, terminal
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.scheduling.evaluation import Evaluation
@@ -187,7 +187,8 @@ class GroupReconciler:
         limit -= min(len(slots), limit)
         if 0 < limit < len(destructive):
             unhealthy = self._unhealthy(destructive)
-            ordered = sorted(destructive, key=lambda alloc: alloc.id not in unhealthy)
+            leaders = elected(self._snapshot.services_by_job(job.namespace, job.id))
+            ordered = sorted(destructive, key=lambda a: (a.id in leaders, a.id not in unhealthy))
         else:
             ordered = destructive
         chosen, postponed = (

@@ -5,9 +5,11 @@ from __future__ import annotations
 from nomadpy.jobspec.children import launch_of
 from nomadpy.jobspec.dependencies import BATCH_TYPES
 from nomadpy.jobspec.schedules.periodic import is_launched, launch_after
+from nomadpy.models.allocations.serving import elected
 from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.models.jobs import health as states
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.network.service_tags import FAILOVER_TAG
 from nomadpy.server.alerts.problems import (
     HOUR,
     MINUTE,
@@ -54,6 +56,25 @@ def health(facts: Facts) -> Results:
             wait_s=wait_s,
             group=_group(job),
         )
+
+
+def failovers(facts: Facts) -> Results:
+    """Report the instances that have taken over. A failover is usually too short for `health` to report."""
+    state = facts.state
+    for row in values(state.rows(schema.SERVICES)):
+        if row.status != "failure" or FAILOVER_TAG not in (row.tags or ()):
+            continue
+        job, node = state.job(row.namespace, row.job_id), state.node(row.node_id)
+        # The check also fails while its task is down.
+        if job and node and elected(state.services_by_alloc(row.alloc_id)):
+            # Each failover is a new incident, so that no earlier alert about the job absorbs its message.
+            condition = _condition("job-failed-over", job)._replace(object_id=str(row.modify_index))
+            yield condition.found(
+                "warning",
+                f'The primary failed, and the instance on node "{node.name}" took over',
+                _inspect(job),
+                wait_s=4,
+            )
 
 
 def deployments(facts: Facts) -> Results:

@@ -56,6 +56,7 @@ CHECKS: dict[Check, TableSpec[Any, Any] | None] = {
     data_checks.restore_tests: schema.BACKUP_RECORDS,
     data_checks.images: schema.IMAGES,
     job_checks.health: schema.JOB_HEALTH,
+    job_checks.failovers: schema.SERVICES,
     job_checks.deployments: schema.DEPLOYMENTS,
     job_checks.periodic_runs: schema.PERIODIC_LAUNCHES,
     job_checks.certificates: schema.WEB_CERTIFICATES,

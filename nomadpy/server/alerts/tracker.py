@@ -21,6 +21,7 @@ _AFTERMATH_NS = 3 * MINUTE
 _DETECTION_NS = 20 * SECOND
 """Consequences can show this much earlier than the loss itself."""
 _CONSEQUENCES = (
+    "job-failed-over",
     "job-unhealthy",
     "deployment-failed",
     "ingress-errors",

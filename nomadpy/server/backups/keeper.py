@@ -189,7 +189,8 @@ class BackupKeeper(Duty):
             # It is taking its first backup with these settings.
             await asyncio.sleep(BUSY_S)
             return
-        error = member.problems.get("backups") or member.problems.get("archiving", "")
+        problems = map(member.problems.get, ("backups", "archiving", "checksums"))
+        error = next(filter(None, problems), "")
         backup_ns = max(item.backup_time, min(member.last_backup_s * SECOND, clock.now_ns()))
         if item.backup_pending and (error or backup_ns < policy.run_time):
             error = (await self._nodes.run(replace(task, kind="database-backup"))).error

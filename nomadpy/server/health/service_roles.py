@@ -5,17 +5,21 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.network.service_tags import ELECTED_TAG
+from nomadpy.models.nodes.node import is_suspect
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import SERVICE_DETAILS
 
-ANY, WARN, IGNORE = (f"nomadpy.health={mode}" for mode in ("any", "warn", "ignore"))
+ANY, WARN, IGNORE = ELECTED_TAG, "nomadpy.health=warn", "nomadpy.health=ignore"
 TAGS = frozenset((ANY, WARN, IGNORE))
 
 
 def outage(snapshot: Snapshot, rows: Sequence[ServiceRegistration]) -> str:
     """Describe a service that needs one passing instance and has none, or return ""."""
     tagged = [row for row in rows if ANY in (row.tags or ())]
-    served = {row.service_name for row in tagged if row.status != "failure"}
+    # A silent node's results are from before it was lost.
+    current = [row for row in tagged if not is_suspect(snapshot.node(row.node_id))]
+    served = {row.service_name for row in current if row.status != "failure"}
     for row in tagged:
         if row.service_name not in served:
             return f'no instance of service "{row.service_name}" passes {_checks(snapshot, row)}'

@@ -33,13 +33,13 @@ def started(job):
     return world, world.live(job)
 
 
-def fail_check(world, alloc, tags=None):
+def report_check(world, alloc, tags=None, status="failure"):
     row = ServiceRegistration(
         id="s",
         namespace=alloc.namespace,
         job_id="web",
         alloc_id=alloc.id,
-        status="failure",
+        status=status,
         tags=tags,
     )
     with world.transaction() as tx:
@@ -54,16 +54,24 @@ def statuses(world):
 def test_a_rolling_update_replaces_the_unhealthy_instance_first(tags, stopped):
     fields = {"count": 2, "update": UpdateStrategy(max_parallel=1)}
     world, allocs = started(web(**fields))
-    fail_check(world, allocs[1], tags)
+    report_check(world, allocs[1], tags)
     assert [stop.alloc_id for stop in world.deploy(web("2", **fields)).plan.stops] == [
         allocs[stopped].id
     ]
 
 
+def test_a_rolling_update_replaces_an_elected_leader_last():
+    fields = {"count": 2, "update": UpdateStrategy(max_parallel=1)}
+    world, allocs = started(web(**fields))
+    report_check(world, allocs[0], ["nomadpy.health=any"], status="")
+    (stop,) = world.deploy(web("2", **fields)).plan.stops
+    assert stop.alloc_id == allocs[1].id
+
+
 @pytest.mark.parametrize(("fields", "kept"), [({}, 1), ({"ephemeral_disk": MIGRATE}, 0)])
 def test_scaling_down_keeps_the_healthy_instance_unless_each_has_its_own_data(fields, kept):
     world, allocs = started(web(count=2, **fields))
-    fail_check(world, allocs[0])
+    report_check(world, allocs[0])
     world.deploy(web(count=1, **fields))
     world.run(web())
     assert [alloc.id for alloc in world.live(web())] == [allocs[kept].id]
@@ -143,7 +151,7 @@ def test_a_system_job_updates_its_unhealthy_instance_first(failing):
     world, update = cluster("a", "b"), UpdateStrategy(max_parallel=1)
     world.deploy(on_every_node(update=update))
     world.healthy(*(allocs := world.live(web())))
-    fail_check(world, allocs[failing])
+    report_check(world, allocs[failing])
     stops = world.deploy(on_every_node("2", update=update)).plan.stops
     assert [stop.alloc_id for stop in stops] == [allocs[failing].id]
 
@@ -171,6 +179,6 @@ def test_preemption_takes_the_unhealthy_instance(failing):
     world = make_world("a", "b")
     world.deploy(sized("web", 20, 3000, count=2))
     world.healthy(*(allocs := world.live(web())))
-    fail_check(world, allocs[failing])
+    report_check(world, allocs[failing])
     world.deploy(sized("high", 70, 3000))
     assert evicted(world) == [allocs[failing].name]

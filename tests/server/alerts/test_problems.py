@@ -22,12 +22,21 @@ from nomadpy.models.calls.services import IngressTraffic, ServiceTraffic
 from nomadpy.models.cluster.alerts import KINDS
 from nomadpy.models.cluster.backup_calls import TaskResult
 from nomadpy.models.images import Blob, Image
+from nomadpy.models.jobs.service import ReportedService
 from nomadpy.models.network.overlay import PROBLEM_ATTRIBUTE, ClusterNetwork
+from nomadpy.models.network.service_tags import ELECTED_TAG, FAILOVER_TAG
 from nomadpy.models.nodes.volume_backup import BackupPolicy
 from nomadpy.models.nodes.volume_usage import USED_MB_ATTRIBUTE
 from nomadpy.postgres import record
 from nomadpy.rpc.methods import alerts as methods
-from nomadpy.rpc.methods import host_volumes, images, overlay, scaling, variables
+from nomadpy.rpc.methods import (
+    host_volumes,
+    images,
+    overlay,
+    scaling,
+    service_registrations,
+    variables,
+)
 from nomadpy.runtime.metrics import Registry
 from nomadpy.server.alerts import growth
 from nomadpy.server.alerts.problems import SECOND
@@ -66,6 +75,31 @@ async def degraded_job(start, _):
     yield world
     await world.register(job(count=2, cpu=101))
     await obey([node], 60)
+
+
+async def failover(start, _):
+    world = await start(running())
+    node = await world.node()
+    await world.register(job())
+    await obey([node], 3)
+    (alloc,) = node.wanted()
+
+    async def report(*statuses):
+        owner = {"namespace": "default", "alloc_id": alloc.id, "service_name": "db"}
+        rows = [
+            ReportedService(id=f"_nomad-task-{alloc.id}-{tag}", tags=[tag], status=status, **owner)
+            for tag, status in zip((ELECTED_TAG, FAILOVER_TAG), statuses, strict=True)
+        ]
+        proof = {"node_id": node.id, "secret_id": node.node.secret_id}
+        request = calls.ServiceReport(services={alloc.id: rows}, **proof)
+        await world.call(service_registrations.REPORT, request)
+
+    await report("failure", "failure")
+    await asyncio.sleep(20)
+    assert not alerts(world, "job-failed-over"), "an instance that is down has not taken over"
+    await report("", "failure")
+    yield world
+    await report("", "")
 
 
 async def rolled_back_deployment(start, _):
@@ -321,6 +355,7 @@ async def failing_channel(start, test):
 CASES = [
     (blocked_job, "job-unhealthy", "critical job/web", "is blocked"),
     (degraded_job, "job-unhealthy", "warning job/web", "is degraded"),
+    (failover, "job-failed-over", "warning job/web", "took over"),
     (rolled_back_deployment, "deployment-failed", "warning job/web", "rolling back"),
     (failed_run, "job-unhealthy", "warning job/web", "last run"),
     (stuck_run, "periodic-run-missed", "warning job/web", "earlier run has not finished"),

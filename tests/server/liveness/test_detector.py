@@ -222,3 +222,14 @@ async def test_a_blocking_query_leaves_a_silent_server_within_6_seconds():
         with pytest.raises(ConnectionLostError, match="not responding"):
             await host.caller.call(nodes.CLIENT_ALLOCS, request, timeout_s=6)
         assert host.servers.ordered()[0] != address
+
+
+async def test_a_job_is_failing_in_8_seconds_if_its_elected_instance_is_lost():
+    async with site() as (world, hosts):
+        for host in hosts:
+            await host.report("" if host is hosts[0] else "failure", ["nomadpy.health=any"])
+        assert (await world.get(jobs.HEALTH, "web"))["State"] == "healthy"
+        hosts[0].isolate()
+        await world.leading.crash(power=True)
+        await asyncio.sleep(8)
+        assert (await world.get(jobs.HEALTH, "web"))["State"] == "failing"
