@@ -15,6 +15,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.core.output import say, short, warn
+from nomadpy.models.network.service_tags import ELECTED_TAG
 
 if TYPE_CHECKING:
     from nomadpy.api_client.port_forward import PortForward
@@ -37,7 +38,7 @@ class _Instance(NamedTuple):
     "Forward a TCP port on 127.0.0.1 to a service or job until you press Ctrl-C. A Compose service is named "
     "STACK-SERVICE. The port is a number or a label, and defaults to the service's port. Local port 0 picks a free one.\n\n"
     "This requires the same permissions as `alloc exec`, and reaches only the allocation's own ports. "
-    "If the allocation is replaced, new connections go to its replacement.",
+    "New connections go to an instance that passes its checks, so they follow a database's primary.",
     operands=(1, 2),
     examples=("nomadpy port-forward shop-db 5432", "nomadpy port-forward web 8080:http"),
 )
@@ -70,7 +71,7 @@ def port_forward(call: Call) -> int:
 
 
 class _Forwarder:
-    """Keeps using one instance for as long as it runs, because clients expect the same state on every connection."""
+    """Keeps using one instance for as long as it passes its checks, because clients expect the same state on every connection."""
 
     def __init__(self, settings: Settings, name: str, port: str) -> None:
         self._settings, self._name, self._port = settings, name, port
@@ -131,12 +132,24 @@ class _Forwarder:
             raise CliError(
                 f'Job "{self._name}" has several groups. Name one of its services instead.'
             )
-        alloc_id = min(allocs, key=lambda row: (row["ID"] != self._alloc_id, row["Name"]))["ID"]
+        alloc_id = self._choose(allocs, registrations)
         alloc = client.get(f"/v1/allocation/{alloc_id}", doing="reading the allocation")
         ports = alloc["AllocatedResources"]["Shared"].get("Ports") or []
         port = self._port or self._default_port(ports, registrations.get(alloc_id, {}))
         numbers = {mapping["Label"]: mapping.get("To", 0) for mapping in ports}
         return _Instance(alloc_id, port, numbers.get(port, int(port) if port.isdigit() else 0))
+
+    def _choose(self, allocs: list[_Row], registrations: dict[str, _Row]) -> str:
+        passing = [row for row in allocs if not registrations.get(row["ID"], {}).get("Status")]
+        if not passing:
+            problem = f'No instance of "{self._name}" passes its checks'
+            # A connection to a replica would stay read-only after the failover.
+            if any(ELECTED_TAG in (row.get("Tags") or ()) for row in registrations.values()):
+                raise CliError(f"{problem}. It may be failing over, so retry in a few seconds.")
+            if not self._alloc_id:
+                warn(f"Warning: {problem}.")
+        chosen = min(passing or allocs, key=lambda row: (row["ID"] != self._alloc_id, row["Name"]))
+        return str(chosen["ID"])
 
     def _default_port(self, ports: list[_Row], registration: _Row) -> str:
         if number := registration.get("Port"):
