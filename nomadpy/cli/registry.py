@@ -304,21 +304,42 @@ COMMANDS: dict[str, Entry] = {
     ),
     "plugin status": Entry("plugin", "status", "List CSI plugins or show a plugin's status"),
     "port-forward": Entry("port_forward", "port_forward", "Forward a local port to a service"),
-    "postgres attach": Entry("postgres", "attach", "Give jobs a database's URL and network access"),
-    "postgres backup": Entry("postgres", "backup", "Back up a database now"),
-    "postgres create": Entry("postgres", "create", "Start a PostgreSQL database"),
-    "postgres delete": Entry(
-        "postgres", "delete", "Remove a database's job, and optionally its data"
+    "postgres attach": Entry(
+        "postgres.access", "attach", "Give jobs a database's URL and network access"
     ),
-    "postgres detach": Entry("postgres", "detach", "Revoke jobs' access to a database"),
-    "postgres dump": Entry("postgres", "dump", "Export a database with pg_dump"),
-    "postgres job": Entry("postgres", "job_", "Print a database's job file"),
-    "postgres psql": Entry("postgres", "psql", "Run psql on a database's primary"),
-    "postgres restore": Entry("postgres", "restore", "Create a database from a backup"),
-    "postgres scale": Entry("postgres", "scale", "Set a database's number of members"),
-    "postgres status": Entry("postgres", "status", "Show databases, their members and backups"),
-    "postgres switchover": Entry("postgres", "switchover", "Make a replica the primary"),
-    "postgres update": Entry("postgres", "update", "Change a database's image, size or backups"),
+    "postgres backup": Entry("postgres.lifecycle", "backup", "Back up a database now"),
+    "postgres backups": Entry(
+        "postgres.status", "backups", "List backups and the periods that can be restored"
+    ),
+    "postgres ca": Entry("postgres.access", "ca", "Print a database's CA certificate"),
+    "postgres config": Entry(
+        "postgres.parameters", "config", "Show or set PostgreSQL's parameters"
+    ),
+    "postgres create": Entry("postgres.lifecycle", "create", "Start a PostgreSQL database"),
+    "postgres delete": Entry(
+        "postgres.lifecycle", "delete", "Remove a database's job, and optionally its data"
+    ),
+    "postgres detach": Entry("postgres.access", "detach", "Revoke jobs' access to a database"),
+    "postgres dump": Entry("postgres.data", "dump", "Export a database with pg_dump"),
+    "postgres extension": Entry(
+        "postgres.data", "extension", "Create extensions, such as pgvector"
+    ),
+    "postgres import": Entry("postgres.data", "import_", "Import a dump or another job's database"),
+    "postgres job": Entry("postgres.lifecycle", "job_", "Print a database's job file"),
+    "postgres psql": Entry("postgres.data", "psql", "Run psql on a database's primary"),
+    "postgres restart": Entry(
+        "postgres.parameters", "restart", "Restart a database, replicas first"
+    ),
+    "postgres restore": Entry("postgres.lifecycle", "restore", "Create a database from a backup"),
+    "postgres rotate": Entry("postgres.access", "rotate", "Rotate an application's password"),
+    "postgres scale": Entry("postgres.lifecycle", "scale", "Set a database's number of members"),
+    "postgres status": Entry(
+        "postgres.status", "status", "Show databases, their members and backups"
+    ),
+    "postgres switchover": Entry("postgres.lifecycle", "switchover", "Make a replica the primary"),
+    "postgres update": Entry(
+        "postgres.lifecycle", "update", "Change a database's image, size or backups"
+    ),
     "quota apply": Entry("quota", "apply", "Create or update a quota"),
     "quota delete": Entry("quota", "delete", "Delete a quota"),
     "quota init": Entry("quota", "init", "Create an example quota specification"),

@@ -34,9 +34,15 @@ class Changes(msgspec.Struct, frozen=True, kw_only=True):
     base_image: str | None = None
     node_pool: str | None = None
     backup: str | None = None
+    package: list[str] = []
     image: str = ""
     rebuild: bool = False
     attach_builds: bool = False
+
+    @property
+    def builds_image(self) -> bool:
+        """Whether they ask for a new image."""
+        return bool(self.rebuild or self.base_image or self.package)
 
 
 def with_changes(stored: Database, changes: Changes) -> Database:
@@ -53,7 +59,11 @@ def with_changes(stored: Database, changes: Changes) -> Database:
     database = replace(stored, **{key: value for key, value in values.items() if value is not None})
     if database.replication not in ("sync", "async"):
         raise UsageError(f"-replication must be sync or async, not {database.replication!r}")
-    if changes.image and (changes.base_image or changes.rebuild):
+    for package in changes.package:
+        if not re.fullmatch(r"[a-z0-9][a-z0-9+.-]{0,78}[a-z0-9]", package):
+            raise UsageError(f"-package needs the name of a Debian package, not {package!r}")
+    database.packages = " ".join(sorted({*database.packages.split(), *changes.package}))
+    if changes.image and changes.builds_image:
         raise UsageError("-image cannot be combined with flags that build an image")
     if changes.backup is not None and changes.backup != cluster_backups.LOCATION:
         _set_backup(database, changes.backup.rstrip("/"))
@@ -129,21 +139,39 @@ def restore_time(value: str) -> str:
     return f"{in_utc:%Y-%m-%d %H:%M:%S.%f}+00"
 
 
+def renew_image(client: Client, database: Database, changes: Changes) -> None:
+    """Replace an image from an earlier version of nomadpy. Raises CliError, and then keeps it."""
+    if not database.image.startswith(f"{PREFIX}postgres@"):
+        raise CliError(
+            "The database runs an image that was passed with -image. Pass a newer one, or add -rebuild to replace it."
+        )
+    renewed = replace(database, image="")
+    provide_image(client, renewed, changes)
+    database.image = renewed.image
+
+
 def provide_image(client: Client, database: Database, changes: Changes) -> None:
     """Build and upload the image if the changes ask for that, or if the cluster does not have it."""
     images = ImageBuilder(client, database.namespace, attached=changes.attach_builds)
+    tag = changes.image or f"nomadpy-postgres:{database.name}"
+
+    def provide(*build: str) -> str:
+        images.architectures[tag] = images.pool_architectures(database.node_pool)
+        return images.provide(ImageSource("postgres", tag, build))
+
     if changes.image:
-        database.image = images.provide(ImageSource("postgres", changes.image))
+        database.image = provide()
         return
     if database.image.startswith(PREFIX):
         stored = client.get("/v1/images", doing="listing images")
         if all(image["Reference"] != database.image for image in stored):
             database.image = ""
-    if not database.image or changes.rebuild or changes.base_image:
+    if not database.image or changes.builds_image:
         build = [f"--build-arg=BASE={database.base_image}"] if database.base_image else []
+        if database.packages:
+            build.append(f"--build-arg=PACKAGES={database.packages}")
         if changes.rebuild:
             # A custom base image may exist only locally.
             build += ["--no-cache"] if database.base_image else ["--no-cache", "--pull"]
         build.append(str(IMAGE_CONTEXT))
-        tag = f"nomadpy-postgres:{database.name}"
-        database.image = images.provide(ImageSource("postgres", tag, tuple(build)))
+        database.image = provide(*build)

@@ -96,6 +96,35 @@ def primary(client: Client, name: str, *, other_than: str = "") -> Member:
     raise CliError(f'Database "{name}" has no primary. See: {hint(client, "status", name)}')
 
 
+def capable_primary(client: Client, name: str) -> Member:
+    """Return the primary, whose image must have the current commands. Raises CliError."""
+    if (leader := primary(client, name)).is_outdated:
+        raise CliError(
+            f'This needs a newer image for "{name}". Run: {hint(client, "update", name)}'
+        )
+    return leader
+
+
+def require_backups(client: Client, database: Database) -> None:
+    """Raise CliError unless the database has a backup location."""
+    if not database.backup:
+        enable = hint(client, "update", "-backup", "LOCATION", database.name)
+        raise CliError(f"The database has no backup location. To set one, run: {enable}")
+
+
+def restored_to_s(client: Client, running: list[Member]) -> int:
+    """Pass on the warnings of a restore, and return the time that it reached, or 0 if that is unknown."""
+    for member in running:
+        if member.restore_warning:
+            client.warn(one_line(f"Warning: {member.restore_warning}"))
+    if any(member.is_outdated for member in running):
+        client.warn(
+            "Warning: this database's image cannot detect missing WAL, so the restore may lack later commits. "
+            "Run `nomadpy postgres update` on a database before you restore it."
+        )
+    return max(member.restored_to_s for member in running)
+
+
 def wait_for_synchronous_replica(client: Client, name: str) -> None:
     """Wait until commits no longer wait for a replica to follow a new primary. Raises CliError."""
     for _ in poll(STALL_S):
@@ -132,6 +161,8 @@ def wait_until_ready(client: Client, database: Database, *, backups: bool = Fals
         if not reason and backups and database.backup and leader is not None:
             reason = _backup_wait(database, leader)
         if not reason:
+            if not any(member.problems for member in current):
+                reader.retry(lambda: _wait_for_checks(client, name))
             return current
         states = ", ".join(f"{member.node} {member.state}" for member in current)
         if (progress := (states, reason, *(m.alloc_id for m in current))) not in seen:
@@ -146,6 +177,13 @@ def wait_until_ready(client: Client, database: Database, *, backups: bool = Fals
     raise StalledError(
         one_line(f'Database "{name}" is not ready: {reason}. It keeps trying. See: {details}')
     )
+
+
+def _wait_for_checks(client: Client, name: str) -> None:
+    """The job's health trails the members' reports by one interval of its checks."""
+    for _ in poll(12):
+        if view(JobHealth, find(client, f"/v1/job/{name}/health") or {}).state == "healthy":
+            return
 
 
 def _deployment_wait(client: Client, name: str) -> str:
@@ -173,7 +211,8 @@ def replication_wait(database: Database, current: list[Member]) -> str:
         return "no primary"
     if len(current) != database.members:
         return f"{len(current)} of {database.members} members"
-    return leader.problems.get("replicas") or leader.problems.get("member", "")
+    waiting = (member.problems.get("member", "") for member in current)
+    return leader.problems.get("replicas") or next(filter(None, waiting), "")
 
 
 def _backup_wait(database: Database, leader: Member) -> str:

@@ -65,7 +65,7 @@ def finish(client: Client, database: Database) -> int:
         )
         database.restore_time = ""
         return finish(client, database)
-    return max(member.restored_to_s for member in running) * SECOND
+    return control.restored_to_s(client, running) * SECOND
 
 
 def _start(client: Client, database: Database) -> None:

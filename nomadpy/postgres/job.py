@@ -22,7 +22,11 @@ _MONITORED = {
     "lag": "replication lag",
     "archiving": "WAL archiving",
     "backups": "backups",
+    "checksums": "page checksums",
+    "connections": "free connection slots",
+    "configuration": "valid configuration",
 }
+_MIN_SHM_BYTES = 256 << 20
 
 
 class _Template(string.Template):
@@ -42,6 +46,8 @@ def render(database: Database) -> str:
         image=quoted(database.image),
         cpu=database.cpu,
         memory_mb=database.memory_mb,
+        # Only the pages in use count, and they count toward the task's memory.
+        shm_bytes=database.memory_mb << 20,
         constraints="".join(
             _block(2, "constraint", attribute=NODE_ID, operator="!=", value=node)
             for node in database.retired_nodes.split()
@@ -51,6 +57,7 @@ def render(database: Database) -> str:
         primary_checks=_check("primary", "primary", "1s", port=8008),
         replica_checks=_check("serves reads", "reads", "2s"),
         member_checks=_check("primary or streaming", "member", "3s", on_update="require_healthy"),
+        failover_checks=_check("no recent failover", "failover", "3s"),
         monitor_checks="".join(_check(name, path, "10s") for path, name in _MONITORED.items()),
     )
 
@@ -125,7 +132,14 @@ def _apply(wanted: Row, job: Row) -> None:
         job["Meta"] |= wanted["Meta"]
         group["Volumes"].pop("data", None)
     group["Count"] = new_group["Count"]
-    task["Config"]["image"] = new_task["Config"]["image"]
+    config, memory_mb = task["Config"], task["Resources"]["MemoryMB"]
+    has_new_image = config["image"] != new_task["Config"]["image"]
+    restarts = has_new_image or memory_mb != new_task["Resources"]["MemoryMB"]
+    if restarts and config.get("shm_size") in (_MIN_SHM_BYTES, memory_mb << 20):
+        config["shm_size"] = new_task["Config"]["shm_size"]
+    if has_new_image:
+        _add_services(group, new_group)
+    config["image"] = new_task["Config"]["image"]
     task["Resources"] |= {key: new_task["Resources"][key] for key in ("CPU", "MemoryMB")}
     if job.get("NetworkPolicy"):
         job["NetworkPolicy"]["AllowFrom"] = wanted["NetworkPolicy"].get("AllowFrom")
@@ -137,6 +151,21 @@ def _apply(wanted: Row, job: Row) -> None:
     ):
         kept = [row for row in old[field] or () if row | ours != row]
         old[field] = kept + [row for row in new[field] if row | ours == row]
+
+
+def _add_services(group: Row, wanted: Row) -> None:
+    """Add the services, tags and checks that a job from an earlier version lacks."""
+    services = group["Services"] = group["Services"] or []
+    for new in wanted["Services"]:
+        old = next((row for row in services if row["Name"] == new["Name"]), None)
+        if old is None:
+            services.append(new)
+            continue
+        tags, checks = old.get("Tags") or [], old.get("Checks") or []
+        if missing := [tag for tag in new.get("Tags") or () if tag not in tags]:
+            old["Tags"] = tags + missing
+        names = {check["Name"] for check in checks}
+        old["Checks"] = checks + [check for check in new["Checks"] if check["Name"] not in names]
 
 
 def _parts(job: Row) -> tuple[Row, Row]:

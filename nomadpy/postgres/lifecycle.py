@@ -12,12 +12,23 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError, UsageError
 from nomadpy.api_client.kv import transact
 from nomadpy.api_client.volumes import default_pool
-from nomadpy.postgres import cluster_backups, control, in_place, job, members, record, volumes
+from nomadpy.postgres import (
+    access,
+    cluster_backups,
+    control,
+    in_place,
+    job,
+    members,
+    record,
+    tls,
+    volumes,
+)
 from nomadpy.postgres.changes import Changes, provide_image, with_changes, with_cluster_backups
 from nomadpy.postgres.control import Runner
-from nomadpy.postgres.record import Database, find, remove_urls
+from nomadpy.postgres.image.member.archive import stamp
+from nomadpy.postgres.record import APP, Account, Database, Login, find
 
-_INHERITED = """replication image base_image cpu memory_mb node_pool members backup backup_passphrase
+_INHERITED = """replication image base_image packages cpu memory_mb node_pool members backup backup_passphrase
     retention_days s3_endpoint s3_region s3_key s3_secret s3_ca""".split()
 
 
@@ -89,6 +100,8 @@ def plan_restore(
     database.restore_source, database.restore_time = wanted
     if source is not None:
         database = replace(database, **{field: getattr(source, field) for field in _INHERITED})
+        for account in sorted(source.accounts_by_name.keys() - {APP}):
+            database.set_account(account, Account(Login(account)))
     database = with_cluster_backups(client, database, changes)
     return plan_start(database, changes, is_deployed=False)._replace(source=source)
 
@@ -116,6 +129,7 @@ def _new(client: Client, name: str) -> Database:
 def start(client: Client, plan: StartPlan, run: Runner) -> None:
     """Apply a plan, and wait until the database is replicated and backed up. Raises CliError."""
     database, name = plan.database, plan.database.name
+    is_restoring = database.restore_source and database.state == "creating"
     if plan.source is not None:
         archive_latest(client, plan.source, run)
     if plan.is_deployed:
@@ -127,9 +141,10 @@ def start(client: Client, plan: StartPlan, run: Runner) -> None:
         else:
             client.report(f'Starting database "{name}" from the data that was kept.')
         provide_image(client, database, plan.changes)
+        tls.provide(database)
     control.deploy(client, database, start=True)
     try:
-        control.wait_until_ready(client, database, backups=True)
+        running = control.wait_until_ready(client, database, backups=True)
     except control.SeedError as error:
         if database.history:  # Its record has the only copy of the passwords and backup settings.
             raise
@@ -139,6 +154,8 @@ def start(client: Client, plan: StartPlan, run: Runner) -> None:
     except control.BackupError as error:
         fix = control.hint(client, "update", "-backup", "LOCATION", name)
         raise CliError(f"{error}\nTo change the location or the key, run: {fix}") from error
+    if is_restoring and (reached_s := control.restored_to_s(client, running)):
+        client.report(f"Restored the commits up to {stamp(reached_s)}.")
 
 
 def _undo(client: Client, database: Database) -> None:
@@ -177,13 +194,11 @@ def delete(client: Client, database: Database, *, data: bool, force: bool) -> No
         transact(client, [{"Verb": "delete-tree", "Key": prefix}], doing="deleting keys")
     except CliError as error:
         client.warn(f"Patroni's unused KV keys remain under {prefix}: {error}")
-    for attached in database.allow_from.split():
-        namespace, _, job_id = attached.partition("/")
-        if namespace == database.namespace:
-            try:
-                remove_urls(client, database, job_id)
-            except CliError as error:
-                client.warn(f'Job "{job_id}" may still have the database\'s URL: {error}')
+    for job_id in database.attached_jobs:
+        try:
+            access.remove_urls(client, database, job_id)
+        except CliError as error:
+            client.warn(f'Job "{job_id}" may still have the database\'s URL: {error}')
     record.put_variable(client, record.route(name), {}, database.index)
     client.report(f'Deleted database "{name}" and its data.')
     if database.backup:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 import msgspec
 
@@ -11,6 +13,7 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.views import views
 from nomadpy.models.allocations.allocation import AllocationListStub, TaskState
 from nomadpy.models.nodes.host_volume import index_of
+from nomadpy.postgres.image.member.local import REVISION
 from nomadpy.postgres.job import TASK
 from nomadpy.postgres.record import find
 
@@ -24,8 +27,19 @@ class Replica(msgspec.Struct):
     lag_bytes: int
 
 
+class ReportedPeriod(msgspec.Struct):
+    """Times that can be restored."""
+
+    start_s: int
+    end_s: int
+    is_open: bool
+
+
 class Member(msgspec.Struct, kw_only=True):
-    """problems: the reason for each failing check. Only the primary reports `replicas` and backups."""
+    """problems: the reason for each failing check. Only the primary reports `replicas` and backups.
+
+    revision: of its image. unarchived: the WAL segments that it keeps from its time as the primary.
+    """
 
     alloc_id: str
     node_id: str
@@ -38,7 +52,23 @@ class Member(msgspec.Struct, kw_only=True):
     replicas: dict[str, Replica] = {}
     last_backup_s: int = 0
     restored_to_s: int = 0
+    restore_warning: str = ""
     backup_revision: str = ""
+    backup_warnings: list[str] = []
+    periods: list[ReportedPeriod] = []
+    revision: int = 0
+    pending_restart: list[str] = []
+    unarchived: int = 0
+    can_take_over: bool = False
+    failover_s: int = 0
+    connections: int | None = None
+    connection_limit: int | None = None
+    size_bytes: int | None = None
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether it runs an image from an earlier version of nomadpy."""
+        return bool(self.role) and self.revision < REVISION
 
 
 def allocations(client: Client, name: str) -> list[AllocationListStub]:
@@ -54,7 +84,16 @@ def allocations(client: Client, name: str) -> list[AllocationListStub]:
 
 def read(client: Client, name: str) -> list[Member]:
     """Return the members, by index."""
-    return [_member(client, alloc) for alloc in allocations(client, name)]
+    # Waiting for a lost host must not age the others' reports.
+    with ThreadPoolExecutor() as pool:
+        return list(pool.map(lambda alloc: _member(client, alloc), allocations(client, name)))
+
+
+def read_file(client: Client, alloc_id: str, name: str) -> Any:
+    """Return a JSON file from a member's task directory. Raises CliError."""
+    path, query = f"/v1/client/fs/cat/{alloc_id}", {"path": f"{TASK}/local/{name}"}
+    with contextlib.closing(Client(client.settings, answer_s=_TIMEOUT_S)) as impatient:
+        return impatient.get(path, query, doing="reading a member's status")
 
 
 def primary_of(members: list[Member]) -> Member | None:
@@ -67,10 +106,8 @@ def _member(client: Client, alloc: AllocationListStub) -> Member:
     state = (alloc.task_states or {}).get(TASK, TaskState(state="pending")).state
     status = {"state": "disconnected" if alloc.client_status == "unknown" else state}
     if status["state"] == "running":
-        path, query = f"/v1/client/fs/cat/{alloc.id}", {"path": f"{TASK}/local/status.json"}
         try:
-            with contextlib.closing(Client(client.settings, answer_s=_TIMEOUT_S)) as impatient:
-                status = impatient.get(path, query, doing="reading a member's status")
+            status = read_file(client, alloc.id, "status.json")
         except CliError as error:
             code = error.code if isinstance(error, ApiError) else 0
             if code == 403:

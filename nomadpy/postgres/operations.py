@@ -1,20 +1,22 @@
-"""Change a running database: switch over, scale, update, back up and attach jobs. All raise CliError."""
+"""Change a running database: switch over, scale, update, back up and add extensions. All raise CliError."""
 
 from __future__ import annotations
-
-import re
 
 from msgspec.structs import replace
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import proposed
-from nomadpy.api_client.views import view
-from nomadpy.models.access.variable import Variable
-from nomadpy.postgres import control, members, volumes
-from nomadpy.postgres.changes import Changes, provide_image, with_changes, with_cluster_backups
+from nomadpy.postgres import control, members, sessions, tls, volumes
+from nomadpy.postgres.changes import (
+    Changes,
+    provide_image,
+    renew_image,
+    with_changes,
+    with_cluster_backups,
+)
 from nomadpy.postgres.control import Runner
-from nomadpy.postgres.record import Database, find, put_variable, remove_urls
+from nomadpy.postgres.record import Database
 from nomadpy.runtime.printable import one_line
 
 
@@ -65,6 +67,10 @@ def update(client: Client, previous: Database, changes: Changes) -> Database:
         database.backup_revision = str(database.index)
         volumes.provide_for_backups(client, database)
     provide_image(client, database, changes)
+    if database.image == previous.image and not changes.image:
+        _renew_if_outdated(client, database, changes)
+    if database.image != previous.image:
+        tls.provide(database)
     control.deploy(client, database)
     try:
         control.wait_until_ready(client, database, backups=has_new_backup)
@@ -83,51 +89,32 @@ def update(client: Client, previous: Database, changes: Changes) -> Database:
     return database
 
 
+def _renew_if_outdated(client: Client, database: Database, changes: Changes) -> None:
+    """A change that needs neither a restart nor Docker must not start to."""
+    is_bare = changes == Changes(attach_builds=changes.attach_builds)
+    may_restart = is_bare or changes.cpu or changes.memory
+    if may_restart and any(member.is_outdated for member in members.read(client, database.name)):
+        try:
+            renew_image(client, database, changes)
+        except CliError as error:
+            client.warn(
+                f"Warning: the members keep their image, which lacks newer features. {error}"
+            )
+
+
 def back_up(client: Client, database: Database, run: Runner) -> None:
     """Take a full backup."""
-    if not database.backup:
-        enable = control.hint(client, "update", "-backup", "LOCATION", database.name)
-        raise CliError(f"The database has no backup location. To set one, run: {enable}")
+    control.require_backups(client, database)
     control.perform(run, control.primary(client, database.name), "backup")
     client.report(f'Backed up database "{database.name}" to {database.backup}.')
 
 
-def attach(
-    client: Client, name: str, jobs: list[str], item: str, is_replica: bool, overwrite: bool
-) -> None:
-    """Let jobs connect, and store the URL in their variables."""
-    paths, database = _variables(jobs), control.require(client, name)
-    item = item or ("DATABASE_REPLICA_URL" if is_replica else "DATABASE_URL")
-    url = database.url(replica=is_replica)
-    stored = {job: view(Variable, find(client, path) or {}) for job, path in paths.items()}
-    for job, variable in stored.items():
-        if (variable.items or {}).get(item, url) != url and not overwrite:
-            raise CliError(f'Job "{job}" has another {item}. Add -replace, or choose an -item.')
-    allowed = {*database.allow_from.split(), *(f"{database.namespace}/{job}" for job in paths)}
-    database.allow_from = " ".join(sorted(allowed))
-    control.deploy(client, database)
-    for job, variable in stored.items():
-        items = (variable.items or {}) | {item: url}
-        put_variable(client, paths[job], items, variable.modify_index)
-        client.report(f'Job "{job}" can connect, and has {item} in the variable nomad/jobs/{job}.')
-
-
-def detach(client: Client, name: str, jobs: list[str]) -> None:
-    """Block jobs, and remove the URLs from their variables."""
-    paths, database = _variables(jobs), control.require(client, name)
-    allowed = set(database.allow_from.split())
-    database.allow_from = " ".join(sorted(allowed - {f"{database.namespace}/{j}" for j in paths}))
-    control.deploy(client, database)
-    for job in paths:
-        remove_urls(client, database, job)
-        was_attached = f"{database.namespace}/{job}" in allowed
-        client.report(
-            f'Detached job "{job}".' if was_attached else f'Job "{job}" was not attached.'
-        )
-
-
-def _variables(jobs: list[str]) -> dict[str, str]:
-    for job in jobs:
-        if not re.fullmatch(r"[\w-]{1,117}", job, re.ASCII):
-            raise UsageError(f"Job {job!r} cannot have a variable. Use letters, digits, - and _")
-    return {job: f"/v1/var/nomad/jobs/{job}" for job in jobs}
+def create_extension(client: Client, database: Database, account: str, name: str) -> None:
+    """Install an extension in a SQL database, as the superuser."""
+    leader = control.capable_primary(client, database.name)
+    name = "vector" if name == "pgvector" else name
+    try:
+        version = sessions.call(client, leader, "create-extension", database=account, name=name)
+    except sessions.CommandError as error:
+        raise CliError(f"Cannot create the extension: {error}") from error
+    client.report(one_line(f'The SQL database "{account}" has the extension {name} {version}.'))

@@ -14,6 +14,12 @@ from nomadpy.runtime.entropy import SystemEntropy
 Row = dict[str, Any]
 MAX_MEMBERS = 7
 SERVICE_SUFFIXES = ("-replica", "-member", "-monitor")
+APP = "app"
+"""The default SQL database, and its owner."""
+SECOND_LOGIN = "_alt"
+"""The suffix of the user that alternates with an owner, so that two passwords can work during a rotation."""
+JOB_ID = re.compile(r"[\w-]{1,117}", re.ASCII)
+"""The jobs that can have a variable."""
 
 
 class NotDatabaseError(CliError):
@@ -24,12 +30,27 @@ def _password() -> str:
     return SystemEntropy().token_bytes(24).hex()
 
 
+class Login(msgspec.Struct, frozen=True):
+    """A user, by default with a new password."""
+
+    user: str
+    password: str = msgspec.field(default_factory=_password)
+
+
+class Account(msgspec.Struct, frozen=True):
+    """The login for one SQL database. previous: the one that still works until a rotation is finished."""
+
+    login: Login
+    previous: Login | None = None
+
+
 class Database(msgspec.Struct, kw_only=True):
     """id: names its volumes, KV keys and backups, so that a later database with the same name shares none of them.
 
     state: `creating` until it has had a primary, then `ready`, and `deleting` once its data is being deleted.
     retired_nodes: nodes whose volumes must not be used. That and `allow_from` are separated by spaces.
     restore_backup: where a database that takes no backups is restored from. history: see `former_ids`.
+    packages: Debian packages for its image, separated by spaces. accounts: see `accounts_by_name`.
     index: the variable's modify index.
     """
 
@@ -42,6 +63,7 @@ class Database(msgspec.Struct, kw_only=True):
     replication: str = "sync"
     image: str = ""
     base_image: str = ""
+    packages: str = ""
     cpu: int = 250
     memory_mb: int = 1024
     node_pool: str = ""
@@ -60,6 +82,10 @@ class Database(msgspec.Struct, kw_only=True):
     restore_time: str = ""
     restore_backup: str = ""
     history: str = ""
+    accounts: str = ""
+    tls_ca: str = ""
+    tls_certificate: str = ""
+    tls_key: str = ""
     postgres_password: str = msgspec.field(default_factory=_password)
     replicator_password: str = msgspec.field(default_factory=_password)
     app_password: str = msgspec.field(default_factory=_password)
@@ -76,13 +102,38 @@ class Database(msgspec.Struct, kw_only=True):
         """The IDs that it had before each restore in place, oldest first, with the time at which each was replaced."""
         return {name: int(end_ns) for name, end_ns in re.findall(r"(\S+)@(\d{1,20})", self.history)}
 
+    @property
+    def attached_jobs(self) -> list[str]:
+        """The jobs in its namespace that may connect."""
+        pairs = (entry.partition("/")[::2] for entry in self.allow_from.split())
+        return [job for scope, job in pairs if scope == self.namespace and JOB_ID.fullmatch(job)]
+
+    @property
+    def accounts_by_name(self) -> dict[str, Account]:
+        """The logins for its SQL databases."""
+        return {APP: Account(Login(APP, self.app_password))} | self._stored_accounts()
+
+    def set_account(self, name: str, account: Account) -> None:
+        """Add or replace a login."""
+        self.accounts = msgspec.json.encode(self._stored_accounts() | {name: account}).decode()
+        if name == APP:
+            # A restore applies this, and must not revive a revoked password.
+            logins = filter(None, (account.login, account.previous))
+            self.app_password = next((row.password for row in logins if row.user == APP), "")
+
+    def _stored_accounts(self) -> dict[str, Account]:
+        return msgspec.json.decode(self.accounts or "{}", type=dict[str, Account])
+
     def address(self, *, replica: bool = False) -> str:
         """Return HOST:PORT in the cluster network."""
         return f"{self.name}{'-replica' if replica else ''}.{self.namespace}.virtual.nomad:5432"
 
-    def url(self, *, replica: bool = False) -> str:
+    def url(self, *, replica: bool = False, account: str = APP, options: str = "") -> str:
         """Return the connection URL for applications, which includes the password."""
-        return f"postgresql://app:{self.app_password}@{self.address(replica=replica)}/app"
+        login, address = self.accounts_by_name[account].login, self.address(replica=replica)
+        return f"postgresql://{login.user}:{login.password}@{address}/{account}?{options}".rstrip(
+            "?"
+        )
 
 
 def new(name: str, namespace: str) -> Database:
@@ -133,15 +184,6 @@ def save(client: Client, database: Database) -> None:
     items |= {key: str(value) for key, value in msgspec.structs.asdict(database).items()}
     del items["index"]
     database.index = put_variable(client, path, items, database.index)
-
-
-def remove_urls(client: Client, database: Database, job_id: str) -> None:
-    """Remove the items that `postgres attach` stored in a job's variable."""
-    path, urls = f"/v1/var/nomad/jobs/{job_id}", (database.url(), database.url(replica=True))
-    if variable := find(client, path):
-        items = {key: value for key, value in variable["Items"].items() if value not in urls}
-        if items != variable["Items"]:
-            put_variable(client, path, items, variable["ModifyIndex"])
 
 
 def put_variable(client: Client, path: str, items: dict[str, str], index: int) -> int:

@@ -3,20 +3,28 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import re
+from collections.abc import Iterator
 
 import msgspec
 
 from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
 from nomadpy.models.access.variable import Variable
 from nomadpy.models.base import Wire
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import JobListStub
-from nomadpy.postgres import members, record, volumes
+from nomadpy.postgres import catalog, control, members, record, volumes
 from nomadpy.postgres.members import Member, Replica
 from nomadpy.postgres.record import Database, find
+from nomadpy.runtime.clock import SystemClock
+
+_FAILOVER_NS = 60 * 10**9
+"""An automatic failover takes less time than this."""
+_MAX_SAMPLE_GAP_S = 100
 
 
 class Listed(Wire, frozen=True):
@@ -51,12 +59,27 @@ class MemberStatus(Wire, frozen=True):
 
 
 class Status(Summary, frozen=True):
-    """last_backup_time: in Unix nanoseconds, or 0 if it is unknown."""
+    """Times are in Unix nanoseconds, or 0 if unknown. size: in bytes. databases: the SQL databases with a login."""
 
     last_backup_time: int
     spare_nodes: list[str]
     problems: list[str]
     members: list[MemberStatus]
+    restorable: list[catalog.Period]
+    last_failover_time: int
+    databases: list[str]
+    connections: int | None
+    connection_limit: int | None
+    size: int | None
+
+
+class History(Wire, frozen=True):
+    """The primary's measurements, by Unix seconds. Size and lag are in bytes."""
+
+    times: list[int]
+    connections: list[int | None]
+    size: list[int | None]
+    lag: list[int | None]
 
 
 def list_databases(client: Client) -> list[Listed]:
@@ -71,7 +94,9 @@ def list_databases(client: Client) -> list[Listed]:
             ):
                 is_readable = find(scoped, record.route(match[1]), optional=True)
                 if is_readable and (database := record.load(scoped, match[1])):
-                    rows[database.namespace, database.name] = _summary(scoped, database)
+                    rows[database.namespace, database.name] = _summary(
+                        database, _health(scoped, database)
+                    )
     for job in views(JobListStub, find(client, "/v1/jobs", optional=bool(rows), meta=True)):
         database_id = (job.meta or {}).get("nomadpy_postgres")
         if database_id and not job.parent_id:
@@ -83,13 +108,22 @@ def list_databases(client: Client) -> list[Listed]:
 
 def read_status(client: Client, database: Database) -> Status:
     """Query a database's members. Raises CliError."""
-    summary, current = _summary(client, database), members.read(client, database.name)
+    current = members.read(client, database.name)
+    health = _health(client, database)
+    summary = _summary(database, observed_health(health, current))
     leader = members.primary_of(current)
     rows = [
         _row(member, leader.replicas.get(member.name) if leader else None) for member in current
     ]
     problems = [f"{m.node}: {problem}" for m in current for problem in m.problems.values()]
-    problems += _failover_advice(client, current)
+    if SystemClock.now_ns() - health.since > _FAILOVER_NS:
+        problems += _failover_advice(client, current)
+    periods = []
+    if leader:
+        is_archiving = leader.problems.keys().isdisjoint(("archiving", "backups"))
+        periods = catalog.periods(leader.periods, is_archiving=is_archiving)
+        problems += catalog.notes(periods, leader.backup_warnings)
+    problems += _unfinished_work(client, database, current)
     backup_ns = leader.last_backup_s * 10**9 if leader else 0
     spare = volumes.active_nodes(client, database) - volumes.unusable_nodes(client)
     spare = spare - {member.node_id for member in current} if current else set()
@@ -99,11 +133,62 @@ def read_status(client: Client, database: Database) -> Status:
         spare_nodes=sorted(spare),
         problems=problems,
         members=rows,
+        restorable=periods,
+        last_failover_time=max((member.failover_s for member in current), default=0) * 10**9,
+        databases=list(database.accounts_by_name),
+        connections=leader.connections if leader else None,
+        connection_limit=leader.connection_limit if leader else None,
+        size=leader.size_bytes if leader else None,
     )
+
+
+def observed_health(health: JobHealth, current: list[Member]) -> JobHealth:
+    """Correct the job's health with the members' reports, which are ahead of their checks."""
+    if not current or health.state not in ("healthy", "degraded"):
+        return health
+    if all(member.role != "primary" for member in current):
+        return JobHealth(state="failing", reason="no member responds as the primary")
+    problems = [problem for member in current for problem in member.problems.values()]
+    if problems and health.state == "healthy":
+        return JobHealth(state="degraded", reason=problems[0])
+    return health
+
+
+def read_history(client: Client, name: str) -> History:
+    """Combine the last day's samples from the members that respond. Raises CliError."""
+    samples: dict[int, list[int | None]] = {}
+    for alloc in members.allocations(client, name):
+        # A member that was never the primary has no file.
+        with contextlib.suppress(CliError):
+            rows = members.read_file(client, alloc.id, "history.json")
+            samples |= {row[0]: row[1:] for row in rows}
+    for before, after in itertools.pairwise(sorted(samples)):
+        if after - before > _MAX_SAMPLE_GAP_S:
+            samples[before + 1] = [None] * 3
+    times = sorted(time_s for time_s in samples if time_s > SystemClock.now_ns() / 1e9 - 86400)
+    return History(times, *([samples[time_s][column] for time_s in times] for column in range(3)))
+
+
+def _unfinished_work(client: Client, database: Database, current: list[Member]) -> Iterator[str]:
+    def hint(command: str, *flags: str) -> str:
+        return control.hint(client, command, *flags, database.name)
+
+    if names := sorted({name for member in current for name in member.pending_restart}):
+        yield f"A restart is pending for {', '.join(names)}. Run: {hint('restart')}"
+    for member in current:
+        if member.unarchived and database.backup:
+            yield f"{member.node} still has to archive {member.unarchived} of its WAL segments."
+    for name, account in database.accounts_by_name.items():
+        if account.previous:
+            yield f"An old password still works. Run: {hint('rotate', '-database', name)}"
+    if any(member.is_outdated for member in current):
+        yield f"The image is from an earlier nomadpy, and does not check its backups. Run: {hint('update')}"
 
 
 def _failover_advice(client: Client, current: list[Member]) -> list[str]:
     if {member.state for member in current} != {"not streaming", "disconnected"}:
+        return []
+    if any(member.can_take_over for member in current):
         return []
     replica = next(member for member in current if member.state == "not streaming")
     patronictl = proposed(client.settings, "alloc exec", [replica.alloc_id[:8], "patronictl"])
@@ -113,10 +198,13 @@ def _failover_advice(client: Client, current: list[Member]) -> list[str]:
     ]
 
 
-def _summary(client: Client, database: Database) -> Summary:
+def _health(client: Client, database: Database) -> JobHealth:
     without_job = "deleted (data kept)" if database.state == "ready" else database.state
     document = find(client, f"/v1/job/{database.name}/health")
-    health = view(JobHealth, document or JobHealth(state=without_job))
+    return view(JobHealth, document or JobHealth(state=without_job))
+
+
+def _summary(database: Database, health: JobHealth) -> Summary:
     replication = "synchronous, strict" if database.members > 2 else "synchronous"
     if database.replication == "async":
         replication = "asynchronous"

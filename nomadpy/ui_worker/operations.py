@@ -115,6 +115,12 @@ def _database(client: Client, request: OperationRequest) -> Row:
     return dict(msgspec.to_builtins(read_status(client, database)))
 
 
+def _database_history(client: Client, request: OperationRequest) -> Row:
+    from nomadpy.postgres.status import read_history
+
+    return dict(msgspec.to_builtins(read_history(client, escaped(request.subject))))
+
+
 def _role_policy(client: Client, request: OperationRequest) -> Row:
     if request.subject not in ROLE_POLICIES:
         raise CliError(f'The role must be {" or ".join(ROLE_POLICIES)}, not "{request.subject}"')
@@ -135,6 +141,7 @@ OPERATIONS: dict[tuple[str, str], Callable[[Client, OperationRequest], Row]] = {
     ("GET", "job-releases"): _job_releases,
     ("GET", "job-urls"): _job_urls,
     ("GET", "database"): _database,
+    ("GET", "database-history"): _database_history,
     ("GET", "variable-users"): lambda client, request: variable_users(client, request.subject),
     ("PUT", "role-policy"): _role_policy,
 }

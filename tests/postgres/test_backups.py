@@ -63,10 +63,9 @@ def test_the_users_parameters_and_roles_do_not_break_a_backup_or_a_restore():
         subprocess.run(["docker", "rmi", image], check=True)
 
 
-def test_the_clusters_policy_covers_databases_through_the_relay(tmp_path):
+@pytest.mark.parametrize("page", ["cluster_backups.md", "everyday.md"])
+def test_every_command_of_the_page_works(page, tmp_path):
     base_image_archive()
     partner("minio", "minio-server")
-    failure, transcript = doc_shell.run(
-        steps_of(Path(__file__).with_name("cluster_backups.md")), tmp_path
-    )
+    failure, transcript = doc_shell.run(steps_of(Path(__file__).with_name(page)), tmp_path)
     assert not failure, f"{transcript}\n{failure}"

@@ -11,11 +11,12 @@ import pytest
 
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.views import view
-from nomadpy.cli.commands.postgres import _changes
+from nomadpy.cli.commands.postgres.lifecycle import _changes
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import Options
 from nomadpy.local import hcl_job
 from nomadpy.models.allocations.allocation import Allocation, AllocationListStub
+from nomadpy.models.jobs.health import JobHealth
 from nomadpy.postgres import job, members, record, status, volumes
 from nomadpy.postgres.changes import Changes, restore_time, with_changes
 from nomadpy.postgres.image.member import backups, configuration, monitor, rebuild, seed
@@ -248,3 +249,25 @@ def test_starting_a_database_again_never_changes_its_settings():
     assert plan_start(stored, Changes(cpu=7), is_deployed=False).database.cpu == 7 != stored.cpu
     with pytest.raises(CliError, match="other settings"):
         plan_start(stored, Changes(cpu=7), is_deployed=True)
+
+
+def test_an_older_job_gets_new_checks_and_shared_memory_only_with_a_new_image():
+    stored = database()
+    older = parsed(stored)
+    (group,) = older["TaskGroups"]
+    group["Tasks"][0]["Config"]["shm_size"] = 256 << 20
+    del group["Services"][-1], group["Services"][-1]["Checks"][4:], group["Services"][0]["Tags"][1]
+    job._apply(parsed(stored), older)
+    assert group["Tasks"][0]["Config"]["shm_size"] == 256 << 20
+    stored.image = "pg:2"
+    job._apply(parsed(stored), older)
+    assert older == parsed(stored)
+
+
+def test_a_database_whose_primary_does_not_respond_is_failing_before_its_checks_are():
+    current = [
+        members.Member(alloc_id="", node_id="", node="", state=state, can_take_over=True)
+        for state in ("disconnected", "not streaming")
+    ]
+    assert status.observed_health(JobHealth(state="healthy"), current).state == "failing"
+    assert not status._failover_advice(None, current)

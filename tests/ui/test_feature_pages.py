@@ -8,6 +8,7 @@ import re
 import sys
 import tarfile
 import tempfile
+import time
 import urllib.request
 from pathlib import Path
 
@@ -298,7 +299,8 @@ def test_a_database_shows_its_primary_and_replication_lag(stage, page):
     }
     replica = {"state": "streaming", "role": "replica", "version": 170002, "name": "b"}
     env = {"STATUS_0": json.dumps(primary), "STATUS_1": json.dumps(replica)}
-    script = "printenv STATUS_$NOMAD_ALLOC_INDEX > local/status.json; sleep 1000"
+    env["HISTORY"] = json.dumps([[int(time.time()) - 30 * n, 7, 5 << 20, n] for n in range(9)])
+    script = "cd local; printenv HISTORY > history.json; printenv STATUS_$NOMAD_ALLOC_INDEX > status.json; sleep 1000"
     members = group(shell(script, name="postgres", Env=env), name="postgres", count=2)
     items = {"id": "db-1", "state": "ready", "members": "2", "app_password": "hunter2"}
     stage.api.put("/v1/var/nomad/jobs/db/postgres", {"Items": items})
@@ -309,6 +311,7 @@ def test_a_database_shows_its_primary_and_replication_lag(stage, page):
     page.get_by_role("link", name="db", exact=True).click()
     expect(page.get_by_role("row", name="sync replica")).to_contain_text("2 KiB")
     see(page, "db.default.virtual.nomad:5432")
+    expect(page.get_by_role("figure")).to_contain_text(["7", "5 MiB", "Replication lag"])
     check_appearance(page, "database")
     assert "hunter2" not in str(stage.api.get("/ui/api/database/db"))
 

@@ -89,7 +89,7 @@ are. If the command is interrupted, rerun it. Requires host-volume-delete.""",
 def application(call: Call) -> int:
     """Restore one application."""
     from nomadpy.cli.commands.cluster.remote.hosts import confirm
-    from nomadpy.cli.commands.postgres import member_runner
+    from nomadpy.cli.commands.postgres.members import member_runner
     from nomadpy.cli.progress.restore_report import check_complete, print_parts
     from nomadpy.restore.application import apply, plan_application
     from nomadpy.runtime.printable import one_line

@@ -39,6 +39,7 @@ EXTRA_ARGUMENTS = {
     "operator snapshot save": ("new.snap",),
     "operator raft remove-peer": ("-peer-id=a",),
     "operator raft transfer-leadership": ("-peer-id=a",),
+    "postgres import": ("-from-job=a",),
     "postgres scale": ("a", "3"),
     "setup vault": ("-check",),
     "simulate change": ("-node-down=a",),

@@ -678,6 +678,7 @@ WEB_ROWS = [
     Row("GET", "/ui/api/job-releases/{job}", "namespace:read-job", missing=404),
     Row("GET", "/ui/api/job-urls/{job}", "namespace:read-job", missing=404),
     Row("GET", "/ui/api/database/db", "namespace:read-job&variables:read", 404),
+    Row("GET", "/ui/api/database-history/{job}", "namespace:read-job"),
     Row("GET", "/ui/api/variable-users/app", "namespace:read-job&namespace:list-jobs"),
     Row("PUT", "/ui/api/role-policy/viewer", "management"),
 ]

@@ -7,6 +7,7 @@ from urllib.parse import urlsplit
 from .local import DATA, Json, Settings
 
 S3_CA_FILE = "/secrets/s3-ca.pem"
+TLS_FILES = {"tls_certificate": "/secrets/server.pem", "tls_key": "/secrets/server-key.pem"}
 
 
 def replication_mode(settings: Settings) -> Json:
@@ -59,6 +60,12 @@ def patroni(settings: Settings, name: str, address: str, memory_mb: int, *, has_
         },
         "watchdog": {"mode": "off"},
     }
+    if settings.get("tls_key"):
+        config["postgresql"]["parameters"] |= {
+            "ssl": "on",
+            "ssl_cert_file": TLS_FILES["tls_certificate"],
+            "ssl_key_file": TLS_FILES["tls_key"],
+        }
     if has_data:
         shared = _SHARED | replication_mode(settings)
         config["bootstrap"] = {"dcs": shared, "method": "never", "never": {"command": "false"}}
@@ -96,6 +103,7 @@ _SHARED: Json = {
         },
     },
 }
+DEFAULT_PARAMETERS: Json = _SHARED["postgresql"]["parameters"]
 
 
 def pgbackrest(settings: Settings) -> str:
@@ -105,6 +113,7 @@ def pgbackrest(settings: Settings) -> str:
         "spool-path": "/tmp/spool",
         "compress-type": "zst",
         "start-fast": "y",
+        "expire-auto": "n",
         "io-timeout": "20",
         "repo1-path": "/backups",
         "repo1-bundle": "y",

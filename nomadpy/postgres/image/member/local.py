@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import base64
+import contextlib
+import fcntl
 import http.client
 import json
 import os
 import subprocess
 import threading
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+REVISION = 1
+"""Raise this when existing databases should get a new image from `postgres update`."""
 VOLUME = Path("/data")
 DATA = VOLUME / "postgres"
 STAGING = VOLUME / "staging"
@@ -18,9 +23,7 @@ STAGING = VOLUME / "staging"
 REWINDING = VOLUME / "rewinding"
 """See ../marked_rewind."""
 PATRONI = "127.0.0.1:8008"
-_SESSION_OPTIONS = (
-    "-c statement_timeout=0 -c idle_session_timeout=0 -c default_transaction_read_only=off"
-)
+SESSION = "-c statement_timeout=0 -c idle_session_timeout=0 -c default_transaction_read_only=off"
 """Parameters that the user sets for applications must not break backups and restores."""
 
 Json = dict[str, Any]
@@ -60,7 +63,7 @@ def run(
         done = subprocess.run(
             command,
             input=stdin,
-            env=os.environ | {"PGOPTIONS": _SESSION_OPTIONS} | (env or {}),
+            env=os.environ | {"PGOPTIONS": SESSION} | (env or {}),
             capture_output=True,
             errors="replace",
             timeout=timeout_s,
@@ -68,17 +71,52 @@ def run(
     except subprocess.TimeoutExpired as error:
         raise MemberError(f"{command[0]} timed out") from error
     if done.returncode:
-        output = done.stderr or done.stdout
+        output = done.stderr.strip() or done.stdout
         # pgBackRest follows an S3 error with the request's headers.
         reason = output[max(output.find("ERROR:"), 0) :].partition("***")[0]
         raise MemberError(f"{command[0]} failed: {' '.join(reason.split())[:500]}")
     return done.stdout.strip()
 
 
-def sql(script: str, timeout_s: float = 10) -> str:
+def sql(script: str, timeout_s: float = 10, *, database: str = "postgres", port: int = 5432) -> str:
     """Run statements as the superuser. Raises MemberError."""
+    env = {"PGDATABASE": database, "PGPORT": str(port)}
+    if database != "postgres":
+        # Its owner could otherwise have the superuser call the owner's functions.
+        env["PGOPTIONS"] = f"{SESSION} -c search_path=pg_catalog"
     options = ("-XqAt", "-vON_ERROR_STOP=1", "-vVERBOSITY=terse")
-    return run("psql", *options, "postgres", stdin=script, timeout_s=timeout_s)
+    return run("psql", *options, stdin=script, env=env, timeout_s=timeout_s)
+
+
+def identifier(name: str) -> str:
+    """Quote a name for SQL."""
+    return '"' + name.replace('"', '""') + '"'
+
+
+def literal(text: str) -> str:
+    """Quote a string for SQL."""
+    return "E'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
+
+
+@contextlib.contextmanager
+def locked(name: str) -> Iterator[None]:
+    """Wait until no other thread or process of the member holds this lock."""
+    with Path(f"/dev/shm/{name}.lock").open("w") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        yield
+
+
+def read_json(path: Path) -> Json:
+    """Return a document, or {} if it is missing or a power cut has left it incomplete."""
+    try:
+        return dict(json.loads(path.read_text()))
+    except (FileNotFoundError, ValueError):
+        return {}
+
+
+def shared_config() -> Json:
+    """Return the configuration that all members share, as Patroni last applied it here."""
+    return read_json(DATA / "patroni.dynamic.json")
 
 
 def request(
@@ -103,6 +141,13 @@ def request(
         return 0, str(error)
     finally:
         connection.close()
+
+
+def change(path: str, body: Json, *, method: str = "POST", timeout_s: float = 60) -> None:
+    """Have Patroni do something. Raises MemberError."""
+    status, text = request(path, body, method=method, timeout_s=timeout_s)
+    if status != 200:
+        raise MemberError(f"Patroni reports: {' '.join(text.split())[:300]}")
 
 
 def get(path: str, address: str = PATRONI) -> Json:

@@ -6,8 +6,21 @@ import json
 import time
 from urllib.parse import urlsplit
 
-from . import backups, configuration
-from .local import DATA, REWINDING, Json, MemberError, Settings, get, request, run, sql
+from . import backups, configuration, metrics, parameters, unarchived
+from .local import (
+    DATA,
+    REWINDING,
+    Json,
+    MemberError,
+    Settings,
+    get,
+    log,
+    request,
+    run,
+    shared_config,
+    sql,
+)
+from .promotion import Promotion
 from .rebuild import Rebuilder
 
 MAX_LAG_BYTES = 64 << 20
@@ -20,6 +33,35 @@ SELECT coalesce(json_object_agg(application_name, json_build_object(
 FROM pg_stat_replication
 WHERE state = 'streaming' AND usename = 'replicator' AND application_name != 'pg_basebackup'
 """
+_ACTIVITY = """
+WITH client AS (SELECT * FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid != pg_backend_pid())
+SELECT json_build_object(
+    'connections', (SELECT count(*) FROM client),
+    'connection_limit', current_setting('max_connections')::int
+        - current_setting('superuser_reserved_connections')::int
+        - coalesce(current_setting('reserved_connections', true)::int, 0),
+    'at_own_limit', ARRAY(
+        SELECT datname FROM pg_database d
+        WHERE datconnlimit BETWEEN 1 AND (SELECT count(*) FROM client WHERE datid = d.oid)
+        UNION SELECT rolname FROM pg_roles r
+        WHERE rolconnlimit BETWEEN 1 AND (SELECT count(*) FROM client WHERE usesysid = r.oid)),
+    'read_damage', EXISTS (SELECT FROM pg_stat_database WHERE checksum_last_failure > now() - interval '1 hour'))
+"""
+
+
+def activity_problems(activity: Json) -> dict[str, str]:
+    """Return what makes applications fail on a server that is running."""
+    problems, limit = {}, activity["connection_limit"]
+    if activity["connections"] >= limit:
+        problems["connections"] = (
+            f"all {limit} connection slots are in use, so new connections fail. "
+            "Shrink the applications' pools, or raise max_connections"
+        )
+    elif names := ", ".join(activity["at_own_limit"][:5]):
+        problems["connections"] = f"new connections fail because of the CONNECTION LIMIT of {names}"
+    if activity["read_damage"]:
+        problems["checksums"] = "a query read a damaged page in the last hour. See the member's log"
+    return problems
 
 
 def replication_problems(settings: Settings, replicas: Json) -> dict[str, str]:
@@ -45,6 +87,9 @@ class Monitor:
         self._schedule = schedule
         self._rebuilder = Rebuilder(name)
         self._streaming_for = 0
+        self._promotion = Promotion()
+        self._size_bytes: int | None = None
+        self._validated, self._parameter_error = configuration.DEFAULT_PARAMETERS, ""
         self.must_step_down = False
 
     def observe(self, settings: Settings) -> Json:
@@ -55,8 +100,17 @@ class Monitor:
             self._rebuilder.reset()
             REWINDING.unlink(missing_ok=True)
             self.must_step_down = self._is_cut_off(patroni)
+            self._promotion.note_primary(patroni["timeline"])
             status = self._of_primary(settings)
+            if patroni.get("pause"):
+                status["problems"]["configuration"] = (
+                    "Patroni is paused, so nothing fails over until `patronictl resume`"
+                )
         else:
+            if DATA.exists():
+                unarchived.set_aside()
+            if state == "streaming":
+                self._promotion.note_streaming()
             # A replica whose WAL is gone also streams, for an instant on every retry.
             self._streaming_for = self._streaming_for + 1 if state == "streaming" else 0
             if state == "running" or 0 < self._streaming_for < 3:
@@ -68,23 +122,56 @@ class Monitor:
             else:
                 self._rebuilder.observe(patroni)
             status = self._of_replica(settings, state)
-        return status | {"state": state, "version": patroni.get("server_version", 0)}
+        return status | {
+            "state": state,
+            "version": patroni.get("server_version", 0),
+            "pending_restart": parameters.pending_in(patroni),
+            "unarchived": unarchived.count(),
+            "failover_s": self._promotion.failover_s,
+        }
+
+    def inspect(self, status: Json) -> None:
+        """Take the primary's slow measurements. Call this from another thread. Raises MemberError and OSError."""
+        if status.get("role") != "primary":
+            return
+        self._size_bytes = int(sql("SELECT sum(pg_database_size(oid)) FROM pg_database", 300))
+        metrics.record(status | {"size_bytes": self._size_bytes})
+        # `patronictl edit-config` accepts anything.
+        if (values := parameters.of(shared_config())) != self._validated or self._parameter_error:
+            try:
+                parameters.validate(values)
+                self._validated, self._parameter_error = values, ""
+            except MemberError as error:
+                self._parameter_error = (
+                    f"fix the parameters with `nomadpy postgres config`: {error}"
+                )
 
     def _of_primary(self, settings: Settings) -> Json:
-        replicas = json.loads(sql(_REPLICAS))
-        problems = replication_problems(settings, replicas)
+        replicas, activity = map(json.loads, sql(f"{_REPLICAS};{_ACTIVITY}").splitlines())
+        problems = replication_problems(settings, replicas) | activity_problems(activity)
+        catalog = backups.catalog() if settings["backup"] else {}
+        if catalog.get("damage"):
+            problems["checksums"] = catalog["damage"]
+        if self._parameter_error:
+            problems["configuration"] = self._parameter_error
         if _apply_replication_mode(settings, replicas) and not replicas:
             problems["member"] = "commits are waiting for a synchronous replica"
         if (delay_s := backups.archive_delay_s()) > backups.ARCHIVE_DELAY_S:
             problems["archiving"] = f"WAL has not been archived for {delay_s:.0f}s"
-        if settings["backup"] and self._schedule.error:
-            problems["backups"] = self._schedule.error
+        if settings["backup"] and (error := self._schedule.error or catalog.get("gap")):
+            problems["backups"] = error
         return {
             "role": "primary",
             "problems": problems,
             "serves_reads": all(r["lag_bytes"] > MAX_LAG_BYTES for r in replicas.values()),
             "replicas": replicas,
-            "last_backup_s": backups.last_backup_s(),
+            "last_backup_s": max((row["time_s"] for row in catalog.get("backups", ())), default=0),
+            "periods": catalog.get("periods", []),
+            "backup_warnings": catalog.get("warnings", []),
+            "archive_delay_s": round(delay_s),
+            "connections": activity["connections"],
+            "connection_limit": activity["connection_limit"],
+            "size_bytes": self._size_bytes,
             "backup_revision": self._schedule.checked,
         }
 
@@ -100,7 +187,13 @@ class Monitor:
                     "the volume must be the same shared storage on every node"
                 )
         is_current = state == "streaming" and request(f"/replica?lag={MAX_LAG_BYTES}")[0] == 200
-        return {"role": "replica", "problems": problems, "serves_reads": is_current}
+        status = {"role": "replica", "problems": problems, "serves_reads": is_current}
+        if state == "streaming":
+            activity = json.loads(sql(_ACTIVITY))
+            problems.update(activity_problems(activity))
+            return status | {key: activity[key] for key in ("connections", "connection_limit")}
+        roles = {row["name"]: row["role"] for row in get("/cluster").get("members", ())}
+        return status | {"can_take_over": roles.get(self._name) in ("sync_standby", "leader")}
 
     def _is_cut_off(self, patroni: Json) -> bool:
         """Whether the servers work for a replica that can take over, and have expired this primary's lock.
@@ -122,10 +215,12 @@ class Monitor:
 
 def _apply_replication_mode(settings: Settings, replicas: Json) -> bool:
     """Return whether strict mode is on. It is turned on only with a replica, so that scaling up blocks no commit."""
-    current = json.loads((DATA / "patroni.dynamic.json").read_text())
+    current = shared_config()
     wanted = configuration.replication_mode(settings)
     is_strict = bool(current.get("synchronous_mode_strict"))
     wanted["synchronous_mode_strict"] &= is_strict or bool(replicas)
-    if current | wanted != current:
-        request("/config", wanted, method="PATCH")
+    if current and current | wanted != current:
+        status, text = request("/config", wanted, method="PATCH")
+        if status != 200:
+            log(f"cannot change the replication mode yet: {text[:200]}")
     return is_strict

@@ -7,11 +7,11 @@ import time
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from .archive import SEGMENT_BYTES, segment_number
 from .local import Json, MemberError, get, log, read_settings, request, run
 
 STUCK_S = 120
 WITHOUT_WAL_S = 5
-_SEGMENT_BYTES = 16 << 20
 _OLDEST = "SELECT min(substr(name, 9)) FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'"
 
 
@@ -64,7 +64,7 @@ def _oldest_wal(leader: Json) -> int | None:
 
 
 def _segment_start(name: str) -> int:
-    return (int(name[-16:-8], 16) << 32) + int(name[-8:], 16) * _SEGMENT_BYTES
+    return segment_number(name) * SEGMENT_BYTES
 
 
 def _position_in_title() -> int:

@@ -1,46 +1,34 @@
-"""Restore the newest backup into scratch space on the primary, and replay the archive up to the present.
+"""Restore the newest backup into scratch space on the primary, replay the archive up to the present, and check the result.
 
-The copy stops at the end of recovery. It therefore starts no timeline, and runs no subscription or background job.
+The copy has no background workers, so it runs no subscription or scheduled job.
 """
 
 from __future__ import annotations
 
-import fcntl
 import json
 import secrets
 import shutil
-import subprocess
-from pathlib import Path
 
-from . import backups
-from .local import VOLUME, Json, MemberError, Settings, run, sql
-from .seed import recovery_failure
+from . import backups, private_server
+from .local import VOLUME, Json, MemberError, Settings, locked, run, sql
 
 SCRATCH = VOLUME / "restore-test"
 _DATA = SCRATCH / "postgres"
-_LOCK = Path("/tmp/restore-test.lock")
+_PORT = 5434
 _WAL_BYTES = 128 << 20
 _OPTIONS = (
-    "--listen_addresses=",
-    "--unix_socket_directories=/tmp",
-    "--port=5434",
-    "--archive_mode=off",
-    "--hot_standby=off",
-    "--shared_buffers=32MB",
     "--min_wal_size=32MB",
     "--max_wal_size=64MB",
-    "--logging_collector=off",
-    "--log_destination=stderr",
-    "--log_min_messages=warning",
-    "--lc_messages=C",
-    f"--data_directory={_DATA}",
+    "--wal_keep_size=0",
+    "--max_worker_processes=0",
+    "--max_logical_replication_workers=0",
+    "--autovacuum=off",
 )
 
 
 def report(settings: Settings, disk_bytes: int, download_bytes: int) -> None:
     """Print the result as JSON, for the agent. Raises MemberError."""
-    with _LOCK.open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with locked("restore-test"):
         shutil.rmtree(SCRATCH, ignore_errors=True)
         try:
             print(json.dumps(_test(settings, disk_bytes, download_bytes)))  # noqa: T201
@@ -103,15 +91,19 @@ def _restore(settings: Settings, label: str) -> None:
         f"--set={label}",
         f"--pg1-path={_DATA}",
         f"--tablespace-map-all={SCRATCH / 'tablespaces'}",
-        *("--type=name", f"--target={target}", "--target-action=shutdown"),
+        *("--type=name", f"--target={target}", "--target-action=promote"),
         "restore",
     )
-    server_log = subprocess.run(
-        ["postgres", "-D", _DATA, *_OPTIONS], capture_output=True, errors="replace"
-    ).stderr
-    if "recovery ended before configured recovery target" in server_log:
+    try:
+        with private_server.running(_DATA, _PORT, SCRATCH / "log", *_OPTIONS):
+            # This connects to every database, and reads every table and B-tree index.
+            run("pg_amcheck", f"--port={_PORT}", "--all", "--install-missing")
+            has_checksums = sql("SHOW data_checksums", port=_PORT) == "on"
+    except MemberError as error:
+        if "recovery ended before configured recovery target" not in str(error):
+            raise
         raise MemberError(
             "archived WAL is missing or damaged. Take a new backup with `nomadpy postgres backup`"
-        )
-    if f'recovery stopping at restore point "{target}"' not in server_log:
-        raise MemberError(recovery_failure(server_log))
+        ) from None
+    if has_checksums:
+        run("pg_checksums", "--check", str(_DATA))

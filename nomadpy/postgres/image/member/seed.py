@@ -6,13 +6,12 @@ import contextlib
 import json
 import re
 import shutil
-import subprocess
 import time
 from collections.abc import Iterator
 from datetime import datetime
 from pathlib import Path
 
-from . import backups
+from . import accounts, archive, backups, private_server, repository, unarchived
 from .local import (
     STAGING,
     VOLUME,
@@ -28,17 +27,7 @@ from .local import (
 
 _LOG = Path("/tmp/seed.log")
 _RESTORED_TO = VOLUME / "restored-to"
-_PRIVATE = (
-    "--listen_addresses=",
-    "--unix_socket_directories=/tmp",
-    "--archive_mode=off",
-    "--synchronous_standby_names=",
-    "--shared_buffers=64MB",
-    "--log_statement=none",
-    "--timezone=UTC",
-    f"--hba_file={STAGING}/pg_hba.conf",
-    f"--ident_file={STAGING}/pg_ident.conf",
-)
+_WARNING = VOLUME / "restore-warning"
 _RECOVERY_SETTING = re.compile(r"^(restore_command|recovery_target\w*) .*\n", re.MULTILINE)
 
 
@@ -59,26 +48,26 @@ def is_new(settings: Settings) -> bool:
 def create(settings: Settings) -> None:
     """Create the first member's data. Raises MemberError, and then leaves none."""
     with _staging(), _reading_backups(settings):
-        backup_s = 0
-        if settings["restore_source"]:
-            backup_s = _restore(settings["restore_source"], settings["restore_time"])
-        else:
-            run("initdb", "--locale=C.UTF-8", "--data-checksums", "--auth=trust", str(STAGING))
-        with _private_server():
-            if not settings["restore_source"]:
-                roles = "CREATE USER replicator REPLICATION; CREATE USER app;"
-                sql(f"{roles} CREATE DATABASE app OWNER app", 300)
-            for role in ("postgres", "replicator", "app"):
-                if not sql(f"SELECT to_regrole('{role}')", 300):
-                    log(f"the backup has no role named {role}, so it gets no new password")
-                    continue
-                password = settings[f"{role}_password"].replace("'", "''")
-                sql(f"ALTER ROLE {role} PASSWORD '{password}'", 300)
+        source = settings["restore_source"]
+        with _restored(source, settings["restore_time"]) if source else _initialized():
+            _set_passwords(settings)
         overrides = STAGING / "postgresql.auto.conf"
         overrides.write_text(_RECOVERY_SETTING.sub("", overrides.read_text()))
-        write_file(
-            _RESTORED_TO, str(max(backup_s, last_commit_s(_LOG.read_text(errors="replace"))))
-        )
+
+
+def _set_passwords(settings: Settings) -> None:
+    accounts.revoke_all()
+    for role in ("postgres", "replicator", "app"):
+        if sql(f"SELECT to_regrole('{role}')", 300):
+            accounts.set_password(role, settings[f"{role}_password"])
+        else:
+            log(f"the backup has no role named {role}, so it gets no new password")
+    for name, account in json.loads(settings.get("accounts") or "{}").items():
+        try:
+            for login in filter(None, (account["previous"], account["login"])):
+                accounts.provide(name, login["user"], login["password"])
+        except MemberError as error:
+            write_file(_WARNING, f'The URL of the database "{name}" does not work: {error}.')
 
 
 def restored_to_s() -> int:
@@ -86,12 +75,9 @@ def restored_to_s() -> int:
     return int(_RESTORED_TO.read_text() or 0) if _RESTORED_TO.exists() else 0
 
 
-def last_commit_s(server_log: str) -> int:
-    """Return the time of the last commit that a recovery replayed, or 0 if there was none."""
-    times = re.findall(
-        r"last completed transaction was at log time ([\d-]+ [\d:.]+[+-][\d:]+)", server_log
-    )
-    return int(datetime.fromisoformat(times[-1]).timestamp()) if times else 0
+def restore_warning() -> str:
+    """Return what the user must know about the restored data, or ""."""
+    return _WARNING.read_text() if _WARNING.exists() else ""
 
 
 @contextlib.contextmanager
@@ -109,12 +95,17 @@ def _reading_backups(settings: Settings) -> Iterator[None]:
 def clone(connection: str) -> None:
     """Copy the primary's data."""
     with _staging():
-        run("pg_basebackup", "-w", "--checkpoint=fast", "-D", str(STAGING), "-d", connection)
+        try:
+            run("pg_basebackup", "-w", "--checkpoint=fast", "-D", str(STAGING), "-d", connection)
+        except MemberError as error:
+            if "No space left" in str(error):
+                unarchived.make_room()
+            raise
         # If the copy's first start is delayed, Patroni recovers it as a crashed primary, which
         # forks its WAL. Once it has run as a standby, that cannot happen.
         (STAGING / "standby.signal").touch()
         pg_ctl = ("pg_ctl", "-D", str(STAGING), "--timeout=86400")
-        options = " ".join((*_PRIVATE, "--port=5433", "--primary_conninfo="))
+        options = " ".join((*private_server.options(STAGING, 5433), "--primary_conninfo="))
         run(*pg_ctl, "-l", str(_LOG), "-o", options, "start")
         run(*pg_ctl, "stop")
         # Patroni would reuse these options.
@@ -141,38 +132,46 @@ def _staging() -> Iterator[None]:
         shutil.rmtree(STAGING, ignore_errors=True)
 
 
-def _restore(source: str, target: str) -> int:
-    """Return when the backup that it starts from ended."""
-    stanza = choose_stanza(source, run("pgbackrest", "repo-ls", "backup").split())
-    until = ("--type=time", f"--target={target}", "--target-action=promote") if target else ()
-    run("pgbackrest", f"--stanza={stanza}", f"--pg1-path={STAGING}", *until, "restore")
-    info = json.loads(run("pgbackrest", f"--stanza={stanza}", "--output=json", "info"))
-    limit_s = datetime.fromisoformat(target).timestamp() if target else float("inf")
-    ends = (int(backup["timestamp"]["stop"]) for backup in info[0]["backup"])
-    return max((end_s for end_s in ends if end_s < limit_s), default=0)
+@contextlib.contextmanager
+def _initialized() -> Iterator[None]:
+    run("initdb", "--locale=C.UTF-8", "--data-checksums", "--auth=trust", str(STAGING))
+    with private_server.running(STAGING, 5432, _LOG):
+        roles = "CREATE USER replicator REPLICATION; CREATE USER app;"
+        sql(f"{roles} CREATE DATABASE app OWNER app", 300)
+        yield
 
 
 @contextlib.contextmanager
-def _private_server() -> Iterator[None]:
-    """Finish recovery in a server that nobody else can reach, and that writes nothing to the source's archive."""
-    options = (*_PRIVATE, "--hot_standby=off")
-    with _LOG.open("w") as output:
-        server = subprocess.Popen(["postgres", "-D", STAGING, *options], stderr=output)
-    try:
-        while subprocess.run(["pg_isready", "-q"]).returncode:
-            if server.poll() is not None:
-                raise MemberError(recovery_failure(_LOG.read_text(errors="replace")))
-            time.sleep(0.5)
-        log(_LOG.read_text(errors="replace")[-2000:])
+def _restored(source: str, target: str) -> Iterator[None]:
+    """Enter with a running server, but only if it has every commit that was requested."""
+    stanza = choose_stanza(source, run("pgbackrest", "repo-ls", "backup").split())
+    chains = repository.read(stanza).chains()
+    target_s = datetime.fromisoformat(target).timestamp() if target else float("inf")
+    chain = archive.choose(chains, target_s)
+    _restore_files(stanza, chain, target)
+    with contextlib.ExitStack() as server:
+        try:
+            server.enter_context(private_server.running(STAGING, 5432, _LOG))
+        except MemberError as error:
+            if "recovery ended before configured recovery target" not in str(error):
+                raise
+        server_log = _LOG.read_text(errors="replace")
+        log(server_log[-2000:])
+        if problem := archive.shortfall(chains, chain, server_log, has_target=bool(target)):
+            raise MemberError(problem)
+        write_file(_RESTORED_TO, str(max(chain.start_s - 1, archive.last_commit_s(server_log))))
+        warning = "No clean backup covers that time, so the restored data has damaged pages."
+        write_file(_WARNING, warning if chain.backup.get("error") else "")
         yield
-    finally:
-        server.terminate()
-        server.wait()
 
 
-def recovery_failure(server_log: str) -> str:
-    """Explain why the server exited."""
-    if "recovery ended before configured recovery target" in server_log:
-        return "the archive has no commit after that time. Omit -to to restore all that it has"
-    errors = re.findall(r"(?:FATAL|PANIC): +(?!the database system| )(.*)", server_log)
-    return f"PostgreSQL did not start: {errors[-1] if errors else server_log[-300:]}"
+def _restore_files(stanza: str, chain: archive.Chain, target: str) -> None:
+    options = [f"--pg1-path={STAGING}", f"--set={chain.backup['label']}"]
+    # PostgreSQL's search for the latest timeline ends at the first history file that is missing.
+    timeline = max(chain.lineage)
+    is_own = timeline == int(chain.backup["archive"]["stop"][:8], 16)
+    options.append(f"--target-timeline={'current' if is_own else timeline}")
+    if target:
+        options += ["--type=time", f"--target={target}", "--target-action=promote"]
+    if warnings := repository.pgbackrest(stanza, *options, "restore"):
+        log(warnings)

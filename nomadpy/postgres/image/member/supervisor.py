@@ -14,13 +14,15 @@ import socket
 import subprocess
 import threading
 import time
+from collections.abc import Callable
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
-from . import backups, configuration, restore_test, seed
+from . import backups, configuration, metrics, parameters, promotion, restore_test, seed, unarchived
 from .local import (
     DATA,
+    REVISION,
     REWINDING,
     VOLUME,
     Json,
@@ -29,6 +31,7 @@ from .local import (
     log,
     read_settings,
     run,
+    shared_config,
     write_file,
 )
 from .monitor import Monitor
@@ -42,9 +45,16 @@ class _Checks(BaseHTTPRequestHandler):
         problem = status["problems"].get(self.path[1:], "")
         if self.path == "/reads" and not status.get("serves_reads"):
             problem = "this member does not serve reads now"
+        if (
+            self.path == "/failover"
+            and time.time() - status.get("failover_s", 0) < promotion.REPORT_S
+        ):
+            problem = "this member took over from a primary that failed"
+        body = metrics.exposition(status) if self.path == "/metrics" else problem
         self.send_response(503 if problem else 200)
+        self.send_header("Content-Type", "text/plain; version=0.0.4")
         self.end_headers()
-        self.wfile.write(problem.encode())
+        self.wfile.write(body.encode())
 
     def log_message(self, *_: Any, **__: Any) -> None:
         """Checks would flood the log."""
@@ -60,7 +70,12 @@ class _StatusServer(ThreadingHTTPServer):
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def report(self, status: Json) -> None:
-        self.status = status | {"name": self._name, "restored_to_s": seed.restored_to_s()}
+        self.status = status | {
+            "name": self._name,
+            "restored_to_s": seed.restored_to_s(),
+            "restore_warning": seed.restore_warning(),
+            "revision": REVISION,
+        }
         try:
             write_file(Path("/local/status.json"), json.dumps(self.status))
         except OSError as error:
@@ -79,6 +94,9 @@ def supervise() -> int:
     settings, name = read_settings(), _member_name()
     server = _StatusServer(name)
     backups.configure(settings)
+    unarchived.set_aside()
+    _repeat(2, "compress WAL", unarchived.compress)
+    _repeat(10, "archive leftover WAL", lambda: unarchived.upload(read_settings()))
     _prepare_data(settings, server)
     patroni = _start_patroni(settings, name)
     # A primary that shuts down sends its remaining WAL to the replicas, and then hands over its lock.
@@ -88,6 +106,7 @@ def supervise() -> int:
     scheduler = threading.Thread(target=schedule.run, daemon=True)
     scheduler.start()
     monitor = Monitor(name, schedule)
+    _repeat(metrics.SAMPLE_S, "measure the database", lambda: monitor.inspect(server.status))
     while patroni.poll() is None:
         if not scheduler.is_alive():
             schedule.error = "the backup schedule crashed; see the member's log, and restart it"
@@ -103,6 +122,18 @@ def supervise() -> int:
         with contextlib.suppress(subprocess.TimeoutExpired):
             patroni.wait(2)
     return patroni.returncode
+
+
+def _repeat(interval_s: float, purpose: str, work: Callable[[], None]) -> None:
+    def loop() -> None:
+        while True:
+            time.sleep(interval_s)
+            try:
+                work()
+            except Exception as error:  # noqa: BLE001 - the next attempt may succeed
+                log(f"failed to {purpose}: {error}")
+
+    threading.Thread(target=loop, daemon=True).start()
 
 
 def _member_name() -> str:
@@ -145,6 +176,10 @@ def _start_patroni(settings: Settings, name: str) -> subprocess.Popen[bytes]:
         probe.connect(("192.0.2.1", 9))
         address = probe.getsockname()[0]
     memory_mb, has_data = int(os.environ["NOMAD_MEMORY_LIMIT"]), (DATA / "PG_VERSION").exists()
+    if "ssl_cert_file" in parameters.of(shared_config()):
+        settings = settings | {"tls_key": ""}  # The user has configured another certificate.
+    for item, path in configuration.TLS_FILES.items():
+        write_file(Path(path), settings.get(item, ""))
     config = configuration.patroni(settings, name, address, memory_mb, has_data=has_data)
     file = Path(os.environ["PATRONICTL_CONFIG_FILE"])
     write_file(file, json.dumps(config))

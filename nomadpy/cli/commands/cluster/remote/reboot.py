@@ -17,7 +17,7 @@ from nomadpy.cli.commands.cluster.remote.hosts import (
     timeout_of,
 )
 from nomadpy.cli.commands.cluster.remote.servers import server_health, step_down
-from nomadpy.cli.commands.postgres import member_runner
+from nomadpy.cli.commands.postgres.members import member_runner
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.core.output import say, warn
@@ -80,12 +80,16 @@ class _Rollout:
         self.client = api(call)
 
     def ordered(self, hosts: Sequence[Host]) -> list[Host]:
-        """Put an interrupted host first, and the leader last."""
+        """Put an interrupted host first, and the leader and then the primaries last, so that a database switches over once."""
         interrupted = {node.id for node in maintenance.rebooting_nodes(self.client)}
         leaders = {server["ID"] for server in server_health(self.client) if server["Leader"]}
-        return sorted(
-            hosts, key=lambda h: (interrupted.isdisjoint(h.ids), not leaders.isdisjoint(h.ids))
-        )
+        databases = replicated_databases(self.client)
+
+        def position(host: Host) -> tuple[bool, bool, bool]:
+            has_primary = any(db.has_primary_on(host.agent["node_id"]) for db in databases)
+            return interrupted.isdisjoint(host.ids), has_primary, not leaders.isdisjoint(host.ids)
+
+        return sorted(hosts, key=position)
 
     def plan(self, hosts: Sequence[Host]) -> list[str]:
         """Raises CliError for a host that cannot be rebooted."""

@@ -23,7 +23,7 @@ from nomadpy.cli.commands.cluster.remote.hosts import (
 )
 from nomadpy.cli.commands.cluster.remote.remove import move_context
 from nomadpy.cli.commands.cluster.remote.setup import Addition, open_new_hosts
-from nomadpy.cli.commands.postgres import member_runner
+from nomadpy.cli.commands.postgres.members import member_runner
 from nomadpy.cli.commands.volume_backup import follow_operation
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import Options

@@ -1,7 +1,9 @@
-/** A database's addresses, members, replication lag and last backup. */
+/** A database's addresses, members, backups and graphs. */
 import { usePolled } from "../../api/every.ts";
 import { operation } from "../../api/operations.ts";
+import { Chart } from "../../components/chart.tsx";
 import { Time } from "../../components/figures.tsx";
+import { useMarkedJobs } from "../../components/job-columns.tsx";
 import { Box, Facts, Head } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Mark, Status } from "../../components/status.tsx";
@@ -24,6 +26,15 @@ interface DatabaseStatus extends Record<"Health" | "Reason" | "Primary" | "Repli
   LastBackupTime: number;
   Problems: string[];
   Members: Member[];
+  Restorable: { Start: string; End: string; Open: boolean }[];
+  LastFailoverTime: number;
+  Databases: string[];
+  Connections: number | null;
+  ConnectionLimit: number | null;
+}
+
+interface History extends Record<"Connections" | "Size" | "Lag", (number | null)[]> {
+  Times: number[];
 }
 
 const COLUMNS: Column<Member>[] = [
@@ -34,14 +45,39 @@ const COLUMNS: Column<Member>[] = [
   { title: "Version", cell: (member) => member.Version, minor: true, right: true },
 ];
 
+function Graphs({ name, namespace }: { name: string; namespace: string }) {
+  const live = usePolled<History>(operation("database-history", name, namespace), 30_000);
+  return (
+    <Box title="Last 24 hours">
+      <Loaded live={live}>
+        {(history) =>
+          history.Times.length > 1 ? (
+            <div class="columns">
+              <Chart title="Connections" times={history.Times} values={history.Connections} show={String} />
+              <Chart title="Size" times={history.Times} values={history.Size} show={bytes} />
+              {history.Lag.some((lag) => lag !== null) && <Chart title="Replication lag" times={history.Times} values={history.Lag} show={bytes} />}
+            </div>
+          ) : (
+            <p class="quiet">Nothing has been recorded yet. The primary takes a sample every 30 seconds.</p>
+          )
+        }
+      </Loaded>
+    </Box>
+  );
+}
+
 export default function DatabasePage({ params }: PageProps) {
   const { name, namespace: given } = splitNamespace(params["name"] ?? "");
   const namespace = namespaceOr(given);
   const live = usePolled<DatabaseStatus>(operation("database", name, namespace));
+  // The job's health arrives as an event, while a poll may still be waiting for a lost host.
+  const reported = useMarkedJobs("nomadpy_postgres", namespace).data?.find((job) => job.ID === name)?.Health?.State;
+  const polled = live.error ? "unknown" : live.data?.Health;
+  const health = polled === "healthy" || reported === "failing" ? (reported ?? polled) : polled;
   return (
     <>
       <Head title={name} above={[`${BASE}/databases`, "Databases"]} actions={<a class="button" href={jobLink(name, namespace)}>Job and logs</a>}>
-        {live.data && <Status status={live.data.Health} />}
+        {live.data && health && <Status status={health} />}
         <span>namespace {namespace}</span>
       </Head>
       <Loaded live={live}>
@@ -59,15 +95,20 @@ export default function DatabasePage({ params }: PageProps) {
                   ["Primary", database.Primary],
                   ["Replicas", database.Replicas],
                   ["Attached jobs", database.Attached || "none"],
+                  ["SQL databases", database.Databases.join(", ")],
+                  ["Connections", database.Connections === null ? "–" : `${database.Connections} of ${database.ConnectionLimit}`],
+                  ["Last failover", <Time ns={database.LastFailoverTime} />],
                   ["Replication", database.Replication],
                   ["Backups", database.Backups],
                   ["Last backup", <Time ns={database.LastBackupTime} />],
+                  ["Restorable", database.Restorable.map((period) => `${period.Start} to ${period.Open ? "now" : period.End}`).join(", ") || "–"],
                 ]}
               />
             </Box>
             <Box title="Members">
               <Table what="member" rows={database.Members} rowKey={(member) => member.Alloc} columns={COLUMNS} />
             </Box>
+            <Graphs name={name} namespace={namespace} />
             <p class="hint">
               To connect, attach a job, back up, restore or change the primary, see <code>nomadpy postgres -help</code>.
             </p>

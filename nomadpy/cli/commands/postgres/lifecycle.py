@@ -1,25 +1,24 @@
-"""The `postgres` commands."""
+"""The `postgres` commands that create, change, back up and delete a database."""
 
 from __future__ import annotations
 
-import functools
-import json
-
 import msgspec
 
-from nomadpy.api_client.client import Client
-from nomadpy.cli.commands.alloc.exec import _TERMINAL_FLAGS, _connect
+from nomadpy.cli.commands.postgres.members import member_runner
+from nomadpy.cli.commands.postgres.status import show_status
 from nomadpy.cli.commands.volume_recovery import confirm_loss
-from nomadpy.cli.core.command import JSON, Call, command
-from nomadpy.cli.core.flags import Flag, Options, UsageError, number, text
-from nomadpy.cli.core.id_lookup import say_none
-from nomadpy.cli.core.output import age, pairs, say, section, short, table
-from nomadpy.postgres import control, job, lifecycle, operations, volumes
+from nomadpy.cli.core.command import Call, command
+from nomadpy.cli.core.flags import Flag, Options, UsageError, many, number, text
+from nomadpy.cli.core.output import say
+from nomadpy.postgres import (
+    control,
+    job,
+    lifecycle,
+    operations,
+    volumes,
+)
 from nomadpy.postgres.changes import Changes, restore_time
-from nomadpy.postgres.members import Member
-from nomadpy.postgres.record import MAX_MEMBERS, Database
-from nomadpy.postgres.status import Summary, list_databases, read_status
-from nomadpy.runtime.printable import each_line, size
+from nomadpy.postgres.record import MAX_MEMBERS
 
 SETTINGS = (
     text(
@@ -34,6 +33,7 @@ SETTINGS = (
     number("cpu", "The CPU to reserve for each member. Defaults to 250.", "MHz"),
     text("image", "Use an image that was built earlier, instead of building one.", "image"),
     number("memory", "The memory of each member. Defaults to 1024.", "MiB"),
+    many("package", "Add a Debian package to the image, such as an extension.", "name"),
     text("replication", "sync (the default), or async, which can lose commits.", "mode"),
     number("retention", "How far back you can restore. Defaults to 14.", "days"),
 )
@@ -126,14 +126,14 @@ def scale(call: Call) -> int:
         raise UsageError(f"A database has 1 to {MAX_MEMBERS} members, not {call.operand(1)!r}")
     database = control.require(call.client, call.operand())
     operations.scale(call.client, database, int(call.operand(1)), member_runner(call.client))
-    _show(call, database)
+    show_status(call, database)
     return 0
 
 
 @command(
     "postgres update [options] <name>",
-    "Change the settings that you name. If members must restart, they do so one at a time, and the primary hands "
-    "over to a replica. Your edits to the job are kept.",
+    "Change the settings that you name. If members must restart, the replicas go first, and the primary hands over once. "
+    "Your edits to the job are kept. Without flags, it replaces an image from an earlier version of nomadpy.",
     flags=(
         Flag("rebuild", "Build the image with the latest packages, for a minor upgrade."),
         *SETTINGS,
@@ -144,7 +144,7 @@ def scale(call: Call) -> int:
 def update(call: Call) -> int:
     """Update a database."""
     database = control.require(call.client, call.operand())
-    _show(call, operations.update(call.client, database, _changes(call.options)))
+    show_status(call, operations.update(call.client, database, _changes(call.options)))
     return 0
 
 
@@ -159,89 +159,6 @@ def backup(call: Call) -> int:
     operations.back_up(
         call.client, control.require(call.client, call.operand()), member_runner(call.client)
     )
-    return 0
-
-
-@command(
-    "postgres psql [options] <name> [<args>...]",
-    "Run psql on the primary, as the user app in the database app. Everything after the name is passed to psql, "
-    "such as `-U postgres` for the superuser. Redirect stdin to run a local file.",
-    flags=_TERMINAL_FLAGS,
-    operands=(1, None),
-    flags_end_after=1,
-    examples=("nomadpy postgres psql db", "nomadpy postgres psql db -c 'TABLE orders'"),
-)
-def psql(call: Call) -> int:
-    """Run psql."""
-    return _run_client(call, "psql")
-
-
-@command(
-    "postgres dump [options] <name> [<args>...]",
-    "Run pg_dump on the primary, and write the database app to stdout. Everything after the name is passed to pg_dump.",
-    operands=(1, None),
-    flags_end_after=1,
-    examples=("nomadpy postgres dump db --schema-only",),
-)
-def dump(call: Call) -> int:
-    """Run pg_dump."""
-    call.options.given |= {"i": False, "t": False}
-    return _run_client(call, "pg_dump", "--username=postgres")
-
-
-@command(
-    "postgres attach [options] <name> <job>...",
-    "Let jobs connect to a database, and store its URL as DATABASE_URL in each job's variable, nomad/jobs/JOB. "
-    "The jobs do not have to exist yet. A Compose service's job is STACK-SERVICE.",
-    flags=(
-        text("item", "The item's name, instead of DATABASE_URL or DATABASE_REPLICA_URL.", "name"),
-        Flag("replace", "Replace an item that has another value."),
-        Flag("replica", "Store the replicas' URL, as DATABASE_REPLICA_URL."),
-    ),
-    operands=(2, None),
-    examples=("nomadpy postgres attach db shop-web shop-worker",),
-)
-def attach(call: Call) -> int:
-    """Attach jobs."""
-    (name, *jobs), options = call.operands, call.options
-    is_replica, overwrite = options.on("replica"), options.on("replace")
-    operations.attach(call.client, name, jobs, options.text("item"), is_replica, overwrite)
-    return 0
-
-
-@command(
-    "postgres detach [options] <name> <job>...",
-    "Block jobs from a database, including their open connections, and remove its URLs from their variables.",
-    operands=(2, None),
-    examples=("nomadpy postgres detach db shop-worker",),
-)
-def detach(call: Call) -> int:
-    """Detach jobs."""
-    operations.detach(call.client, call.operand(), call.operands[1:])
-    return 0
-
-
-@command(
-    "postgres status [options] [<name>]",
-    "Show a database's members, replication lag and last backup. Without a name, list the databases.",
-    flags=(JSON,),
-    operands=(0, 1),
-    examples=("nomadpy postgres status db",),
-)
-def status(call: Call) -> int:
-    """Show or list databases."""
-    if call.operands:
-        _show(call, control.require(call.client, call.operand(), deployed=False))
-        return 0
-    rows = msgspec.to_builtins(list_databases(call.client))
-    if call.formatted(rows):
-        return 0
-    columns = ("Name", "Namespace", "Health", "Replication", "Backups")
-    if rows:
-        cells = [[row.get(column, "(not allowed)") for column in columns] for row in rows]
-        say(table("|".join(columns), cells))
-    else:
-        say_none(call.client, "No databases found")
     return 0
 
 
@@ -266,48 +183,7 @@ def _changes(options: Options) -> Changes:
 def _start(call: Call, plan: lifecycle.StartPlan) -> int:
     lifecycle.start(call.client, plan, member_runner(call.client))
     say(f'Database "{plan.database.name}" is ready.\n')
-    _show(call, plan.database)
+    show_status(call, plan.database)
     hint = control.hint(call.client, "attach", plan.database.name, "JOB")
     say(f"\nTo give a job its DATABASE_URL, run: {hint}")
     return 0
-
-
-def _execute(call: Call, member: Member, words: list[str]) -> int:
-    query = {"task": job.TASK, "command": json.dumps(words)}
-    return _connect(call, f"/v1/client/allocation/{member.alloc_id}/exec", query)
-
-
-def member_runner(client: Client) -> control.Runner:
-    """Return a function that runs commands in a database's members and prints their output."""
-    without_terminal = Call(Options({"i": False, "t": False}), [])
-    without_terminal.client = client
-    return functools.partial(_execute, without_terminal)
-
-
-def _run_client(call: Call, *program: str) -> int:
-    arguments = call.operands[2:] if call.operand(1) == "--" else call.operands[1:]
-    leader = control.primary(call.client, control.require(call.client, call.operand()).name)
-    return _execute(call, leader, ["env", "PGUSER=app", "PGDATABASE=app", *program, *arguments])
-
-
-def _show(call: Call, database: Database) -> None:
-    status = read_status(call.client, database)
-    if call.formatted(document := msgspec.to_builtins(status)):
-        return
-    summary = {key: document[key] for key in Summary.__struct_encode_fields__}
-    if database.backup:
-        backup_ns = status.last_backup_time
-        summary["Last backup"] = age(backup_ns) if backup_ns else "unknown"
-    if database.members > 1:
-        names = {node.id: node.name for node in volumes.list_nodes(call.client)}
-        spare = sorted(names.get(node, short(node)) for node in status.spare_nodes)
-        summary["Spare node"] = ", ".join(spare) or "none"
-    say(pairs((key, value) for key, value in summary.items() if value))
-    rows = [
-        (m.node, short(m.alloc), m.role, m.state, "-" if m.lag is None else size(m.lag), m.version)
-        for m in status.members
-    ]
-    if rows:
-        section("Members", table("Node|Alloc|Role|State|Lag|Version", rows))
-    if status.problems:
-        section("Problems", each_line(status.problems))
