@@ -6,8 +6,12 @@ therefore frozen (`gc.freeze`), so the next collection scans only newer ones. No
 after a fast collection, because closed connections and finished tasks form cycles that would
 leak.
 
-A full scan for cycles among old objects takes seconds on a large server. It runs at most once
-an hour, and only if the heap has grown more than the state explains.
+A stream of writes creates many objects and almost no cycles. When collections find next to
+nothing, a server freezes new objects unscanned for a few seconds, and then samples again.
+
+Frozen objects can become garbage too, such as the runner of a finished allocation. Everything
+is therefore scanned when the heap has grown more than the state explains. That takes seconds on
+a large server, which does it at most once an hour.
 
 Python triggers a collection when allocations outnumber deallocations. State updates free as
 many objects as they create, so new objects would pile up uncollected. `collect_steadily` adds
@@ -37,6 +41,9 @@ in one pass, taking a third of a second.
 EVERYTHING_EVERY_S = 3600.0
 GROWTH = 1.25
 """The heap must grow by this factor before everything is scanned again."""
+SMALL_HEAP_BLOCKS = 2_000_000
+SMALL_HEAP_EVERY_S, SMALL_HEAP_GROWTH = 300.0, 1.1
+"""The same two limits for a heap that takes a fraction of a second to scan."""
 BLOCKS_OF_A_ROW = 40
 """A heap with fewer blocks of memory for each row is mostly state. A running allocation has about 25."""
 YOUNG_EVERY_S = 0.1
@@ -46,7 +53,66 @@ SLOW_S = 0.008
 """The CPU time of a full collection above which its survivors are frozen."""
 SLOW_WITHOUT_STATE_S = 0.04
 """The same threshold for a client. Its survivors are allocation runners, which end up as cycles."""
+SAMPLE_S = 0.02
+"""The CPU time of the collections that are judged together."""
+FEW_OBJECTS = 100
+"""A sample that frees no more than this was not worth its time."""
+UNSCANNED_FACTOR, MAX_UNSCANNED_S = 9, 10.0
+"""How long scans then pause: as a multiple of the sample's duration, and at most."""
 _OLDEST = 2
+
+
+class _Tuner:
+    """A callback of the collector that decides what each collection scans."""
+
+    def __init__(self, clock: Clock, rows: Callable[[], int], *, has_state: bool) -> None:
+        self._clock = clock
+        self._rows = rows
+        self._has_state = has_state
+        self._smallest = sys.getallocatedblocks()
+        self._checked_s = self._judged_s = self._sample_from_s = clock.monotonic()
+        self._scans_everything = False
+        self._started_cpu_s = self._sample_cpu_s = 0.0
+        self._freed = 0
+
+    def __call__(self, phase: str, info: Mapping[str, int]) -> None:
+        now_s, is_full = self._clock.monotonic(), info["generation"] == _OLDEST
+        if phase == "start":
+            self._started_cpu_s = time.thread_time()
+            self._scans_everything = is_full and self._has_grown(now_s)
+            if self._scans_everything:
+                gc.unfreeze()
+            elif now_s < self._sample_from_s:
+                gc.freeze()
+            return
+        cpu_s = time.thread_time() - self._started_cpu_s
+        if is_full and cpu_s >= (SLOW_S if self._has_state else SLOW_WITHOUT_STATE_S):
+            gc.freeze()
+        if self._scans_everything:
+            self._smallest = sys.getallocatedblocks()
+        elif self._has_state and now_s >= self._sample_from_s:
+            self._sample_cpu_s += cpu_s
+            self._freed += info["collected"]
+            if is_full and self._sample_cpu_s >= SAMPLE_S:
+                self._end_sample(now_s)
+
+    def _end_sample(self, now_s: float) -> None:
+        duration_s = now_s - self._sample_from_s
+        is_wasted = self._freed <= FEW_OBJECTS and duration_s < MAX_UNSCANNED_S
+        pause_s = min(UNSCANNED_FACTOR * duration_s, MAX_UNSCANNED_S) if is_wasted else 0.0
+        self._sample_from_s, self._sample_cpu_s, self._freed = now_s + pause_s, 0.0, 0
+
+    def _has_grown(self, now_s: float) -> bool:
+        if now_s - self._checked_s < SMALL_HEAP_EVERY_S:
+            return False
+        self._checked_s, blocks = now_s, sys.getallocatedblocks()
+        self._smallest = min(self._smallest, blocks)
+        is_small = blocks < SMALL_HEAP_BLOCKS
+        if not is_small and now_s - self._judged_s < EVERYTHING_EVERY_S:
+            return False
+        self._judged_s = now_s
+        growth = SMALL_HEAP_GROWTH if is_small else GROWTH
+        return blocks >= max(growth * self._smallest, BLOCKS_OF_A_ROW * self._rows())
 
 
 def collect_what_is_new(
@@ -57,24 +123,7 @@ def collect_what_is_new(
     """
     before = gc.get_threshold()
     gc.set_threshold(NEW_OBJECTS, *YOUNGER_FIRST)
-    last_full_s, smallest = clock.monotonic(), sys.getallocatedblocks()
-    started_s = 0.0
-
-    def on_collection(phase: str, info: Mapping[str, int]) -> None:
-        nonlocal last_full_s, smallest, started_s
-        if info["generation"] != _OLDEST:
-            return
-        if phase == "stop":
-            if time.thread_time() - started_s >= (SLOW_S if has_state else SLOW_WITHOUT_STATE_S):
-                gc.freeze()
-            return
-        started_s = time.thread_time()
-        if clock.monotonic() - last_full_s >= EVERYTHING_EVERY_S:
-            last_full_s, blocks = clock.monotonic(), sys.getallocatedblocks()
-            if blocks >= max(GROWTH * smallest, BLOCKS_OF_A_ROW * rows()):
-                gc.unfreeze()
-                smallest = blocks
-            smallest = min(smallest, blocks)
+    on_collection = _Tuner(clock, rows, has_state=has_state)
 
     def end() -> None:
         gc.callbacks.remove(on_collection)
@@ -125,6 +174,6 @@ async def collect_steadily(clock: Clock) -> None:
             gc.collect()
             spent_s = 0.0
         else:
-            started_s = clock.monotonic()
+            started_s = time.thread_time()
             gc.collect(0)
-            spent_s += clock.monotonic() - started_s
+            spent_s += time.thread_time() - started_s

@@ -130,3 +130,36 @@ def test_only_a_server_freezes_after_a_collection_of_20_ms(monkeypatch, has_stat
         assert (gone() is not None) == frozen
     finally:
         end()
+
+
+def test_a_small_heap_is_scanned_within_minutes_each_time_it_grows_by_a_tenth(monkeypatch) -> None:
+    clock, live = ManualClock(), weakref.WeakSet()
+    monkeypatch.setattr(sys, "getallocatedblocks", lambda: 600_000 + 70_000 * len(live))
+    monkeypatch.setattr(gc_tuning, "SLOW_S", 0)
+    end = collect_what_is_new(clock)
+    try:
+        for _ in range(2):
+            live.add(runner := ReferenceCycle())
+            gc.collect()
+            del runner
+            gc.collect()
+            assert live
+            clock.now_s += 300
+            gc.collect()
+            assert not live
+    finally:
+        end()
+
+
+@pytest.mark.parametrize(("cycles_per_second", "scans"), [(1, range(3, 8)), (500, [30])])
+def test_scans_are_sampled_while_they_find_almost_nothing(
+    clock, monkeypatch, cycles_per_second, scans
+) -> None:
+    monkeypatch.setattr(gc_tuning, "SAMPLE_S", 0)
+    freed = []
+    for _ in range(30):
+        clock.now_s += 1
+        for _ in range(cycles_per_second):
+            ReferenceCycle()
+        freed.append(gc.collect())
+    assert sum(map(bool, freed)) in scans
