@@ -149,6 +149,7 @@ from nomadpy.server.volume_replicas.keeper import ReplicaKeeper
 from nomadpy.server.web_certificates.endpoints import WebCertificates
 from nomadpy.server.web_certificates.manager import CertificateManager
 from nomadpy.state.engine.changes import ChangeSet
+from nomadpy.state.engine.memo import SingleMemo
 from nomadpy.state.engine.store import StateStore
 from nomadpy.state.schema import CLUSTER_SETTINGS
 
@@ -333,7 +334,9 @@ class Server:
             CertificateManager(
                 self.core,
                 keyring,
-                lambda reads: wanted_certificates(reads, settings.ingress_tags),
+                SingleMemo(
+                    lambda reads: list(wanted_certificates(reads, settings.ingress_tags))
+                ).get,
                 self.router,
             )
         )

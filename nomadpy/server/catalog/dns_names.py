@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 
 from nomadpy.models import calls
 from nomadpy.models.consul.catalog import ALL_TENANTS
+from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.nodes.proxy import (
     ConsulNames,
     ConsulNode,
@@ -30,10 +31,14 @@ from nomadpy.server.reads.query import Found
 from nomadpy.server.scheduling.worker import RunBlocking
 from nomadpy.server.services.service_names import is_good
 from nomadpy.state import schema
+from nomadpy.state.engine.memo import Memo
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
+from nomadpy.state.reads import Reads
 from nomadpy.state.tables.instance_addresses import for_dns
 from nomadpy.state.tables.sharing import shared_namespaces
+
+_Registration = tuple[ServiceRegistration, Sequence[Server]]
 
 
 class ConsulDnsNames:
@@ -45,6 +50,7 @@ class ConsulDnsNames:
         self._servers = ServerList(services.members)
         self._run_blocking = run_blocking
         self._built = calls.NameTable()
+        self._instances = Memo(_registered)
         self._building = asyncio.Lock()
         services.router.register(proxies.CONSUL_NAMES, self.names)
 
@@ -69,7 +75,9 @@ class ConsulDnsNames:
             if built[1] != current[1] or not is_good(built[0], current[0], known[0]):
                 restricted = self._core.settings.restrict_service_lookups
                 packed = await self._run_blocking(
-                    lambda: pack(names_of(snapshot, servers, restricted=restricted))
+                    lambda: pack(
+                        names_of(snapshot, servers, restricted=restricted, memo=self._instances)
+                    )
                 )
                 self._built = calls.NameTable(mark=mark, packed=packed)
             return self._built
@@ -79,7 +87,13 @@ class ConsulDnsNames:
         return f"{snapshot.table_index(*TABLES, schema.RESTORED)}.{servers}"
 
 
-def names_of(snapshot: Snapshot, servers: Sequence[Server], *, restricted: bool) -> ConsulNames:
+def names_of(
+    snapshot: Snapshot,
+    servers: Sequence[Server],
+    *,
+    restricted: bool,
+    memo: Memo[_Registration, list[ProxiedInstance] | None] | None = None,
+) -> ConsulNames:
     """Return what a DNS server needs to answer for any namespace."""
     view = View(snapshot, ALL_TENANTS, servers, with_meta=False)
     claimed = {
@@ -88,11 +102,11 @@ def names_of(snapshot: Snapshot, servers: Sequence[Server], *, restricted: bool)
     by_service: dict[tuple[str, str], list[ProxiedInstance]] = {key: [] for key in claimed}
     for agent in view.agent_instances():
         by_service.setdefault(("", agent.service.service), []).extend(_healthy([agent]))
-    for row in snapshot.services():
-        if instance := view.instance(row):
-            by_service.setdefault((row.namespace, row.service_name.lower()), []).extend(
-                for_dns(snapshot, row, healthy) for healthy in _healthy([instance])
-            )
+    rows = {(row.namespace, row.id): (row, servers) for row in snapshot.services()}
+    results = (memo or Memo(_registered)).map(snapshot, rows)
+    for (row, _), healthy in zip(rows.values(), results, strict=True):
+        if healthy is not None:
+            by_service.setdefault((row.namespace, row.service_name.lower()), []).extend(healthy)
     shares = snapshot.rows(schema.SHARES)
     return ConsulNames(
         services=[
@@ -127,6 +141,13 @@ def names_of(snapshot: Snapshot, servers: Sequence[Server], *, restricted: bool)
         },
         restricted=restricted,
     )
+
+
+def _registered(reads: Reads, registration: _Registration) -> list[ProxiedInstance] | None:
+    """Return the instance if it is healthy, or None if the catalog does not list it."""
+    row, servers = registration
+    instance = View(reads, ALL_TENANTS, servers, with_meta=False).instance(row)
+    return [for_dns(reads, row, healthy) for healthy in _healthy([instance])] if instance else None
 
 
 def _healthy(instances: Iterable[wire.ServiceHealth]) -> list[ProxiedInstance]:

@@ -5,6 +5,7 @@ All nodes request the same table, so it is built once per change and shared.
 
 from __future__ import annotations
 
+import functools
 import hashlib
 
 import msgspec
@@ -26,9 +27,17 @@ from nomadpy.server.network.proxy_policy import ProxyPolicy
 from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.server.reads.query import Found
 from nomadpy.server.services import expected_instances
+from nomadpy.state.engine.memo import Memo, SingleMemo
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
-from nomadpy.state.tables.proxies import declared_services, named_by_nodes, table_of, upstreams_of
+from nomadpy.state.reads import Reads
+from nomadpy.state.tables.proxies import (
+    declared_services,
+    named_by_nodes,
+    table_entries,
+    table_row,
+    upstreams_of,
+)
 from nomadpy.state.tables.service_blocks import undeclared_host_port
 
 MAX_WATCHED = 100
@@ -51,6 +60,12 @@ class Proxies:
         self._grants: tuple[tuple[int, ...], list[LookupGrant]] = ((), [])
         self._dialects = services.core.settings.ingress_tags
         self._claimed: tuple[tuple[int, ...], list[Claimed]] = ((), [])
+        self._entries = SingleMemo(table_entries)
+        self._watched = SingleMemo(watched)
+        self._claims = SingleMemo(functools.partial(claimed_routes, dialects=self._dialects))
+        self._rows = Memo(table_row)
+        self._served_routes = Memo(with_instances)
+        self._contests = Memo(_contested_nodes)
         # Nodes with an instance on an undeclared port, which another allocation may take or release.
         self._contested: list[str] = []
         self._allocs_index = 0
@@ -74,7 +89,7 @@ class Proxies:
             changed = table.mark != request.mark
             return Found(index=request.options.min_index + changed, value=table)
 
-        keys = watched(snapshot) + watched_by(self._routes(snapshot), self._dialects)
+        keys = self._watched.get(snapshot) + watched_by(self._routes(snapshot), self._dialects)
         current = self._table(snapshot)
         keys += self._middleware_inputs + expected_instances.watched(self._empty_ports)
         if current.routes or current.services:
@@ -115,10 +130,10 @@ class Proxies:
             # Without restrictions the mark is the one that older servers compute.
             contents = msgspec.msgpack.encode(rows if lookups is None else (rows, lookups))
             resolver = Resolver(snapshot, self._keyring)
+            working = {row.route: row for row in self._routes(snapshot) if not row.route.problem}
             routes = [
-                resolver.resolve(with_instances(snapshot, claimed)).route
-                for claimed in self._routes(snapshot)
-                if not claimed.route.problem
+                resolver.resolve(route).route if route.middleware else route
+                for route in self._served_routes.map(snapshot, working)
             ]
             routes += refusing_routes(
                 [claimed.route for claimed in self._routes(snapshot)],
@@ -139,7 +154,9 @@ class Proxies:
             names |= {
                 (route.namespace, name) for route in routes for name, _ in route.auth_instances
             }
-            self._contested, self._allocs_index = _contested_nodes(snapshot, names), allocs_index
+            contests = self._contests.map(snapshot, {name: name for name in names})
+            self._contested = sorted({node_id for nodes in contests for node_id in nodes})
+            self._allocs_index = allocs_index
             mark = hashlib.blake2b(contents, digest_size=16).hexdigest()
             self._cached_table = (
                 indexes,
@@ -155,7 +172,7 @@ class Proxies:
         return self._cached_table[1]
 
     def _services(self, snapshot: Snapshot) -> list[ProxiedService]:
-        rows = table_of(snapshot)
+        rows = self._rows.map(snapshot, self._entries.get(snapshot))
         self._empty_ports = expected_instances.empty_ports(snapshot, rows)
         self._refusing = expected_instances.refusing(snapshot, self._empty_ports)
         return [
@@ -168,7 +185,7 @@ class Proxies:
     def _routes(self, snapshot: Snapshot) -> list[Claimed]:
         indexes = (snapshot.table_index("jobs"), snapshot.table_index("namespaces"))
         if self._claimed[0] != indexes:
-            self._claimed = (indexes, claimed_routes(snapshot, self._dialects))
+            self._claimed = (indexes, self._claims.get(snapshot))
         return self._claimed[1]
 
     def _lookups(self, snapshot: Snapshot) -> list[LookupGrant]:
@@ -178,12 +195,12 @@ class Proxies:
         return self._grants[1]
 
 
-def _contested_nodes(snapshot: Snapshot, services: set[tuple[str, str]]) -> list[str]:
-    rows = (row for service in services for row in snapshot.services_by_name(*service))
-    return sorted({row.node_id for row in rows if undeclared_host_port(snapshot, row)})
+def _contested_nodes(reads: Reads, service: tuple[str, str]) -> list[str]:
+    rows = reads.services_by_name(*service)
+    return [row.node_id for row in rows if undeclared_host_port(reads, row)]
 
 
-def watched(snapshot: Snapshot) -> list[Key]:
+def watched(snapshot: Reads) -> list[Key]:
     """Return the state keys that the table depends on."""
     jobs = snapshot.proxied_jobs()
     services = declared_services(jobs)

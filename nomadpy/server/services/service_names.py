@@ -15,8 +15,9 @@ from nomadpy.server.endpoint_base import Services
 from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.server.reads.query import Found
 from nomadpy.server.scheduling.worker import RunBlocking
+from nomadpy.state.engine.memo import Memo
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.tables.dns_names import names_of
+from nomadpy.state.tables.dns_names import named_instance, names_of
 
 _TABLES = ("services", "virtual_addresses", "alloc_endpoints")
 
@@ -30,6 +31,7 @@ class ServiceNames:
         self._queries = services.queries
         self._run_blocking = run_blocking
         self._cached = calls.NameTable()
+        self._instances = Memo(named_instance)
         self._build_lock = asyncio.Lock()
         services.router.register(proxies.NAMES, self.names)
 
@@ -51,9 +53,13 @@ class ServiceNames:
             snapshot = self._core.snapshot()
             index = snapshot.table_index(*_TABLES)
             if not is_good(_number(self._cached.mark), index, _number(request.mark)):
-                packed = await self._run_blocking(lambda: pack(names_of(snapshot)))
+                packed = await self._run_blocking(lambda: self._pack(snapshot))
                 self._cached = calls.NameTable(mark=str(index), packed=packed)
             return self._cached
+
+    def _pack(self, snapshot: Snapshot) -> bytes:
+        rows = {(row.namespace, row.id): row for row in snapshot.services()}
+        return pack(names_of(snapshot, self._instances.map(snapshot, rows)))
 
 
 def is_good(made: int, index: int, known: int) -> bool:

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from typing import NamedTuple
+
 from nomadpy.models.allocations.allocation import alloc_index
+from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 from nomadpy.state.engine.table import values
 from nomadpy.state.reads import Reads
@@ -11,29 +15,48 @@ from nomadpy.state.tables.alloc_endpoints import endpoint_of
 from nomadpy.state.tables.instance_addresses import for_dns
 
 
-def names_of(reads: Reads) -> list[ProxiedService]:
-    """Return every service with a registration or virtual address, by namespace and name. Failing instances are marked."""
+class NamedInstance(NamedTuple):
+    """One registration. allow_from: the entries of its job's network policy."""
+
+    namespace: str
+    name: str
+    instance: ProxiedInstance
+    allow_from: tuple[str, ...]
+
+
+def named_instance(reads: Reads, row: ServiceRegistration) -> NamedInstance:
+    """Return what DNS needs to know about a registration."""
+    alloc = reads.alloc(row.alloc_id)
+    endpoint = endpoint_of(reads, row.alloc_id)
+    instance = ProxiedInstance(
+        # DNS does not need it, and it is the longest field in the row.
+        id="",
+        address=row.address,
+        port=row.port,
+        index=alloc_index(alloc) if alloc is not None else -1,
+        tags=row.tags or [],
+        failing=bool(row.status),
+        alloc_address=endpoint.address if endpoint is not None else "",
+    )
+    allow_from = endpoint.profile.allow_from if endpoint is not None else ()
+    return NamedInstance(row.namespace, row.service_name, for_dns(reads, row, instance), allow_from)
+
+
+def names_of(
+    reads: Reads, instances: Iterable[NamedInstance] | None = None
+) -> list[ProxiedService]:
+    """Return every service with a registration or virtual address, by namespace and name. Failing instances are marked.
+
+    instances: those of all registrations, if the caller has them.
+    """
+    if instances is None:
+        instances = (named_instance(reads, row) for row in reads.services())
     by_service: dict[tuple[str, str], list[ProxiedInstance]] = {}
     allowed_sources: dict[tuple[str, str], set[str]] = {}
-    for row in reads.services():
-        alloc = reads.alloc(row.alloc_id)
-        endpoint = endpoint_of(reads, row.alloc_id)
-        if endpoint is not None and endpoint.profile.allow_from:
-            entries = allowed_sources.setdefault((row.namespace, row.service_name.lower()), set())
-            entries.update(endpoint.profile.allow_from)
-        instance = ProxiedInstance(
-            # DNS does not need it, and it is the longest field in the row.
-            id="",
-            address=row.address,
-            port=row.port,
-            index=alloc_index(alloc) if alloc is not None else -1,
-            tags=row.tags or [],
-            failing=bool(row.status),
-            alloc_address=endpoint.address if endpoint is not None else "",
-        )
-        by_service.setdefault((row.namespace, row.service_name), []).append(
-            for_dns(reads, row, instance)
-        )
+    for namespace, name, instance, allow_from in instances:
+        if allow_from:
+            allowed_sources.setdefault((namespace, name.lower()), set()).update(allow_from)
+        by_service.setdefault((namespace, name), []).append(instance)
     virtual = {
         (virtual.namespace, virtual.name): virtual.address
         for virtual in values(reads.rows(VIRTUAL_ADDRESSES))

@@ -33,6 +33,8 @@ SINCE_FORMAT = 7
 
 Claim = tuple[str, str]
 """What only one service can have: ("tcp port", "8080") or ("host name", "www.example.org")."""
+TableEntry = tuple[str, str, Service | None]
+"""A service's namespace, name and block. One that is only an upstream has no block."""
 MayRead = Callable[[str], bool]
 """Whether the caller may read the jobs of a namespace."""
 
@@ -97,16 +99,27 @@ def problems(reads: Reads, job: Job, may_read: MayRead = no_other_namespace) -> 
 
 def table_of(reads: Reads) -> list[ProxiedService]:
     """Every proxied service with its healthy instances, by namespace and name."""
-    by_name: dict[tuple[str, str], ProxiedService] = {}
-    for namespace, service in (*declared_services(reads.proxied_jobs()), *_registered_names(reads)):
-        if (namespace, service.name) not in by_name:
-            by_name[namespace, service.name] = _proxied(reads, namespace, service)
-    for key in upstreams_of(reads.proxied_jobs()):
-        if key not in by_name:
-            by_name[key] = ProxiedService(
-                namespace=key[0], name=key[1], instances=_instances(reads, *key, meshed=False)
-            )
-    return [by_name[key] for key in sorted(by_name)]
+    return [table_row(reads, entry) for entry in table_entries(reads).values()]
+
+
+def table_entries(reads: Reads) -> dict[tuple[str, str], TableEntry]:
+    """The services of `table_of`, in its order."""
+    jobs = reads.proxied_jobs()
+    blocks: dict[tuple[str, str], Service | None] = {}
+    for namespace, service in (*declared_services(jobs), *_registered_names(reads)):
+        blocks.setdefault((namespace, service.name), service)
+    for key in upstreams_of(jobs):
+        blocks.setdefault(key, None)
+    return {key: (*key, blocks[key]) for key in sorted(blocks)}
+
+
+def table_row(reads: Reads, entry: TableEntry) -> ProxiedService:
+    """One service with its healthy instances."""
+    namespace, name, block = entry
+    if block is not None:
+        return _proxied(reads, namespace, block)
+    instances = _instances(reads, namespace, name, meshed=False)
+    return ProxiedService(namespace=namespace, name=name, instances=instances)
 
 
 def declared_services(jobs: list[Job]) -> list[tuple[str, Service]]:

@@ -1,6 +1,7 @@
 """A route or proxy leads only to the port of the block that declares it, and never to someone else's port."""
 
 import asyncio
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
@@ -11,6 +12,7 @@ from nomadpy.models import calls
 from nomadpy.models.allocations.allocation import AllocNetworkStatus
 from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.rpc.methods import service_registrations
+from nomadpy.state.tables import proxies
 from nomadpy.state.tables.service_blocks import at_own_port
 from tests.server.ingress.test_route_table import (
     BOTH,
@@ -155,3 +157,17 @@ async def test_tags_cannot_publish_the_agents_port_through_an_explicit_address()
         await start(world, node, service_job("web", service))
         assert [(row.address, row.port) for row in world.state.services()] == [(host, 4646)]
         assert reached(await table(world, node)) == set()
+
+
+async def test_a_new_service_does_not_recompute_the_instances_of_the_others():
+    async with running() as world:
+        node, computed = await world.node(), []
+        for number in range(8):
+            ingress = {"HostNames": [f"{number}.example.org"]}
+            service = {"Name": f"web-{number}", "PortLabel": "http", "Ingress": ingress}
+            group = {"Services": [service], "Networks": [{"DynamicPorts": [{"Label": "http"}]}]}
+            await start(world, node, job(f"web-{number}", group=group))
+            with mock.patch.object(proxies, "at_own_port", wraps=at_own_port) as spy:
+                assert len(reached(await table(world, node))) == number + 1
+            computed.append(spy.call_count)
+        assert computed[-1] == computed[0] > 0
