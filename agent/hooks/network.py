@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import os
 import socket
 from collections.abc import Callable
 
@@ -63,6 +64,7 @@ from nomadpy.models.nodes.host_ports import INGRESS, agent_ports
 from nomadpy.models.nodes.node import Node
 from nomadpy.runtime import logs
 from nomadpy.runtime.event_loop.notifier import ChangeNotifier
+from nomadpy.runtime.event_loop.ticks import until_tick_s
 
 log = logs.get(__name__)
 
@@ -70,6 +72,8 @@ LOOK_S = 30.0
 STOP_LIMIT_S = 60.0
 JOIN_WAIT_S = 30.0
 """How long an allocation waits for a new node to join the cluster network."""
+_CONCURRENT_PLUGINS = min(16, (os.cpu_count() or 1) + 1)
+"""Fewer than asyncio's threads, so that a burst of new networks does not delay all other blocking calls."""
 HOST_MODES = ("", "host")
 HOSTNAME_LENGTH = 64
 """The Linux limit."""
@@ -108,6 +112,8 @@ class NetworkHook(AllocHook):
         self._networks = networks
         self._node = node
         self._region = region
+        self._checking = asyncio.Lock()
+        self._plugin_slots = asyncio.Semaphore(_CONCURRENT_PLUGINS)
         self._residents = residents or Residents(region, "")
 
     async def prepare(self, subject: HookedAlloc, state: HookState) -> Prepared:
@@ -149,17 +155,20 @@ class NetworkHook(AllocHook):
     async def run(self, subject: HookedAlloc, state: HookState) -> None:
         """See Hook: the host's firewall and interfaces can be reset at any time, as by a restart of Docker."""
         reloaded = self._firewall_reloads.upcoming
+        # The first wait is a whole interval, because the cached rules may be older than this network.
+        wait_s = LOOK_S
         while True:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(LOOK_S):
+                async with asyncio.timeout(wait_s or until_tick_s(LOOK_S)):
                     await reloaded.wait()
+            wait_s = 0.0
             reloaded = self._firewall_reloads.upcoming
             record = decode(state.saved)
-            requested = self._interpolated(subject.alloc)
-            if record is None or not record.bridge or requested is None:
+            if record is None or not record.bridge:
                 return
+            requested = None if record.name_server else self._interpolated(subject.alloc)
             try:
-                if not record.name_server and not has_servers(requested):
+                if requested is not None and not has_servers(requested):
                     # The network did not exist when the tasks started.
                     record = await self._with_name_server(record, state)
                     if record.name_server:
@@ -168,8 +177,7 @@ class NetworkHook(AllocHook):
                         )
                 if not record.diverts_dns:
                     record = await self._divert_dns(subject.alloc, record, state)
-                rules = await asyncio.to_thread(self._networks.rules)
-                if not await asyncio.to_thread(self._networks.is_whole, record, rules):
+                if not await self._is_whole(record):
                     await self._enforce_policy(await self._repair(record, state))
                     subject.say(
                         "The allocation's network was damaged on the host and has been repaired"
@@ -180,6 +188,13 @@ class NetworkHook(AllocHook):
                     alloc_id=subject.alloc.id,
                     error=str(cause),
                 )
+
+    async def _is_whole(self, record: Record) -> bool:
+        """All allocations check at the same tick, and share the first one's reading of the rules."""
+        async with self._checking:
+            return await asyncio.to_thread(
+                lambda: self._networks.is_whole(record, self._networks.rules())
+            )
 
     async def stop(self, subject: HookedAlloc, state: HookState) -> None:
         """See Hook."""
@@ -261,7 +276,8 @@ class NetworkHook(AllocHook):
         await self._save_record(record, state)
         await asyncio.to_thread(self._networks.create, record)
         for step in range(self._networks.steps(record)):
-            record = await asyncio.to_thread(self._networks.add, record, step)
+            async with self._plugin_slots:
+                record = await asyncio.to_thread(self._networks.add, record, step)
             await self._save_record(record, state)
         await asyncio.to_thread(self._networks.expect, record)
         return record

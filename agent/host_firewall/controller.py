@@ -21,6 +21,7 @@ from nomadpy.agent.proxy.table import ANYWHERE, LOOPBACK, Listener, Table, name_
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.nodes.host_ports import static_ports
 from nomadpy.runtime import logs
+from nomadpy.runtime.network.interface_scan import InterfaceScan
 
 log = logs.get(__name__)
 
@@ -67,6 +68,7 @@ class HostFirewall:
         self._needed = asyncio.Event()
         self._stale = asyncio.Event()
         self._lock = asyncio.Lock()
+        self._docker_bridges = InterfaceScan(docker_bridges)
         self._may_deny = True
         self._polls = False
         self._error = ""
@@ -94,7 +96,7 @@ class HostFirewall:
             ports |= self._access.ports
         access = Access(
             bridges=self._bridges,
-            docker_bridges=docker_bridges(),
+            docker_bridges=self._docker_bridges.blocking(),
             ports=frozenset(ports),
             published=frozenset(published),
         )

@@ -12,7 +12,6 @@ from typing import NoReturn
 
 import msgspec
 
-from nomadpy.agent.ingress.backends import digest
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.envelope import QueryOptions, longest_wait_s
 from nomadpy.models.network.certificates import Bundle, Bundles, BundlesRequest
@@ -79,8 +78,8 @@ class Certificates:
         current, known = self._current(), self._errors
         self._errors, good, problems = {}, [], []
         for bundle in (*own, *current.bundles):
-            key = digest(bundle.pem, 32)
-            error = self._errors[key] = known[key] if key in known else self._load_error(bundle.pem)
+            pem = bundle.pem
+            error = self._errors[pem] = known[pem] if pem in known else self._load_error(pem)
             if error:
                 problems.append(f"the certificate of {bundle.host_names[0]} is unusable: {error}")
             else:

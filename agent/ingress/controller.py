@@ -32,6 +32,7 @@ from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.pki.pem import plain_pem
 from nomadpy.runtime import logs
 from nomadpy.runtime.error_text import without_errno
+from nomadpy.runtime.event_loop.ticks import until_tick_s
 
 if TYPE_CHECKING:
     from nomadpy.agent.ingress.floating_ip import FloatingIp
@@ -40,6 +41,7 @@ log = logs.get(__name__)
 
 CHECK_S = 1.0
 """How often a running HAProxy is checked."""
+_CHECKS_PER_RECONCILE = 30
 SEARCH_S = 30.0
 """How often to look for HAProxy while it is not installed."""
 RETRY_S = 5.0
@@ -220,9 +222,24 @@ class IngressController:
                 problems.append(without_errno(error))
             self._report(problems)
             busy = self._program is not None and (problems or self.haproxy.is_configured)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(CHECK_S if busy else SEARCH_S):
-                    await self._changed.wait()
+            for _ in range(_CHECKS_PER_RECONCILE):
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(until_tick_s(CHECK_S) if busy else SEARCH_S):
+                        await self._changed.wait()
+                if self._changed.is_set() or problems or not busy or not await self._is_steady():
+                    break
+
+    async def _is_steady(self) -> bool:
+        """Whether HAProxy still runs as it was left. Unlike `_reconcile`, this costs the same for any number of routes."""
+        desired, haproxy = self._desired, self.haproxy
+        # The operator's certificate file can change at any time.
+        if not desired or not self._built or (desired.proxy.web_certificate and desired.named):
+            return False
+        try:
+            running = (await haproxy.api.worker(), self._built[1].text)
+            return running == self._synced and not haproxy.is_log_full
+        except (HaproxyError, OSError):
+            return False
 
     async def _reconcile(self, problems: list[str]) -> None:
         haproxy, program, desired = self.haproxy, self._program, self._desired
@@ -240,7 +257,7 @@ class IngressController:
                     or "HAProxy is not installed, so this node serves no ingress routes"
                 )
             await self._stop()
-        if haproxy.is_configured:
+        if haproxy.is_configured and haproxy.is_log_full:
             await asyncio.to_thread(haproxy.rotate_log)
 
     async def _stop(self) -> None:

@@ -34,7 +34,7 @@ MAX_LOG_BYTES = 20 * 1024 * 1024
 KEPT_LOGS = 4
 _SYSTEM_PATH = "/usr/local/sbin:/usr/sbin:/sbin"
 _NOBODY = 65534
-_POLL_S = 0.02
+_POLL_S, _MAX_POLL_S = 0.02, 0.25
 _LOAD_FAILED = re.compile("Loading failure|Failed to load worker")
 
 
@@ -73,6 +73,8 @@ class Haproxy:
         self.directory = directory
         self.api = RuntimeApi(directory)
         self._child: subprocess.Popen[bytes] | None = None
+        self._written: set[str] = set()
+        """The files of the last successful installation. Their names are digests, so they need no comparison."""
 
     @property
     def is_configured(self) -> bool:
@@ -98,7 +100,8 @@ class Haproxy:
         self.create_directories()
         files, candidate = self.directory / FILES, self.directory / f"{CONFIG}.new"
         present = set(os.listdir(files))
-        for name in sorted(config.files):
+        written, self._written = self._written & present, set()
+        for name in sorted(config.files.keys() - written):
             ensure_file(files / name, config.files[name].encode(), 0o600)
         replace_file(candidate, config.text.encode(), 0o600)
         if check:
@@ -108,6 +111,7 @@ class Haproxy:
         sync_path(self.directory)
         for name in sorted(present - config.files.keys()):
             (files / name).unlink()
+        self._written = set(config.files)
 
     async def start(self, program: Program) -> None:
         """Start HAProxy with the installed configuration."""
@@ -134,10 +138,18 @@ class Haproxy:
         if self._child is not None and self._child.poll() is not None:
             self._child = None
 
+    @property
+    def is_log_full(self) -> bool:
+        """Whether the access log needs to be rotated."""
+        try:
+            return os.stat(os.path.join(self.directory, ACCESS_LOG)).st_size >= MAX_LOG_BYTES
+        except FileNotFoundError:
+            return False
+
     def rotate_log(self) -> None:
         """Copy and truncate a full access log, since HAProxy cannot reopen its output. Blocking."""
         path = self.directory / ACCESS_LOG
-        if not path.exists() or path.stat().st_size < MAX_LOG_BYTES:
+        if not self.is_log_full:
             return
         for number in range(KEPT_LOGS - 1, 0, -1):
             with contextlib.suppress(FileNotFoundError):
@@ -166,8 +178,8 @@ class Haproxy:
     async def _until_replaced(self, old: Worker | None) -> None:
         """Wait for a new worker. With an `old` one, request it first."""
         now = asyncio.get_running_loop().time
-        deadline_s, signal_s = now() + START_S, now()
-        while now() < deadline_s:
+        started_s = signal_s = now()
+        while now() < started_s + START_S:
             with contextlib.suppress(HaproxyError):
                 worker = await self.api.worker()
                 if worker is not None and worker != old:
@@ -178,7 +190,7 @@ class Haproxy:
                 break
             if old is not None and now() >= signal_s and _signal_master(old, signal.SIGUSR2):
                 signal_s = now() + RESIGNAL_S
-            await asyncio.sleep(_POLL_S)
+            await asyncio.sleep(min(_POLL_S + (now() - started_s) / 4, _MAX_POLL_S))
         raise HaproxyError(f"HAProxy failed to load its configuration: {_alerts(self._output())}")
 
     async def _until_closed(self, number: signal.Signals) -> None:

@@ -25,6 +25,9 @@ _READ_AND_CLEAR = "show stat -1 6 -1; clear counters all"
 _RESPONSES = ("hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx", "hrsp_5xx", "hrsp_other")
 _NO_RESPONSE = ("econ", "eresp", "wredis")
 """A server's failed connections, broken or late responses, and requests that were retried elsewhere."""
+_COLUMNS = frozenset(
+    (*"pxname svname qtime ctime rtime bin bout scur smax".split(), *_RESPONSES, *_NO_RESPONSE)
+)
 
 Listener = Callable[[list[RouteCounts], list[ServiceTraffic]], None]
 _CanaryKey = tuple[str, str, str]
@@ -63,9 +66,19 @@ def parse_stats(text: str) -> list[RouteCounts]:
 
 def _counts_by_service(text: str) -> list[RouteCounts]:
     header, *lines = text.splitlines() or [""]
-    routes = (line for line in lines if line.startswith("route:"))
+    routes = (
+        line
+        for line in lines
+        if line.startswith("route:") and (",BACKEND," in line or ":canary:" in line)
+    )
+    columns = {
+        name: number
+        for number, name in enumerate(header.removeprefix("# ").split(","))
+        if name in _COLUMNS
+    }
     services: dict[tuple[str, str], RouteCounts] = {}
-    for row in csv.DictReader(routes, header.removeprefix("# ").split(",")):
+    for fields in csv.reader(routes):
+        row = {name: fields[number] for name, number in columns.items() if number < len(fields)}
         _, namespace, service, _ = row["pxname"].split(":")
         counts = services.setdefault(
             (namespace, service), RouteCounts(namespace=namespace, service=service)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -79,16 +80,21 @@ class RuntimeApi:
 
     async def set_servers(self, wanted: Servers) -> bool:
         """Add, reweight and drain servers. Returns whether some drained ones still have connections."""
-        for line in changes(await self._states(), wanted):
-            await self.command(line)
         states = await self._states()
+        if lines := list(changes(states, wanted)):
+            for line in lines:
+                await self.command(line)
+            states = await self._states()
         if remaining := next(changes(states, wanted), None):
             raise HaproxyError(f"HAProxy did not apply the command: {remaining}")
         drained = [f"del server {key[0]}/{key[1]}" for key in states if key not in wanted]
         return not all(["deleted" in await self.command(line) for line in drained])
 
     async def _states(self) -> States:
-        rows = (line.split() for line in (await self.command("show servers state")).splitlines())
+        rows = (
+            line.split(maxsplit=8)
+            for line in (await self.command("show servers state")).splitlines()
+        )
         return {
             (row[1], row[3]): ServerState(not int(row[6]) & _FORCED_MAINTENANCE, int(row[7]))
             for row in rows
@@ -113,12 +119,12 @@ def changes(states: States, wanted: Servers) -> Iterator[str]:
 
 
 async def _exchange(path: str, line: str) -> str:
-    reader, writer = await asyncio.open_unix_connection(path)
-    try:
-        writer.write(f"{line}\n".encode())
-        response = await reader.read()
-        if response and not response.endswith(b"\n"):
-            raise ConnectionResetError("its response was cut short")
-        return response.decode(errors="replace")
-    finally:
-        writer.close()
+    loop, response = asyncio.get_running_loop(), bytearray()
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as sock:
+        await loop.sock_connect(sock, path)
+        await loop.sock_sendall(sock, f"{line}\n".encode())
+        while data := await loop.sock_recv(sock, 1 << 16):
+            response += data
+    if response and not response.endswith(b"\n"):
+        raise ConnectionResetError("its response was cut short")
+    return response.decode(errors="replace")

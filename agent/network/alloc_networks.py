@@ -233,13 +233,12 @@ class AllocNetworks:
         if record.container not in self._expected:
             return True
         expected, index = self._expected[record.container]
-        links = {name for _, name in socket.if_nameindex()}
         interfaces = (record.result or {}).get("interfaces") or []
         return (
             expected <= rules
             and index == _index(record.bridge)
             and all(
-                interface["name"] in links
+                _index(interface["name"])
                 for interface in interfaces
                 if not interface.get("sandbox")
             )

@@ -24,6 +24,7 @@ from nomadpy.agent.network.plugins import PluginError, PluginTimeoutError, searc
 from nomadpy.runtime.programs import run
 
 VARIANTS = ("iptables", "iptables-nft", "iptables-legacy")
+_PROGRAMS = ("iptables", "ip6tables", "iptables-save", "ip6tables-save", "iptables-restore")
 _TIMEOUT_S = 20.0
 # Jumps into the chains of the plugins, on which the rules of every allocation depend.
 _SHARED = (
@@ -64,7 +65,7 @@ class Firewall:
             directory = os.path.join(self._directory, variant)
             os.makedirs(directory, exist_ok=True)
             suffix = variant.removeprefix(VARIANTS[0])
-            for name in ("iptables", "ip6tables", "iptables-save", "ip6tables-save"):
+            for name in _PROGRAMS:
                 base, dash, rest = name.partition("-")
                 target = shutil.which(f"{base}{suffix}{dash}{rest}", path=search_path(""))
                 link = os.path.join(directory, name)
@@ -193,8 +194,9 @@ class Firewall:
         ]
         changes = [line for line in desired if line not in present]
         changes += [line.replace("-A", "-D", 1) for line in present if line not in desired]
-        for line in changes:
-            self._run([*nat, *line.split()], inside)
+        if changes:
+            script = "\n".join(["*nat", *changes, "COMMIT", ""])
+            self._run(["iptables-restore", "-w", "--noflush"], inside, stdin=script)
 
     def rules(self) -> frozenset[str]:
         """Return all of the host's rules. Raises PluginError."""
@@ -205,7 +207,9 @@ class Firewall:
             lines += (output or "").splitlines()
         return frozenset(line for line in lines if line.startswith("-A "))
 
-    def _run(self, command: list[str], inside: str, *, may_fail: bool = False) -> str | None:
+    def _run(
+        self, command: list[str], inside: str, *, may_fail: bool = False, stdin: str = ""
+    ) -> str | None:
         """Return the command's output, or None if it failed and `may_fail` is set."""
         program = shutil.which(command[0], path=search_path(self._programs))
         if program is None:
@@ -216,7 +220,12 @@ class Firewall:
         if inside:
             argv = ["nsenter", f"--net={inside}", *argv]
         done = run(
-            argv, _TIMEOUT_S, PluginError, timeout_error=PluginTimeoutError, check=not may_fail
+            argv,
+            _TIMEOUT_S,
+            PluginError,
+            timeout_error=PluginTimeoutError,
+            check=not may_fail,
+            stdin=stdin,
         )
         return None if done.returncode else done.stdout
 
@@ -233,4 +242,4 @@ def belonging(rules: frozenset[str], container: str, addresses: list[str]) -> fr
     """Return the rules that an allocation depends on: those that name it or its addresses, and the jumps to them."""
     marks = [container, *(f" {address}/" for address in addresses), *_SHARED]
     marks += [f"--to-destination {address}:" for address in addresses]
-    return frozenset(rule for rule in rules if any(mark in rule for mark in marks))
+    return frozenset(rule for mark in marks for rule in rules if mark in rule)

@@ -71,6 +71,8 @@ class PolicyEnforcer:
         self._proof = proof
         self._path = state_dir / STATE_FILE
         self._state = self._applied = _saved(self._path)
+        self._loaded: _State | None = None
+        """What the kernel's rules were built from, without the view's position in the log."""
         self._lock = asyncio.Lock()
         self._kernel_lock = threading.Lock()
         self._changes = ChangeNotifier()
@@ -177,12 +179,16 @@ class PolicyEnforcer:
     def _load(self, state: _State, *, verify: bool) -> None:
         before = self._applied
         if state.member is None:
+            self._loaded = None
             if before.member is not None:
                 self._kernel.remove()
         else:
-            if verify and self._kernel.verify() and state == before:
-                return
-            self._kernel.load(rules.ruleset(state.member, state.ports.values(), state.view))
+            view = msgspec.structs.replace(state.view, index=0, mark="")
+            inputs = msgspec.structs.replace(state, view=view)
+            if (verify and not self._kernel.verify()) or inputs != self._loaded:
+                self._loaded = None
+                self._kernel.load(rules.ruleset(state.member, state.ports.values(), view))
+                self._loaded = inputs
         self._applied = state
         if state != before:
             _save(self._path, state)

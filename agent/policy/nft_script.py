@@ -60,7 +60,10 @@ def difference(old: Ruleset, new: Ruleset) -> list[str]:
             lines += [f"flush chain {_qualified_name(name)}"] if name in old.chains else []
             lines += [f"add rule {_qualified_name(name)} {rule}" for rule in chain.rules]
     for name, nft_set in new.sets.items():
-        lines += _element_changes(name, old.sets.get(name, Set("", {})).elements, nft_set.elements)
+        if nft_set != old.sets.get(name):
+            lines += _element_changes(
+                name, old.sets.get(name, Set("", {})).elements, nft_set.elements
+            )
     unused = [name for name in old.chains if name not in new.chains]
     lines += [
         f"{verb} chain {_qualified_name(name)}" for verb in ("flush", "delete") for name in unused

@@ -14,6 +14,7 @@ Job and namespace names appear only as hashes, so user text never becomes nftabl
 
 from __future__ import annotations
 
+import functools
 import hashlib
 from collections.abc import Collection, Iterable
 from ipaddress import IPv4Address, IPv4Network
@@ -86,6 +87,7 @@ def backends(ports: Collection[Port], view: View) -> dict[str, list[str]]:
 class _Builder:
     def __init__(self, member: Member, view: View) -> None:
         self._member = member
+        self._gateway, self._any_gateway = member.gateway, _any_gateway(member)
         self._view = view
         self._any_isolated = any(endpoint.profile.isolate for endpoint in view.endpoints.values())
         self._groups: dict[Group, Set] = {}
@@ -106,7 +108,7 @@ class _Builder:
         self.sets["ip", "hairpins"] = Set("ipv4_addr . ipv4_addr", hairpins)
 
     def add_policies(self, local: list[AllocEndpoint]) -> None:
-        names = {endpoint.profile: _digest(endpoint.profile) for endpoint in local}
+        names = {endpoint.profile: _name(endpoint.profile) for endpoint in local}
         for profile, name in names.items():
             self.chains["ip", f"out_{name}"] = Chain(self._outbound(profile, f"peers_{name}"))
             self.chains["ip", f"peers_{name}"] = Chain(self._peers(profile))
@@ -147,10 +149,10 @@ class _Builder:
     def _outbound(self, profile: Profile, peers: str) -> list[str]:
         config = self._member.config
         # Another node's proxy would take the caller for a host process.
-        other_gateways = [f"{_DIALED} {_any_gateway(self._member)} drop"]
+        other_gateways = [f"{_DIALED} {self._any_gateway} drop"]
         rules = [
             *self._closed_ports(profile),
-            f"{_DIALED} {self._member.gateway} return",
+            f"{_DIALED} {self._gateway} return",
             *(other_gateways if self._view.closed_mark else ()),
             f"{_DIALED} {config.cidr} goto {peers}",
             f"{_DIALED} {config.service_cidr} goto {peers}",
@@ -195,8 +197,9 @@ class _Builder:
         return [*(f"{_CLIENT} {self._set(('named', entry))} return" for entry in entries), "drop"]
 
     def _set(self, group: Group) -> str:
-        name = f"{group[0]}_{_digest(group[1])}"
-        self.sets["ip", name] = self._groups.setdefault(group, Set("ipv4_addr", {}))
+        name = f"{group[0]}_{_name(group[1])}"
+        if group not in self._groups:
+            self.sets["ip", name] = self._groups[group] = Set("ipv4_addr", {})
         return f"@{name}"
 
 
@@ -223,6 +226,9 @@ def _any_gateway(member: Member) -> str:
 
 def _digest(value: object) -> str:
     return hashlib.blake2b(msgspec.msgpack.encode(value), digest_size=12).hexdigest()
+
+
+_name = functools.lru_cache(maxsize=4096)(_digest)
 
 
 def _base_chains(member: Member) -> dict[Name, Chain]:

@@ -391,6 +391,7 @@ class AllocServices:
                 has_target=functools.partial(self._has_target, spec.task),
                 started_s=functools.partial(self._started_s, spec.task),
                 read=functools.partial(self._image_outcome, spec) if spec.from_image else None,
+                may_respond=lambda: bool(self._tasks),
                 diagnose=self._describe_listeners,
                 namespace=subject.alloc.namespace,
                 pauses=lambda: [running.task.pause for running in self._tasks.values()],

@@ -1,8 +1,8 @@
 """Run the health checks for all services on a node, each at its own interval.
 
 One asyncio task schedules the checks, and each run is a short-lived task, with at most MAX_AT_ONCE running
-concurrently. First runs are staggered and intervals are jittered, so checks do not run in lockstep. An HTTP check
-costs 0.5 ms of CPU and a TCP check 0.25 ms, so 1,000 checks every ten seconds use 5% of a core.
+concurrently. First runs are staggered and intervals are jittered, so checks do not all run in lockstep. Later runs
+are grouped into small batches, because a check that has to wake the process costs several times as much.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 import itertools
+import math
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 import msgspec
@@ -48,6 +49,7 @@ _EARLY_NETWORK_S = 0.05
 EARLY_SHARE = 0.25
 """The gap between extra runs grows to this fraction of the check's age, so a check that never passes gets few."""
 JITTER = 0.05
+_CHECKS_PER_TICK = 20
 _PROBE_ATTEMPTS = 3
 MAX_REPORTED = 200
 """The maximum number of output characters in an event."""
@@ -59,7 +61,7 @@ class Check:
     changed: called when the status changes. restart: restarts the check's target. has_target: whether the target is
     running; failures count toward a restart only then. started_s: when the target last started, if that is not
     `began_s`. read: returns the result of a check that the driver runs. diagnose: describes what the target listens on.
-    pauses: those of the allocation's tasks.
+    pauses: those of the allocation's tasks. may_respond: whether any of them is running; extra runs wait for that.
     """
 
     def __init__(
@@ -78,6 +80,7 @@ class Check:
         diagnose: Callable[[Check], Awaitable[str]] | None = None,
         pauses: Callable[[], list[TaskPause]] = list,
         namespace: str = "",
+        may_respond: Callable[[], bool] = lambda: True,
     ) -> None:
         self.namespace = namespace
         self.spec = spec
@@ -92,6 +95,7 @@ class Check:
         self.read = read
         self.diagnose = diagnose
         self.pauses = pauses
+        self.may_respond = may_respond
         self.diagnosis = ""
         self.diagnosed_s = began_s
         self.exhausted = ""
@@ -151,6 +155,12 @@ class Check:
 
 def _is_network_check(check: Check) -> bool:
     return check.read is None and check.spec.definition.type != "script"
+
+
+def _tick_s(interval_s: float, checks: int) -> float:
+    """Return the granularity of a check's schedule: a power of two, so that different intervals share their ticks."""
+    longest_s = min(1.0, interval_s * min(2 * JITTER, _CHECKS_PER_TICK / (checks + 1)))
+    return 2.0 ** math.floor(math.log2(longest_s))
 
 
 class Checks:
@@ -218,7 +228,6 @@ class Checks:
             self._schedule(
                 check, now if _is_network_check(check) and not spread else check.regular_run_s
             )
-        self._wake.set()
 
     async def run(self) -> None:
         """Run checks forever."""
@@ -250,6 +259,8 @@ class Checks:
                 continue
 
     def _schedule(self, check: Check, at: float) -> None:
+        if not self._due or at < self._due[0][0]:
+            self._wake.set()
         heapq.heappush(self._due, (at, next(self._number), check))
 
     async def _perform(self, check: Check) -> None:
@@ -257,7 +268,9 @@ class Checks:
         delay_s, period_s = check.spec.initial_delay_s, check.spec.start_period_s
         if delay_s and started_s < (first_run_s := check.started_s() + delay_s):
             self._schedule(check, first_run_s)
-            self._wake.set()
+            return
+        if started_s < check.regular_run_s and not check.may_respond():
+            self._schedule(check, self._next_run_s(check))
             return
         earlier_diagnosis, may_open = check.diagnosis, False
         try:
@@ -286,14 +299,14 @@ class Checks:
             else:
                 self._record_outcome(check, outcome)
             pause = check.spec.interval_s * self._entropy.uniform(1 - JITTER, 1 + JITTER)
-            check.regular_run_s = started_s + pause
+            tick_s = _tick_s(check.spec.interval_s, len(self._due))
+            check.regular_run_s = round((started_s + pause) / tick_s) * tick_s
         if check.diagnosis not in ("", earlier_diagnosis) and check.record.status == "failure":
             check.failure_lasts = True
             check.changed()
         if check.spec.gate and check.has_passed and not may_open:
             return
         self._schedule(check, self._next_run_s(check))
-        self._wake.set()
 
     async def _diagnose(self, check: Check, outcome: Outcome) -> None:
         """Find out why a new task's check gets no response. That reads /proc, so the time between attempts doubles."""

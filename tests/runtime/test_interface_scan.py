@@ -52,3 +52,19 @@ def test_without_netlink_every_call_scans(monkeypatch):
     monkeypatch.delattr(socket, "AF_NETLINK")
     scan = InterfaceScan(network_interfaces)
     assert read(scan) is not read(scan)
+
+
+@pytest.mark.parametrize(("bridge", "is_reused"), [("nomadpy0", True), ("cni0", False)])
+def test_a_new_container_causes_a_scan_only_on_an_unknown_bridge(bridge, is_reused):
+    scan = InterfaceScan(network_interfaces)
+    assert bridge not in scan.blocking()
+    ip("link", "add", bridge, "address", "02:00:00:00:00:01", "type", "bridge")
+    ip("link", "add", "veth0", "master", bridge, "type", "veth", "peer", "name", "veth1")
+    before = scan.blocking()
+    assert bridge in before
+    ip("link", "add", "veth2", "master", bridge, "type", "veth", "peer", "name", "veth3")
+    assert (scan.blocking() is before) == is_reused
+    ip("address", "add", "192.0.2.1/24", "dev", "veth3")
+    assert scan.blocking()["veth3"] == ["192.0.2.1"]
+    ip("link", "delete", bridge)
+    assert bridge not in scan.blocking()

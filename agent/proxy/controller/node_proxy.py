@@ -41,6 +41,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.event_loop.notifier import ChangeNotifier
+from nomadpy.runtime.event_loop.ticks import until_tick_s
 from nomadpy.runtime.network.interface_scan import InterfaceScan
 
 log = logs.get(__name__)
@@ -199,7 +200,7 @@ class NodeProxy:
                 if self._known is not None and self._name_feed.is_ready:
                     sent = await self._send(self._known, sent)
                 backoff.reset()
-                pause_s = LOOK_S
+                pause_s = until_tick_s(LOOK_S)
             except ProxyError as error:
                 log.error("service proxy is unavailable on this node", error=error.message)
                 pause_s = backoff.next_s()

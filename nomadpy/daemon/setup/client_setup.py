@@ -291,6 +291,7 @@ class ClientParts:
         agent.register_endpoints(self._calls)
         self._calls.guard = Guard(agent.tokens, self._held_allocations)
         bridge = network_settings(config).bridge
+        gateways = InterfaceScan(lambda: local_addresses(bridge))
         haproxy = Haproxy(Path(settings.data_dir) / "ingress")
         self.firewall = HostFirewall(
             Path(settings.data_dir),
@@ -330,7 +331,7 @@ class ClientParts:
                 residents=residents,
                 settings=dns,
                 places=lambda dns_config: self._with_consul(
-                    with_gateways(dns_config, local_addresses(bridge))
+                    with_gateways(dns_config, gateways.blocking())
                 ),
                 consul=self.consul_names,
             ),

@@ -2,18 +2,27 @@
 
 from __future__ import annotations
 
+import functools
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
+_MAX_CACHED_LENGTH = 45
 _EC2_METADATA = IPv6Address("fd00:ec2::254")
 
 
 def destination_of(text: str) -> IPv4Address | IPv6Address | None:
     """Parse an IP address, unwrapping IPv4-mapped ones such as `::ffff:10.0.0.1`. Return None if it is invalid."""
+    return _parse(text) if len(text) > _MAX_CACHED_LENGTH else _parse_cached(text)
+
+
+def _parse(text: str) -> IPv4Address | IPv6Address | None:
     try:
         address = ip_address(text)
     except ValueError:
         return None
     return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address
+
+
+_parse_cached = functools.lru_cache(maxsize=2048)(_parse)
 
 
 def is_within(cidr: str, text: str) -> bool:

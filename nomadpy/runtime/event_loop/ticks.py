@@ -12,6 +12,11 @@ async def next_tick(interval_s: float) -> None:
 
     Other loops sleep for the whole interval, so that the simulator's servers, which share one, do not run in lockstep.
     """
+    await asyncio.sleep(until_tick_s(interval_s))
+
+
+def until_tick_s(interval_s: float) -> float:
+    """Return how long `next_tick` would sleep."""
     loop = asyncio.get_running_loop()
     elapsed_s = loop.time() % interval_s if isinstance(loop, FairLoop) else 0
-    await asyncio.sleep(interval_s - elapsed_s)
+    return interval_s - elapsed_s

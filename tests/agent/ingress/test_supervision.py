@@ -5,10 +5,12 @@ import os
 import signal
 import socket
 import ssl
+from unittest import mock
 
 import psutil
 import pytest
 
+from nomadpy.agent.ingress import controller
 from nomadpy.models.nodes.proxy import ProxiedService
 from tests.support.agent.ingress_world import HOST, ingress_node, route
 from tests.support.waiting import until
@@ -180,3 +182,16 @@ async def test_without_a_usable_haproxy_routes_are_reported_and_host_names_work(
         await node.serve(route("web"), wait=False)
         await reported(node, "/bin/true is not HAProxy 2.6 or later")
         assert "ingress.haproxy.version" not in node.attributes
+
+
+async def test_an_idle_controller_checks_haproxy_without_rebuilding_its_site(tmp_path, monkeypatch):
+    monkeypatch.setattr(controller, "CHECK_S", 0.01)
+    async with ingress_node(tmp_path) as node:
+        await node.serve(route("web", await node.instance("one")))
+        api = node.haproxy.api
+        with (
+            mock.patch.object(api, "worker", wraps=api.worker) as checks,
+            mock.patch.object(controller, "Site", wraps=controller.Site) as sites,
+        ):
+            await until(lambda: checks.call_count >= 60)
+        assert sites.call_count < checks.call_count / 5
