@@ -9,10 +9,14 @@ import os
 import re
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
+_INSIDE = "NOMADPY_BENCH_HOST"
 _BOOT = """
 mount -t tmpfs tmpfs /run
+mkdir -p /var/lib/cni
+mount -t tmpfs tmpfs /var/lib/cni
 ip link add eth0 type veth peer name peer0
 ip address add 192.168.77.2/24 dev eth0
 for link in lo eth0 peer0; do ip link set $link up; done
@@ -23,9 +27,27 @@ ip route add default dev eth0
 
 def run_module(module: str, *arguments: str) -> str:
     """Return the module's output. Raises RuntimeError."""
+    return run(_command(module, *arguments), _environment()).stdout
+
+
+def rerun_inside(module: str) -> None:
+    """Run the calling module again on a new host, with a temporary TMPDIR, and exit with its status. Returns only there."""
+    if os.environ.get(_INSIDE) and is_inside():
+        return
+    with tempfile.TemporaryDirectory(prefix="nomadpy-bench-") as directory:
+        Path(directory).chmod(0o755)
+        env = _environment() | {"TMPDIR": directory, _INSIDE: "1", "PYTHONUNBUFFERED": "1"}
+        command = _command(module, *sys.argv[1:])
+        raise SystemExit(subprocess.call(command, env=env, cwd=Path(__file__).parents[1]))
+
+
+def _command(module: str, *arguments: str) -> list[str]:
     unshare = ["unshare", "--net", "--mount", "--pid", "--kill-child", "--mount-proc"]
-    env = {"PATH": os.environ["PATH"], "HOME": "/run", "AWS_EC2_METADATA_DISABLED": "true"}
-    return run([*unshare, "sh", "-ec", _BOOT, sys.executable, module, *arguments], env).stdout
+    return [*unshare, "sh", "-ec", _BOOT, sys.executable, module, *arguments]
+
+
+def _environment() -> dict[str, str]:
+    return {"PATH": os.environ["PATH"], "HOME": "/run", "AWS_EC2_METADATA_DISABLED": "true"}
 
 
 def is_inside() -> bool:

@@ -19,6 +19,7 @@ from nomadpy.agent import alloc_sync
 from nomadpy.models.calls import NodeHeartbeat, NodeRegister, NodeReply
 from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.models.nodes.node import (
+    CLUSTER_IMAGES,
     FEATURES,
     FEATURES_ATTRIBUTE,
     VERSION_ATTRIBUTE,
@@ -54,6 +55,8 @@ LIVE_STEP_S = 0.5
 START_GAP_S = 0.001
 RETRY_S = 1.0
 SHAPES_SEED = 7
+_FEATURES = ",".join(name for name in FEATURES.split(",") if name != CLUSTER_IMAGES)
+"""An image upload would wait forever for a simulated node to store its copy."""
 
 
 class Shape(msgspec.Struct, frozen=True):
@@ -144,7 +147,7 @@ def make_node(number: int, shape: Shape, datacenter: str, entropy: Entropy) -> N
             "nomad.service_discovery": "true",
             "nomad.version": "2.0.0",
             VERSION_ATTRIBUTE: __version__,
-            FEATURES_ATTRIBUTE: FEATURES,
+            FEATURES_ATTRIBUTE: _FEATURES,
             "os.signals": "SIGTERM,SIGINT",
             "unique.hostname": name,
         },
