@@ -32,7 +32,9 @@ def free_port():
 class Guest:
     """Boots the disk that image.sh built in `cache`."""
 
-    def __init__(self, cache: Path, disk="disk"):
+    def __init__(self, cache: Path, disk="disk", options=()):
+        """options: more arguments for QEMU."""
+        self._options = options
         self.cache, self._disk = cache, cache / f"{disk}.img"
         self._ssh_port, self._api_port = free_port(), free_port()
         self._qemu = None
@@ -62,7 +64,8 @@ class Guest:
                 *("-append", KERNEL_OPTIONS),
                 *("-drive", f"file={self._disk},format=raw,if=virtio"),
                 *("-netdev", f"user,id=lan,restrict=on,ipv6=off,{forwards}"),
-                *("-device", "virtio-net-pci,netdev=lan,romfile="),
+                *("-device", "virtio-net-pci,netdev=lan,mac=52:54:00:00:00:01,romfile="),
+                *self._options,
             ],
             stdin=subprocess.DEVNULL,
         )

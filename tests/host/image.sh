@@ -1,8 +1,8 @@
 #!/bin/bash
 # Builds the Debian 13 guest of `./run test-host`. Run as root.
-# Usage: unshare -m image.sh CACHE CHECKOUT [fresh|released]
+# Usage: unshare -m image.sh CACHE CHECKOUT [fresh | released | site WHEEL NAME]
 # CACHE/base holds Debian and is reused. CACHE/disk.img is rebuilt, with CHECKOUT installed as docs/how-to/install.md describes.
-# A later run with a third argument builds CACHE/fresh.img or CACHE/released.img, for ssh_checks.py.
+# A later run with a third argument builds CACHE/fresh.img or CACHE/released.img, for ssh_checks.py, or CACHE/site.img for two_sites.py.
 set -euo pipefail
 cache=$(realpath -m "$1")
 checkout=$(realpath "$2")
@@ -140,6 +140,25 @@ released() {
     disk released
 }
 
+# A server with every package, and with a wheel installed where setup over SSH would put the version of that name.
+site() {
+    overlay guest
+    cp --remove-destination /etc/resolv.conf /etc/hosts "$root/etc/"
+    mkdir -p "$root/root/wheels" "$root/etc/systemd/system.conf.d"
+    cp "$cache"/wheels/*.whl "$root/root/wheels"
+    rm "$root"/root/wheels/nomadpy-*.whl
+    cp "$1" "$root/root/wheels"
+    printf '[Manager]\nDefaultEnvironment=AWS_EC2_METADATA_DISABLED=true\n' > "$root/etc/systemd/system.conf.d/site.conf"
+    inside "$root" sh -ec '
+        apt-get update
+        apt-get install -y --no-install-recommends conntrack haproxy keepalived rsync
+        systemctl disable haproxy keepalived
+        /usr/bin/python3 -m venv "$0"
+        "$0/bin/pip" install --no-index --no-deps /root/wheels/*.whl
+        touch "$0/.complete"' "/opt/nomadpy/versions/$2"
+    disk site
+}
+
 disk() {
     inside "$root" sh -ec '
         systemctl enable systemd-networkd systemd-resolved ssh
@@ -152,7 +171,7 @@ disk() {
     echo guest > "$root/etc/hostname"
     printf '127.0.0.1 localhost guest\n::1 localhost\n' > "$root/etc/hosts"
     echo '/dev/vda / ext4 defaults 0 1' > "$root/etc/fstab"
-    printf '[Match]\nDriver=virtio_net\n[Network]\nAddress=10.0.2.15/24\nGateway=10.0.2.2\nIPv6AcceptRA=no\nLinkLocalAddressing=no\n' \
+    printf '[Match]\nMACAddress=52:54:00:00:00:01\n[Network]\nAddress=10.0.2.15/24\nGateway=10.0.2.2\nIPv6AcceptRA=no\nLinkLocalAddressing=no\n' \
         > "$root/etc/systemd/network/10-lan.network"
     [ -f "$cache/key" ] || ssh-keygen -q -t ed25519 -N '' -f "$cache/key"
     install -D -m 600 "$cache/key.pub" "$root/root/.ssh/authorized_keys"
@@ -167,6 +186,7 @@ disk() {
 mkdir -p "$cache"
 case ${3:-} in
     fresh) fresh ;;
+    site) site "$4" "$5" ;;
     released) released ;;
     *)
         base

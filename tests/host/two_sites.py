@@ -1,0 +1,117 @@
+"""The default drill's setup and a first deploy on two guests, each behind another provider's NAT, over WireGuard.
+
+Select it with `./run test-host -k two_sites`. The laptop and the routers are the lab's. Emulated guests are too slow
+for the drill's database and for a quorum of two, so the application is one web server, and the second host is a client.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import subprocess
+from pathlib import Path
+
+from jepsen_style.lab.lab import on_each
+from jepsen_style.lab.providers import PROVIDERS, WEB_ONLY, running_site
+
+from nomadpy.provisioning.bundle import Bundle
+from tests.host.guest import Guest
+from tests.support.drill.default_site import default_site
+from tests.support.drill.production_client import HOST_NAME, request
+from tests.support.waiting import wait
+
+CLUSTER_PORTS = f"{WEB_ONLY}, 4646-4650"
+"""Task ports stay closed, so requests can cross only through the tunnel."""
+TAP_MAC = "52:54:00:00:00:02"
+DOCKERFILE = r"""FROM scratch
+COPY box /
+RUN mkdir -p /www/cgi-bin && printf '#!/bin/sh\necho; seq 20000' >/www/cgi-bin/ledger && chmod +x /www/cgi-bin/ledger
+CMD ["httpd", "-f", "-p", "8080", "-h", "/www"]
+"""
+COMPOSE = f"services: {{web: {{build: ., x-nomadpy-expose: '{HOST_NAME}:8080'}}}}"
+
+
+class Server(Guest):
+    """A guest with a second interface, which leads to a site's router."""
+
+    is_on = True
+
+    def __init__(self, cache, name, cloud):
+        tap = ("-netdev", f"tap,id=site,ifname={name},script=no,downscript=no")
+        device = ("-device", f"virtio-net-pci,netdev=site,mac={TAP_MAC},romfile=")
+        super().__init__(cache, "site", options=("-snapshot", "-smp", "1", *tap, *device))
+        self.name, self.cloud, self.address = name, cloud, ""
+
+    def deliver(self, ssh_key):
+        self.power_on()
+        self.run(
+            f"hostname {self.name}; echo 127.0.1.1 {self.name} >>/etc/hosts; cat >>.ssh/authorized_keys;"
+            "ip route delete default; systemctl start docker",
+            stdin=ssh_key,
+        )
+        self.address = self.cloud.connect(self._plug, self.run)
+
+    def _plug(self, port, name):
+        subprocess.run(
+            ["ip", "link", "set", self.name, "netns", self.cloud.namespace, "name", port],
+            check=True,
+        )
+        self.run(f"ip link set $(ip -br link | awk '/{TAP_MAC}/ {{print $1}}') name {name}")
+
+    def remove(self):
+        try:
+            journal = self.attempt("journalctl -o short-precise").stdout
+            (self.cache / f"journal-{self.name}.log").write_text(journal)
+        finally:
+            self.cut_power()
+
+
+def build_disk(cache, directory):
+    bundle, script = Bundle(), Path(__file__).with_name("image.sh")
+    wheel = directory / bundle.wheel
+    wheel.write_bytes(dict(bundle.files())[bundle.wheel])
+    with (cache / "build-site.log").open("w") as log:
+        command = ["unshare", "-m", script, cache, script.parents[2], "site", wheel, bundle.name]
+        assert subprocess.call(command, stdout=log, stderr=log) == 0, f"see {log.name}"
+
+
+def test_the_readme_commands_deploy_across_nat(tmp_path):
+    cache = Path(os.environ["NOMADPY_HOST_CACHE"])
+    build_disk(cache, tmp_path)
+
+    @contextlib.contextmanager
+    def rent(laptop):
+        with contextlib.ExitStack() as stack:
+            servers = []
+            for number, name in enumerate(("aws", "google"), 1):
+                provider = PROVIDERS[name]._replace(open_ports=CLUSTER_PORTS)
+                servers.append(
+                    Server(cache, f"h{number}", stack.enter_context(running_site(provider, number)))
+                )
+                stack.callback(servers[-1].remove)
+            key = (laptop.host.home / ".ssh/id_ed25519.pub").read_text()
+            on_each(servers, lambda server: server.deliver(key))
+            yield servers
+
+    with default_site(tmp_path, rent=rent) as site:
+        site.allows_vxlan = False
+        site.add_command = site.add_command.replace(" -server", "")
+        (site.project / "Dockerfile").write_text(DOCKERFILE)
+        (site.project / "compose.yaml").write_text(COMPOSE)
+        site.laptop.host.run(
+            "install -D /bin/busybox notes/box/bin/busybox; chroot notes/box /bin/busybox --install -s /bin"
+        )
+        site.create_cluster()
+        site.laptop.type_in(site.up_command)
+        # One of these responses crosses the tunnel, in packets of the full size.
+        for host in site.hosts:
+            reply = wait(lambda host=host: request(host, site.tls), f"HTTPS through {host.name}")
+            assert len(reply.body.split()) == 20000
+        nodes = site.get("/v1/network/status")["Nodes"]
+        assert [(n["Address"], n["Backend"]) for n in nodes] == [
+            (h.address, "wireguard") for h in site.hosts
+        ]
+        for host, other in (site.hosts, site.hosts[::-1]):
+            assert f"{other.address}:4650" in host.run("wg show all endpoints")
+            # The smaller of the sites' MTUs is 1460.
+            assert host.run("cat /sys/class/net/$(wg show interfaces)/mtu") == "1380"
