@@ -31,6 +31,8 @@ class LocalImage(msgspec.Struct, frozen=True, rename="pascal"):
     id: str
     os: str = ""
     architecture: str = ""
+    variant: str = ""
+    created: str = ""
     size: int = 0
     repo_tags: list[str] | None = None
     repo_digests: list[str] | None = None

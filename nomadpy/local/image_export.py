@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import gzip
 import hashlib
+import io
+import json
 import os
 import tempfile
 from collections.abc import Mapping
@@ -37,18 +39,25 @@ class ImageExport:
         image: LocalImage,
         stored: Mapping[str, Blob],
         cleanup: contextlib.ExitStack,
+        config: bytes = b"",
     ) -> None:
-        """stored: the image's blobs that the cluster has, by digest. cleanup: removes the temporary files."""
+        """stored: the image's blobs that the cluster has, by digest. cleanup: removes the temporary files.
+
+        config: from `equivalent_config`, if it may replace the image's own.
+        """
         self._docker, self._image, self._cleanup = docker, image, cleanup
         self._blobs = dict(stored)
         self._files: dict[str, IO[bytes] | gzip.GzipFile] = {}
-        config = stored.get(config_digest(image))
+        self._equivalent = self._add(io.BytesIO(config), MAX_CONFIG_BYTES) if config else None
+        known = stored.get(self._equivalent.digest if self._equivalent else "") or stored.get(
+            config_digest(image)
+        )
         new_layers = set(image.layers) - stored.keys()
-        if config is None or new_layers:
-            config = self._receive(new_layers)
-        self.config = config or self._archive.config
+        if known is None or new_layers:
+            known = self._receive(new_layers)
+        self.config = known or self._archive.config
         self.layers = (
-            [self._blobs[digest] for digest in image.layers] if config else self._archive.layers
+            [self._blobs[digest] for digest in image.layers] if known else self._archive.layers
         )
         _remember(image, self.config.digest)
 
@@ -59,24 +68,31 @@ class ImageExport:
     def _receive(self, layers: set[str]) -> Blob | None:
         """Export only these layers. Returns the configuration, or None if the whole image has to be saved."""
         skipped_bytes = sum(blob.size for blob in self._blobs.values())
-        # Docker compresses what it pushes, which is several times slower than saving it.
-        is_mostly_new = not self._image.in_containerd and skipped_bytes < 0.75 * self._image.size
+        # The classic store compresses what it pushes, which is ten times slower than saving it.
+        is_mostly_new = not self._image.in_containerd and skipped_bytes < 0.95 * self._image.size
         if not self._docker.ssh_url and (skipped_bytes < MIN_SKIPPED_BYTES or is_mostly_new):
             return None
-        from nomadpy.local.layer_receiver import receive_layers
+        from nomadpy.local.layer_receiver import receive_layers, receive_top_layers
 
+        def accept(path: Path) -> bool:
+            self._add(path.open("rb"), MAX_IMAGE_BYTES)
+            return layers <= self._blobs.keys()
+
+        config = self._equivalent
         try:
-            config, files = receive_layers(self._docker, self._image, layers, self._directory)
-            if all(
-                self._add(path, MAX_IMAGE_BYTES).digest == digest for digest, path in files.items()
-            ):
-                return self._add(config, MAX_CONFIG_BYTES)
+            if self._image.in_containerd:
+                path, files = receive_layers(self._docker, self._image, layers, self._directory)
+                config = self._add(path.open("rb"), MAX_CONFIG_BYTES)
+                for path in files.values():
+                    accept(path)
+            elif config and layers:
+                receive_top_layers(self._docker, self._image, self._directory, accept)
         except (CliError, *UNREADABLE):
-            pass  # Saving works with every daemon, and reports any problem with the image.
-        return None
+            return None  # Saving works with every daemon, and reports any problem with the image.
+        return config if layers <= self._blobs.keys() else None
 
-    def _add(self, path: Path, limit_bytes: int) -> Blob:
-        file = decompressed(self._cleanup.enter_context(path.open("rb")), self._cleanup)
+    def _add(self, source: IO[bytes], limit_bytes: int) -> Blob:
+        file = decompressed(self._cleanup.enter_context(source), self._cleanup)
         blob = measure(file, limit_bytes)
         self._files[blob.digest], self._blobs[blob.digest] = file, blob
         return blob
@@ -84,7 +100,9 @@ class ImageExport:
     @cached_property
     def _directory(self) -> Path:
         return Path(
-            self._cleanup.enter_context(tempfile.TemporaryDirectory(prefix="nomadpy-image-"))
+            self._cleanup.enter_context(
+                tempfile.TemporaryDirectory(prefix="nomadpy-image-", ignore_cleanup_errors=True)
+            )
         )
 
     @cached_property
@@ -94,6 +112,33 @@ class ImageExport:
         with path.open("wb") as file:
             self._docker.run("save", *image.selector, "--", image.id, stdout=file, timeout_s=None)
         return self._cleanup.enter_context(read_archive(path, self._blobs))
+
+
+def equivalent_config(image: LocalImage) -> bytes:
+    """Return a configuration that differs from the image's only in lacking its build history, or b"" if none is needed.
+
+    Docker's classic store releases the original only after it has read every layer.
+    """
+    # Podman's `docker` command prints IDs without a prefix, and leaves settings out of Config.
+    if image.in_containerd or not DIGEST.fullmatch(image.id):
+        return b""
+    fields = {
+        "architecture": image.architecture,
+        "variant": image.variant,
+        "os": image.os,
+        "created": image.created,
+        "comment": f"Built as {image.id}",
+        # Docker versions differ in which empty settings they list.
+        "config": {
+            name: value
+            for name, value in (image.config or {}).items()
+            if value or type(value) is int
+        },
+        "rootfs": {"type": "layers", "diff_ids": image.layers},
+    }
+    return json.dumps(
+        {name: value for name, value in fields.items() if value != ""}, sort_keys=True
+    ).encode()
 
 
 def config_digest(image: LocalImage) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import re
 import time
 import zlib
@@ -20,7 +21,7 @@ from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.api_client.progress import meter_of
 from nomadpy.local.docker_cli import Docker, LocalImage
 from nomadpy.local.image_archive import ImageArchive, read_archive
-from nomadpy.local.image_export import ImageExport, config_digest
+from nomadpy.local.image_export import ImageExport, config_digest, equivalent_config
 from nomadpy.models.images import (
     CHUNK_BYTES,
     MAX_NAME_LENGTH,
@@ -79,17 +80,27 @@ def push_image(client: Client, local_tag: str, name: str, *, namespace: str = ""
         raise CliError(
             f"Cannot save image {local_tag!r}: Docker has no such image. See `docker images`."
         )
-    return push_local(client, docker, image, name, namespace=namespace)
+    return push_local(client, docker, image, name, namespace=namespace, keeps_digest=True)
 
 
 def push_local(
-    client: Client, docker: Docker, image: LocalImage, name: str, *, namespace: str = ""
+    client: Client,
+    docker: Docker,
+    image: LocalImage,
+    name: str,
+    *,
+    namespace: str = "",
+    keeps_digest: bool = False,
 ) -> PushedImage:
-    """Like `push_image`, for an inspected image."""
+    """Like `push_image`, for an inspected image. keeps_digest: even if that takes a full export."""
     meter_of(client.listener).advance(valid_name(name), "exporting the image")
-    target = look_up(client, namespace, [config_digest(image), *image.layers]) or ImageTarget()
+    config = b"" if keeps_digest else equivalent_config(image)
+    digests = [config_digest(image), f"sha256:{hashlib.sha256(config).hexdigest()}", *image.layers]
+    target = look_up(client, namespace, digests) or ImageTarget()
     with contextlib.ExitStack() as cleanup:
-        export = ImageExport(docker, image, {blob.digest: blob for blob in target.blobs}, cleanup)
+        export = ImageExport(
+            docker, image, {blob.digest: blob for blob in target.blobs}, cleanup, config
+        )
         return _Upload(client, export, valid_name(name), namespace).run()
 
 

@@ -1,7 +1,11 @@
 """Get single layers out of Docker, by letting it push to a write-only registry on loopback.
 
-`docker save` always writes a whole image. A push skips the blobs that the registry has, so this one claims to have them all.
-The manifest then shows which compressed blob is which layer, and a second push fetches any that are still needed.
+`docker save` always writes a whole image, but a push can be limited to some layers:
+
+- The containerd image store skips the blobs that the registry has, so this one claims to have them all. The manifest then
+  shows which compressed blob is which layer, and a second push fetches the needed ones.
+- The classic store has to compress a layer to learn its digest, which takes ten times as long as saving it. It starts with the
+  top layers, which are the ones that change, so the push is canceled once they have arrived.
 
 Other users of the machine can connect too, so only what the image's ID vouches for is used.
 """
@@ -11,12 +15,12 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import itertools
-import os
 import socket
 import socketserver
 import subprocess
 import threading
-from collections.abc import Collection, Iterator
+from collections import deque
+from collections.abc import Callable, Collection, Iterator
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
@@ -28,9 +32,8 @@ from nomadpy.local.docker_cli import Docker, LocalImage
 from nomadpy.models.images import CHUNK_BYTES, DIGEST, MAX_CONFIG_BYTES, MAX_IMAGE_BYTES, MAX_LAYERS
 
 REPOSITORY = "nomadpy-export"
-PORT = 4659
-"""Preferred, because Docker remembers the digests of small layers only for the same registry address."""
 CONTACT_S = 15.0
+_POLL_S = 0.01
 _STALL_S = 120.0
 _MAX_FILES = 8 * MAX_LAYERS
 _UPLOADS = f"/v2/{REPOSITORY}/blobs/uploads/"
@@ -48,30 +51,30 @@ class _Manifest(msgspec.Struct):
 def receive_layers(
     docker: Docker, image: LocalImage, layers: Collection[str], directory: Path
 ) -> tuple[Path, dict[str, Path]]:
-    """Return the files of the configuration and of `layers`, which the caller must verify. Raises CliError or OSError."""
-    # Removing the temporary tag would delete an image that has no other.
-    if not image.repo_tags or image.selector or not _shares_loopback(docker):
-        raise CliError("this Docker cannot push the image to this machine")
-    with _serving(directory) as receiver:
-        tag = f"127.0.0.1:{receiver.port}/{REPOSITORY}:{os.getpid()}"
-        receiver.wanted = {image.id}
-        docker.run("tag", "--", image.id, tag)
-        try:
-            _push(docker, tag, receiver)
-            manifest = receiver.manifest_of(image)
-            blobs = dict(
-                zip(image.layers, (layer.digest for layer in manifest.layers), strict=True)
-            )
-            receiver.wanted = {manifest.config.digest, *(blobs[layer] for layer in layers)}
-            if receiver.wanted - receiver.blobs.keys():
-                _push(docker, tag, receiver)
-        finally:
-            with contextlib.suppress(CliError):
-                docker.run("image", "rm", "--no-prune", tag)
-        if receiver.wanted - receiver.blobs.keys():
-            raise CliError("Docker did not push every layer")
+    """Return the files of the configuration and of `layers`, from the containerd store. Raises CliError or OSError."""
+    with _receiving(docker, image, directory) as (receiver, tag):
+        receiver.wanted = set()
+        _push(docker, tag, receiver)
+        manifest = receiver.manifest_of(image)
+        blobs = dict(zip(image.layers, (layer.digest for layer in manifest.layers), strict=True))
+        receiver.wanted = {manifest.config.digest, *(blobs[layer] for layer in layers)}
+        _push(docker, tag, receiver)
         files = receiver.blobs
+        if receiver.wanted - files.keys():
+            raise CliError("Docker did not push every layer")
         return files[manifest.config.digest], {layer: files[blobs[layer]] for layer in layers}
+
+
+def receive_top_layers(
+    docker: Docker, image: LocalImage, directory: Path, accept: Callable[[Path], bool]
+) -> None:
+    """Pass unverified blobs from the classic store to `accept`, until it returns True. Raises CliError or OSError."""
+    with _receiving(docker, image, directory) as (receiver, tag):
+
+        def has_enough() -> bool:
+            return any(accept(receiver.arrivals.popleft()) for _ in range(len(receiver.arrivals)))
+
+        _push(docker, tag, receiver, has_enough)
 
 
 def _shares_loopback(docker: Docker) -> bool:
@@ -80,50 +83,63 @@ def _shares_loopback(docker: Docker) -> bool:
     return "rootless" not in options and (bool(docker.ssh_url) or name == socket.gethostname())
 
 
-def _push(docker: Docker, tag: str, receiver: Receiver) -> None:
-    command = ["docker", "push", "--quiet", tag]
+def _push(
+    docker: Docker, tag: str, receiver: Receiver, has_enough: Callable[[], bool] = bool
+) -> None:
+    command = ["docker", "push", tag]
     if docker.ssh_url:
         address = f"127.0.0.1:{receiver.port}"
+        # Without its connection, the remote command exits at its next line of output.
         # A shared connection would keep the port forwarded after the push.
         options = ["-oExitOnForwardFailure=yes", "-oControlPath=none", "-oConnectTimeout=10"]
         command = ["ssh", *options, "-R", f"{address}:{address}", "--", docker.ssh_url, *command]
     quiet = subprocess.DEVNULL
     with subprocess.Popen(
-        command, env=docker.environment, stdin=quiet, stdout=quiet, stderr=subprocess.PIPE
+        command, env=docker.environment, stdin=quiet, stdout=quiet, stderr=quiet
     ) as push:
         try:
-            with contextlib.suppress(subprocess.TimeoutExpired):
-                push.communicate(timeout=CONTACT_S)
-            if not receiver.was_contacted or push.wait():
-                raise CliError("docker push failed")
+            for polls in itertools.count():
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    push.wait(_POLL_S)
+                if has_enough() or push.returncode == 0:
+                    return
+                if push.returncode or (polls * _POLL_S > CONTACT_S and not receiver.was_contacted):
+                    raise CliError("docker push failed")
         finally:
             push.kill()
 
 
 @contextlib.contextmanager
-def _serving(directory: Path) -> Iterator[Receiver]:
-    try:
-        receiver = Receiver(directory, PORT)
-    except OSError:
-        receiver = Receiver(directory, 0)
-    with receiver:
-        threading.Thread(target=receiver.serve_forever, args=(0.01,), daemon=True).start()
+def _receiving(
+    docker: Docker, image: LocalImage, directory: Path
+) -> Iterator[tuple[Receiver, str]]:
+    """Yield a running registry, and a temporary tag of the image that points to it."""
+    # Removing that tag would delete an image that has no other.
+    if not image.repo_tags or image.selector or not _shares_loopback(docker):
+        raise CliError("this Docker cannot push the image to this machine")
+    with Receiver(directory) as receiver:
+        tag = f"127.0.0.1:{receiver.port}/{REPOSITORY}:latest"
+        threading.Thread(target=receiver.serve_forever, args=(_POLL_S,), daemon=True).start()
         try:
-            yield receiver
+            docker.run("tag", "--", image.id, tag)
+            yield receiver, tag
         finally:
             receiver.shutdown()
+            with contextlib.suppress(CliError):
+                docker.run("image", "rm", "--no-prune", tag)
 
 
 class Receiver(socketserver.ThreadingTCPServer):
-    """wanted: the blobs that it admits to lacking. blobs, manifests: the received files, by their verified digest."""
+    """wanted: the blobs that it admits to lacking, or None for all. blobs, manifests: the received files, by their verified digest."""
 
-    allow_reuse_address = daemon_threads = True
+    daemon_threads = True
     request_queue_size = MAX_LAYERS
 
-    def __init__(self, directory: Path, port: int) -> None:
-        super().__init__(("127.0.0.1", port), _Handler)
+    def __init__(self, directory: Path) -> None:
+        super().__init__(("127.0.0.1", 0), _Handler)
         self.port = self.server_address[1]
-        self.wanted: set[str] = set()
+        self.wanted: set[str] | None = None
+        self.arrivals = deque[Path]()
         self.blobs: dict[str, Path] = {}
         self.manifests: dict[str, Path] = {}
         self.uploads: dict[str, Path] = {}
@@ -138,14 +154,12 @@ class Receiver(socketserver.ThreadingTCPServer):
         return self._directory / f"upload-{number}"
 
     def manifest_of(self, image: LocalImage) -> _Manifest:
-        """An image's ID is the digest of its manifest or of its configuration. Raises CliError."""
-        for digest, path in list(self.manifests.items()):
-            with contextlib.suppress(msgspec.DecodeError), path.open("rb") as file:
-                manifest = msgspec.json.decode(file.read(MAX_CONFIG_BYTES), type=_Manifest)
-                if image.id in (digest, manifest.config.digest) and len(manifest.layers) == len(
-                    image.layers
-                ):
-                    return manifest
+        """Return the manifest whose digest is the image's ID. Raises CliError, also if that is an index."""
+        with (
+            contextlib.suppress(KeyError, msgspec.DecodeError),
+            self.manifests[image.id].open("rb") as file,
+        ):
+            return msgspec.json.decode(file.read(MAX_CONFIG_BYTES), type=_Manifest)
         raise CliError("Docker did not push the image's manifest")
 
 
@@ -174,7 +188,8 @@ class _Handler(BaseHTTPRequestHandler):
     def do_HEAD(self) -> None:
         digest = self.path.removeprefix(f"/v2/{REPOSITORY}/blobs/")
         received = self.server.blobs.get(digest)
-        if DIGEST.fullmatch(digest) and (received or digest not in self.server.wanted):
+        is_declined = self.server.wanted is not None and digest not in self.server.wanted
+        if DIGEST.fullmatch(digest) and (received or is_declined):
             size = received.stat().st_size if received else 1
             self._respond(200, {"Docker-Content-Digest": digest, "Content-Length": str(size)})
         else:
@@ -198,6 +213,8 @@ class _Handler(BaseHTTPRequestHandler):
             self._respond(400, {})
             return
         (server.blobs if is_blob else server.manifests)[digest] = path
+        if is_blob:
+            server.arrivals.append(path)
         self._respond(201, {"Docker-Content-Digest": digest})
 
     def _continue(self, path: Path, size: int) -> None:

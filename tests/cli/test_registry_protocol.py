@@ -92,7 +92,7 @@ def test_a_registry_with_tokens_tells_public_from_private_and_checks_a_login():
 def test_the_receiver_keeps_only_verified_blobs_whatever_it_is_sent(tmp_path, monkeypatch):
     digest, crashes = f"sha256:{hashlib.sha256(b'abc').hexdigest()}", []
     monkeypatch.setattr("nomadpy.local.layer_receiver._MAX_FILES", 10**6)
-    with serving(Receiver(tmp_path, 0)) as receiver:
+    with serving(Receiver(tmp_path)) as receiver:
         receiver.handle_error = lambda *_: crashes.append(True)
 
         def send(line, body=b""):
@@ -124,7 +124,7 @@ def test_the_receiver_keeps_only_verified_blobs_whatever_it_is_sent(tmp_path, mo
         send(
             "PUT /v2/nomadpy-export/manifests/1", b"%x\r\n%s\r\n0\r\n\r\n" % (len(foreign), foreign)
         )
-        assert receiver.manifest_of(LocalImage(digest))
+        assert receiver.manifest_of(LocalImage(f"sha256:{hashlib.sha256(foreign).hexdigest()}"))
         with pytest.raises(CliError):
-            receiver.manifest_of(LocalImage("sha256:other"))
+            receiver.manifest_of(LocalImage(digest))
     assert not crashes

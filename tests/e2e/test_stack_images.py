@@ -54,7 +54,10 @@ def up_and_count_exports(app, *flags, **variables):
 def test_a_shared_build_is_exported_once_and_then_only_where_it_changes(app):
     app.write("large", "x" * MIN_SKIPPED_BYTES)
     app.write("page", "one")
-    app.write("Dockerfile", f"FROM {IMAGE}\nCOPY large /\nCOPY page /\n")
+    app.write(
+        "Dockerfile",
+        f"FROM {IMAGE}\nCOPY large /\nCOPY page /\nENV A=1\nUSER nobody\nWORKDIR /tmp\nSTOPSIGNAL INT\nHEALTHCHECK CMD true\n",
+    )
     app.define({"a": service(build="."), "b": service(build=".")})
     output, *exports = up_and_count_exports(app)
     assert (output.count("Building "), exports) == (1, [1, False])
@@ -64,8 +67,17 @@ def test_a_shared_build_is_exported_once_and_then_only_where_it_changes(app):
 
     app.write("page", "two")
     output, *exports = up_and_count_exports(app)
-    assert exports == [0, True]
-    assert "sent 1 of 3 layers" in output
+    assert exports[0] == 0
+    assert "unchanged" in app.cli("up")
+    settings = "--format={{with .Config}}{{.Env}} {{.User}} {{.WorkingDir}} {{.StopSignal}} {{json .Healthcheck}}{{end}}"
+    on_node = {"DOCKER_HOST": app.site.node_docker.endpoint}
+    loaded = app.run(
+        "docker", "inspect", "--format={{.Image}}", f"a-{app.allocations('a')[0]}", **on_node
+    ).strip()
+    assert app.run("docker", "inspect", settings, loaded, **on_node) == app.run(
+        "docker", "inspect", settings, f"{app.name}-a"
+    )
+    assert "sent 1 of " in output
     assert "nomadpy-export" not in app.run("docker", "images", "--digests")
     for name in "ab":
         assert (

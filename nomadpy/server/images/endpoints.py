@@ -100,8 +100,8 @@ class Images:
 
     async def lookup(self, _: CallContext, request: ImageLookupRequest) -> Answer:
         """Tell a builder what it can skip and what to build for. Tokens that deploy often cannot read nodes."""
-        if len(request.digests) > MAX_LAYERS + 1:
-            raise InvalidRequestError(f"an image can have at most {MAX_LAYERS} layers")
+        if len(request.digests) > 2 * MAX_LAYERS:
+            raise InvalidRequestError(f"a lookup can have at most {2 * MAX_LAYERS} digests")
         await self._queries.consistent()
         snapshot, namespace, digests = (
             self._core.snapshot(),
