@@ -86,6 +86,10 @@ def plan_items(
 def _conflicts(items: urls.Items, item: str, database: Database, wanted: Attachment) -> bool:
     if (url := dict(urls.of_database(items, database)).get(item)) is None:
         return item in items
+    account = database.accounts_by_name[url.account]
+    logins = filter(None, (account.login, account.previous))
+    if not any(f":{login.password}@" in items[item] for login in logins):
+        return True  # The user may have changed the password in PostgreSQL.
     return url.is_replica != wanted.is_replica or wanted.account not in ("", url.account)
 
 

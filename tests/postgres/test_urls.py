@@ -4,7 +4,7 @@ import pytest
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.postgres import record
-from nomadpy.postgres.access import Attachment, plan_items
+from nomadpy.postgres.access import Attachment, _conflicts, plan_items
 from nomadpy.postgres.record import Account, Login
 from nomadpy.postgres.urls import ITEM, REPLICA_ITEM
 
@@ -22,6 +22,12 @@ def test_a_new_url_has_a_timeout_and_an_existing_one_does_not_change():
     db = database("db")
     assert plan_items({}, ITEM, db, Attachment())[0] == {ITEM: f"{db.url()}?tcp_user_timeout=30000"}
     assert plan_items({ITEM: db.url()}, ITEM, db, Attachment())[0] == {ITEM: db.url()}
+
+
+def test_a_url_with_a_password_of_the_users_own_needs_replace():
+    db = database("db")
+    assert not _conflicts({ITEM: db.url()}, ITEM, db, Attachment())
+    assert _conflicts({ITEM: db.url().replace(db.app_password, "own")}, ITEM, db, Attachment())
 
 
 def test_replace_moves_every_url_of_the_former_database_or_names_it():

@@ -84,11 +84,15 @@ async def failover(start, _):
     await obey([node], 3)
     (alloc,) = node.wanted()
 
+    services = [ELECTED_TAG], [FAILOVER_TAG, "nomadpy.health=ignore"]
+
     async def report(*statuses):
         owner = {"namespace": "default", "alloc_id": alloc.id, "service_name": "db"}
         rows = [
-            ReportedService(id=f"_nomad-task-{alloc.id}-{tag}", tags=[tag], status=status, **owner)
-            for tag, status in zip((ELECTED_TAG, FAILOVER_TAG), statuses, strict=True)
+            ReportedService(
+                id=f"_nomad-task-{alloc.id}-{tags[0]}", tags=tags, status=status, **owner
+            )
+            for tags, status in zip(services, statuses, strict=True)
         ]
         proof = {"node_id": node.id, "secret_id": node.node.secret_id}
         request = calls.ServiceReport(services={alloc.id: rows}, **proof)
@@ -414,6 +418,18 @@ async def test_a_problem_appears_and_clears(scenario, kind, heading, cause, cont
         assert alert.id in [row["ID"] for row in await world.get(methods.LIST, namespace="*")]
         await anext(steps, None)
         await wait_for(lambda: not alerts(world, kind))
+
+
+async def test_a_failover_is_announced_once_and_apart_from_the_jobs_other_alerts(context):
+    async with contextlib.AsyncExitStack() as stack:
+        world = await anext(steps := failover(stack.enter_async_context, context))
+        outbox = Outbox(world, context.receiver)
+        await outbox.add_channel()
+        await asyncio.sleep(120)
+        (message,) = outbox.events()
+        assert "took over" in message["Text"]
+        assert message["Incident"] == message["Alerts"][0]["ID"]
+        await anext(steps, None)
 
 
 def test_every_kind_has_a_scenario_here_or_in_the_drill():

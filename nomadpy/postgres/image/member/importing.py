@@ -31,6 +31,9 @@ SELECT coalesce(to_json(d) ->> 'datlocale', datcollate) FROM pg_database d WHERE
 def load(name: str, locale: str, *, is_archive: bool, sorts_bytewise: bool) -> Json:
     """locale: overrides the dump's. sorts_bytewise: the source ignores its locale, as on Alpine. Raises MemberError."""
     with locked("import"):
+        if not sql(f"SELECT 1 FROM pg_database WHERE datname = {literal(name)}"):
+            # An earlier import was interrupted just before its last step.
+            sql(f"CREATE DATABASE {identifier(name)} OWNER {identifier(name)}", _LONG_S)
         _require_empty(name)
         dump = Dump(_extracted() if is_archive else sys.stdin.buffer, _SCRATCH, name)
         options = database_options(dump.options, locale, sorts_bytewise=sorts_bytewise)
