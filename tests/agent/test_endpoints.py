@@ -77,7 +77,9 @@ async def test_every_method_of_a_node_is_served() -> None:
             "Client.Log",
             "Client.Profile",
             "Client.Usage",
-            "ClientLogs.Search",  # registered in nomadpy/daemon/setup/client_setup.py
+            # These are registered in nomadpy/daemon/setup/client_setup.py.
+            "ClientIngress.Challenge",
+            "ClientLogs.Search",
         }
         # Only with a volume_backups block.
         served |= {"ClientHostVolume.Run", "ClientHostVolume.Backups"}

@@ -18,10 +18,11 @@ def test_the_network_helper_is_written_again(tmp_path):
 
 
 def test_the_files_of_haproxy_are_written_again(tmp_path):
-    haproxy, config = Haproxy(tmp_path), SimpleNamespace(text="", files={"site.pem": "key"})
-    haproxy.install(None, config, check=False)
+    config = SimpleNamespace(text="", files={"site.pem": "key"})
+    Haproxy(tmp_path).install(None, config, check=False)
     (tmp_path / FILES / "site.pem").write_text("")
-    haproxy.install(None, config, check=False)
+    # The power cut also restarts the agent.
+    Haproxy(tmp_path).install(None, config, check=False)
     assert (tmp_path / FILES / "site.pem").read_text() == "key"
 
 

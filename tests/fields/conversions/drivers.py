@@ -221,7 +221,7 @@ def container_lifecycle(policy):
 def image_lifecycle(policy, config=BOX):
     store = mock.Mock(_policy=policy, _private_pulls=[], _collector=None)
     store._transfers.run = lambda _name, transfer: transfer()
-    request = ("box", task({}), config, mock.Mock(tell=None))
+    request = ("box", task({}), config, mock.Mock(spec=["tell"], tell=None))
     with mock.patch.object(images, "find_header", return_value=""):
         pull = first_call(store._pulls, "pull", lambda: images.Images._pull(store, *request))
     return pull, first_call(store, "_collect_forever", lambda: images.Images.watch(store)) is None
