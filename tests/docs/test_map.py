@@ -20,6 +20,7 @@ SOURCES = [
 JOINED = [re.sub(r'"\s*\n\s*f?"', "", text) for text in SOURCES]
 CODE = re.compile(r"`([^`\n]+)`")
 PATH = re.compile(r"(?:nomadpy|agent|tests|docs|config|bench)/[\w./-]*")
+CONTENTS_ENTRY = re.compile(r"^- \[[^\]]+\]\(([^)]+)\)(?:: .+)?$", re.MULTILINE)
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=name_of)
@@ -60,9 +61,11 @@ def test_targets_of_run_and_commands_exist(document: Path) -> None:
             assert line in first_words, line
 
 
-def test_the_readme_links_to_every_page_of_the_manual() -> None:
-    linked = {link.partition("#")[0] for link in links_of(ROOT / "README.md")}
-    assert {name_of(page) for page in ROOT.glob("docs/**/*.md")} - linked == set()
+def test_the_table_of_contents_lists_every_page_of_the_manual_once() -> None:
+    contents = ROOT / "docs/README.md"
+    listed = CONTENTS_ENTRY.findall(contents.read_text(encoding="utf-8"))
+    pages = [page for page in contents.parent.rglob("*.md") if page != contents]
+    assert sorted(listed) == sorted(page.relative_to(contents.parent).as_posix() for page in pages)
 
 
 def test_the_map_is_short_and_every_name_in_it_exists() -> None:
