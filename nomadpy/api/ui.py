@@ -1,7 +1,8 @@
-"""/ui: serve the web UI that nomadpy/ui/build.py built.
+"""/ui: serve the web UI and the manual that nomadpy/ui/build.py built.
 
 Every page URL, such as /ui/jobs/web, returns index.html. Files in assets/ have a content hash in their name, so browsers can
-cache them indefinitely. Each file is read and compressed once, on first request.
+cache them indefinitely. Each file is read and compressed once, on first request. The manual is a static site under
+/ui/docs/, so a proxy that forwards the UI also forwards its help links.
 """
 
 from __future__ import annotations
@@ -42,12 +43,22 @@ _HEADERS = {
 }
 _TYPES = {
     ".css": "text/css; charset=utf-8",
+    ".gif": "image/gif",
     ".html": "text/html; charset=utf-8",
+    ".jpeg": "image/jpeg",
+    ".jpg": "image/jpeg",
     ".js": "text/javascript; charset=utf-8",
+    ".json": "application/json",
+    ".md": "text/plain; charset=utf-8",
+    ".png": "image/png",
     ".svg": "image/svg+xml",
+    ".txt": "text/plain; charset=utf-8",
+    ".webp": "image/webp",
 }
 _FOREVER = "public, max-age=31536000, immutable"
 _ASSET = re.compile(r"assets/[\w-][\w.-]*")
+# No segment is empty or starts with a dot, so a path cannot leave the directory.
+_MANUAL_FILE = re.compile(r"docs(/[\w-][\w.-]*)+", re.ASCII)
 
 MISSING = """<!DOCTYPE html>
 <html lang="en"><head><meta charset="utf-8"><meta name="viewport" content="width=device-width">
@@ -59,6 +70,17 @@ MISSING = """<!DOCTYPE html>
 <p>The CLI and the HTTP API under <code>/v1/</code> work without it.</p>
 </body></html>
 """
+_NOTICE = """<!DOCTYPE html>
+<html lang="en"><head><meta charset="utf-8"><meta name="viewport" content="width=device-width">
+<meta name="color-scheme" content="light dark"><title>nomadpy manual</title></head>
+<body>{}</body></html>
+"""
+_MANUAL_MISSING = _NOTICE.format("""<h1>The manual is not installed on this agent</h1>
+<ul><li>In a checkout, run <code>./run site</code> and reload this page.</li>
+<li>Otherwise, reinstall from the source directory with <code>pip install -v --no-deps .</code>, which shows why the build failed. It needs the npm registry.</li></ul>
+<p>The same pages are Markdown files in the source's <code>docs/</code> directory. Start with <code>docs/README.md</code>.</p>""")
+_PAGE_MISSING = _NOTICE.format("""<h1>Page not found</h1>
+<p>This link may be from a different version. <a href="/ui/docs/">Go to the manual's table of contents</a></p>""")
 SWITCHED_OFF = b"The web UI is disabled on this agent. Set ui.enabled = true in its configuration."
 
 
@@ -109,6 +131,8 @@ async def answer(files: Files, config: ApiConfig, request: Request) -> Reply:
     if not config.web_interface:
         return _reply(request, 404, SWITCHED_OFF, kind="text/plain; charset=utf-8")
     name = request.match_info["rest"]
+    if name.partition("/")[0] == "docs":
+        return await _manual(files, name, request)
     is_asset = name.startswith("assets/")
     if is_asset and not _ASSET.fullmatch(name):
         return _reply(request, 404, b"File not found", kind="text/plain; charset=utf-8")
@@ -125,6 +149,20 @@ async def answer(files: Files, config: ApiConfig, request: Request) -> Reply:
     if is_asset:
         return _reply(request, 404, b"File not found", kind="text/plain; charset=utf-8")
     return _reply(request, 200, MISSING.encode(), kind=_TYPES[".html"])
+
+
+async def _manual(files: Files, name: str, request: Request) -> Reply:
+    if name == "docs":
+        # The pages' links are relative to the directory.
+        return Reply(307, {"Location": "/ui/docs/"})
+    if name.endswith("/"):
+        name += "index.html"
+    if _MANUAL_FILE.fullmatch(name) and (contents := await files.read(name)):
+        kind = _TYPES.get(Path(name).suffix, "application/octet-stream")
+        caching = _FOREVER if name.startswith("docs/assets/") else "no-cache"
+        return _reply(request, 200, *contents, kind=kind, caching=caching)
+    notice = _PAGE_MISSING if await files.read("docs/index.html") else _MANUAL_MISSING
+    return _reply(request, 404, notice.encode(), kind=_TYPES[".html"])
 
 
 def _with_label(index: bytes, label: tuple[str, str, str]) -> bytes:

@@ -36,6 +36,7 @@ class Bundle:
             path.relative_to(root).as_posix(): path.read_bytes() for path in _package_files(root)
         }
         self.has_ui = "nomadpy/ui/dist/index.html" in files
+        self.has_manual = "nomadpy/ui/dist/docs/index.html" in files
         self.name = f"{self.version}-{hashlib.sha256(_record(files)).hexdigest()[:8]}"
         self._requirements = files["nomadpy/requirements.txt"]
         if self.is_offline:

@@ -220,6 +220,8 @@ def load_bundle(call: Call) -> Bundle:
     bundle = Bundle(call.options.text("wheels"))
     if not bundle.has_ui:
         warn("Warning: this copy of nomadpy has no web UI to install. To build it, run: ./run ui")
+    elif not bundle.has_manual:
+        warn("Warning: this copy of nomadpy has no manual to install. To build it, run: ./run site")
     return bundle
 
 
