@@ -1,5 +1,5 @@
 #!/bin/sh
-# Add and remove the nodes of a pool; see docs/how-to/node-scaling.md.
+# Add and remove the nodes of a pool; see docs/how-to/scaling.md.
 #
 #   scale-nodes.sh FOLDER SERVER add|remove
 #

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """A device plugin in one file: every file of a folder is a device. Copy it, and look at real hardware instead.
 
-The agent starts it, writes one request a line and reads one answer a line (docs/reference/configuration.md#device-plugins). A file
+The agent starts it, writes one request a line and reads one answer a line (docs/how-to/devices.md#write-a-device-plugin). A file
 that holds the word `broken` is a sick device. What stands in the configuration:
 
     client {

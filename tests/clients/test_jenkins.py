@@ -1,5 +1,5 @@
 """On-demand build agents: replays the Jenkins Nomad plugin's requests, with the policy and template from
-docs/how-to/builds.md.
+docs/how-to/data-tools.md.
 
 Methods, parameters, headers and response fields follow the plugin's NomadApi and NomadCloud classes.
 """
@@ -25,7 +25,11 @@ from tests.support.real_cluster import SECOND, TERMINAL, Json
 
 pytestmark = pytest.mark.real_time
 
-POLICY, TEMPLATE = (block.text for block in blocks_of(ROOT / "docs/how-to/builds.md"))
+POLICY, TEMPLATE = (
+    block.text
+    for block in blocks_of(ROOT / "docs/how-to/data-tools.md")
+    if block.heading == "Jenkins"
+)
 AGENT = """
 import os, signal, subprocess, urllib.request
 url = "{JENKINS_URL}/{JENKINS_AGENT_NAME}/{JENKINS_SECRET}".format(**os.environ)

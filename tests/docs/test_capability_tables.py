@@ -1,4 +1,4 @@
-"""The tables in docs/reference/acl.md list the supported capabilities."""
+"""The tables in docs/how-to/access-control.md list the supported capabilities."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import re
 from nomadpy.acl import policy
 from tests.support.docs.doc_blocks import ROOT
 
-TEXT = (ROOT / "docs/reference/acl.md").read_text(encoding="utf-8")
+TEXT = (ROOT / "docs/how-to/access-control.md").read_text(encoding="utf-8")
 SECTION = TEXT[TEXT.index("## Policy rules") : TEXT.index("## Claims")]
 WORD = re.compile(r"`([a-z-]+)`")
 

@@ -80,7 +80,8 @@ def test_the_map_is_short_and_every_name_in_it_exists() -> None:
 
 
 def test_every_error_of_the_troubleshooting_table_is_one_we_print() -> None:
-    table = (ROOT / "docs/reference/errors.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/how-to/troubleshooting.md").read_text(encoding="utf-8")
+    table = page.partition("## Error messages")[2]
     rows = re.findall(r"^\| `([^`]+)` \|", table, re.MULTILINE)
     assert len(rows) > 15
     # A log line is a message and its fields.

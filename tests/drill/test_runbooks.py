@@ -128,7 +128,7 @@ def test_revoke_a_client(cluster):
     with cluster.runbook("Revoke a client", replaced_tasks=1) as load:
         with load.avoiding(stolen):
             cluster.clients.remove(stolen)
-        steps = Section("rotate-and-revoke", "Revoke a client").steps
+        steps = Section("certificates", "Revoke a client").steps
         type_in(cluster.console, *steps, examples={"client-1": stolen.name})
         with pytest.raises(ApiError):
             cluster.api(stolen).get("/v1/jobs")
@@ -144,7 +144,7 @@ def test_revoke_a_user(cluster):
     user.get("/v1/jobs")
     with cluster.runbook("Revoke a user"):
         type_in(cluster.console, Step("user", f"nomadpy acl token delete {token['AccessorID']}"))
-        steps = Section("rotate-and-revoke", "Revoke a user").steps
+        steps = Section("certificates", "Revoke a user").steps
         # The page's listing includes the client from the section above it.
         type_in(cluster.console, *steps, examples={"client       client-1  ...": "..."})
         assert user.send("GET", "/v1/jobs").status == 403
@@ -159,7 +159,7 @@ def update_ca_files(cluster, update):
 
 
 def test_rotate_the_ca(cluster):
-    rotate, update = Section("rotate-and-revoke", "Rotate the CA").steps
+    rotate, update = Section("certificates", "Rotate the CA").steps
     with cluster.runbook("Rotate the CA") as load:
         type_in(cluster.console, rotate)
         load.wait_until_steady()
@@ -167,7 +167,7 @@ def test_rotate_the_ca(cluster):
 
 
 def test_revoke_a_stolen_server(cluster):
-    section = Section("rotate-and-revoke", "Revoke a stolen server")
+    section = Section("certificates", "Revoke a stolen server")
     revoke, list_tokens, new_token, delete_tokens, rotate, update, *root_keys = section.steps
     stolen, thief = cluster.leader(), cluster.api(cluster.followers()[0])
     cluster.log_in(cluster.followers()[0])

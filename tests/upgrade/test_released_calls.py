@@ -11,7 +11,7 @@ from nomadpy.config.load import load_text, unused_settings
 from nomadpy.runtime.errors import ConfigError
 from tests.support.docs.doc_blocks import ROOT
 
-MANUAL = (ROOT / "docs/reference/python-api.md").read_text()
+MANUAL = (ROOT / "docs/reference/sdk.md").read_text().partition("## Public Python API")[2]
 AGENT = 'data_dir = "/data"\nserver { enabled = true }\n'
 
 # Each program also passes on its release.

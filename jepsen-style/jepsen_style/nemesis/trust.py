@@ -1,4 +1,4 @@
-"""CA rotation and node revocation under load, following docs/how-to/rotate-and-revoke.md."""
+"""CA rotation and node revocation under load, following docs/how-to/certificates.md."""
 
 from __future__ import annotations
 

@@ -165,7 +165,7 @@ class Subscription:
                 pass
             case _:
                 raise InvalidRequestError(
-                    f'call "{call.type[:40]}" is unsupported or lacks its body; see docs/reference/framework-api.md'
+                    f'call "{call.type[:40]}" is unsupported or lacks its body; see docs/how-to/frameworks.md'
                 )
 
     async def _switch(self, caller: Caller, kind: str, request: calls.Write) -> None:

@@ -24,7 +24,7 @@ def task_of(sent: dict[str, Any], offer: Offer) -> dict[str, Any]:
     except msgspec.ValidationError as error:
         raise InvalidRequestError(
             f"unsupported task: {error}; only command tasks are supported, as described in "
-            "docs/reference/framework-api.md"
+            "docs/how-to/frameworks.md"
         ) from error
     command = info.command
     task: dict[str, Any] = {

@@ -23,7 +23,7 @@ REASONS = {
     "operator raft migrate-backend": "There is only one Raft log backend, so no migration is needed.",
     "operator raft state": "To see the state, run `nomadpy operator snapshot save` and then `nomadpy operator snapshot state`.",
     "operator utilization": _ENTERPRISE,
-    "setup consul": "Create the auth method with Consul's own CLI; see docs/how-to/existing-consul.md.",
+    "setup consul": "Create the auth method with Consul's own CLI; see docs/how-to/consul.md.",
     "windows": "Agents run only on Linux.",
 }
 """The leading words of unsupported commands."""
