@@ -28,8 +28,11 @@ def set_version(root, version):
     """Write the version to the source and the release notes, and return its notes."""
     source, notes = (root / VERSION_FILE).read_text(), (root / NOTES_FILE).read_text()
     current, unreleased = _RELEASE.search(source)[1], _UNRELEASED.search(notes)
-    if list(map(int, version.split("."))) <= list(map(int, current.split("."))):
-        sys.exit(f"The version must be higher than {current}.")
+    # The source may already name the upcoming release.
+    if list(map(int, version.split("."))) < list(map(int, current.split("."))):
+        sys.exit(f"The version must be {current} or higher.")
+    if f"## {version}" in notes.splitlines():
+        sys.exit(f"{NOTES_FILE} lists {version} as released. Choose a higher version.")
     if unreleased is None or not unreleased[1].strip():
         sys.exit(f'List what users must know under "## Unreleased" in {NOTES_FILE} first.')
     (root / VERSION_FILE).write_text(_RELEASE.sub(f'RELEASE = "{version}"', source))
