@@ -76,6 +76,7 @@ class SharedCapture:
             consistent=not view.is_live,
             mounts=view.mounts,
             capture_id=self._id,
+            time_ns=view.time_ns,
         )
         if view.inconsistent or not view.is_live:
             return backup_id, view.inconsistent

@@ -16,7 +16,7 @@ import signal
 import sys
 import tempfile
 from collections.abc import Callable
-from datetime import datetime
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import quote
@@ -28,6 +28,7 @@ from nomadpy.agent.volumes.backups.errors import UNDECRYPTABLE, BackupError
 from nomadpy.config.integrations.cluster_settings import CA_VARIABLE
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.models.nodes.volume_backup import VolumeBackup
+from nomadpy.runtime.units import SECOND
 
 if TYPE_CHECKING:
     from nomadpy.agent.volumes.backups.repair import Repair
@@ -101,6 +102,7 @@ class Repository:
             "RESTIC_REPOSITORY": f"{_location(block).rstrip('/')}/{namespace}",
             "RESTIC_PASSWORD_FILE": block.password_file,
             "RESTIC_CACHE_DIR": str(cache_dir),
+            "TZ": "UTC",  # restic reads --time as local time.
         }
         if ca_file := block.environment.get("RESTIC_CACERT"):
             # Debian 12's restic ignores that variable.
@@ -166,10 +168,12 @@ class Repository:
         consistent: bool = False,
         mounts: str = "",
         capture_id: str = "",
+        time_ns: int = 0,
     ) -> str:
         """Back up a directory, and return the backup's ID. An unreadable file fails the backup, unless it was deleted during the backup.
 
-        consistent: label it as a point-in-time copy. mounts: see confine.py.
+        consistent: label it as a point-in-time copy. mounts: see confine.py. time_ns: when the directory was captured,
+        or 0 if it is read as it is now.
         """
         self._environment[MOUNTS_VARIABLE] = mounts
         earlier = {backup.id for backup in await self.backups()}
@@ -178,6 +182,7 @@ class Repository:
             tags += ["--tag", _CONSISTENT]
         if capture_id:
             tags += ["--tag", f"capture={capture_id}"]
+        stamp = ["--time", _restic_time(time_ns)] if time_ns else []
 
         async def created() -> list[str]:
             backups = await self.backups()
@@ -189,7 +194,7 @@ class Repository:
 
         try:
             await self._restic(
-                "backup", *self._host, *tags, f"./{os.path.basename(path)}", confine=path
+                "backup", *self._host, *tags, *stamp, f"./{os.path.basename(path)}", confine=path
             )
         except BackupError:
             # restic saves a partial snapshot, which must not be restored.
@@ -324,6 +329,12 @@ def _location(block: VolumeBackupsBlock) -> str:
     if not user:
         return block.repository
     return re.sub(r"^(rest:https?://)(?![^/]*@)", rf"\g<1>{user}:{password}@", block.repository)
+
+
+def _restic_time(time_ns: int) -> str:
+    """restic documents whole seconds, but Go's parser also accepts a fraction, which keeps backups in order."""
+    seconds, fraction_ns = divmod(time_ns, SECOND)
+    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%d %H:%M:%S}.{fraction_ns // 1000:06}"
 
 
 def _backup_of(snapshot: _Snapshot) -> VolumeBackup:

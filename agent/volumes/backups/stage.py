@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
 from nomadpy.agent.volumes.capture import files, worker
 from nomadpy.agent.volumes.capture.build import build_tree
@@ -36,7 +37,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
 class View(msgspec.Struct, frozen=True):
     """A directory to back up. mounts: see confine.py. is_live: some of it is read from the volume.
 
-    could_copy: there was space for a full copy. inconsistent: why there is no capture.
+    could_copy: there was space for a full copy. inconsistent: why there is no capture. time_ns: the moment of the capture.
     """
 
     path: str
@@ -44,6 +45,7 @@ class View(msgspec.Struct, frozen=True):
     is_live: bool = False
     could_copy: bool = False
     inconsistent: str = ""
+    time_ns: int = 0
 
 
 class _Stage:
@@ -150,8 +152,10 @@ def _main(job: Job) -> None:
         for stage in stages.values():
             stage.leave_cold_files(job.cold_s)
     pauser = worker.Pauser(staging, job.pause_limit_s)
-    capture([stage.snapshot for stage in stages.values()], pauser.pause)
-    result: object = {key: stage.build(could_copy) for key, stage in stages.items()}
+    time_ns = capture([stage.snapshot for stage in stages.values()], pauser.pause)
+    result: object = {
+        key: replace(stage.build(could_copy), time_ns=time_ns) for key, stage in stages.items()
+    }
     while True:
         worker.report(worker.Report("result", result))
         result = (key := worker.read(str), stages[key].is_unchanged())

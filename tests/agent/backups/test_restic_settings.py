@@ -41,6 +41,18 @@ async def test_a_rest_server_receives_its_login(tmp_path):
     assert "p%40ss" not in caught.value.message
 
 
+async def test_backups_are_ordered_by_the_exact_time_of_their_capture_in_any_time_zone(tmp_path):
+    environment = {"RESTIC_PASSWORD": "x", "TZ": "Asia/Tokyo"}
+    block = VolumeBackupsBlock(repository=str(tmp_path), environment=environment)
+    repository, volume = Repository(block, tmp_path / "cache", "default", "data"), tmp_path / "v"
+    volume.mkdir()
+    await repository.ensure()
+    times_ns = [1_700_000_000_900_001_000, 1_700_000_000_000_002_000]
+    ids = [await repository.back_up(str(volume), "v", "manual", time_ns=ns) for ns in times_ns]
+    listed = [(backup.id, backup.time) for backup in await repository.backups()]
+    assert listed == [(ids[1], times_ns[1]), (ids[0], times_ns[0])]
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("version", ["installed", "sid"])
 async def test_retention_samples_and_damage_to_an_older_backup(version, tmp_path, monkeypatch):

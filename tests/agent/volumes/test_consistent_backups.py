@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import os
 import subprocess
+import time
 
 import pytest
 
@@ -62,14 +63,17 @@ async def test_backups_with_one_capture_id_hold_the_same_moment(site):
         paths = [await host.create(name) for name in "ab"]
         await host.run(["/bin/sh", "-c", COUNTER], "a", "b")
         await until((paths[1] / "log").exists)
-        counts = []
+        counts, ends_ns = [], []
         for name, other in ("ab", "ba"):
             reply = await back_up(host, name, capture_id="one", companions=[other])
             assert reply.inconsistent == ""
+            ends_ns.append(time.time_ns())
             counts.append((await site.restore(name, reply) / "log").read_text().count("\n"))
         assert counts[0] - counts[1] in (0, 1)
         (first,), (second,) = [await site.repository(name).backups() for name in "ab"]
         assert first.capture_id == second.capture_id != ""
+        # The second upload started later, but has none of the writes since the capture.
+        assert first.time == second.time < ends_ns[0]
         assert not list((host.volumes / ".captures").iterdir())
 
 
