@@ -9,6 +9,7 @@ from pathlib import Path
 from nomadpy.agent.volumes.backups.errors import BackupError
 from nomadpy.agent.volumes.backups.restic import Repository
 from nomadpy.backups.budget import over_budget
+from nomadpy.backups.selection import preferred
 from nomadpy.models.cluster.backup_calls import BackupTask, TaskResult
 from nomadpy.runtime import programs
 from nomadpy.runtime.printable import size
@@ -60,4 +61,5 @@ async def _newest(repository: Repository, volume_id: str) -> str:
     ]
     if not backups:
         raise BackupError("the repository has no backup of it")
-    return backups[-1].id
+    # The test must cover the backup that a restore would use.
+    return preferred(backups)[-1].id

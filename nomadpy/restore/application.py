@@ -140,6 +140,7 @@ def _volume_parts(client: Client, stack: StackState, specs: list[Job], until_ns:
     counts = Counter(stub.name for stub in stubs)
     parts = [Part("volume", stub.namespace, stub.name, stub.id) for stub in stubs]
     stored = {part.id: volumes.backups(client, part) for part in parts}
+    is_undo = str(until_ns) in _undo_times(client, stack.name)
     for part in parts:
         for alloc in volumes.read(client, part).allocations or ():
             is_own = any(f"{alloc.job_id}/".startswith(f"{job.id}/") for job in specs)
@@ -154,10 +155,11 @@ def _volume_parts(client: Client, stack: StackState, specs: list[Job], until_ns:
                 f'Warning: volume "{part.name}" has no backup from that time, so it keeps its current data.'
             )
         else:
-            volumes.choose_backup(part, volume_backups, until_ns, any_volume=counts[part.name] == 1)
+            volumes.choose_backup(
+                part, volume_backups, until_ns, any_volume=counts[part.name] == 1, is_undo=is_undo
+            )
     parts = [part for part in parts if part.backup_id]
     # The application was stopped for the backups that an undo uses, so they match in any case.
-    is_undo = str(until_ns) in _undo_times(client, stack.name)
     for ids in () if is_undo else _used_together(specs, stubs):
         together = [part for part in parts if part.id in ids]
         if len(together) > 1 and not volumes.choose_shared_capture(together, stored, until_ns):
@@ -165,6 +167,11 @@ def _volume_parts(client: Client, stack: StackState, specs: list[Job], until_ns:
             client.warn(
                 f"Warning: these volumes are used together, but have no backups from the same moment: {names}"
             )
+    for part in parts:
+        if warning := volumes.newer_backup_warning(
+            client.settings, part, stored[part.id], until_ns
+        ):
+            client.warn(warning)
     return parts
 
 

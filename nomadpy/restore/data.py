@@ -103,17 +103,21 @@ class DataRestore:
         return bool(self._reader.retry(lambda: find(self._client, f"/v1/node/{volume.node_id}")))
 
     def _restore_volumes(self) -> None:
-        parts, stored = self._journal.parts, {}
+        parts, until_ns, stored = self._journal.parts, self._journal.until_ns, {}
         for part in pending(parts, "volume"):
             with part.attempt():
                 if self._needs_recovery(part):
                     backups = volumes.backups(self._client, part)
-                    volumes.choose_backup(part, backups, self._journal.until_ns)
+                    volumes.choose_backup(part, backups, until_ns)
                     stored[part.id] = backups
         volumes.align_backups(parts, stored)
         self._save()
         for part in pending(parts, "volume"):
             if part.id in stored:
+                if warning := volumes.newer_backup_warning(
+                    self._client.settings, part, stored[part.id], until_ns
+                ):
+                    self._client.warn(warning)
                 with part.attempt():
                     volumes.start(
                         self._client,

@@ -8,7 +8,9 @@ from typing import Any
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.settings import Settings, proposed
 from nomadpy.api_client.views import view, views
+from nomadpy.backups.selection import preferred, why_skipped
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import VolumeBackup
 from nomadpy.restore.journal import Part, is_within, timestamp
@@ -25,19 +27,42 @@ def backups(client: Client, part: Part) -> list[VolumeBackup]:
 
 
 def choose_backup(
-    part: Part, stored: list[VolumeBackup], until_ns: int, *, any_volume: bool = False
+    part: Part,
+    stored: list[VolumeBackup],
+    until_ns: int,
+    *,
+    any_volume: bool = False,
+    is_undo: bool = False,
 ) -> None:
-    """Set the part's backup. any_volume: fall back to a former volume with the same name."""
-    own = [backup for backup in stored if backup.volume_id == part.id]
-    usable = stored if any_volume else own
-    for backup in (*reversed(own), *reversed(usable)):
-        if is_within(backup.time, until_ns):
-            _select(part, backup)
-            return
+    """Set the part's backup. any_volume: fall back to a former volume with the same name.
+
+    is_undo: use the last backup even if it is not a point-in-time copy, because no other has the data to return to.
+    """
+    usable = [backup for backup in stored if any_volume or backup.volume_id == part.id]
+    earlier = [backup for backup in usable if is_within(backup.time, until_ns)]
+    if candidates := _candidates(part, stored, until_ns) or earlier:
+        _select(part, (candidates if is_undo else preferred(candidates))[-1])
+        return
     if not usable:
         raise CliError(f'Volume "{part.name}" has no backups. See "All hosts lost" in the manual.')
     raise CliError(
         f'The oldest backup of volume "{part.name}" is from {timestamp(usable[0].time)}. Choose a later time.'
+    )
+
+
+def newer_backup_warning(
+    settings: Settings, part: Part, stored: list[VolumeBackup], until_ns: int
+) -> str:
+    """Name the backup that was skipped in favor of an older one, or return ""."""
+    candidates = _candidates(part, stored, until_ns)
+    if not candidates or (newest := candidates[-1]).id == part.backup_id:
+        return ""
+    restore = proposed(
+        settings, "volume backup restore", [part.id[:8], newest.id], namespace=part.namespace
+    )
+    return (
+        f'Warning: volume "{part.name}" is restored to {timestamp(part.time_ns)}, because {why_skipped(newest)}. '
+        f"To use that one instead, stop the volume's jobs afterward, and run: {restore}"
     )
 
 
@@ -77,6 +102,10 @@ def choose_shared_capture(
                 _select(part, backup)
             return True
     return False
+
+
+def _candidates(part: Part, stored: list[VolumeBackup], until_ns: int) -> list[VolumeBackup]:
+    return [row for row in stored if row.volume_id == part.id and is_within(row.time, until_ns)]
 
 
 def _select(part: Part, backup: VolumeBackup) -> None:

@@ -9,6 +9,7 @@ import time
 import pytest
 
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.settings import Settings
 from nomadpy.config.load import load_text
 from nomadpy.models.cluster.backups import EncryptionKeys, RecoveryFile, Storage
 from nomadpy.models.nodes.volume_backup import VolumeBackup
@@ -26,7 +27,7 @@ from nomadpy.restore.hosts import (
     uncovered_places,
 )
 from nomadpy.restore.journal import Journal, Original, Part, Profile
-from nomadpy.restore.volumes import align_backups, choose_backup, rank_targets
+from nomadpy.restore.volumes import align_backups, choose_backup, newer_backup_warning, rank_targets
 
 PLAIN, GPU = Profile(), Profile(node_pool="gpu")
 ORIGINAL = Original("", [], servers=3, dedicated_servers=3, nodes=[PLAIN, PLAIN, GPU])
@@ -104,6 +105,23 @@ def test_a_volume_gets_its_own_last_backup_up_to_the_displayed_second():
         choose_backup(part, stored, 9 * 10**9)
     with pytest.raises(CliError, match="no backups"):
         choose_backup(part, stored[2:3], 0)
+
+
+def test_an_inconsistent_backup_does_not_displace_the_last_consistent_one():
+    stored = [
+        VolumeBackup(id=str(s), time=s * 10**9, volume_id="own", reason="", consistent=s == 2)
+        for s in (1, 2, 3)
+    ]
+    part = Part("volume", "default", "data", "own")
+    choose_backup(part, stored, 0)
+    assert part.backup_id == "2"
+    settings = Settings(address="http://127.0.0.1:1")
+    assert newer_backup_warning(settings, part, stored, 0).endswith(f"{settings.address} own 3")
+    assert not newer_backup_warning(settings, part, stored, 2 * 10**9)
+    choose_backup(part, stored, 10**9)
+    assert (part.backup_id, "not from a point-in-time copy" in part.note) == ("1", True)
+    choose_backup(part, stored, 0, is_undo=True)
+    assert part.backup_id == "3"
 
 
 def test_volumes_that_are_used_together_get_the_same_capture():

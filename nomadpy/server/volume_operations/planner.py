@@ -6,6 +6,7 @@ import asyncio
 
 from msgspec.structs import replace
 
+from nomadpy.backups.selection import why_skipped
 from nomadpy.models import calls
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import VolumePlan
@@ -191,7 +192,12 @@ class Planner:
         backups = await self._volumes.visible_backups(
             context, replace(volume, node_id=plan.node_id)
         )
-        backup = recovery.choose_backup(volume, backups, request.flags.get("backup", "")[:64])
+        requested_id = request.flags.get("backup", "")[:64]
+        backup = recovery.choose_backup(volume, backups, requested_id)
+        own = [other for other in backups if other.volume_id == volume.id]
+        if not requested_id and own[-1] != backup:
+            warning = f"{why_skipped(own[-1])}; to use it anyway, recover with -backup {own[-1].id}"
+            plan = replace(plan, warnings=[warning, *plan.warnings])
         if not backup.consistent and any(other.consistent for other in backups):
             warning = f"backup {backup.id} is not a point-in-time copy; `nomadpy volume backup list` shows those that are"
             plan = replace(plan, warnings=[warning, *plan.warnings])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nomadpy.backups.selection import preferred
 from nomadpy.fsm.formats import needs_finalization
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.nodes.host_volume import PENDING, HostVolume
@@ -87,11 +88,12 @@ def unreachable_replicas(snapshot: Snapshot, volume: HostVolume, since_ns: int) 
 
 
 def choose_backup(volume: HostVolume, backups: list[VolumeBackup], backup_id: str) -> VolumeBackup:
-    """Return the requested backup, or the volume's latest. `backups` are oldest first. Raises NotFoundError."""
+    """Return the requested backup, or the volume's latest point-in-time copy. `backups` are oldest first. Raises NotFoundError."""
     # Members of a group have volumes with the same name, and must not get each other's data.
-    for backup in reversed(backups):
-        if backup.id == backup_id or (not backup_id and backup.volume_id == volume.id):
-            return backup
+    own = [backup for backup in backups if backup.volume_id == volume.id]
+    requested = [backup for backup in backups if backup.id == backup_id]
+    if matches := requested if backup_id else preferred(own):
+        return matches[-1]
     problem = (
         f'the volume has no backup "{backup_id}"' if backup_id else "the volume has no backups"
     )

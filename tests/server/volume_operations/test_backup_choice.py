@@ -1,0 +1,95 @@
+"""Which backups a recovery uses, on simulated servers. Backup IDs are a volume's name and a time."""
+
+import contextlib
+
+from nomadpy.models import calls
+from nomadpy.models.calls.volume_backups import VolumeBackupsReply, VolumeTaskReply
+from nomadpy.models.nodes.host_volume import HostVolume
+from nomadpy.models.nodes.node import HostVolumeInfo
+from nomadpy.models.nodes.volume_backup import VolumeBackup
+from nomadpy.rpc.methods import host_volumes
+from tests.support.server.server_world import body, job
+from tests.support.server.volume_storage import WRITER, StorageNode, storage
+
+
+class Service:
+    """A job with the volumes "data" and "wal" on the first node. tasks: the requests that the nodes received."""
+
+    def __init__(self, store):
+        self.store, self.world = store, store.world
+        self.stored, self.tasks, self.failing = {"data": [], "wal": []}, [], set()
+
+    def volume(self, name):
+        return next(row for row in self.world.state.host_volumes() if row.name == name)
+
+    def add(self, name, time, capture="", *, consistent=True):
+        self.stored[name].append(
+            VolumeBackup(
+                id=f"{name}{time}",
+                time=time,
+                volume_id=self.volume(name).id,
+                reason="scheduled",
+                consistent=consistent,
+                capture_id=capture,
+            )
+        )
+
+    def run(self, request):
+        self.tasks.append(request)
+        return VolumeTaskReply(done=True, error="disk full" * (request.volume_id in self.failing))
+
+    def backups(self, request):
+        name = request.name or self.world.state.host_volume("default", request.volume_id).name
+        return VolumeBackupsReply(backups=self.stored[name])
+
+    async def lose_node(self):
+        await self.store.nodes[0].node.heartbeat("down")
+
+    async def plan(self, name, **flags):
+        """Return the backup's ID and the warnings."""
+        request = calls.Read(id=self.volume(name).id, flags=flags)
+        plan = body(await self.world.call(host_volumes.PLAN_RECOVERY, request))
+        return plan["Backup"]["ID"], "\n".join(plan["Warnings"])
+
+    async def recover(self, name, **flags):
+        request = calls.Write(id=self.volume(name).id, flags={"force": "true", **flags})
+        await self.world.call(host_volumes.RECOVER, request)
+        await self.world.until(lambda: not self.volume(name).is_busy)
+        assert self.volume(name).node_id == self.store.nodes[1].node.id
+
+
+@contextlib.asynccontextmanager
+async def service(monkeypatch):
+    monkeypatch.setattr(StorageNode, "run", lambda _, request: app.run(request))
+    monkeypatch.setattr(StorageNode, "backups", lambda _, request: app.backups(request))
+    async with storage(heartbeat_min_ttl_s=3600.0) as store:
+        app, node = Service(store), store.nodes[0].node
+        for name in app.stored:
+            volume = HostVolume(
+                name=name, plugin_id="mkdir", requested_capabilities=[WRITER], node_id=node.id
+            )
+            await store.world.call(host_volumes.CREATE, calls.HostVolumeWrite(volume=volume))
+        await node.register(
+            host_volumes={
+                name: HostVolumeInfo(name=name, path="/", id=app.volume(name).id)
+                for name in app.stored
+            }
+        )
+        requests = {name: {"Name": name, "Type": "host", "Source": name} for name in app.stored}
+        await store.world.register(job("db", group={"Volumes": requests}))
+        yield app
+
+
+async def test_an_inconsistent_backup_is_named_but_used_only_on_request(monkeypatch):
+    async with service(monkeypatch) as app:
+        await app.lose_node()
+        app.add("data", 1, consistent=False)
+        app.add("data", 2, consistent=False)
+        # Earlier releases labeled no backup.
+        assert (await app.plan("data"))[0] == "data2"
+        app.add("data", 3)
+        app.add("data", 4, consistent=False)
+        backup_id, warnings = await app.plan("data")
+        assert (backup_id, "recover with -backup data4" in warnings) == ("data3", True)
+        backup_id, warnings = await app.plan("data", backup="data4")
+        assert (backup_id, "not a point-in-time copy" in warnings) == ("data4", True)
