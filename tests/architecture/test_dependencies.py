@@ -94,4 +94,5 @@ def test_the_hashes_of_gotpl_are_pinned():
 def test_the_metadata_and_the_manual_state_the_supported_pythons():
     allowed = SpecifierSet(PROJECT["requires-python"])
     assert tuple((3, minor) for minor in range(100) if f"3.{minor}.1" in allowed) == SUPPORTED
-    assert f"Python {RANGE}" in (ROOT / "docs/how-to/install.md").read_text()
+    for page in ("README.md", "docs/guide/install.md", "docs/reference/installation.md"):
+        assert f"Python {RANGE}" in (ROOT / page).read_text()

@@ -75,6 +75,11 @@ start_bucket() {
     eventually curl -sf -X PUT "$AWS_ENDPOINT_URL/$1"
 }
 
+create_volume() {
+    printf 'name = "%s"\nplugin_id = "mkdir"\ncapability {\naccess_mode = "single-node-writer"\nattachment_mode = "file-system"\n}\n' "$1" > volume.hcl
+    eventually nomadpy volume create volume.hcl
+}
+
 has_three_voters() { nomadpy operator autopilot health | grep -q 'FailureTolerance = 1'; }
 
 # A real Vault development server on its default port, with its command and root token in the environment.
@@ -108,4 +113,24 @@ start_minio() {
     in_background env HOME="$PWD" MINIO_ROOT_USER=$AWS_ACCESS_KEY_ID MINIO_ROOT_PASSWORD=$AWS_SECRET_ACCESS_KEY MINIO_UPDATE=off MINIO_BROWSER=off \
         "$(python -c 'import sys; print(sys.prefix)')/partners/minio/bin/minio" server --address 127.0.0.1:9000 minio
     eventually curl -sf "$AWS_ENDPOINT_URL/minio/health/cluster"
+}
+
+# After start_docker_host: stand-ins for the public images of docs/examples/shop. The one for Redis only counts.
+build_shop_images() {
+    docker tag debian:trixie-slim python:3.13-slim
+    mkdir redis
+    cat > redis/redis-server <<'END'
+#!/usr/bin/python3
+import itertools, signal, socket, sys
+
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+listener, visits = socket.create_server(("", 6379)), itertools.count(1)
+while True:
+    with listener.accept()[0] as connection:
+        if connection.recv(100):
+            connection.sendall(b":%d\r\n" % next(visits))
+END
+    chmod +x redis/redis-server
+    printf 'FROM debian:trixie-slim\nCOPY redis-server /usr/bin/\nEXPOSE 6379\n' > redis/Dockerfile
+    docker build -t redis:7 redis
 }

@@ -14,29 +14,27 @@ from tests.support.docs.doc_blocks import DOCUMENTS, blocks_of, name_of
 from tests.support.docs.doc_steps import SHELL_LANGUAGES, steps_of, steps_of_block
 from tests.support.partners import partner
 
-WITH_COMMANDS = [
-    document
-    for document in DOCUMENTS
-    # test_readme_pasted.py runs the README in a fresh checkout.
-    if document.name != "README.md" and steps_of(document)
-]
-WITH_POSTGRES = ("postgres.md", "web-app.md")
-LONG = ("vault.md", *WITH_POSTGRES)
-# Skip only commands that run the entire test suite or need files outside the repository.
+WITH_COMMANDS = [document for document in DOCUMENTS if steps_of(document)]
+WITH_DOCKER = ("docs/guide/deploy.md", "docs/guide/update.md", "docs/guide/postgres.md")
+LONG = ("docs/how-to/vault.md", *WITH_DOCKER)
+# Skip only commands that run the entire test suite, or need hosts or files outside the repository.
 NOT_RUN = {
-    "docs/how-to/cloud-networks.md": 1,
-    "docs/how-to/compose.md": 2,
-    "docs/how-to/volume-replicas.md": 2,
-    "README.md": 3,
-    "docs/how-to/hosts.md": 2,
     "CONTRIBUTING.md": 1,
+    "README.md": 4,
     "config/README.md": 1,
+    "docs/guide/domains.md": 1,
+    "docs/guide/hosts.md": 2,
+    "docs/guide/install.md": 1,
+    "docs/guide/recovery.md": 3,
+    "docs/guide/team.md": 1,
+    "docs/guide/upgrade.md": 1,
+    "docs/how-to/cloud-networks.md": 1,
     "docs/how-to/data-jobs.md": 3,
+    "docs/how-to/repair.md": 3,
     "docs/how-to/troubleshooting.md": 1,
-    "docs/how-to/install.md": 6,
-    "docs/how-to/recovery.md": 4,
     "docs/how-to/ui.md": 1,
-    "docs/how-to/upgrade.md": 2,
+    "docs/how-to/volume-replicas.md": 2,
+    "docs/reference/installation.md": 6,
 }
 
 CONCURRENCY = 3
@@ -58,7 +56,7 @@ def runs(
     if any(document.name == "vault.md" for document in selected):
         # The page's shell cannot download it from its own network.
         partner("vault")
-    if any(document.name in WITH_POSTGRES for document in selected):
+    if any(name_of(document) in WITH_DOCKER for document in selected):
         base_image_archive()
     with ThreadPoolExecutor(CONCURRENCY if namespaces() else 1) as pool:
         yield {
@@ -71,7 +69,10 @@ def runs(
 @pytest.mark.rotating(4)
 @pytest.mark.parametrize(
     "document",
-    [pytest.param(page, marks=[pytest.mark.long] * (page.name in LONG)) for page in WITH_COMMANDS],
+    [
+        pytest.param(page, marks=[pytest.mark.long] * (name_of(page) in LONG))
+        for page in WITH_COMMANDS
+    ],
     ids=name_of,
 )
 def test_every_command_of_the_document_works(document: Path, runs: Runs, tmp_path: Path) -> None:

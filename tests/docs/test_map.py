@@ -3,13 +3,22 @@
 from __future__ import annotations
 
 import re
+import shlex
 from pathlib import Path
 
 import pytest
 
 from nomadpy.cli.core.flags import parse
 from nomadpy.cli.registry import ALIASES, COMMANDS, find
-from tests.support.docs.doc_blocks import DOCUMENTS, ROOT, anchors_of, links_of, name_of, prose_of
+from tests.support.docs.doc_blocks import (
+    DOCUMENTS,
+    ROOT,
+    anchors_of,
+    blocks_of,
+    links_of,
+    name_of,
+    prose_of,
+)
 
 SOURCES = [
     path.read_text(encoding="utf-8")
@@ -59,6 +68,19 @@ def test_targets_of_run_and_commands_exist(document: Path) -> None:
         else:
             # A group of commands, such as `nomadpy job`.
             assert line in first_words, line
+
+
+@pytest.mark.parametrize("document", DOCUMENTS, ids=name_of)
+def test_commands_that_are_not_run_have_valid_flags(document: Path) -> None:
+    for block in blocks_of(document):
+        if block.mark.startswith("not run:"):
+            for line in re.findall(
+                r"^(?:\$ |.* \| )?nomadpy ([a-z][^#\n]*)", block.text, re.MULTILINE
+            ):
+                name, rest = find(shlex.split(line))
+                assert name, f"{block.place}: {line}"
+                command = COMMANDS[name].load()
+                parse(command.all_flags, rest, flags_end_after=command.flags_end_after)
 
 
 def test_the_table_of_contents_lists_every_page_of_the_manual_once() -> None:

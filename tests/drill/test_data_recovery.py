@@ -66,7 +66,7 @@ def test_a_database_survives_a_drain_a_lost_host_and_the_loss_of_all_hosts(site,
     sql(first, "create table drill as select 1 as n")
     nodes = {node["Name"]: node["ID"] for node in query(first, "node status")}
 
-    drain = Section("volume-replicas", "Move a volume").inline(
+    drain = Section("how-to/volume-replicas", "Move a volume").inline(
         "nomadpy node drain -enable -move-volumes NODE"
     )
     assert "Warning" not in type_in(first, drain, examples={"NODE": nodes["first"]})
@@ -78,7 +78,7 @@ def test_a_database_survives_a_drain_a_lost_host_and_the_loss_of_all_hosts(site,
     sql(second, "insert into drill values (3)")
 
     second.power_off()
-    recover = Section("volume-replicas", "Recover from a lost host").inline(
+    recover = Section("how-to/volume-replicas", "Recover from a lost host").inline(
         "nomadpy volume recover VOLUME"
     )
     examples = {"-force": "-force -yes"}
@@ -107,7 +107,7 @@ def test_a_database_survives_a_drain_a_lost_host_and_the_loss_of_all_hosts(site,
     third, fourth = new_host("third"), new_host("fourth")
     shutil.copy(first.home / "backup.snap", third.home)
     started = time.monotonic()
-    restore, _, log_in, recover_all = Section("recovery", "Without a recovery file").steps
+    restore, _, log_in, recover_all = Section("how-to/repair", "Without a recovery file").steps
     type_in(fourth, printed_join_command(type_in(third, restore)))
     type_in(third, log_in, recover_all, examples=examples)
     (host,) = wait(

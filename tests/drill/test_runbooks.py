@@ -25,7 +25,7 @@ RESTART = Step("restart", "systemctl restart nomadpy")
 
 def replace_servers(cluster):
     """Follow "Lost server" until there are three."""
-    create_token, list_peers = Section("recovery", "Lost server").steps
+    create_token, list_peers = Section("how-to/repair", "Lost server").steps
     while len(cluster.servers) < 3:
         cluster.join("server", type_in(cluster.console, create_token))
     cluster.wait_for_voters()
@@ -39,7 +39,7 @@ def restart_servers(cluster):
 
 
 def create_client_token(cluster):
-    return type_in(cluster.console, *Section("recovery", "Expired node").steps)
+    return type_in(cluster.console, *Section("how-to/repair", "Expired node").steps)
 
 
 def install(cluster, load, host, release):
@@ -47,13 +47,13 @@ def install(cluster, load, host, release):
     shutil.rmtree(host.home / "wheels", ignore_errors=True)
     shutil.copytree(release.wheels, host.home / "wheels")
     with load.writes.avoiding(host):
-        type_in(host, *Section("upgrade", "Upgrade by hand").steps[1:-2])
+        type_in(host, *Section("reference/installation", "Upgrade by hand").steps[1:-2])
         cluster.wait_healthy()
     assert re.search(rf"{re.escape(release.version)}(?!\+)", host.run("nomadpy version"))
 
 
 def upgrade(cluster, load, release):
-    save, *_, health, status = Section("upgrade", "Upgrade by hand").steps
+    save, *_, health, status = Section("reference/installation", "Upgrade by hand").steps
     (cluster.console.home / "before-upgrade.snap").unlink(missing_ok=True)
     type_in(cluster.console, save)
     for server in (*cluster.followers(), cluster.leader()):
@@ -78,11 +78,11 @@ def test_upgrade_downgrade_and_finalize(site):
         upgrade(cluster, load, site.current)
     cluster.release = site.current
     with cluster.runbook("Finalize"):
-        type_in(cluster.console, *Section("upgrade", "Finalize").steps)
+        type_in(cluster.console, *Section("guide/upgrade", "Finalize").steps)
 
 
 def test_add_and_remove_a_server(cluster):
-    section = Section("operations", "Adding and removing servers")
+    section = Section("how-to/operations", "Adding and removing servers")
     create_token, health, *removal = section.steps
     with cluster.runbook("Add a server"):
         cluster.join("server", type_in(cluster.console, create_token))
@@ -97,7 +97,7 @@ def test_add_and_remove_a_server(cluster):
 
 
 def test_drain_a_node(cluster):
-    drain, enable = Section("operations", "Draining a node").steps
+    drain, enable = Section("how-to/operations", "Draining a node").steps
     client = cluster.clients[0]
     with cluster.runbook("Drain and reboot a node", replaced_tasks=1) as load:
         type_in(cluster.console, drain, examples={"127.0.1.4": client.address})
@@ -110,7 +110,7 @@ def test_drain_a_node(cluster):
 
 def test_save_verify_and_restore_a_snapshot(cluster):
     cluster.api().put("/v1/var/db", {"Items": {"password": "example"}})
-    save, verify, restore = Section("backups", "Save and restore the state").steps
+    save, verify, restore = Section("reference/backups", "Save and restore the state").steps
     with cluster.runbook("Save, verify and restore", writes_may_fail=True) as load:
         saved = time.time()
         type_in(cluster.console, save)
@@ -128,7 +128,7 @@ def test_revoke_a_client(cluster):
     with cluster.runbook("Revoke a client", replaced_tasks=1) as load:
         with load.avoiding(stolen):
             cluster.clients.remove(stolen)
-        steps = Section("certificates", "Revoke a client").steps
+        steps = Section("how-to/certificates", "Revoke a client").steps
         type_in(cluster.console, *steps, examples={"client-1": stolen.name})
         with pytest.raises(ApiError):
             cluster.api(stolen).get("/v1/jobs")
@@ -144,7 +144,7 @@ def test_revoke_a_user(cluster):
     user.get("/v1/jobs")
     with cluster.runbook("Revoke a user"):
         type_in(cluster.console, Step("user", f"nomadpy acl token delete {token['AccessorID']}"))
-        steps = Section("certificates", "Revoke a user").steps
+        steps = Section("how-to/certificates", "Revoke a user").steps
         # The page's listing includes the client from the section above it.
         type_in(cluster.console, *steps, examples={"client       client-1  ...": "..."})
         assert user.send("GET", "/v1/jobs").status == 403
@@ -159,7 +159,7 @@ def update_ca_files(cluster, update):
 
 
 def test_rotate_the_ca(cluster):
-    rotate, update = Section("certificates", "Rotate the CA").steps
+    rotate, update = Section("how-to/certificates", "Rotate the CA").steps
     with cluster.runbook("Rotate the CA") as load:
         type_in(cluster.console, rotate)
         load.wait_until_steady()
@@ -167,7 +167,7 @@ def test_rotate_the_ca(cluster):
 
 
 def test_revoke_a_stolen_server(cluster):
-    section = Section("certificates", "Revoke a stolen server")
+    section = Section("how-to/certificates", "Revoke a stolen server")
     revoke, list_tokens, new_token, delete_tokens, rotate, update, *root_keys = section.steps
     stolen, thief = cluster.leader(), cluster.api(cluster.followers()[0])
     cluster.log_in(cluster.followers()[0])
@@ -202,7 +202,7 @@ def test_lost_server(cluster):
 
 
 def test_lost_quorum(cluster):
-    section = Section("recovery", "Lost quorum")
+    section = Section("how-to/repair", "Lost quorum")
     survivor = cluster.followers()[0]
     with cluster.runbook("Lost quorum", writes_may_fail=True):
         # The manual gives up writes that reached only the lost servers.
@@ -239,7 +239,7 @@ def recover(cluster, saved, file, examples=None, prepare=()):
     # A cluster that the previous release created has no such file.
     host.write(f"/etc/nomadpy/{defaults.name}", defaults.read_text() if defaults.exists() else "")
     shutil.copy(file, host.home)
-    type_in(host, *prepare, *Section("recovery", "All servers lost").steps, examples=examples)
+    type_in(host, *prepare, *Section("how-to/repair", "All servers lost").steps, examples=examples)
     cluster.adopt(host)
     cluster.wait_healthy()
     replace_servers(cluster)
@@ -255,7 +255,7 @@ def test_all_servers_lost(cluster):
 
 
 def test_off_site_backup_and_recovery(cluster):
-    section = Section("backups", "Schedule snapshots in the servers' files")
+    section = Section("reference/backups", "Schedule snapshots in the servers' files")
     keygen, *checks = section.steps
     (settings,) = (block.text for block in section.blocks if block.language == "hcl")
     key = cluster.console.home / "backup.key"
@@ -299,7 +299,7 @@ def test_address_changes(cluster):
         cluster.log_in(leader)
         leader.change_address(202)
         cluster.wait_for_voters()
-        init = Section("recovery", "Address change").inline("nomadpy cluster init")
+        init = Section("how-to/repair", "Address change").inline("nomadpy cluster init")
         type_in(leader, init, LOG_IN, Step("check", "nomadpy server members"))
 
 
@@ -337,8 +337,8 @@ def test_damaged_files(cluster):
             if file.is_file() and file.stat().st_size > 1024:
                 overwrite(file, 256)
         assert server.attempt("systemctl start nomadpy").returncode != 0
-        type_in(server, *Section("recovery", "Damaged files").steps)
-        create_token, _ = Section("recovery", "Lost server").steps
+        type_in(server, *Section("how-to/repair", "Damaged files").steps)
+        create_token, _ = Section("how-to/repair", "Lost server").steps
         type_in(server, printed_join_command(type_in(cluster.console, create_token)))
     client = cluster.clients[0]
     old_id = cluster.ready_node(client)["ID"]

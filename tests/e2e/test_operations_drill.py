@@ -1,4 +1,4 @@
-"""The procedures in docs/how-to/recovery.md, on real servers over mutual TLS.
+"""The procedures in docs/how-to/repair.md, on real servers over mutual TLS.
 
 Three servers grow to five, two die and are replaced, a snapshot is restored into another cluster, and the survivors of
 a permanent quorum loss recover with peers.json. Three older servers are upgraded one by one, and a downgrade is

@@ -1,7 +1,7 @@
 #!/bin/bash
 # Builds the Debian 13 guest of `./run test-host`. Run as root.
 # Usage: unshare -m image.sh CACHE CHECKOUT [fresh | released | site WHEEL NAME]
-# CACHE/base holds Debian and is reused. CACHE/disk.img is rebuilt, with CHECKOUT installed as docs/how-to/install.md describes.
+# CACHE/base holds Debian and is reused. CACHE/disk.img is rebuilt, with CHECKOUT installed as docs/reference/installation.md describes.
 # A later run with a third argument builds CACHE/fresh.img or CACHE/released.img, for ssh_checks.py, or CACHE/site.img for two_sites.py.
 set -euo pipefail
 cache=$(realpath -m "$1")

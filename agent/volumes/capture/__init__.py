@@ -1,1 +1,1 @@
-"""Point-in-time captures of host volumes, for backups and replicas. See docs/concepts/volume-captures.md."""
+"""Point-in-time captures of host volumes, for backups and replicas. See docs/reference/backups.md."""

@@ -1,1 +1,1 @@
-"""Send and store replicas of host volumes. See docs/concepts/volume-captures.md."""
+"""Send and store replicas of host volumes. See docs/reference/backups.md."""

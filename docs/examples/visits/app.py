@@ -1,4 +1,4 @@
-"""The app of docs/tutorial/web-app.md. It records each visit in PostgreSQL."""
+"""The app of docs/guide/postgres.md. It records each visit in PostgreSQL."""
 
 import os
 from contextlib import closing

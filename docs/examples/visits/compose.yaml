@@ -1,3 +1,4 @@
+# compose.yaml
 name: visits
 services:
   web:

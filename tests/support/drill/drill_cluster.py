@@ -15,7 +15,7 @@ from tests.support.real_cluster import SECOND, group, job, shell
 from tests.support.waiting import wait
 
 CLIENT_SETTINGS = 'plugin "raw_exec" {\n  config {\n    enabled = true\n  }\n}'
-LOG_IN = Step("recovery.md", ". /etc/nomadpy/admin.env")
+LOG_IN = Step("repair.md", ". /etc/nomadpy/admin.env")
 _SERVE = "echo hello >index.html; exec /opt/nomadpy/bin/python -m http.server $NOMAD_PORT_http 2>/dev/null"
 _SERVICE = {
     "Name": "web",
@@ -65,7 +65,7 @@ class Cluster:
         self.server_files = {}
         self.is_reusable = True
         init, log_in, server_token, client_token, *checks = Section(
-            "install", "Create the cluster"
+            "reference/installation", "Create the cluster"
         ).steps
         first = self.new_host("server")
         type_in(first, dataclasses.replace(init, command=f"{init.command} -server"), log_in)

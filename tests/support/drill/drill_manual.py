@@ -13,10 +13,10 @@ _READ_ONLY = re.compile(r"nomadpy [a-z ]*\b(status|health|list-peers|members|ver
 
 
 class Section:
-    """The part of a how-to page under one heading. steps: its console commands, even those that doc tests skip."""
+    """The part of a page, such as `how-to/repair`, under one heading. steps: its console commands, even those that doc tests skip."""
 
     def __init__(self, page, heading):
-        document = ROOT / f"docs/how-to/{page}.md"
+        document = ROOT / f"docs/{page}.md"
         self.place = f"{page}.md, {heading}"
         self.text = document.read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
         self.blocks = [block for block in blocks_of(document) if block.heading == heading]

@@ -1,0 +1,4 @@
+FROM python:3.13-slim
+COPY app.py /
+USER nobody
+CMD ["python3", "/app.py"]
