@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.nodes.volume_backup import VolumeBackup
@@ -13,6 +13,40 @@ def preferred(backups: Sequence[VolumeBackup]) -> Sequence[VolumeBackup]:
     return [backup for backup in backups if backup.consistent] or backups
 
 
+def choose_together(
+    backups: Mapping[str, Sequence[VolumeBackup]], required: Collection[str] = ()
+) -> dict[str, VolumeBackup]:
+    """Return a backup for each volume of a service, from the newest capture that the most volumes share.
+
+    backups: by volume ID. A volume without any is left out. required: the captures that other volumes were restored from.
+    """
+    remaining = {key: preferred(rows) for key, rows in backups.items() if rows}
+    chosen: dict[str, VolumeBackup] = {}
+    while remaining:
+        captures: dict[str, dict[str, VolumeBackup]] = {}
+        for key, rows in remaining.items():
+            for backup in rows:
+                # Of the backups that were captured alone, only the newest matters.
+                captures.setdefault(backup.capture_id or key, {})[key] = backup
+        *_, best = max(
+            (name in required, len(shared), max(row.time for row in shared.values()), name)
+            for name, shared in captures.items()
+        )
+        chosen |= captures[best]
+        remaining = {key: rows for key, rows in remaining.items() if key not in chosen}
+    return chosen
+
+
+def is_same_moment(backup: VolumeBackup, other: VolumeBackup) -> bool:
+    """Whether two volumes' backups come from one capture."""
+    return backup.capture_id == other.capture_id != ""
+
+
 def why_skipped(newer: VolumeBackup) -> str:
     """Explain why an older backup was chosen instead of this one."""
-    return f"the newer backup {newer.id}, from {from_ns(newer.time)[:19]}Z, is not a point-in-time copy"
+    reason = (
+        "does not match the other volumes that its jobs use"
+        if newer.consistent
+        else "is not a point-in-time copy"
+    )
+    return f"the newer backup {newer.id}, from {from_ns(newer.time)[:19]}Z, {reason}"

@@ -162,11 +162,8 @@ def _volume_parts(client: Client, stack: StackState, specs: list[Job], until_ns:
     # The application was stopped for the backups that an undo uses, so they match in any case.
     for ids in () if is_undo else _used_together(specs, stubs):
         together = [part for part in parts if part.id in ids]
-        if len(together) > 1 and not volumes.choose_shared_capture(together, stored, until_ns):
-            names = ", ".join(part.name for part in together)
-            client.warn(
-                f"Warning: these volumes are used together, but have no backups from the same moment: {names}"
-            )
+        if warning := volumes.choose_shared_capture(together, stored, until_ns):
+            client.warn(warning)
     for part in parts:
         if warning := volumes.newer_backup_warning(
             client.settings, part, stored[part.id], until_ns

@@ -110,7 +110,8 @@ class DataRestore:
                     backups = volumes.backups(self._client, part)
                     volumes.choose_backup(part, backups, until_ns)
                     stored[part.id] = backups
-        volumes.align_backups(parts, stored)
+        for warning in volumes.align_backups(parts, stored, until_ns):
+            self._client.warn(warning)
         self._save()
         for part in pending(parts, "volume"):
             if part.id in stored:

@@ -21,6 +21,7 @@ class Part(msgspec.Struct, omit_defaults=True):
     """Something to restore. id: a volume's ID, a database's former ID, or an image's digest.
 
     time_ns: the time that it is restored to, or 0 if unknown. error: why the latest attempt failed.
+    set_id: the same for volumes that a service uses together.
     """
 
     kind: Kind
@@ -33,6 +34,7 @@ class Part(msgspec.Struct, omit_defaults=True):
     is_done: bool = False
     note: str = ""
     error: str = ""
+    set_id: str = ""
 
     @contextlib.contextmanager
     def attempt(self) -> Iterator[None]:

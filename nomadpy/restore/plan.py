@@ -27,6 +27,7 @@ from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import CorruptionError
 from nomadpy.scheduler.placement.feasibility import has_driver
 from nomadpy.server.backups.policy import is_member_volume
+from nomadpy.server.host_volumes.sets import VolumeSets
 from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
@@ -142,11 +143,13 @@ def parts_of(state: Snapshot, saved_ns: int) -> Iterator[Part]:
                 "image", image.namespace, image.name, image.digest, time_ns=image.backup_time or 0
             )
     databases: dict[tuple[str, str], None] = {}
+    sets = VolumeSets(state)
     for volume in sorted(state.host_volumes(), key=lambda row: (row.namespace, row.name)):
         if is_member_volume(state, volume):
             databases[volume.namespace, volume.name.rpartition("-")[0]] = None
         elif not volume.deleting and volume.state != PENDING:
-            yield Part("volume", volume.namespace, volume.name, volume.id)
+            set_id = min(member.id for member in sets.of(volume))
+            yield Part("volume", volume.namespace, volume.name, volume.id, set_id=set_id)
     yield from (Part("database", *key) for key in databases)
     for job in jobs:
         if not job.parent_id and (job.namespace, job.id) not in databases:

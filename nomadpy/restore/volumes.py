@@ -10,7 +10,7 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.api_client.settings import Settings, proposed
 from nomadpy.api_client.views import view, views
-from nomadpy.backups.selection import preferred, why_skipped
+from nomadpy.backups.selection import choose_together, preferred, why_skipped
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import VolumeBackup
 from nomadpy.restore.journal import Part, is_within, timestamp
@@ -66,42 +66,37 @@ def newer_backup_warning(
     )
 
 
-def align_backups(parts: list[Part], stored: dict[str, list[VolumeBackup]]) -> None:
-    """Keep volumes that were captured together in step, even if only some have a later backup.
+def choose_shared_capture(
+    parts: list[Part], stored: dict[str, list[VolumeBackup]], until_ns: int
+) -> str:
+    """Give the volumes of one service the newest capture that they share. Return a warning if there is none, or "".
 
     stored: by volume ID, for the parts that may still change.
     """
-    captures = {part.capture_id for part in parts} - {""}
+    settled = {part.capture_id for part in parts if part.id not in stored}
+    chosen = choose_together(
+        {part.id: _candidates(part, stored.get(part.id, []), until_ns) for part in parts}, settled
+    )
     for part in parts:
-        for backup in stored.get(part.id, ()):
-            if (
-                backup.volume_id == part.id
-                and backup.capture_id in captures
-                and backup.time < part.time_ns
-            ):
-                _select(part, backup)
+        if part.id in chosen:
+            _select(part, chosen[part.id])
+    captures = {part.capture_id for part in parts}
+    if len(parts) < 2 or (len(captures) == 1 and "" not in captures):
+        return ""
+    names = ", ".join(part.name for part in parts)
+    return f"Warning: these volumes are used together, but have no backups from the same moment: {names}"
 
 
-def choose_shared_capture(
+def align_backups(
     parts: list[Part], stored: dict[str, list[VolumeBackup]], until_ns: int
-) -> bool:
-    """Give the volumes the newest capture that all of them have, and return whether there is one."""
-    by_capture = [
-        {
-            backup.capture_id: backup
-            for backup in stored[part.id]
-            if backup.capture_id and backup.volume_id == part.id
-        }
-        for part in parts
-    ]
-    for capture_id in reversed(by_capture[0]):
-        shared = [captures[capture_id] for captures in by_capture if capture_id in captures]
-        # The capture precedes its first upload.
-        if len(shared) == len(parts) and any(is_within(row.time, until_ns) for row in shared):
-            for part, backup in zip(parts, shared, strict=True):
-                _select(part, backup)
-            return True
-    return False
+) -> list[str]:
+    """Apply `choose_shared_capture` to each set of a cluster's volumes, and return the warnings."""
+    sets: dict[str, list[Part]] = {}
+    for part in parts:
+        if part.id in stored or (part.backup_id and part.time_ns):
+            sets.setdefault(part.set_id or part.id, []).append(part)
+    warnings = (choose_shared_capture(members, stored, until_ns) for members in sets.values())
+    return list(filter(None, warnings))
 
 
 def _candidates(part: Part, stored: list[VolumeBackup], until_ns: int) -> list[VolumeBackup]:

@@ -124,8 +124,8 @@ def test_an_inconsistent_backup_does_not_displace_the_last_consistent_one():
     assert part.backup_id == "3"
 
 
-def test_volumes_that_are_used_together_get_the_same_capture():
-    captures = {"data": ["a", "b"], "wal": ["a"], "unrelated": ["", ""]}
+def aligned(captures, done=()):
+    """Return each volume's backup and the warnings. captures: by volume, oldest first. Only "unrelated" is in another set."""
     stored = {
         name: [
             VolumeBackup(id=str(n), time=n, volume_id=name, reason="", capture_id=capture)
@@ -133,11 +133,28 @@ def test_volumes_that_are_used_together_get_the_same_capture():
         ]
         for name, ids in captures.items()
     }
-    parts = [Part("volume", "default", name, name) for name in captures]
+    parts = [
+        Part("volume", "default", name, name, set_id="db" * (name != "unrelated"))
+        for name in captures
+    ]
     for part in parts:
-        choose_backup(part, stored[part.id], 0)
-    align_backups(parts, stored)
-    assert [part.backup_id for part in parts] == ["1", "1", "2"]
+        choose_backup(part, stored.pop(part.id)[:1] if part.id in done else stored[part.id], 0)
+    warnings = align_backups(parts, stored, 0)
+    return "".join(part.backup_id for part in parts), warnings
+
+
+@pytest.mark.parametrize("wal", [["a"], ["a", ""], ["a", "c"]])
+def test_volumes_that_are_used_together_get_the_same_capture(wal):
+    assert aligned({"data": ["a", "b"], "wal": wal, "unrelated": ["", ""]}) == ("112", [])
+
+
+def test_a_resumed_restore_keeps_the_capture_that_it_began_with():
+    assert aligned({"data": ["a", "b"], "wal": ["a", "b"]}, done=["data"]) == ("11", [])
+
+
+def test_a_volume_without_a_shared_capture_causes_a_warning_and_the_others_still_match():
+    backup_ids, (warning,) = aligned({"data": ["a", "b"], "wal": ["a"], "logs": ["", ""]})
+    assert (backup_ids, warning.endswith("same moment: data, wal, logs")) == ("112", True)
 
 
 def test_the_volumes_of_one_old_node_stay_together_and_those_of_others_spread():

@@ -24,15 +24,16 @@ class VolumeSets:
 
     def of(self, volume: HostVolume) -> list[HostVolume]:
         """Return the volume, then those on its node that share a task group with it, directly or through another."""
-        neighbors = self._neighbors(volume)
-        members, names = [volume], {volume.name}
-        for member in members if len(neighbors) > 1 else ():
-            for requests in self._links_in(volume.namespace).get(_base(member.name), ()):
-                for name in _used_with(member.name, requests, neighbors):
-                    if name in neighbors and name not in names:
-                        names.add(name)
-                        members.append(neighbors[name])
-        return members
+        return self._linked(volume, self._neighbors(volume))
+
+    def including_moved(self, volume: HostVolume) -> list[HostVolume]:
+        """Like `of`, but where its node lacks a volume, take one with that name from another node."""
+        anywhere = {
+            other.name: other
+            for other in self._snapshot.host_volumes(volume.namespace)
+            if not other.deleting
+        }
+        return self._linked(volume, anywhere | self._neighbors(volume))
 
     def replicated(self) -> list[list[HostVolume]]:
         """Return every set of replicated volumes once, without its members that are not replicated."""
@@ -43,6 +44,16 @@ class VolumeSets:
                 sets.append([member for member in self.of(volume) if member.is_replicated])
                 seen.update(member.id for member in sets[-1])
         return sets
+
+    def _linked(self, volume: HostVolume, neighbors: dict[str, HostVolume]) -> list[HostVolume]:
+        members, names = [volume], {volume.name}
+        for member in members if len(neighbors) > 1 else ():
+            for requests in self._links_in(volume.namespace).get(_base(member.name), ()):
+                for name in _used_with(member.name, requests, neighbors):
+                    if name in neighbors and name not in names:
+                        names.add(name)
+                        members.append(neighbors[name])
+        return members
 
     def _neighbors(self, volume: HostVolume) -> dict[str, HostVolume]:
         key = (volume.node_id, volume.namespace)

@@ -117,7 +117,7 @@ class Planner:
     ) -> RelocationPlan:
         """notes: why no replica is used."""
         try:
-            summary = await self._backup_plan(context, request)
+            summary, _ = await self._backup_plan(context, request)
         except (NotFoundError, InvalidRequestError) as error:
             if not notes:
                 raise
@@ -139,17 +139,21 @@ class Planner:
         )
         try:
             async with asyncio.timeout(None if is_newer else _COMPARE_TIMEOUT_S):
-                other = await self._backup_plan(context, request)
+                other, choice = await self._backup_plan(context, request)
         except (NomadError, TimeoutError) as error:
             notes = [f"a backup is newer than the replica, but cannot be used: {error}"] * is_newer
             return plan._replace(
                 summary=replace(plan.summary, warnings=notes + plan.summary.warnings)
             )
-        backup = other.backup
-        if is_newer and backup and backup.consistent and backup.time > plan.summary.replica.time:
-            return RelocationPlan(other, (), {})
+        backup, notes = choice.backup, []
+        if is_newer and backup.consistent and backup.time > plan.summary.replica.time:
+            if not choice.mixes_moments:
+                return RelocationPlan(other, (), {})
+            notes = [f"{why_skipped(backup)}; to use it anyway, recover with -backup {backup.id}"]
         # Clients that do not know replicas show the backup, and then request it.
-        return plan._replace(summary=replace(plan.summary, backup=backup))
+        return plan._replace(
+            summary=replace(plan.summary, backup=backup, warnings=notes + plan.summary.warnings)
+        )
 
     def _with_risks(self, volume: HostVolume, plan: RelocationPlan) -> RelocationPlan:
         """Check again, because the volume's node may have returned while the copies were listed."""
@@ -180,7 +184,7 @@ class Planner:
 
     async def _backup_plan(
         self, context: CallContext, request: calls.Read | calls.Write
-    ) -> VolumePlan:
+    ) -> tuple[VolumePlan, recovery.BackupChoice]:
         volume = self._volumes.find(request)
         database = database_of(self._keyring, self._core.snapshot(), volume)
         if database and database.has_backups and not (volume.backup or volume.last_backup_time):
@@ -189,21 +193,22 @@ class Planner:
                 f"run `nomadpy postgres restore -namespace {volume.namespace} {database.name} NEW`"
             )
         plan = self._recovery_target(volume, request)
-        backups = await self._volumes.visible_backups(
-            context, replace(volume, node_id=plan.node_id)
+        backup_id = request.flags.get("backup", "")[:64]
+        # Starting with a given backup needs no advice, and each listing reads the repository.
+        is_decided = backup_id and isinstance(request, calls.Write)
+        members = (
+            [volume] if is_decided else VolumeSets(self._core.snapshot()).including_moved(volume)
         )
-        requested_id = request.flags.get("backup", "")[:64]
-        backup = recovery.choose_backup(volume, backups, requested_id)
-        own = [other for other in backups if other.volume_id == volume.id]
-        if not requested_id and own[-1] != backup:
-            warning = f"{why_skipped(own[-1])}; to use it anyway, recover with -backup {own[-1].id}"
-            plan = replace(plan, warnings=[warning, *plan.warnings])
-        if not backup.consistent and any(other.consistent for other in backups):
-            warning = f"backup {backup.id} is not a point-in-time copy; `nomadpy volume backup list` shows those that are"
-            plan = replace(plan, warnings=[warning, *plan.warnings])
-        return replace(
-            plan, backup=backup, loss=recovery.loss_since(backup.time, self._core.clock.now_ns())
-        )
+        listed = {
+            member.name: await self._volumes.visible_backups(
+                context, replace(member, node_id=plan.node_id)
+            )
+            for member in members
+        }
+        choice = recovery.choose_in_set(self._core.snapshot(), volume, listed, backup_id)
+        loss = recovery.loss_since(choice.backup.time, self._core.clock.now_ns())
+        warnings = choice.warnings + plan.warnings
+        return replace(plan, backup=choice.backup, loss=loss, warnings=warnings), choice
 
     def _recovery_target(self, volume: HostVolume, request: calls.Read | calls.Write) -> VolumePlan:
         """A requested node overrides the constraints, which may name the lost node and cannot be changed without it."""

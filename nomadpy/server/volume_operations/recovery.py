@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from nomadpy.backups.selection import preferred
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from nomadpy.backups.selection import choose_together, is_same_moment, preferred, why_skipped
 from nomadpy.fsm.formats import needs_finalization
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.nodes.host_volume import PENDING, HostVolume
@@ -14,7 +17,15 @@ from nomadpy.server.host_volumes.rules import check_idle
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import LEASES
 from nomadpy.state.tables.host_volumes import in_use, is_reachable, users_of, uses
-from nomadpy.state.tables.volume_replicas import replicas_of
+from nomadpy.state.tables.volume_replicas import replicas_of, usable_replica
+
+
+class BackupChoice(NamedTuple):
+    """mixes_moments: another volume that its jobs use would be from a different moment."""
+
+    backup: VolumeBackup
+    warnings: list[str]
+    mixes_moments: bool
 
 
 def check_recoverable(snapshot: Snapshot, volume: HostVolume) -> None:
@@ -104,3 +115,86 @@ def choose_backup(volume: HostVolume, backups: list[VolumeBackup], backup_id: st
     raise NotFoundError(
         f"{problem}; check that all nodes have the same volume_backups repository, or repair its host"
     )
+
+
+def choose_in_set(
+    snapshot: Snapshot, volume: HostVolume, listed: Mapping[str, list[VolumeBackup]], backup_id: str
+) -> BackupChoice:
+    """Choose a backup that matches the other volumes of its jobs. Raises NotFoundError.
+
+    Those are recovered one at a time, so each must arrive at the same capture, before or after the others have left the node.
+    listed: by name, the backups of this volume and of those.
+    """
+    backup = choose_backup(volume, listed[volume.name], backup_id)
+    own = [row for row in listed[volume.name] if row.volume_id == volume.id]
+    companions = _companions(snapshot, volume, own, listed)
+    candidates = {volume.id: [backup] if backup_id else own}
+    required = {backup.capture_id} if backup_id else set()
+    for other in companions:
+        rows = [row for row in listed[other.name] if row.volume_id == other.id]
+        used = [row for row in rows if row.id == _recovered_from(other, volume.node_id)]
+        candidates[other.id] = used or rows
+        required.update(row.capture_id for row in used)
+    chosen = choose_together(candidates, required)
+    backup, warnings = chosen[volume.id], []
+    if not backup_id and backup != own[-1]:
+        warnings.append(
+            f"{why_skipped(own[-1])}; to use it anyway, recover with -backup {own[-1].id}"
+        )
+    if not backup.consistent and any(row.consistent for row in listed[volume.name]):
+        warnings.append(
+            f"backup {backup.id} is not a point-in-time copy; `nomadpy volume backup list` shows those that are"
+        )
+    apart = [
+        f'"{other.name}"'
+        for other in companions
+        if other.id in chosen and not is_same_moment(backup, chosen[other.id])
+    ]
+    if apart:
+        warnings.append(
+            f"its jobs also use {', '.join(apart)}, which would not be from the same moment"
+        )
+    for other in companions:
+        if (match := chosen.get(other.id)) is None or other.node_id != volume.node_id:
+            continue
+        replica = usable_replica(snapshot, other)
+        has_newer_backup = backup_id and match != candidates[other.id][-1]
+        if has_newer_backup or (replica and replica.time > match.time):
+            warnings.append(
+                f'its jobs also use "{other.name}", which has a later copy; '
+                f"to match this backup, recover that volume with -backup {match.id}"
+            )
+    return BackupChoice(backup, warnings, bool(apart))
+
+
+def _companions(
+    snapshot: Snapshot,
+    volume: HostVolume,
+    own: list[VolumeBackup],
+    listed: Mapping[str, list[VolumeBackup]],
+) -> list[HostVolume]:
+    """Return the listed volumes that are on this one's node, or were until they were recovered."""
+    captures = {backup.capture_id for backup in own} - {""}
+    captured = {
+        row.volume_id for rows in listed.values() for row in rows if row.capture_id in captures
+    }
+    return [
+        other
+        for other in snapshot.host_volumes(volume.namespace)
+        if other.name in listed
+        and other.name != volume.name
+        and (
+            other.node_id == volume.node_id
+            or other.id in captured
+            or _recovered_from(other, volume.node_id)
+        )
+    ]
+
+
+def _recovered_from(volume: HostVolume, lost_node_id: str) -> str:
+    """Return the backup with which a volume is leaving or has just left a lost node, or ""."""
+    last = volume.operation
+    if last is None or last.kind != "recover" or last.error:
+        return ""
+    source_id = volume.node_id if last.is_recovering else last.node_id
+    return last.backup_id if source_id == lost_node_id else ""

@@ -112,10 +112,12 @@ class VolumeOperations(Duty):
         if not schedule.can_start(self._core.snapshot(), volume):
             # Volumes that wait for the same node start at the same moment.
             return RETRY_S - self._core.clock.monotonic() % RETRY_S
-        operation = VolumeOperation(
-            id=self._core.entropy.uuid(), kind="backup", step="backup", scheduled=True
-        )
-        await self._core.propose(progress.change(volume, operation))
+        operation = VolumeOperation(id="", kind="backup", step="backup", scheduled=True)
+        changes = [
+            progress.change(member, replace(operation, id=self._core.entropy.uuid()))
+            for member in (volume, *schedule.retried_with(self._core.snapshot(), volume, now_ns))
+        ]
+        await self._core.propose(progress.as_command(changes))
         return RETRY_S
 
     @counted

@@ -9,7 +9,9 @@ from nomadpy.models.nodes.volume_backup import DEFAULT_KEEP, MAX_KEEP
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.backups.policy import covers, has_current_settings, next_multiple, policy_of
 from nomadpy.server.host_volumes.rules import backup_problem
+from nomadpy.server.host_volumes.sets import VolumeSets
 from nomadpy.server.volume_operations.progress import CANCELED, next_backup_ns, restore_time
+from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.reads import Reads
 
 MINUTE = 60 * SECOND
@@ -67,6 +69,24 @@ def due_ns(state: Reads, volume: HostVolume) -> int | None:
         # Whoever follows that operation must see its result before a backup replaces the record.
         return max(first_ns, operation.end_time + RESULT_NS)
     return first_ns
+
+
+def retried_with(state: Snapshot, volume: HostVolume, now_ns: int) -> list[HostVolume]:
+    """Return the volumes that join the policy's retry of a failed backup, so that the service gets a shared capture."""
+    if not (failure(volume) and covers(state, volume)):
+        return []
+    return [
+        other
+        for other in VolumeSets(state).of(volume)[1:]
+        if covers(state, other)
+        and not (other.is_busy or other.restore_incomplete)
+        # Whoever follows a requested operation must see its result first.
+        and (
+            (last := other.operation) is None
+            or last.scheduled
+            or last.end_time + RESULT_NS <= now_ns
+        )
+    ]
 
 
 def can_start(state: Reads, volume: HostVolume) -> bool:

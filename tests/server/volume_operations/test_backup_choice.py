@@ -1,5 +1,6 @@
 """Which backups a recovery uses, on simulated servers. Backup IDs are a volume's name and a time."""
 
+import asyncio
 import contextlib
 
 from nomadpy.models import calls
@@ -7,7 +8,10 @@ from nomadpy.models.calls.volume_backups import VolumeBackupsReply, VolumeTaskRe
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import HostVolumeInfo
 from nomadpy.models.nodes.volume_backup import VolumeBackup
+from nomadpy.restore.plan import parts_of
 from nomadpy.rpc.methods import host_volumes
+from nomadpy.runtime.units import SECOND
+from tests.support.server.backup_policy import SimulatedBucket, enable
 from tests.support.server.server_world import body, job
 from tests.support.server.volume_storage import WRITER, StorageNode, storage
 
@@ -93,3 +97,62 @@ async def test_an_inconsistent_backup_is_named_but_used_only_on_request(monkeypa
         assert (backup_id, "recover with -backup data4" in warnings) == ("data3", True)
         backup_id, warnings = await app.plan("data", backup="data4")
         assert (backup_id, "not a point-in-time copy" in warnings) == ("data4", True)
+
+
+async def test_volumes_that_are_recovered_in_turn_get_their_newest_shared_capture(monkeypatch):
+    async with service(monkeypatch) as app:
+        await app.lose_node()
+        for time in (1, 2):
+            app.add("data", time, f"capture-{time}")
+            app.add("wal", time, f"capture-{time}")
+        app.add("data", 3, "failed-for-wal")
+        app.add("wal", 4)
+        backup_id, warnings = await app.plan("data")
+        assert (backup_id, "recover with -backup data3" in warnings) == ("data2", True)
+        await app.recover("data")
+        app.add("data", 5)
+        assert (await app.plan("wal"))[0] == "wal2"
+
+
+async def test_a_volume_follows_the_capture_that_was_requested_for_its_companion(monkeypatch):
+    async with service(monkeypatch) as app:
+        await app.lose_node()
+        for time in (1, 2):
+            app.add("data", time, f"capture-{time}")
+            app.add("wal", time, f"capture-{time}")
+        assert "that volume with -backup wal1" in (await app.plan("data", backup="data1"))[1]
+        await app.recover("data", backup="data1")
+        assert await app.plan("wal", backup="wal1") == ("wal1", "")
+        assert (await app.plan("wal"))[0] == "wal1"
+        assert "same moment" in (await app.plan("wal", backup="wal2"))[1]
+
+
+async def test_a_recovery_warns_if_the_volumes_share_no_capture(monkeypatch):
+    async with service(monkeypatch) as app:
+        await app.lose_node()
+        app.add("data", 1)
+        app.add("wal", 2)
+        backup_id, warnings = await app.plan("data")
+        assert backup_id == "data1"
+        assert 'also use "wal", which would not be from the same moment' in warnings
+
+
+async def test_the_policy_retries_a_failed_backup_along_with_the_other_volumes(monkeypatch):
+    bucket = SimulatedBucket(monkeypatch)
+    async with service(monkeypatch) as app:
+        await bucket.connect(app.store)
+        app.failing.add(app.volume("wal").id)
+        await enable(app.world, interval=2000 * 3600 * SECOND)
+        await app.world.until(lambda: app.volume("data").last_backup_time)
+        await app.world.until(lambda: not app.volume("wal").is_busy)
+        app.failing.clear()
+        app.tasks.clear()
+        await asyncio.sleep(120)
+        data, wal = sorted(app.tasks, key=lambda task: task.volume_id != app.volume("data").id)
+        assert data.capture_id == wal.capture_id != ""
+
+
+async def test_a_cluster_restore_knows_which_volumes_are_used_together(monkeypatch):
+    async with service(monkeypatch) as app:
+        data, wal = (part for part in parts_of(app.world.state, 0) if part.kind == "volume")
+        assert data.set_id == wal.set_id != ""
