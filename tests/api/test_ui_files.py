@@ -104,3 +104,60 @@ async def test_the_configured_label_is_escaped(built: Path) -> None:
         assert (await api.get("/ui/"))[2] == (
             b'<head><meta name="label" content="&lt;b&gt;&quot;live&quot;" data-ground="red" data-color="white"></head>'
         )
+
+
+@pytest.fixture
+def manual(built: Path) -> None:
+    for name in ("index.html", "how-to/up.html", "app.py.txt", "assets/search-1a.json", ".hidden"):
+        (built / "docs" / name).parent.mkdir(exist_ok=True)
+        (built / "docs" / name).write_text(name)
+
+
+@pytest.mark.usefixtures("manual")
+async def test_the_manual_is_served_under_the_same_policy() -> None:
+    async with serving() as api:
+        status, headers, _ = await api.get("/ui/docs")
+        assert (status, headers["Location"]) == (307, "/ui/docs/")
+        for path, kind, caching in (
+            ("", "text/html", "no-cache"),
+            ("how-to/up.html", "text/html", "no-cache"),
+            ("app.py.txt", "text/plain", "no-cache"),
+            ("assets/search-1a.json", "application/json", "immutable"),
+        ):
+            status, headers, body = await api.get(f"/ui/docs/{path}")
+            assert (status, body.decode()) == (200, path or "index.html")
+            assert headers["Content-Type"].startswith(kind)
+            assert caching in headers["Cache-Control"]
+            assert headers["Content-Security-Policy"] == ui.POLICY
+
+
+@pytest.mark.usefixtures("manual")
+async def test_no_path_leaves_the_manual(built: Path) -> None:
+    async with serving() as api:
+        for path in (
+            "gone.html",
+            "how-to",
+            "how-to/",
+            ".hidden",
+            "..%2Fsecret",
+            "%2E%2E%2Fsecret",
+            "how-to%2F..%2F..%2Fsecret",
+            "..%5Csecret",
+            f"{built}/secret",
+            "index.html%00",
+            "a" * 300,
+        ):
+            status, _, body = await api.get(f"/ui/docs/{path}")
+            assert (status, b"Page not found" in body) == (404, True), path
+
+
+async def test_without_the_manual_its_pages_explain_how_to_get_it() -> None:
+    async with serving() as api:
+        status, _, body = await api.get("/ui/docs/how-to/up.html")
+        assert (status, b"./run site" in body) == (404, True)
+
+
+@pytest.mark.usefixtures("manual")
+async def test_disabling_the_ui_disables_the_manual() -> None:
+    async with serving(web_interface=False) as api:
+        assert (await api.get("/ui/docs/"))[2] == ui.SWITCHED_OFF

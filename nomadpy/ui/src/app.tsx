@@ -34,7 +34,7 @@ export function App() {
       <a class="skip" href="#main" onClick={(event) => (event.preventDefault(), document.getElementById("main")?.focus())}>
         Skip to content
       </a>
-      <TopBar menuOpen={open.value} toggleMenu={() => (open.value = !open.value)} />
+      <TopBar current={page} menuOpen={open.value} toggleMenu={() => (open.value = !open.value)} />
       <Navigation current={page} />
       <main id="main" tabIndex={-1}>
         {found.value?.page.path !== SIGN_IN && <AccessNotice />}

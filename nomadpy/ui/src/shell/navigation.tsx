@@ -1,7 +1,8 @@
-/** The sidebar: links to the pages, and the theme selector. */
+/** The sidebar: links to the pages and the manual, and the theme selector. */
 import { type Page, pages, pathOf, SECTIONS } from "../pages.ts";
 import { BASE } from "../router.ts";
 import { chooseTheme, session, type Theme } from "../session.ts";
+import { ManualLink } from "./help.tsx";
 
 export function Navigation({ current }: { current: Page | undefined }) {
   return (
@@ -23,6 +24,11 @@ export function Navigation({ current }: { current: Page | undefined }) {
           </ul>
         </section>
       ))}
+      <ul class="after">
+        <li>
+          <ManualLink />
+        </li>
+      </ul>
       <ThemeChoice />
     </nav>
   );

@@ -4,10 +4,12 @@ import { useAccess } from "../access.ts";
 import { connection, useLive } from "../api/live.ts";
 import { Search } from "../components/search.tsx";
 import logo from "../icon.svg";
+import type { Page } from "../pages.ts";
 import { BASE, currentPath, go, SIGN_IN } from "../router.ts";
 import { chooseNamespace, chooseRegion, EVERY, session } from "../session.ts";
+import { HelpLink } from "./help.tsx";
 
-export function TopBar({ menuOpen, toggleMenu }: { menuOpen: boolean; toggleMenu: () => void }) {
+export function TopBar({ current, menuOpen, toggleMenu }: { current: Page | undefined; menuOpen: boolean; toggleMenu: () => void }) {
   return (
     <header class="top">
       <button type="button" class="menu" aria-label="Menu" aria-expanded={menuOpen} aria-controls="navigation" onClick={toggleMenu}>
@@ -22,6 +24,7 @@ export function TopBar({ menuOpen, toggleMenu }: { menuOpen: boolean; toggleMenu
       <Connection />
       <Regions />
       <Namespaces />
+      <HelpLink page={current} />
       <Account />
     </header>
   );
