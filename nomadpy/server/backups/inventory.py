@@ -164,12 +164,14 @@ class Inventory:
         is_running = volume.is_busy and operation is not None and operation.scheduled
         delay_ns = schedule.RESULT_NS if operation and not operation.scheduled else 0
         expected_ns = schedule.regular_ns(state, volume, item.backup_time or volume.create_time)
+        torn = (
+            volume.backup_warning
+            and f"The last backup is not a point-in-time copy: {volume.backup_warning}"
+        )
         return replace(
             item,
             coverage="own" if volume.backup else "policy",
-            detail=volume.backup_warning
-            and f"The last backup is not a point-in-time copy: {volume.backup_warning}",
-            error=obstacle or schedule.failure(volume) or self._overdue(expected_ns),
+            error=obstacle or schedule.failure(volume) or self._overdue(expected_ns) or torn,
             backup_pending=not obstacle
             and (is_running or (due_ns is not None and due_ns <= self.now_ns + delay_ns)),
         )

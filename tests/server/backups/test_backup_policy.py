@@ -24,7 +24,7 @@ from nomadpy.server.volume_operations import schedule
 from tests.support.server.acl_world import managed
 from tests.support.server.backup_policy import STORAGE, SimulatedBucket, enable
 from tests.support.server.server_world import body, job, running
-from tests.support.server.volume_storage import storage
+from tests.support.server.volume_storage import StorageNode, storage
 
 
 @pytest.fixture
@@ -70,6 +70,25 @@ async def test_failed_backups_are_retried_long_before_the_next_scheduled_ones(bu
             store.volume, last_scheduled_time=store.volume.last_scheduled_time + 90 * SECOND
         )
         assert schedule.due_ns(world.state, sibling) == schedule.due_ns(world.state, store.volume)
+
+
+async def test_a_volume_is_failing_until_its_backup_is_a_point_in_time_copy(bucket, monkeypatch):
+    causes, run = ["a file changed"], StorageNode.run
+    monkeypatch.setattr(
+        StorageNode, "run", lambda *call: replace(run(*call), inconsistent="".join(causes))
+    )
+    async with storage() as store:
+        await bucket.connect(store)
+        await store.create()
+        await enable(store.world, interval=2000 * 3600 * SECOND)
+        await store.until(lambda: statuses(store.world).get("repository") == "ok")
+        items = (await store.world.get(methods.STATUS))["Items"]
+        (item,) = (item for item in items if item["Kind"] == "volume")
+        # These fields decide the exit codes of `backup status` and `backup run`.
+        assert (item["Status"], "a file changed" in item["Error"]) == ("failing", True)
+        causes.clear()
+        await store.world.call(methods.RUN, calls.Write())
+        await store.until(lambda: statuses(store.world)["volume"] == "ok")
 
 
 async def test_excluded_volumes_and_a_disabled_policy_take_no_backups(bucket):
