@@ -45,6 +45,11 @@ async def run_test(repository: Repository, request: BackupTask, scratch: Path) -
             sample = stored if stored <= left else left * (left >= MIN_SAMPLE_BYTES)
             spent += sample
             await repository.check(None if sample == stored else sample)
+            if stored and not spent:
+                return TaskResult(
+                    note=f"Checked only the structure, because its share of the download budget is under {size(MIN_SAMPLE_BYTES)}. "
+                    "Raise the budget with `nomadpy backup enable -test-download SIZE`"
+                )
             if sample < stored:
                 note = f"Checked the structure, and read {size(sample)} of {size(stored)}"
     except BackupError as error:
