@@ -17,7 +17,7 @@ from tests.support.installed_package import CHECKOUT, check_package, scratch_dir
 VERSION_FILE = "nomadpy/version.py"
 NOTES_FILE = "docs/reference/release-notes.md"
 _RELEASE = re.compile(r'^RELEASE = "(.*)"$', re.MULTILINE)
-_UNRELEASED = re.compile(r"^## Unreleased\n(.*?)(?=^## |\Z)", re.MULTILINE | re.DOTALL)
+_SECTION = re.compile(r"^## (.*?)\n(.*?)(?=^## |\Z)", re.MULTILINE | re.DOTALL)
 
 
 def git(repository, *arguments):
@@ -27,17 +27,19 @@ def git(repository, *arguments):
 def set_version(root, version):
     """Write the version to the source and the release notes, and return its notes."""
     source, notes = (root / VERSION_FILE).read_text(), (root / NOTES_FILE).read_text()
-    current, unreleased = _RELEASE.search(source)[1], _UNRELEASED.search(notes)
-    # The source may already name the upcoming release.
+    current, sections = _RELEASE.search(source)[1], dict(_SECTION.findall(notes))
+    # The source and the notes may already name the upcoming release. Its tag is what marks it as released.
     if list(map(int, version.split("."))) < list(map(int, current.split("."))):
         sys.exit(f"The version must be {current} or higher.")
-    if f"## {version}" in notes.splitlines():
-        sys.exit(f"{NOTES_FILE} lists {version} as released. Choose a higher version.")
-    if unreleased is None or not unreleased[1].strip():
+    if sections.keys() >= {version, "Unreleased"}:
+        sys.exit(
+            f'{NOTES_FILE} has both "## {version}" and "## Unreleased". Merge them, or choose a higher version.'
+        )
+    if not (news := sections.get(version, sections.get("Unreleased", "")).strip()):
         sys.exit(f'List what users must know under "## Unreleased" in {NOTES_FILE} first.')
     (root / VERSION_FILE).write_text(_RELEASE.sub(f'RELEASE = "{version}"', source))
     (root / NOTES_FILE).write_text(notes.replace("## Unreleased\n", f"## {version}\n", 1))
-    return unreleased[1].strip()
+    return news
 
 
 def build_and_test(clone, version):
@@ -65,7 +67,7 @@ def release(checkout, version, *, dry_run=False, build=build_and_test):
         clone = Path(directory)
         git(checkout, "clone", "-q", f"-cuser.name={name}", f"-cuser.email={email}", ".", clone)
         notes = set_version(clone, version)
-        git(clone, "commit", "-qam", f"Release {version}")
+        git(clone, "commit", "--allow-empty", "-qam", f"Release {version}")
         packages = build(clone, version)
         if dry_run:
             print(f"Release {version} passed its checks. Nothing was changed.")

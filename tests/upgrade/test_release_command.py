@@ -44,12 +44,15 @@ def test_a_release_is_committed_and_tagged_once(checkout):
             release(checkout, version, build=build)
 
 
-def test_the_version_in_the_source_can_be_released_unless_it_has_release_notes(checkout):
-    with pytest.raises(SystemExit, match="as released"):
+@pytest.mark.parametrize("heading", ["Unreleased", "0.10.0"])
+def test_a_version_that_the_source_already_names_can_be_released(checkout, heading):
+    with pytest.raises(SystemExit, match="has both"):
         release(checkout, "0.9.0", build=build)
     (checkout / VERSION_FILE).write_text('RELEASE = "0.10.0"\n')
+    (checkout / NOTES_FILE).write_text(f"## {heading}\n\nNews\n\n## 0.9.0\n")
     git(checkout, "commit", "-am", "Start 0.10.0")
     release(checkout, "0.10.0", build=build)
+    assert git(checkout, "tag", "--format=%(contents:body)") == "News"
     assert git(checkout, "describe", "--dirty") == "v0.10.0"
 
 
