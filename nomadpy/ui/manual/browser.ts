@@ -40,10 +40,12 @@ function addCopyButtons(): void {
   // Browsers offer the clipboard only over HTTPS and on localhost.
   if (!navigator.clipboard) return;
   for (const block of document.querySelectorAll("article pre")) {
-    const commands = [...block.querySelectorAll(".command")].map((command) => command.textContent);
+    const commands = block.querySelectorAll(".command");
+    // A session must be run step by step. Its last command often removes what the first one created.
+    if (commands.length > 1) continue;
     const button = element("button", "Copy");
     button.onclick = async () => {
-      const text = commands.length ? commands.join("\n") : block.textContent!;
+      const text = (commands[0] ?? block).textContent!;
       button.textContent = await navigator.clipboard.writeText(text).then(() => "Copied", () => "Copy failed");
       setTimeout(() => (button.textContent = "Copy"), 2000);
     };

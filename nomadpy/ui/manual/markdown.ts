@@ -18,6 +18,11 @@ const rules = markdown.renderer.rules;
 // Wide tables and code scroll sideways, which must be possible by keyboard.
 rules["table_open"] = () => '<div class="table" tabindex="0"><table>\n';
 rules["table_close"] = () => "</table></div>\n";
+// A flag must not wrap after its hyphen. Longer code has to wrap to fit a phone.
+rules["code_inline"] = (tokens, index) => {
+  const { content } = tokens[index]!;
+  return `<code${content.length <= 24 && content.includes("-") ? ' class="short"' : ""}>${escape(content)}</code>`;
+};
 rules["heading_close"] = (tokens, index) => {
   const { tag } = tokens[index]!;
   const id = escape(tokens[index - 2]!.attrGet("id")!);

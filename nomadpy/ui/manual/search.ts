@@ -56,6 +56,6 @@ export function excerpt({ entry, terms }: Result): string[] {
   // Terms consist of letters, digits and underscores, so they need no escaping.
   const pattern = new RegExp(`(?<![\\p{L}\\p{N}])(${terms.toSorted((a, b) => b.length - a.length).join("|")})`, "iu");
   const start = entry.text.lastIndexOf(" ", Math.max(0, entry.text.search(pattern) - 50)) + 1;
-  const end = start + 180;
-  return `${start ? "… " : ""}${entry.text.slice(start, end)}${end < entry.text.length ? " …" : ""}`.split(pattern);
+  const text = entry.text.slice(start);
+  return `${start ? "… " : ""}${text.length > 180 ? text.slice(0, 180).replace(/ \S*$/, " …") : text}`.split(pattern);
 }
