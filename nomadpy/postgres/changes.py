@@ -16,6 +16,7 @@ from nomadpy.local.builds import ImageBuilder
 from nomadpy.local.text_input import read_file
 from nomadpy.models.images import PREFIX
 from nomadpy.postgres import cluster_backups
+from nomadpy.postgres.image.member.local import REVISION
 from nomadpy.postgres.job import IMAGE_CONTEXT
 from nomadpy.postgres.record import MAX_MEMBERS, Database
 from nomadpy.runtime.clock import SystemClock
@@ -147,7 +148,18 @@ def renew_image(client: Client, database: Database, changes: Changes) -> None:
         )
     renewed = replace(database, image="")
     provide_image(client, renewed, changes)
-    database.image = renewed.image
+    database.image, database.built_image = renewed.image, renewed.built_image
+
+
+def renew_for_restore(client: Client, database: Database, changes: Changes) -> None:
+    """Replace an image that may be too old to detect missing WAL. A restore is never held up by a failed build."""
+    is_ours = database.image.startswith(f"{PREFIX}postgres@")
+    is_current = database.built_image == f"{REVISION} {database.image}"
+    if is_ours and not (is_current or changes.image or changes.builds_image):
+        try:
+            renew_image(client, database, changes)
+        except CliError as error:
+            client.warn(f"Warning: the restore uses the database's earlier image. {error}")
 
 
 def provide_image(client: Client, database: Database, changes: Changes) -> None:
@@ -175,3 +187,4 @@ def provide_image(client: Client, database: Database, changes: Changes) -> None:
             build += ["--no-cache"] if database.base_image else ["--no-cache", "--pull"]
         build.append(str(IMAGE_CONTEXT))
         database.image = provide(*build)
+        database.built_image = f"{REVISION} {database.image}"

@@ -9,7 +9,8 @@ from datetime import UTC, datetime
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
-from nomadpy.postgres import control, job, members, record, volumes
+from nomadpy.postgres import control, job, members, record, tls, volumes
+from nomadpy.postgres.changes import Changes, renew_for_restore
 from nomadpy.postgres.record import Database
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.units import SECOND
@@ -42,7 +43,7 @@ def begin(client: Client, database: Database, until_ns: int, *, read_only: bool 
 
 def prepare(client: Client, database: Database) -> None:
     """Leave a stopped database ready to restore its data when it next starts. Raises CliError."""
-    volumes.provide(client, database)
+    _provide(client, database)
     record.save(client, database)
     if job.deployed(client, database):
         job.submit(client, database)
@@ -52,7 +53,7 @@ def finish(client: Client, database: Database) -> int:
     """Start the database, and return the time of its last restored commit, or 0 if unknown. Raises CliError."""
     client.report(f'Restoring database "{database.name}"', "database", database.name)
     if database.state == "creating":
-        volumes.provide(client, database)
+        _provide(client, database)
     _start(client, database)
     try:
         running = control.wait_until_ready(client, database, backups=True)
@@ -60,12 +61,26 @@ def finish(client: Client, database: Database) -> int:
         stop(client, database)
         if not (database.restore_time and "no commit after that time" in str(error)):
             raise
+        # Only a current image names the end, after it has checked for gaps.
+        if "and ends at" not in str(error):
+            raise control.SeedError(
+                "the WAL archive ends before that time, and may have a gap, which this database's image cannot detect. "
+                "Choose an earlier time, or run the command where Docker can build a current image"
+            ) from error
         client.warn(
             f'The archive of database "{database.name}" ends before that time, so all of it is restored.'
         )
         database.restore_time = ""
         return finish(client, database)
     return control.restored_to_s(client, running) * SECOND
+
+
+def _provide(client: Client, database: Database) -> None:
+    volumes.provide(client, database)
+    image = database.image
+    renew_for_restore(client, database, Changes())
+    if database.image != image:
+        tls.provide(database)  # As in `postgres update`, which will find nothing left to renew.
 
 
 def _start(client: Client, database: Database) -> None:

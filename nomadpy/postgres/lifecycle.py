@@ -23,13 +23,19 @@ from nomadpy.postgres import (
     tls,
     volumes,
 )
-from nomadpy.postgres.changes import Changes, provide_image, with_changes, with_cluster_backups
+from nomadpy.postgres.changes import (
+    Changes,
+    provide_image,
+    renew_for_restore,
+    with_changes,
+    with_cluster_backups,
+)
 from nomadpy.postgres.control import Runner
 from nomadpy.postgres.image.member.archive import stamp
 from nomadpy.postgres.record import APP, Account, Database, Login, find
 
-_INHERITED = """replication image base_image packages cpu memory_mb node_pool members backup backup_passphrase
-    retention_days s3_endpoint s3_region s3_key s3_secret s3_ca""".split()
+_INHERITED = """replication image built_image base_image packages cpu memory_mb node_pool members backup
+    backup_passphrase retention_days s3_endpoint s3_region s3_key s3_secret s3_ca""".split()
 
 
 class StartPlan(NamedTuple):
@@ -140,6 +146,8 @@ def start(client: Client, plan: StartPlan, run: Runner) -> None:
             volumes.provide(client, database)
         else:
             client.report(f'Starting database "{name}" from the data that was kept.')
+        if is_restoring:
+            renew_for_restore(client, database, plan.changes)
         provide_image(client, database, plan.changes)
         tls.provide(database)
     control.deploy(client, database, start=True)

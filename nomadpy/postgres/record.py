@@ -51,6 +51,7 @@ class Database(msgspec.Struct, kw_only=True):
     retired_nodes: nodes whose volumes must not be used. That and `allow_from` are separated by spaces.
     restore_backup: where a database that takes no backups is restored from. history: see `former_ids`.
     packages: Debian packages for its image, separated by spaces. accounts: see `accounts_by_name`.
+    built_image: the revision of the members' code, and the image that was last built from it.
     index: the variable's modify index.
     """
 
@@ -62,6 +63,7 @@ class Database(msgspec.Struct, kw_only=True):
     members: int = 0
     replication: str = "sync"
     image: str = ""
+    built_image: str = ""
     base_image: str = ""
     packages: str = ""
     cpu: int = 250

@@ -316,7 +316,7 @@ def _restore_database(
             lifecycle.archive_latest(client, database, run)
         in_place.stop(client, database)
         in_place.begin(client, database, plan.progress.until_ns)
-    part.time_ns = in_place.finish(client, database) or part.time_ns
+    part.time_ns = in_place.finish(client, database)
     part.note = f'the former data stays in the volumes "{part.id}" until you delete them'
 
 

@@ -246,4 +246,10 @@ class DataRestore:
                         doing="removing a lost volume",
                     )
         part.is_done = True
-        part.note = part.note or ("" if journal.until_ns else "its last archived commit")
+        if not (part.note or journal.until_ns):
+            # An older image reports no time, and stops at a gap in the archive.
+            part.note = (
+                "its last archived commit"
+                if part.time_ns
+                else "restored, but not checked for missing WAL"
+            )

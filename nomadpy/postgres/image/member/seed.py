@@ -28,6 +28,7 @@ from .local import (
 _LOG = Path("/tmp/seed.log")
 _RESTORED_TO = VOLUME / "restored-to"
 _WARNING = VOLUME / "restore-warning"
+_MAX_WARNINGS = 5
 _RECOVERY_SETTING = re.compile(r"^(restore_command|recovery_target\w*) .*\n", re.MULTILINE)
 
 
@@ -67,7 +68,7 @@ def _set_passwords(settings: Settings) -> None:
             for login in filter(None, (account["previous"], account["login"])):
                 accounts.provide(name, login["user"], login["password"])
         except MemberError as error:
-            write_file(_WARNING, f'The URL of the database "{name}" does not work: {error}.')
+            _warn(f'The URL of the database "{name}" does not work: {error}.')
 
 
 def restored_to_s() -> int:
@@ -78,6 +79,10 @@ def restored_to_s() -> int:
 def restore_warning() -> str:
     """Return what the user must know about the restored data, or ""."""
     return _WARNING.read_text() if _WARNING.exists() else ""
+
+
+def _warn(sentence: str) -> None:
+    write_file(_WARNING, f"{restore_warning()} {sentence}".lstrip())
 
 
 @contextlib.contextmanager
@@ -148,6 +153,7 @@ def _restored(source: str, target: str) -> Iterator[None]:
     chains = repository.read(stanza).chains()
     target_s = datetime.fromisoformat(target).timestamp() if target else float("inf")
     chain = archive.choose(chains, target_s)
+    _WARNING.unlink(missing_ok=True)
     _restore_files(stanza, chain, target)
     with contextlib.ExitStack() as server:
         try:
@@ -160,8 +166,8 @@ def _restored(source: str, target: str) -> Iterator[None]:
         if problem := archive.shortfall(chains, chain, server_log, has_target=bool(target)):
             raise MemberError(problem)
         write_file(_RESTORED_TO, str(max(chain.start_s - 1, archive.last_commit_s(server_log))))
-        warning = "No clean backup covers that time, so the restored data has damaged pages."
-        write_file(_WARNING, warning if chain.backup.get("error") else "")
+        if chain.backup.get("error"):
+            _warn("No clean backup covers that time, so the restored data has damaged pages.")
         yield
 
 
@@ -173,5 +179,7 @@ def _restore_files(stanza: str, chain: archive.Chain, target: str) -> None:
     options.append(f"--target-timeline={'current' if is_own else timeline}")
     if target:
         options += ["--type=time", f"--target={target}", "--target-action=promote"]
-    if warnings := repository.pgbackrest(stanza, *options, "restore"):
-        log(warnings)
+    if output := repository.pgbackrest(stanza, *options, "restore"):
+        log(output)
+    for warning in list(dict.fromkeys(re.findall(r"WARN: (.*)", output)))[:_MAX_WARNINGS]:
+        _warn(f"pgBackRest warns: {warning[:300].rstrip('.')}.")
