@@ -12,9 +12,11 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.config import cluster_defaults
 from nomadpy.config.cluster_defaults import quoted
 from nomadpy.models.cluster.backups import RecoveryFile
+from nomadpy.models.nodes.node import Node
 from nomadpy.provisioning.host import restore as on_host
 from nomadpy.provisioning.ssh import Session
 from nomadpy.restore.journal import Journal, Original, Profile, timestamp
+from nomadpy.scheduler.placement.feasibility import has_driver
 
 
 class Role(NamedTuple):
@@ -93,13 +95,8 @@ def config_files(recovery: RecoveryFile, role: Role, *, is_rehearsal: bool) -> d
         if not (is_rehearsal and name in cluster_defaults.ADDRESS_SETTINGS)
     }
     files = {"00-cluster-defaults.hcl": f"{lines[0]}\n{cluster_defaults.render(settings)}"}
-    if profile := role.profile:
-        lines += [
-            "client {",
-            f"  node_pool  = {quoted(profile.node_pool)}",
-            f"  node_class = {quoted(profile.node_class)}",
-        ]
-        lines += [f"  meta       = {quoted(dict(profile.meta))}", "}"]
+    if role.profile:
+        lines.append(client_block(role.profile))
     if role.is_server and recovery.keyring_key:
         files["keyring.key"] = recovery.keyring_key
         lines += [
@@ -109,6 +106,25 @@ def config_files(recovery: RecoveryFile, role: Role, *, is_rehearsal: bool) -> d
             "}",
         ]
     return files | {"01-restored.hcl": "\n".join([*lines, ""])}
+
+
+def profile_of(node: Node) -> Profile:
+    """Return the settings that a node's successor needs."""
+    meta = tuple(sorted((node.meta or {}).items()))
+    return Profile(
+        node.datacenter, node.node_pool, node.node_class, meta, has_driver(node, "raw_exec")
+    )
+
+
+def client_block(profile: Profile) -> str:
+    """Return the configuration for the settings that `cluster join` has no flags for."""
+    return (
+        "client {\n"
+        f"  node_pool  = {quoted(profile.node_pool)}\n"
+        f"  node_class = {quoted(profile.node_class)}\n"
+        f"  meta       = {quoted(dict(profile.meta))}\n"
+        "}"
+    )
 
 
 def read_status(host: Session) -> HostStatus:

@@ -18,14 +18,13 @@ from nomadpy.models.cluster.backups import RecoveryFile
 from nomadpy.models.gotime import to_ns
 from nomadpy.models.images import images_of
 from nomadpy.models.nodes.host_volume import PENDING
-from nomadpy.models.nodes.node import Node
 from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.restore import rewrite
-from nomadpy.restore.journal import Journal, Original, Part, Profile, is_within, timestamp
+from nomadpy.restore.hosts import profile_of
+from nomadpy.restore.journal import Journal, Original, Part, is_within, timestamp
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import CorruptionError
-from nomadpy.scheduler.placement.feasibility import has_driver
 from nomadpy.server.backups.policy import is_member_volume
 from nomadpy.server.host_volumes.sets import VolumeSets
 from nomadpy.state import schema
@@ -115,14 +114,7 @@ def _original(state: Snapshot, meta: archive.Meta) -> Original:
         dedicated_servers=sum(
             split_host_port(address)[0] not in client_hosts for address in servers
         ),
-        nodes=list(map(_profile, nodes)),
-    )
-
-
-def _profile(node: Node) -> Profile:
-    meta = tuple(sorted((node.meta or {}).items()))
-    return Profile(
-        node.datacenter, node.node_pool, node.node_class, meta, has_driver(node, "raw_exec")
+        nodes=list(map(profile_of, nodes)),
     )
 
 

@@ -148,6 +148,7 @@ def _retire_identity(report: Report, agent: dict[str, Any], config_dir: Path) ->
         "zz-nomadpy.hcl",
         "nomadpy-servers.hcl",
         "admin.env",
+        survey.INHERITED_FILE,
         survey.MEASURED_FILE,
     )
     paths = [Path(path) for path in agent["identity_paths"] if path]

@@ -49,6 +49,7 @@ _OPERATIONS: dict[str, Callable[..., object]] = {
     "install_packages": packages.install,
     "upgrade_packages": packages.upgrade,
     "open_firewall": survey.open_firewall,
+    "save_inherited": survey.save_inherited,
     "save_measured": survey.save_measured,
     "reboot": power.reboot,
     "upload": versions.upload,

@@ -15,6 +15,7 @@ from typing import Any
 from nomadpy.provisioning.host import files
 from nomadpy.provisioning.host.process import Report, attempt, run
 
+INHERITED_FILE = "01-replaced.hcl"
 MEASURED_FILE = "01-measured-network.hcl"
 _CHOOSES_ADDRESSES = re.compile(
     r'^[^#\n]*\b(advertise|addresses|ports|bind_addr|network_interface)"?\s*[={:]', re.MULTILINE
@@ -73,6 +74,12 @@ def save_measured(_report: Report, config_dir: str, text: str) -> None:
         files.write(Path(config_dir, MEASURED_FILE), text)
     else:
         files.remove(Path(config_dir, MEASURED_FILE))
+
+
+def save_inherited(_report: Report, config_dir: str, text: str) -> None:
+    """Store the settings of the host that this one replaces."""
+    Path(config_dir).mkdir(parents=True, exist_ok=True)
+    files.write(Path(config_dir, INHERITED_FILE), text)
 
 
 def _ip(*words: str) -> list[dict[str, Any]]:

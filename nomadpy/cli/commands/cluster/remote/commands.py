@@ -177,8 +177,8 @@ def reboot(call: Call) -> int:
     """Replace a dead host, given by name, address or ID, with a new one over SSH. The old host must stay powered off.
 
 Shows which writes will be lost, and asks for confirmation. Then recovers the old host's volumes, revokes it, adds the new
-host with the same roles and datacenter, and rebuilds lost database members. It stops if the old host still responds. It
-is safe to rerun. Requires a management token.""",
+host with the same roles, datacenter, node pool, class and metadata, and rebuilds lost database members. It stops if the
+old host still responds. It is safe to rerun. Requires a management token.""",
     examples=("nomadpy cluster replace web2 root@203.0.113.14",),
     flags=(
         Flag("leave-volumes", "Continue without the volumes that cannot be recovered."),

@@ -196,7 +196,7 @@ class NetworkCheck:
         if peer is None or not self._is_measurable(peer):
             return []
         host.call(
-            "save_measured", config_dir=self._config_dir(host), text=self.layout.settings(peer)
+            "save_measured", config_dir=self.config_dir(host), text=self.layout.settings(peer)
         )
         address, public = self.layout.addresses[peer], self._public_address(peer)
         # Without the flag, the agent follows its interface to a new address.
@@ -225,6 +225,18 @@ class NetworkCheck:
             )
         host.report(f"{host.agent['name']} advertises {host.agent['advertised']}")
 
+    def config_dir(self, host: Host) -> str:
+        """Return the directory that a host's configuration is in, or will be."""
+        text = self._options.text
+        beside_data = text("data-dir") and f"{text('data-dir')}/config"
+        return str(
+            host.agent.get("config_dir")
+            or text("adopt")
+            or text("config-dir")
+            or beside_data
+            or "/etc/nomadpy"
+        )
+
     def _public_address(self, peer: Peer) -> str:
         if self._public and peer.is_changing:
             return self._public
@@ -242,21 +254,10 @@ class NetworkCheck:
         has_ipv6 = any(":" in (other.requested or other.current) for other in members)
         return bool(peer.own_addresses) and not (peer.survey.is_custom or has_ipv6)
 
-    def _config_dir(self, host: Host) -> str:
-        text = self._options.text
-        beside_data = text("data-dir") and f"{text('data-dir')}/config"
-        return str(
-            host.agent.get("config_dir")
-            or text("adopt")
-            or text("config-dir")
-            or beside_data
-            or "/etc/nomadpy"
-        )
-
     def _survey(self, host: Host) -> None:
         peer = self._peers[host]
         survey(
-            peer, host, self._config_dir(host), self._options.text("data-dir") or "/var/lib/nomadpy"
+            peer, host, self.config_dir(host), self._options.text("data-dir") or "/var/lib/nomadpy"
         )
         if not host.agent and (self._options.text("adopt") or "{{" in peer.requested):
             peer.survey = replace(peer.survey, is_custom=True)

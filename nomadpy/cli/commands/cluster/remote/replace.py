@@ -36,9 +36,11 @@ from nomadpy.postgres.hosts import replicated_databases
 from nomadpy.provisioning import inventory, maintenance, replacement
 from nomadpy.provisioning.inventory import Member
 from nomadpy.provisioning.replacement import OldHost, Recovery
+from nomadpy.restore.hosts import client_block, profile_of
 from nomadpy.runtime.printable import one_line
 
 _DOWN_S = 60
+_INHERITED_HEADER = "# The replaced host's settings, written by `nomadpy cluster replace`."
 
 
 def replace_host(call: Call) -> None:
@@ -60,9 +62,23 @@ def replace_host(call: Call) -> None:
         addition = Addition(
             Call(Options(inherited | call.options.given | roles), []), client, [new], others
         )
-        if not confirm(call, job.plan(addition.plan(connections)), required=True):
+        steps, placement = addition.plan(connections), _placement(node)
+        if placement and new.agent:
+            steps.append(
+                one_line(
+                    f"Warning: {new.destination} keeps its settings, but {old.name} had {placement}"
+                )
+            )
+        elif placement:
+            steps.append(
+                one_line(f"Give {new.destination} the settings of {old.name}: {placement}")
+            )
+        if not confirm(call, job.plan(steps), required=True):
             return
         try:
+            if node and placement and not new.agent:
+                # This comes first, because a rerun cannot read a revoked node's settings.
+                addition.inherit(new, f"{_INHERITED_HEADER}\n{client_block(profile_of(node))}\n")
             job.recover_volumes(is_last_chance=False)
             job.revoke()
             addition.run()
@@ -137,11 +153,6 @@ class _Replacement:
             f'Rebuild the lost member of the database "{db.database.name}"'
             for db in self._databases
         ]
-        if node and (node.node_class or node.node_pool != "default"):
-            lines.append(
-                f'Warning: {old.name} had node_pool = "{node.node_pool}" and node_class = "{node.node_class}". '
-                "To keep them, first put them in a file in /etc/nomadpy on the new host."
-            )
         return lines
 
     def recover_volumes(self, *, is_last_chance: bool) -> None:
@@ -284,6 +295,18 @@ def _inherited_flags(node: Node | None) -> dict[str, str | bool]:
         return {}
     raw_exec = (node.drivers or {}).get("raw_exec")
     return {"dc": node.datacenter, **({"raw-exec": True} if raw_exec and raw_exec.detected else {})}
+
+
+def _placement(node: Node | None) -> str:
+    """Describe a node's pool, class and metadata, or return "" if it has the defaults."""
+    if node is None:
+        return ""
+    settings = (
+        f'node pool "{node.node_pool}"' * (node.node_pool != "default"),
+        node.node_class and f'class "{node.node_class}"',
+        f"metadata {', '.join(sorted(node.meta))}" if node.meta else "",
+    )
+    return "; ".join(filter(None, settings))
 
 
 def _repair_context(client: Client, new: Host) -> None:

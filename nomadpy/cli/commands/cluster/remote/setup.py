@@ -185,6 +185,10 @@ class Addition:
             plan += _two_server_warning(next(host for host in hosts if not host.agent))
         return plan
 
+    def inherit(self, host: Host, text: str) -> None:
+        """Give a host configuration that its other files override."""
+        host.call("save_inherited", config_dir=self._check.config_dir(host), text=text)
+
     def run(self) -> None:
         """Install and join each host, and report the settings on which hosts then differ."""
         call, client, hosts = self._call, self._client, self._hosts
