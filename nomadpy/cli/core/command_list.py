@@ -4,17 +4,20 @@ from __future__ import annotations
 
 from nomadpy.cli.registry import ALIASES, COMMANDS
 
-COMMON = ("run", "plan", "status", "stop", "logs", "exec", "agent", "ui")
+COMMON = ("up", "status", "logs", "exec", "ui", "down", "run", "plan", "stop")
 
-# A top-level command that no section names is listed under "Other commands".
+# In the order in which people need them. A top-level command that no section names is listed under "Other commands".
 SECTIONS = {
-    "Workloads": "up down job alloc deployment eval service port-forward var volume image stack scaling recommendation",
-    "Cluster management": "cluster backup context node server namespace quota rebalance operator system",
-    "Security": "acl login tls sentinel setup",
-    "Monitoring and troubleshooting": "alerts top waste doctor monitor event agent-info",
-    "Files and migration": "config fmt import export migrate-from",
-    "Batch frameworks": "mapreduce framework",
-    "Testing": "demo simulate chaos",
+    "Set up a cluster": "demo cluster context login node server agent",
+    "Deploy and manage applications": "stack job deployment alloc var image registry scaling",
+    "Store and protect data": "postgres volume backup kv plugin",
+    "Route traffic": "ingress service port-forward network",
+    "Monitor and troubleshoot": "alerts doctor top event monitor eval agent-info",
+    "Control access": "acl namespace quota sentinel tls setup",
+    "Tune and maintain a cluster": "waste recommendation rebalance operator system",
+    "Convert and check files": "import export migrate-from config fmt",
+    "Run batch frameworks": "mapreduce framework",
+    "Test changes and failures": "simulate chaos",
 }
 
 # Descriptions of the top-level words that only group subcommands.

@@ -22,6 +22,13 @@ def test_the_overview_describes_every_top_level_command_once_in_aligned_columns(
     assert len({len(column) for column, _ in rows}) == 1
 
 
+def test_the_overview_starts_with_up_and_gives_every_feature_a_section(capsys):
+    out = run(capsys, "-help")[1]
+    assert re.search(r"^    (\S+)", out, re.MULTILINE)[1] == "up"
+    others = re.findall(r"^    (\S+)", out.partition("Other commands:")[2], re.MULTILINE)
+    assert others == ["completion", "version"]
+
+
 def test_exactly_the_command_groups_have_a_group_description():
     assert set(GROUPS) == {name.split()[0] for name in COMMANDS} - set(COMMANDS)
 
