@@ -17,6 +17,7 @@ from nomadpy.models.cluster.backups import BackupOverview
 from nomadpy.models.cluster.hosts import HostSurvey
 from nomadpy.models.network.exposure import Exposure
 from nomadpy.models.network.overlay import NO_TUNNEL
+from nomadpy.models.nodes.node import NOT_RESPONDING
 
 _MAX_NAMES = 5
 _REPLACE = "If a host will not return, run `nomadpy cluster replace HOST USER@NEW`."
@@ -145,9 +146,11 @@ def _check_alerts(get: Get) -> Iterator[Finding]:
 def check_quorum(health: Mapping[str, Any]) -> list[Finding]:
     """Interpret autopilot's health report."""
     servers, tolerance = health["Servers"], health["FailureTolerance"]
-    if unhealthy := [server["Name"] for server in servers if not server["Healthy"]]:
-        fix = f"Check their logs. {_REPLACE}"
-        return [Finding("quorum", "warn", f"Unhealthy servers: {_names(unhealthy)}", fix)]
+    missing = [server["Name"] for server in health.get("MissingServers") or ()]
+    if unhealthy := [server["Name"] for server in servers if not server["Healthy"]] + missing:
+        total = len(servers) + len(missing)
+        message = f"Unhealthy servers: {_names(unhealthy)} ({total - len(unhealthy)} of {total} are healthy)"
+        return [Finding("quorum", "warn", message, f"Check their logs. {_REPLACE}")]
     if not tolerance:
         message = f"The cluster cannot survive the loss of a server (it has {len(servers)})"
         fix = "Run three or five servers. To add one: `nomadpy cluster add -server USER@HOST`."
@@ -187,7 +190,11 @@ def check_nodes(nodes: Sequence[Mapping[str, Any]]) -> list[Finding]:
         fix = "Add a client: `nomadpy cluster token create`."
         return [Finding("nodes", "warn", "The cluster has no clients, so it cannot run jobs", fix)]
     findings = []
-    if absent := [f"{n['Name']} ({n['Status']})" for n in nodes if n["Status"] != "ready"]:
+    statuses = [
+        (n["Name"], NOT_RESPONDING if n.get("StatusDescription") == NOT_RESPONDING else n["Status"])
+        for n in nodes
+    ]
+    if absent := [f"{name} ({status})" for name, status in statuses if status != "ready"]:
         fix = f"Run `nomadpy doctor` on those hosts. {_REPLACE}"
         findings.append(Finding("nodes", "warn", f"Nodes are not ready: {_names(absent)}", fix))
     ineligible = [

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.models.base import ZERO_TIME, Time, Wire, always
+from nomadpy.models.cluster.operator import MissingServer
 
 CERTIFICATE_EXPIRY_ATTRIBUTE = "unique.nomadpy.certificate_expiry"
 CA_EXPIRY_ATTRIBUTE = "unique.nomadpy.ca_expiry"
@@ -78,6 +79,7 @@ class ClusterStatus(Wire, frozen=True, kw_only=True):
     leader: str = ""
     upgrade: UpgradeStatus = UpgradeStatus()
     servers: list[ServerStatus] = always(list)
+    missing_servers: list[MissingServer] = always(list)
     clients: list[ClientStatus] | None = None
     backups: list[BackupStatus] = always(list)
     restore_notice: str = ""

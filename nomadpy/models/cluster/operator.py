@@ -119,12 +119,23 @@ class ServerHealth(Wire, frozen=True, kw_only=True):
     stable_since: Time = ZERO_TIME
 
 
+class MissingServer(Wire, frozen=True, kw_only=True):
+    """A dead server that autopilot has removed from Raft, and that nobody has replaced. Address is "" if it is unknown."""
+
+    id: str = ""
+    name: str = ""
+    address: str = ""
+
+
 class OperatorHealthReply(Wire, frozen=True, kw_only=True):
+    """As in Nomad, Healthy and Servers cover only the Raft peers. MissingServers is omitted if there are none."""
+
     healthy: bool = False
     failure_tolerance: int = 0
     servers: list[ServerHealth] | None = None
     leader: str = ""
     voters: list[str] | None = None
+    missing_servers: list[MissingServer] | msgspec.UnsetType = msgspec.UNSET
 
 
 class RootKeyMeta(Wire, frozen=True, kw_only=True):

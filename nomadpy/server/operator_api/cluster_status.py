@@ -32,6 +32,7 @@ from nomadpy.server.backups.policy import policy_snapshots
 from nomadpy.server.endpoint_base import Services, written
 from nomadpy.server.peers.log_format import LogFormats
 from nomadpy.server.peers.members import Member
+from nomadpy.server.peers.missing import missing_servers
 from nomadpy.state.tables import restore_mode
 
 
@@ -60,6 +61,9 @@ class ClusterStatuses:
             leader="" if raft.leader is None else raft.leader.name,
             upgrade=self._formats.status(),
             servers=sorted(servers, key=lambda server: (server.name, server.id)),
+            missing_servers=missing_servers(
+                snapshot, self._members.all(), {server.id for server in servers}, raft.removed
+            ),
             clients=clients,
             backups=[*policy_snapshots(snapshot), *configured_backups(self._members.all())],
             restore_notice=restore_mode.notice(snapshot),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from nomadpy.models import calls
 from nomadpy.models.cluster.operator import OperatorHealthReply, ServerHealth
 from nomadpy.models.envelope import Answer
@@ -12,6 +14,7 @@ from nomadpy.rpc.methods import operator, servers
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.server.endpoint_base import Services, done, written
 from nomadpy.server.peers.autopilot import Autopilot
+from nomadpy.server.peers.missing import missing_servers
 from nomadpy.server.peers.state_check import StateCheck
 
 
@@ -104,6 +107,8 @@ class Quorum:
             )
         voters = [s for s in servers if s.voter]
         live = sum(s.healthy for s in voters)
+        peer_ids = {server.id for server in servers}
+        missing = missing_servers(core.snapshot(), self._members.all(), peer_ids, raft.removed)
         return written(
             OperatorHealthReply(
                 healthy=all(s.healthy for s in servers) and leader is not None,
@@ -111,6 +116,7 @@ class Quorum:
                 servers=servers,
                 leader=leader.id if leader is not None else "",
                 voters=[s.id for s in voters],
+                missing_servers=missing or msgspec.UNSET,
             )
         )
 

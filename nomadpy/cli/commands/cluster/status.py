@@ -51,6 +51,10 @@ def status(call: Call) -> int:
         [s["Name"], s["Address"], s["Status"], _role(s), s["Version"], _certificate_expiry(s)]
         for s in cluster["Servers"]
     ]
+    missing = cluster.get("MissingServers") or []
+    rows += [
+        [s["Name"], s["Address"] or "-", "failed", "removed from Raft", "-", "-"] for s in missing
+    ]
     section("Servers", table("Name|Address|Status|Role|Version|Certificate Expiry", rows))
     section("Clients", _clients(call, cluster["Clients"]))
     backups = "\n\n".join(map(_backup, cluster["Backups"]))

@@ -86,6 +86,10 @@ def health(call: Call) -> int:
         ]
         for s in report.get("Servers") or []
     ]
+    rows += [
+        [s["Name"], "failed (removed from Raft)", False, False, False, "-", "-"]
+        for s in report.get("MissingServers") or []
+    ]
     section("Servers", table("Name|Status|Leader|Voter|Healthy|LastContact|LastIndex", rows))
     return 0
 
