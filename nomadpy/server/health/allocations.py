@@ -60,6 +60,7 @@ class Inspector:
 
     def __init__(self, snapshot: Snapshot, job: Job, now_ns: int) -> None:
         self._snapshot = snapshot
+        self._job = job
         self._now_ns = now_ns
         self.recheck_ns = 0
         self._has_suspects = bool(snapshot.rows(NODES).count("suspect", True))
@@ -76,7 +77,7 @@ class Inspector:
         if not self._tagged or state not in (HEALTHY, DEPLOYING, DEGRADED, FAILING):
             return state, cause
         has_started = any(map(self._is_established, self._tagged))
-        if has_started and (text := service_roles.outage(self._snapshot, self._tagged)):
+        if has_started and (text := service_roles.outage(self._snapshot, self._job, self._tagged)):
             if state in (DEGRADED, FAILING):
                 return FAILING, cause._replace(text=f"{text}; {cause.text}")
             return FAILING, Cause(text)

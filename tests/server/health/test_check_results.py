@@ -221,3 +221,27 @@ async def test_an_outage_leads_the_reason_of_a_job_that_also_fails_other_checks(
         outage, other = (await world.get(jobs.HEALTH, "web"))["Reason"].split("; ")
         assert outage.startswith('no instance of service "db"')
         assert '"member"' in other
+
+
+@pytest.mark.parametrize(
+    ("status", "state", "reason"),
+    [
+        ("", "healthy", ""),
+        ("pending", "degraded", 'no instance of service "db" has passed its checks yet'),
+        ("failure", "failing", "the database has no primary"),
+    ],
+)
+async def test_a_database_is_healthy_only_while_a_member_passes_as_primary(status, state, reason):
+    async with running() as world:
+        node = await world.node()
+        await world.register(job(count=2, Update=rolling(), Meta={"nomadpy_postgres": "db-1"}))
+        await world.sync_until([node], lambda: world.state.job("default", "web").stable)
+        row = {"service_name": "db", "namespace": "default", "tags": ["nomadpy.health=any"]}
+        services = {
+            alloc.id: [ReportedService(id=alloc.id, alloc_id=alloc.id, status=result, **row)]
+            for alloc, result in zip(node.wanted(), (status, "failure"), strict=True)
+        }
+        report = ServiceReport(node_id=node.id, secret_id=node.node.secret_id, services=services)
+        await world.call(service_registrations.REPORT, report)
+        health = await world.get(jobs.HEALTH, "web")
+        assert (health["State"], health["Reason"]) == (state, reason)

@@ -232,4 +232,7 @@ async def test_a_job_is_failing_in_8_seconds_if_its_elected_instance_is_lost():
         hosts[0].isolate()
         await world.leading.crash(power=True)
         await asyncio.sleep(8)
-        assert (await world.get(jobs.HEALTH, "web"))["State"] == "failing"
+        health = await world.get(jobs.HEALTH, "web")
+        assert health["State"] == "failing"
+        # The UI's overview finds a lost host's consequences by these words.
+        assert 'node "n1" is not responding' in health["Reason"]
