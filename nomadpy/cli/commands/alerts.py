@@ -14,6 +14,7 @@ from nomadpy.cli.core.flags import Flag, UsageError, text
 from nomadpy.cli.core.hints import target_flags
 from nomadpy.cli.core.output import age, each_line, parse_duration, say, stamp, table, warn
 from nomadpy.local.text_input import read_file
+from nomadpy.models.cluster.alerts import LOST_HOST
 from nomadpy.runtime.printable import one_line
 
 Json = dict[str, Any]
@@ -38,18 +39,35 @@ def list_(call: Call) -> int:
 
 
 def describe(alerts: list[Json]) -> str:
-    """Format one paragraph per alert."""
+    """Format one paragraph per incident. The servers list a cause before its consequences."""
+    incidents: dict[object, list[Json]] = {}
+    for position, alert in enumerate(alerts):
+        incidents.setdefault(alert.get("Incident") or position, []).append(alert)
     paragraphs = []
-    for alert in alerts:
-        notes = [f"namespace {alert['Namespace']}"] if alert["Namespace"] else []
-        notes.append(f"started {age(alert['StartTime'])}")
-        if alert["ClearTime"]:
-            notes.append("recovering")
-        if alert["SilencedUntil"]:
-            notes.append(f"silenced until {stamp(alert['SilencedUntil'])}")
-        heading = f"{alert['Severity'].upper()}  {alert['Kind']}  {alert['Subject']}  ({', '.join(notes)})"
-        paragraphs.append(each_line([heading, f"  {alert['Cause']}", f"  {alert['NextStep']}"]))
+    for first, *related in incidents.values():
+        lines = _alert_lines(first)
+        if related:
+            lines.append("  In the same incident:")
+        for alert in related:
+            heading, cause, next_step = _alert_lines(alert)
+            is_same_host = alert["Kind"] in LOST_HOST and alert["Subject"] == first["Subject"]
+            shown = [heading, cause] if is_same_host else [heading, cause, next_step]
+            lines += [f"    {line}" for line in shown]
+        paragraphs.append(each_line(lines))
     return "\n\n".join(paragraphs) or "No alerts"
+
+
+def _alert_lines(alert: Json) -> list[str]:
+    notes = [f"namespace {alert['Namespace']}"] if alert["Namespace"] else []
+    notes.append(f"started {age(alert['StartTime'])}")
+    if alert["ClearTime"]:
+        notes.append("recovering")
+    if alert["SilencedUntil"]:
+        notes.append(f"silenced until {stamp(alert['SilencedUntil'])}")
+    heading = (
+        f"{alert['Severity'].upper()}  {alert['Kind']}  {alert['Subject']}  ({', '.join(notes)})"
+    )
+    return [heading, f"  {alert['Cause']}", f"  {alert['NextStep']}"]
 
 
 @command(

@@ -65,3 +65,16 @@ def test_a_team_is_told_that_its_channel_cannot_reach_private_addresses(
     with fake_agent({"PUT /v1/alerts/channel/chat": channel}, monkeypatch) as agent:
         status, _, error = run(capsys, "alerts", "channel", "add", "chat", agent.address)
     assert (status, "only to public addresses" in error) == (0, restricted)
+
+
+def test_an_incident_is_one_paragraph_that_names_its_next_step_once(monkeypatch, capsys):
+    host = ALERT | {"Subject": "host/h2", "NextStep": "Replace it.", "Incident": "a"}
+    alerts = [
+        host | {"Kind": "node-lost"},
+        host | {"Kind": "server-lost"},
+        ALERT | {"Incident": "b"},
+        ALERT | {"Kind": "job-unhealthy", "Subject": "job/web", "Incident": "a"},
+    ]
+    with fake_agent({"GET /v1/alerts": alerts}, monkeypatch):
+        lost, full = run(capsys, "alerts")[1].split("\n\n")
+    assert (lost.count("Replace it."), "job/web" in lost, "volume/db" in full) == (1, True, True)
