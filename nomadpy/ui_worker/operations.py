@@ -47,6 +47,18 @@ def _stack(client: Client, request: OperationRequest) -> Row:
     }
 
 
+def _stack_data(client: Client, request: OperationRequest) -> Row:
+    from nomadpy.api_client.views import views
+    from nomadpy.stacks.deployed import read_stack
+    from nomadpy.ui_worker.stack_data import read_stack_data
+
+    state = read_stack(client, client.settings.namespace, request.subject)
+    if not state.jobs:
+        raise ApiError(404, f'Stack "{state.name}" not found', "reading the stack")
+    jobs = views(Job, state.jobs.values())
+    return dict(msgspec.to_builtins(read_stack_data(client, state.namespace, jobs)))
+
+
 def _stack_rollback(client: Client, request: OperationRequest) -> Row:
     from nomadpy.stacks.lock import DeployLock
     from nomadpy.stacks.operations.rollback import plan_rollback
@@ -135,6 +147,7 @@ def _as_seen_by_browser(client: Client, request: OperationRequest) -> Client:
 
 OPERATIONS: dict[tuple[str, str], Callable[[Client, OperationRequest], Row]] = {
     ("GET", "stack"): _stack,
+    ("GET", "stack-data"): _stack_data,
     ("GET", "stack-rollback"): _stack_rollback,
     ("PUT", "stack-rollback"): _stack_rollback,
     ("GET", "job-rollback"): _job_rollback_plan,

@@ -130,7 +130,7 @@ def test_an_application_is_rolled_back_and_serves_its_old_content(stage, page, t
     for color in ("blue", "green"):
         deploy_stack(stage, tmp_path, color)
     page.goto(stage.at("/applications"))
-    see(page, "1 healthy")
+    see(page, "1 of 1 service healthy, 1 of 1 instance running")
     check_appearance(page, "applications")
     page.get_by_role("link", name="paint").first.click()
     url = page.get_by_role("link", name="http://").first

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from nomadpy.api_client.client import Client, Settings
@@ -28,25 +28,41 @@ class Protection(NamedTuple):
     replica: ReplicationStatus
 
 
+class Storage(NamedTuple):
+    """Where jobs keep data. unmanaged: the host paths and other storage that the cluster cannot copy."""
+
+    volumes: list[Protection]
+    unmanaged: list[str]
+
+
 def protection_summary(client: Client, namespace: str, stack: Stack) -> list[str]:
     """Return the summary and the next steps, or nothing if the stack stores no lasting data."""
-    mounts = [mount for job in stack.jobs for mount in data_mounts(view(Job, job.job))]
-    names = {mount.source for mount in mounts if mount.kind == "volume"}
     if is_preview(stack.name):
         return []
-    if not names:
-        places = {place for job in stack.jobs for place in unmanaged_data(view(Job, job.job))}
-        return summarize([], sorted(places), client.settings, SystemClock().now_ns())
+    jobs = [view(Job, job.job) for job in stack.jobs]
     try:
-        stubs = views(HostVolumeStub, host_volumes(client, namespace))
-        volumes = [
-            _read(client, stub)
-            for stub in stubs
-            if names & {stub.name, stub.name.partition("[")[0]}
-        ]
+        storage = read_storage(
+            client, jobs, lambda: views(HostVolumeStub, host_volumes(client, namespace))
+        )
     except CliError as error:
         # The deployment has succeeded regardless.
         return [f"Data: its copies could not be checked. {error}"]
+    return summarize(*storage, client.settings, SystemClock().now_ns())
+
+
+def read_storage(
+    client: Client, jobs: Sequence[Job], list_volumes: Callable[[], list[HostVolumeStub]]
+) -> Storage:
+    """Read the volumes that the jobs mount. Makes no request if there are none. Raises CliError."""
+    mounts = [mount for job in jobs for mount in data_mounts(job)]
+    names = {mount.source for mount in mounts if mount.kind == "volume"}
+    if not names:
+        return Storage([], sorted({place for job in jobs for place in unmanaged_data(job)}))
+    volumes = [
+        _read(client, stub)
+        for stub in list_volumes()
+        if names & {stub.name, stub.name.partition("[")[0]}
+    ]
     names -= {
         name for volume, _ in volumes for name in (volume.name, volume.name.partition("[")[0])
     }
@@ -60,7 +76,7 @@ def protection_summary(client: Client, namespace: str, stack: Stack) -> list[str
             else not mount.source.endswith((".sock", "/localtime"))
         )
     }
-    return summarize(volumes, sorted(unmanaged), client.settings, SystemClock().now_ns())
+    return Storage(volumes, sorted(unmanaged))
 
 
 def summarize(
@@ -97,7 +113,7 @@ def summarize(
         sentences.append(
             "No off-site backup" + f" of {_names(missing)}" * (len(missing) < len(volumes))
         )
-    if doubtful := [volume for volume, _ in volumes if _has_backup_problem(volume)]:
+    if doubtful := [volume for volume, _ in volumes if has_backup_problem(volume)]:
         sentences.append(f"The last backup of {_names(doubtful)} failed or is not a point in time")
         suggest("see why", "volume status", doubtful[0].name, scope=namespace)
     if not all(_is_scheduled(volume) for volume, _ in volumes):
@@ -116,12 +132,8 @@ def _read(client: Client, stub: HostVolumeStub) -> Protection:
 
 
 def _replica_clauses(volumes: Sequence[Protection], now_ns: int) -> list[str]:
-    copied = [entry for entry in volumes if entry.replica.time and entry.replica.state != "off"]
-    pending = [
-        entry
-        for entry in volumes
-        if entry.replica.state == "pending" and not entry.replica.is_stalled
-    ]
+    copied = [entry for entry in volumes if has_copy(entry.replica)]
+    pending = [entry for entry in volumes if awaits_first_copy(entry.replica)]
     alone = [entry for entry in volumes if entry not in copied and entry not in pending]
     nodes = " and ".join(sorted({entry.replica.node_name for entry in copied}))
     age = duration_in_words(now_ns - min((entry.replica.time for entry in copied), default=now_ns))
@@ -139,7 +151,18 @@ def _replica_clauses(volumes: Sequence[Protection], now_ns: int) -> list[str]:
     ]
 
 
-def _has_backup_problem(volume: HostVolume) -> bool:
+def has_copy(replica: ReplicationStatus) -> bool:
+    """Whether another host has a copy that replication maintains."""
+    return bool(replica.time) and replica.state != "off"
+
+
+def awaits_first_copy(replica: ReplicationStatus) -> bool:
+    """Whether the first copy is expected to arrive without intervention."""
+    return replica.state == "pending" and not replica.is_stalled
+
+
+def has_backup_problem(volume: HostVolume) -> bool:
+    """Whether the last backup failed or is not a point in time."""
     last = volume.operation
     return bool(volume.backup_warning or (last and last.kind == "backup" and last.error))
 

@@ -6,6 +6,9 @@ export const FRAMEWORK = "framework/";
 /** The job metadata that holds the name of its stack. */
 export const STACK_KEY = "nomadpy_stack";
 
+/** The job metadata that marks a database of `nomadpy postgres`. */
+export const DATABASE_KEY = "nomadpy_postgres";
+
 /** Top-level jobs. A periodic job can have thousands of children, which are listed on its own page. */
 export const NO_RUNS = `ParentID == "" or ParentID matches "^${FRAMEWORK}"`;
 

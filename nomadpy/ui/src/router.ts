@@ -23,6 +23,7 @@ export function to(words: TemplateStringsArray, ...names: string[]): string {
 
 export const jobLink = (job: string, namespace: string): string => to`/jobs/${`${job}@${namespace}`}`;
 export const applicationLink = (name: string, namespace: string): string => to`/applications/${`${name}@${namespace}`}`;
+export const databaseLink = (name: string, namespace: string): string => to`/databases/${`${name}@${namespace}`}`;
 export const allocationLink = (id: string): string => to`/allocations/${id}`;
 export const serviceLink = (name: string, namespace: string): string => to`/services/${`${name}@${namespace}`}`;
 export const variableLink = (path: string, namespace: string): string => to`/variables/var/${`${path}@${namespace}`}`;

@@ -20,3 +20,6 @@ export const HEALTH: Column<JobStub> = {
     </>
   ),
 };
+
+/** Replaces HEALTH while the list cannot be refreshed. */
+export const UNKNOWN_HEALTH: Column<JobStub> = { title: "Health", cell: () => <Status status="unknown" /> };

@@ -3,6 +3,7 @@ import { useSignal } from "@preact/signals";
 import { CircleCheck } from "lucide-preact";
 import { path, put, remove, withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
+import { WithCode } from "../../components/code.tsx";
 import { Action } from "../../components/dialog.tsx";
 import { Field } from "../../components/field.tsx";
 import { Time } from "../../components/figures.tsx";
@@ -10,7 +11,7 @@ import { Box, Head } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
 import { session } from "../../session.ts";
-import { type Alert, alertState } from "./alert.ts";
+import { type Alert, alertState, byIncident, LOST_HOST } from "./alert.ts";
 import { Channels, scopeName } from "./channels.tsx";
 
 interface Silence {
@@ -51,18 +52,35 @@ function Problems({ alerts, silenced }: { alerts: Alert[]; silenced: () => void 
   }
   return (
     <ul class="rows">
-      {alerts.map((alert) => (
-        <li key={alert.ID}>
-          <Status status={alertState(alert).word} tone={alertState(alert).tone} />
-          <span class="strong wrap">{alert.Subject}</span>
-          <span class="grow quiet">{alert.Namespace}</span>
-          <Time ns={alert.StartTime} />
-          <NewSilence alert={alert} done={silenced} />
-          <span class="full wrap">{alert.Cause}</span>
-          <span class="full hint wrap">{alert.NextStep.split("`").map((part, index) => (index % 2 ? <code key={index}>{part}</code> : part))}</span>
+      {byIncident(alerts).map(([first, ...related]) => (
+        <li key={first.ID}>
+          <AlertDetails alert={first} silenced={silenced} />
+          {related.length > 0 && (
+            <ul class="rows full consequences" aria-label="Related alerts">
+              {related.map((alert) => (
+                <li key={alert.ID}>
+                  <AlertDetails alert={alert} silenced={silenced} isBrief={LOST_HOST.includes(alert.Kind) && alert.Subject === first.Subject} />
+                </li>
+              ))}
+            </ul>
+          )}
         </li>
       ))}
     </ul>
+  );
+}
+
+function AlertDetails({ alert, silenced, isBrief }: { alert: Alert; silenced: () => void; isBrief?: boolean }) {
+  return (
+    <>
+      <Status status={alertState(alert).word} tone={alertState(alert).tone} />
+      <span class="strong wrap">{alert.Subject}</span>
+      <span class="grow quiet">{alert.Namespace}</span>
+      <Time ns={alert.StartTime} />
+      <NewSilence alert={alert} done={silenced} />
+      <span class="full wrap">{alert.Cause}</span>
+      {!isBrief && <span class="full hint wrap"><WithCode text={alert.NextStep} /></span>}
+    </>
   );
 }
 

@@ -1,12 +1,14 @@
-/** A stack's services, URLs and releases, with rollback. */
+/** An application's status, last change and data, then its services and releases, with rollback. */
 import { useEffect } from "preact/hooks";
 import { put } from "../../api/client.ts";
+import { useDatabases } from "../../api/databases.ts";
 import { usePolled } from "../../api/every.ts";
 import { operation, type Printed } from "../../api/operations.ts";
 import type { JobStub } from "../../api/types.ts";
+import { applicationHealth, databasesOf } from "../../application-health.ts";
 import { announce } from "../../components/announce.tsx";
 import { Time } from "../../components/figures.tsx";
-import { HEALTH, useMarkedJobs } from "../../components/job-columns.tsx";
+import { HEALTH, UNKNOWN_HEALTH, useMarkedJobs } from "../../components/job-columns.tsx";
 import { Urls } from "../../components/links.tsx";
 import { Box, Head } from "../../components/page.tsx";
 import { PlannedAction } from "../../components/planned-action.tsx";
@@ -20,6 +22,9 @@ import { stateOf } from "../../health.ts";
 import { splitNamespace } from "../../match.ts";
 import { BASE, jobLink, type PageProps } from "../../router.ts";
 import { namespaceOr } from "../../session.ts";
+import { changedSince } from "./changes.ts";
+import { DataBox } from "./data.tsx";
+import { StatusBox } from "./status.tsx";
 
 interface Release {
   Release: number;
@@ -37,6 +42,30 @@ interface Stack {
   RollbackTarget: number | null;
 }
 
+/** A job's own submit time also reveals what no release records, such as scaling or `job run`. */
+function LastChange({ release, jobs }: { release: Release | undefined; jobs: JobStub[] }) {
+  const later = changedSince(jobs, release?.SubmitTime ?? 0);
+  return (
+    <Box title="Last change" tools={release && <Status status={release.Status} />}>
+      <div class="stacked">
+        {release && (
+          <>
+            <p>
+              <b>Release {release.Release}</b>, <Time ns={release.SubmitTime} />
+            </p>
+            <p class="wrap">{sentence(release.Description)}</p>
+          </>
+        )}
+        {later.map((job) => (
+          <p key={job.ID} class="wrap">
+            <a href={`${jobLink(job.ID, job.Namespace)}/versions`}>{job.ID}</a> was last {job.Stop ? "stopped" : "updated"} <Time ns={job.SubmitTime} />.
+          </p>
+        ))}
+      </div>
+    </Box>
+  );
+}
+
 export default function Application({ params }: PageProps) {
   const { name, namespace: given } = splitNamespace(params["name"] ?? "");
   const namespace = namespaceOr(given);
@@ -44,6 +73,8 @@ export default function Application({ params }: PageProps) {
   const jobs = all.data?.filter((job) => job.Meta?.[STACK_KEY] === name);
   const live = usePolled<Stack>(operation("stack", name, namespace), 15_000);
   useEffect(live.reload, [jobs?.map((job) => `${job.SubmitTime} ${stateOf(job)}`).join()]);
+  const databases = useDatabases(namespace);
+  const health = jobs && (databases.data || databases.error) ? applicationHealth(jobs, databases.data) : undefined;
   const target = live.data?.RollbackTarget;
   const serviceOf = (job: JobStub) => live.data?.Services.find((service) => service.Job === job.ID);
   const rollBack = (release: number, primary = false) => {
@@ -78,6 +109,17 @@ export default function Application({ params }: PageProps) {
       <Loaded live={live}>
         {(stack) => (
           <>
+            <div class="columns wide">
+              <StatusBox
+                namespace={namespace}
+                jobIds={stack.Services.map((service) => service.Job)}
+                health={health}
+                error={all.error?.message ?? databases.error}
+                urls={stack.Services.flatMap((service) => service.URLs)}
+              />
+              <LastChange release={stack.Releases?.[0]} jobs={jobs ?? []} />
+            </div>
+            <DataBox name={name} namespace={namespace} databases={databasesOf(jobs ?? [], databases.data ?? [])} />
             <Box title="Services">
               <ResourceList<JobStub>
                 what="service"
@@ -93,7 +135,7 @@ export default function Application({ params }: PageProps) {
                       </>
                     ),
                   },
-                  HEALTH,
+                  all.error ? UNKNOWN_HEALTH : HEALTH,
                   { title: "Release", cell: (job) => serviceOf(job)?.Release, minor: true, right: true },
                 ]}
               />

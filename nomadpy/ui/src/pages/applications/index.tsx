@@ -1,6 +1,8 @@
 /** The stacks that `nomadpy up` and `nomadpy stack deploy` created. */
 import { Package } from "lucide-preact";
+import { useDatabases } from "../../api/databases.ts";
 import type { JobStub } from "../../api/types.ts";
+import { type ApplicationHealth, applicationHealth } from "../../application-health.ts";
 import { Time } from "../../components/figures.tsx";
 import { useMarkedJobs } from "../../components/job-columns.tsx";
 import { JobLinks } from "../../components/links.tsx";
@@ -9,10 +11,9 @@ import { NAMESPACE, ResourceList } from "../../components/resource-list.tsx";
 import { Empty } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
 import { STACK_KEY } from "../../filter.ts";
-import { stateOf } from "../../health.ts";
+import { severity } from "../../health.ts";
 import { applicationLink } from "../../router.ts";
 import { session } from "../../session.ts";
-import { toneOf } from "../../status.ts";
 
 interface Stack {
   Name: string;
@@ -34,22 +35,30 @@ function stacksOf(jobs: JobStub[]): Stack[] {
 
 const updated = (stack: Stack) => Math.max(...stack.jobs.map((job) => job.SubmitTime));
 
-function States({ jobs }: { jobs: JobStub[] }) {
-  const states = jobs.map((job) => stateOf(job));
+function Health({ health, isStale }: { health: ApplicationHealth; isStale: boolean }) {
+  const [worst] = health.problems;
   return (
-    <span class="addresses">
-      {[...new Set(states)].sort().map((state) => (
-        <Status key={state} tone={toneOf(state)} status={`${states.filter((other) => other === state).length} ${state}`} />
-      ))}
-    </span>
+    <>
+      <Status status={isStale ? "unknown" : health.state} /> <span class="hint wrap">{health.counts}</span>
+      {worst && (
+        <div class="hint wrap">
+          {worst.isDatabase && "Database "}
+          {worst.name}: {worst.reason || worst.state}
+          {health.problems.length > 1 && ` (and ${health.problems.length - 1} more)`}
+        </div>
+      )}
+    </>
   );
 }
 
 export default function Applications() {
   const live = useMarkedJobs(STACK_KEY, session.namespace.value);
+  const databases = useDatabases(session.namespace.value);
+  const healthOf = (stack: Stack) => applicationHealth(stack.jobs, databases.data);
   return (
     <>
       <Head title="Applications">Stacks of jobs that are deployed and rolled back together</Head>
+      {databases.error && !live.error && <p class="stale">Could not check their databases: {databases.error}</p>}
       <ResourceList<Stack>
         what="application"
         live={{ ...live, data: live.data && stacksOf(live.data) }}
@@ -59,7 +68,7 @@ export default function Applications() {
         columns={[
           { title: "Name", cell: (stack) => <a class="strong wrap" href={applicationLink(stack.Name, stack.Namespace)}>{stack.Name}</a>, sort: (stack) => stack.Name },
           NAMESPACE,
-          { title: "Health", cell: (stack) => <States jobs={stack.jobs} /> },
+          { title: "Health", cell: (stack) => <Health health={healthOf(stack)} isStale={Boolean(live.error)} />, sort: (stack) => severity(healthOf(stack).state) },
           { title: "Services", cell: (stack) => <JobLinks jobs={stack.jobs.map((job) => job.ID)} namespace={stack.Namespace} />, minor: true },
           { title: "Updated", cell: (stack) => <Time ns={updated(stack)} />, sort: updated, right: true },
         ]}

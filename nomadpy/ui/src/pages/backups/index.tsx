@@ -1,6 +1,7 @@
 /** Everything that holds data, with its last backup and its last tested restore. */
 import { put, withQuery } from "../../api/client.ts";
 import { usePolled } from "../../api/every.ts";
+import { WithCode } from "../../components/code.tsx";
 import { Action } from "../../components/dialog.tsx";
 import { Time } from "../../components/figures.tsx";
 import { Box, Facts, Head } from "../../components/page.tsx";
@@ -53,8 +54,6 @@ const KINDS: Record<string, string> = {
   "job-data": "Files of the job",
 };
 
-const withCode = (text: string) => text.split("`").map((part, at) => (at % 2 ? <code key={at}>{part}</code> : part));
-
 export default function Backups() {
   const live = usePolled<{ Paused: boolean; Policy: Policy; Items: Item[]; Warnings: string[] }>("/v1/backup");
   const request = (url: string) => async () => {
@@ -76,7 +75,7 @@ export default function Backups() {
             {[...(Policy.Enabled ? [] : ["Cluster backups are off. To turn them on, run `nomadpy backup enable s3://BUCKET/PREFIX`"]), ...Warnings].map((warning) => (
               <p key={warning} class="notice">
                 <Mark tone="warning" />
-                <span>{withCode(warning)}</span>
+                <span><WithCode text={warning} /></span>
               </p>
             ))}
             <Table<Item>
@@ -107,7 +106,7 @@ function Name({ item }: { item: Item }) {
   return (
     <>
       <div>{page ? <a href={withQuery(page, { namespace: item.Namespace })}>{label}</a> : label}</div>
-      {item.Detail && <div class={item.Status === "failing" ? "bad" : "hint"}>{withCode(item.Detail)}</div>}
+      {item.Detail && <div class={item.Status === "failing" ? "bad" : "hint"}><WithCode text={item.Detail} /></div>}
     </>
   );
 }

@@ -1,10 +1,11 @@
-/** The overview page: problems and their causes, active deployments, capacity and recent changes. */
+/** The overview page: incidents, active deployments, capacity and recent changes. */
 import { Boxes, CircleCheck, Container, Cpu, Server } from "lucide-preact";
 import { withQuery } from "../../api/client.ts";
-import { useEvery } from "../../api/every.ts";
 import { type Live, useLive } from "../../api/live.ts";
+import { useServerReport } from "../../api/servers.ts";
 import type { AllocationStub, Deployment, JobStub } from "../../api/types.ts";
 import { now } from "../../clock.ts";
+import { WithCode } from "../../components/code.tsx";
 import { Bar, Time } from "../../components/figures.tsx";
 import { Box, Head, Tile } from "../../components/page.tsx";
 import { Empty, Loaded } from "../../components/states.tsx";
@@ -13,16 +14,19 @@ import { isActive, progressOf } from "../../deployment-state.ts";
 import { NO_RUNS, where } from "../../filter.ts";
 import { plural, sentence, withShortIds } from "../../format.ts";
 import { isUnhealthy, stateOf } from "../../health.ts";
+import { isLost } from "../../node-state.ts";
 import { allocationLink, BASE, jobLink, nodeLink } from "../../router.ts";
+import { type ServerReport, serverCounts } from "../../server-health.ts";
 import { session } from "../../session.ts";
 import type { Alert } from "../alerts/alert.ts";
 import { FaultNotice } from "../faults/notice.tsx";
 import { CapacityBox } from "./capacity.tsx";
-import { attention, lately, type News, type NodeStub, type ServerHealth } from "./news.ts";
+import { type Incident, incidents, type NodeStub } from "./incidents.ts";
+import { lately, type News } from "./news.ts";
 
-const MAX_PROBLEMS = 12;
+const MAX_INCIDENTS = 12;
+const MAX_CONSEQUENCES = 8;
 const MAX_CHANGES = 10;
-const HEALTH_MS = 15_000;
 
 export default function Overview() {
   const namespace = session.namespace.value;
@@ -34,29 +38,44 @@ export default function Overview() {
     ["Allocation"],
   );
   const nodes = useLive<NodeStub[]>("/v1/nodes", ["Node"]);
-  const servers = withUnhealthy(useLive<ServerHealth>("/v1/operator/autopilot/health", []));
-  useEvery(servers, HEALTH_MS);
+  const servers = useServerReport();
   const alerts = useLive<Alert[]>(withQuery("/v1/alerts", { namespace }), ["Alert"]);
+  const silences = useLive<{ Kind: string; Subject: string }[]>(withQuery("/v1/alerts/silences", { namespace }), ["Alert", "Node"]);
   const unchecked = Object.entries({ alerts, deployments, nodes, servers }).filter(([, live]) => live.error);
+  const isLeaderless = (servers.error?.status === 403 ? jobs : servers).error?.message.includes("No cluster leader") ?? false;
+  const problems = incidents({
+    jobs: jobs.data,
+    deployments: deployments.data,
+    nodes: nodes.data,
+    servers: servers.data,
+    alerts: alerts.data,
+    restarting: silences.data?.filter((silence) => silence.Kind === "restart").map((silence) => silence.Subject.replace(/^host\//, "")),
+    isLeaderless,
+  });
+  // A denied source is only noted. One that fails may be hiding a problem.
+  const isFailing = [jobs, alerts, nodes, servers].some((live) => live.error && live.error.status !== 403);
+  const attention = (
+    <Box title="Needs attention">
+      {problems.length ? <Incidents rows={problems} /> : !isFailing && <NoProblems jobs={jobs.data?.length ?? 0} />}
+      {!isLeaderless && unchecked.map(([name, live]) => (
+        <p key={name} class="hint">
+          Could not check {name}: {live.error?.message}
+        </p>
+      ))}
+    </Box>
+  );
   return (
     <>
       <Head title="Overview" />
       <FaultNotice />
+      {isLeaderless && !jobs.data && attention}
       <Loaded live={jobs}>
         {(found) => {
-          const problems = attention(found, deployments.data ?? [], nodes.data, servers.data, alerts.data);
           const changes = lately(found, deployments.data ?? [], failed.data ?? [], now.value * 1e6);
           return (
             <>
-              <Box title="Needs attention">
-                {problems.length ? <Entries entries={problems} limit={MAX_PROBLEMS} /> : <NoProblems jobs={found.length} />}
-                {unchecked.map(([name, live]) => (
-                  <p key={name} class="hint">
-                    Could not check {name}: {live.error?.message}
-                  </p>
-                ))}
-              </Box>
-              <Totals jobs={found} nodes={nodes.data} servers={servers.data} />
+              {(problems.length > 0 || unchecked.length > 0 || !isFailing) && attention}
+              <Totals jobs={found} nodes={nodes.data} servers={servers} />
               <div class="columns wide">
                 <div>
                   {found.length > 0 && (
@@ -80,11 +99,6 @@ export default function Overview() {
   );
 }
 
-/** If a server is unhealthy, the route returns an error whose body is the health report. */
-function withUnhealthy(live: Live<ServerHealth>): Live<ServerHealth> {
-  return live.error?.status === 429 ? { ...live, error: undefined, data: JSON.parse(live.error.message) as ServerHealth } : live;
-}
-
 function NoProblems({ jobs }: { jobs: number }) {
   if (!jobs) {
     return (
@@ -101,11 +115,10 @@ function NoProblems({ jobs }: { jobs: number }) {
   );
 }
 
-function Totals({ jobs, nodes, servers }: { jobs: JobStub[]; nodes: NodeStub[] | undefined; servers: ServerHealth | undefined }) {
+function Totals({ jobs, nodes, servers }: { jobs: JobStub[]; nodes: NodeStub[] | undefined; servers: Live<ServerReport> }) {
   const unhealthy = jobs.filter((job) => isUnhealthy(stateOf(job))).length;
   const services = jobs.filter((job) => !job.Periodic && !job.ParameterizedJob);
   const sum = (name: "Running" | "Desired") => services.reduce((sum, job) => sum + (job.Health?.[name] ?? 0), 0).toLocaleString("en");
-  const peers = servers?.Servers ?? [];
   return (
     <div class="tiles">
       {jobs.length > 0 && (
@@ -118,17 +131,35 @@ function Totals({ jobs, nodes, servers }: { jobs: JobStub[]; nodes: NodeStub[] |
           </Tile>
         </>
       )}
-      {nodes && (
-        <Tile label="Nodes" icon={Cpu} value={`${nodes.filter((node) => node.Status === "ready").length}/${nodes.length}`} href={`${BASE}/clients`}>
-          ready, {nodes.filter((node) => node.Drain).length} draining
-        </Tile>
-      )}
-      {servers && (
-        <Tile label="Servers" icon={Server} value={`${peers.filter((one) => one.Healthy).length}/${peers.length}`} href={`${BASE}/servers`}>
-          healthy, {servers.FailureTolerance} can fail
-        </Tile>
-      )}
+      {nodes && <NodesTile nodes={nodes} />}
+      {servers.error?.status !== 403 && (servers.data || servers.error) && <ServersTile report={servers.data} />}
     </div>
+  );
+}
+
+function NodesTile({ nodes }: { nodes: NodeStub[] }) {
+  const lost = nodes.filter(isLost).length;
+  const ready = nodes.filter((node) => node.Status === "ready" && !isLost(node)).length;
+  return (
+    <Tile label="Nodes" icon={Cpu} value={`${ready}/${nodes.length}`} href={`${BASE}/clients`}>
+      ready, {lost ? <span class="bad">{lost} unreachable</span> : `${nodes.filter((node) => node.Drain).length} draining`}
+    </Tile>
+  );
+}
+
+function ServersTile({ report }: { report: ServerReport | undefined }) {
+  if (!report) {
+    return (
+      <Tile label="Servers" icon={Server} value="?" href={`${BASE}/servers`}>
+        <span class="bad">unknown</span>
+      </Tile>
+    );
+  }
+  const { healthy, total } = serverCounts(report);
+  return (
+    <Tile label="Servers" icon={Server} value={`${healthy}/${total}`} href={`${BASE}/servers`}>
+      healthy, <span class={healthy < total ? "bad" : undefined}>{healthy < total ? `${report.FailureTolerance || "no"} more` : report.FailureTolerance} can fail</span>
+    </Tile>
   );
 }
 
@@ -163,27 +194,56 @@ function Deployments({ deployments }: { deployments: Deployment[] }) {
   );
 }
 
+function Incidents({ rows }: { rows: Incident[] }) {
+  return (
+    <ul class="rows incidents" aria-label="Incidents">
+      {rows.slice(0, MAX_INCIDENTS).map((incident) => (
+        <li key={incident.key}>
+          <Entry entry={incident} />
+          {incident.consequences.length > 0 && (
+            <div class="full consequences">
+              <Entries entries={incident.consequences} limit={MAX_CONSEQUENCES} />
+            </div>
+          )}
+          <p class="full next-step">
+            <b>Next step:</b> <WithCode text={incident.nextStep} />
+          </p>
+        </li>
+      ))}
+      {rows.length > MAX_INCIDENTS && <li class="hint">and {rows.length - MAX_INCIDENTS} more</li>}
+    </ul>
+  );
+}
+
 function Entries({ entries, limit }: { entries: News[]; limit: number }) {
   return (
     <ul class="rows">
-      {entries.slice(0, limit).map((one) => (
-        <li key={`${one.text}${one.state ?? ""}${one.timeNs ?? ""}${one.detail ?? ""}`}>
-          {one.state ? (
-            <span class="badge-column">
-              <Status status={one.state} tone={one.tone} />
-            </span>
-          ) : (
-            <Mark tone={one.tone} />
-          )}
-          <a class={one.state ? "strong" : "grow plain"} href={one.to && addressOf(one.to)}>
-            {one.state ? one.text : withShortIds(one.text)}
-          </a>
-          {one.detail && <span class="grow detail">{sentence(one.detail)}</span>}
-          {one.timeNs !== undefined && <Time ns={one.timeNs} />}
+      {entries.slice(0, limit).map((entry) => (
+        <li key={`${entry.text}${entry.state ?? ""}${entry.timeNs ?? ""}${entry.detail ?? ""}`}>
+          <Entry entry={entry} />
         </li>
       ))}
       {entries.length > limit && <li class="hint">and {entries.length - limit} more</li>}
     </ul>
+  );
+}
+
+function Entry({ entry }: { entry: News }) {
+  return (
+    <>
+      {entry.state ? (
+        <span class="badge-column">
+          <Status status={entry.state} tone={entry.tone} />
+        </span>
+      ) : (
+        <Mark tone={entry.tone} />
+      )}
+      <a class={entry.state ? "strong" : "grow plain"} href={entry.to && addressOf(entry.to)}>
+        {entry.state ? entry.text : withShortIds(entry.text)}
+      </a>
+      {entry.detail && <span class="grow detail">{sentence(entry.detail)}</span>}
+      {entry.timeNs !== undefined && <Time ns={entry.timeNs} />}
+    </>
   );
 }
 

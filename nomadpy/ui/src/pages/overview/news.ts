@@ -1,24 +1,7 @@
-/** Derive the overview's problem list and recent activity. Pure. */
+/** Derive the overview's recent activity. Pure. */
 import type { AllocationStub, Deployment, JobStub } from "../../api/types.ts";
-import { waitsForPromotion } from "../../deployment-state.ts";
 import { plural } from "../../format.ts";
-import { isUnhealthy, stateOf } from "../../health.ts";
-import { type Tone, toneOf } from "../../status.ts";
-import { type Alert, alertState } from "../alerts/alert.ts";
-
-export interface NodeStub {
-  ID: string;
-  Name: string;
-  Status: string;
-  SchedulingEligibility: string;
-  Drain: boolean;
-}
-
-export interface ServerHealth {
-  Healthy: boolean;
-  FailureTolerance: number;
-  Servers: { Name: string; Healthy: boolean }[] | null;
-}
+import type { Tone } from "../../status.ts";
 
 /** One list entry. `to` identifies the job, node or allocation that it links to. */
 export interface News {
@@ -33,52 +16,6 @@ export interface News {
 }
 
 const HOUR_NS = 3600e9;
-
-/** Current problems, most severe first. A list is undefined if the token cannot read it. Job, node and server states show immediately, before they become alerts. */
-export function attention(
-  jobs: readonly JobStub[],
-  deployments: readonly Deployment[],
-  nodes: readonly NodeStub[] | undefined,
-  servers: ServerHealth | undefined,
-  alerts: readonly Alert[] = [],
-): News[] {
-  const found: News[] = [];
-  const sick = (servers?.Servers ?? []).filter((one) => !one.Healthy);
-  if (sick.length) found.push({ tone: "bad", state: "unhealthy", text: `Servers: ${sick.map((one) => one.Name).join(", ")}`, to: { kind: "servers" } });
-  else if (servers && servers.FailureTolerance < 1 && (servers.Servers ?? []).length > 1) {
-    found.push({ tone: "warning", state: "at risk", text: "Servers", detail: "Losing one more would cause a loss of quorum", to: { kind: "servers" } });
-  }
-  for (const node of nodes ?? []) {
-    if (node.Status !== "down" && node.Status !== "disconnected") continue;
-    const to = { kind: "node", id: node.ID } as const;
-    found.push({ tone: toneOf(node.Status), state: node.Status, text: `Node ${node.Name}`, detail: "It has stopped sending heartbeats", to });
-  }
-  for (const job of jobs) {
-    const state = stateOf(job);
-    if (!isUnhealthy(state)) continue;
-    const to = { kind: "job", id: job.ID, namespace: job.Namespace } as const;
-    found.push({ tone: toneOf(state), state, text: job.Name, detail: job.Health?.Reason, timeNs: job.Health?.Since, to });
-  }
-  for (const one of deployments) {
-    const waits = Object.values(one.TaskGroups ?? {}).some(waitsForPromotion);
-    if (one.Status === "running" && waits) {
-      const to = { kind: "job", id: one.JobID, namespace: one.Namespace } as const;
-      found.push({ tone: "progress", state: "waiting", text: one.JobID, detail: `The canaries of version ${one.JobVersion} need to be promoted`, to });
-    }
-  }
-  for (const alert of alerts.filter((alert) => !alert.ClearTime && !found.some((entry) => describes(entry, alert)))) {
-    const { word, tone } = alertState(alert);
-    found.push({ tone, state: word, text: alert.Subject, detail: alert.Cause, timeNs: alert.StartTime, to: { kind: "alerts" } });
-  }
-  const order: Tone[] = ["bad", "warning", "progress", "ended"];
-  return found.sort((a, b) => order.indexOf(a.tone) - order.indexOf(b.tone));
-}
-
-function describes({ to, text, state }: News, alert: Alert): boolean {
-  if (to?.kind === "job") return alert.Kind === "job-unhealthy" && alert.Subject === `job/${to.id}` && alert.Namespace === to.namespace;
-  if (to?.kind === "node") return alert.Kind === "node-lost" && text === alert.Subject.replace("host/", "Node ");
-  return alert.Kind === (state === "at risk" ? "no-failure-tolerance" : "server-lost");
-}
 
 /** Activity in the last hour, newest first. Failures in the same group are combined. */
 export function lately(

@@ -1,7 +1,9 @@
 /** Raft and Autopilot status for the region's servers. */
 import { put, remove, withQuery } from "../../api/client.ts";
 import type { AgentStatus, ClusterStatus } from "../../api/cluster-types.ts";
-import { type Live, useLive } from "../../api/live.ts";
+import { useLive } from "../../api/live.ts";
+import { useServerReport } from "../../api/servers.ts";
+import { WithCode } from "../../components/code.tsx";
 import { Action } from "../../components/dialog.tsx";
 import { Expiry } from "../../components/figures.tsx";
 import { Box, Facts } from "../../components/page.tsx";
@@ -9,6 +11,7 @@ import { Loaded } from "../../components/states.tsx";
 import { Mark, Status } from "../../components/status.tsx";
 import { Table } from "../../components/table.tsx";
 import { useEvery } from "../../api/every.ts";
+import { hostOf, type ServerReport, serverCounts, serverSummary } from "../../server-health.ts";
 import { Lifecycle } from "./lifecycle.tsx";
 
 interface Server {
@@ -22,12 +25,6 @@ interface Server {
   LastIndex: number;
   Healthy: boolean;
   Voter: boolean;
-}
-
-interface Report {
-  Healthy: boolean;
-  FailureTolerance: number;
-  Servers: Server[] | null;
 }
 
 interface Autopilot {
@@ -44,8 +41,7 @@ interface Scheduler {
 const EVERY_MS = 5000;
 
 export function Health() {
-  const live = useLive<Report>("/v1/operator/autopilot/health", []);
-  useEvery(live, EVERY_MS);
+  const live = useServerReport<Server>();
   const autopilot = useLive<Autopilot>("/v1/operator/autopilot/configuration", ["Operator"]);
   const scheduler = useLive<Scheduler>("/v1/operator/scheduler/configuration", ["Operator"]);
   const status = useLive<ClusterStatus>("/v1/cluster/status", []);
@@ -53,14 +49,14 @@ export function Health() {
   const rules = scheduler.data?.SchedulerConfig;
   return (
     <>
-      <Loaded live={withSick(live)}>{(report) => <Peers report={report} agents={status.data?.Servers ?? []} done={live.reload} />}</Loaded>
+      <Loaded live={live}>{(report) => <Peers report={report} agents={status.data?.Servers ?? []} done={live.reload} />}</Loaded>
       <div class="columns wide">
         {live.error?.status !== 403 && <Lifecycle live={status} />}
         {autopilot.data && (
           <Box title="Autopilot">
             <Facts
               facts={[
-                ["Remove dead servers", autopilot.data.CleanupDeadServers ? "automatically, once replaced" : "manually"],
+                ["Remove dead servers", autopilot.data.CleanupDeadServers ? "automatically" : "manually"],
                 ["Last contact threshold", autopilot.data.LastContactThreshold],
                 ["Maximum trailing log entries", autopilot.data.MaxTrailingLogs],
                 ["Stabilization time", autopilot.data.ServerStabilizationTime],
@@ -85,26 +81,22 @@ export function Health() {
   );
 }
 
-/** If a server is unhealthy, the route returns an error whose body is the health report. */
-function withSick(live: Live<Report>): Live<Report> {
-  return live.error?.status === 429 ? { ...live, error: undefined, data: JSON.parse(live.error.message) as Report } : live;
-}
-
-function Peers({ report, agents, done }: { report: Report; agents: AgentStatus[]; done: () => void }) {
-  const servers = report.Servers ?? [];
+function Peers({ report, agents, done }: { report: ServerReport<Server>; agents: AgentStatus[]; done: () => void }) {
+  const peers = report.Servers ?? [];
+  const region = peers[0]?.Name.slice(hostOf(peers[0]).length) ?? "";
+  const unknown = { SerfStatus: "failed", Version: "", Leader: false, LastContact: "–", LastIndex: 0, Healthy: false, Voter: false };
+  const missing = (report.MissingServers ?? []).map((server) => ({ ...server, ...unknown, Name: server.Name + region }));
+  const servers: Server[] = [...peers, ...missing];
+  const isPeer = (server: Server) => peers.includes(server);
   const agentOf = (server: Server) => agents.find((one) => one.ID === server.ID);
-  const spare = report.FailureTolerance;
+  const { healthy, total } = serverCounts(report);
   return (
     <>
       <p class="notice">
-        <Mark tone={report.Healthy ? (spare || servers.length === 1 ? "good" : "warning") : "bad"} />
+        <Mark tone={healthy < total ? "bad" : report.FailureTolerance || total === 1 ? "good" : "warning"} />
         <span>
-          {report.Healthy ? "All servers are healthy." : "Some servers are unhealthy."}{" "}
-          {servers.length === 1
-            ? "There is only one server. If it fails, scheduling stops until it is back."
-            : spare
-              ? `The cluster can tolerate ${spare} more failing.`
-              : "If one more fails, scheduling stops."}
+          {serverSummary(report)}
+          {servers.some((server) => server.SerfStatus === "failed") && <WithCode text=" If a host will not return, run `nomadpy cluster replace HOST USER@NEW`." />}
         </span>
       </p>
       <Table
@@ -119,17 +111,17 @@ function Peers({ report, agents, done }: { report: Report; agents: AgentStatus[]
             cell: (server) => <Status status={server.Healthy ? "healthy" : server.SerfStatus === "alive" ? "unhealthy" : server.SerfStatus} tone={server.Healthy ? "good" : "bad"} />,
             sort: (server) => Number(server.Healthy),
           },
-          { title: "Role", cell: (server) => (server.Leader ? "leader" : server.Voter ? "follower" : "non-voter"), sort: (server) => Number(server.Leader) },
+          { title: "Role", cell: (server) => (server.Leader ? "leader" : server.Voter ? "follower" : isPeer(server) ? "non-voter" : "removed from Raft"), sort: (server) => Number(server.Leader) },
           { title: "Address", cell: (server) => <code>{server.Address}</code>, minor: true },
           { title: "Version", cell: (server) => agentOf(server)?.Version ?? server.Version, minor: true },
           { title: "Certificate expires", cell: (server) => agentOf(server) && <Expiry time={agentOf(server)?.Expiry?.Certificate} />, minor: true },
           { title: "Last contact", cell: (server) => (server.Leader ? "–" : server.LastContact), right: true, extra: true },
-          { title: "Last index", cell: (server) => server.LastIndex.toLocaleString("en"), sort: (server) => server.LastIndex, right: true, extra: true },
+          { title: "Last index", cell: (server) => (isPeer(server) ? server.LastIndex.toLocaleString("en") : "–"), sort: (server) => server.LastIndex, right: true, extra: true },
           {
             title: "Actions",
             silent: true,
             right: true,
-            cell: (server) => servers.length > 1 && !server.Leader && <PeerActions server={server} done={done} />,
+            cell: (server) => peers.length > 1 && isPeer(server) && !server.Leader && <PeerActions server={server} done={done} />,
           },
         ]}
       />

@@ -1,0 +1,83 @@
+/** Whether an application's data is safe. nomadpy/ui_worker/stack_data.py decides, and this shows the result. */
+import { withQuery } from "../../api/client.ts";
+import { usePolled } from "../../api/every.ts";
+import { operation } from "../../api/operations.ts";
+import type { JobStub } from "../../api/types.ts";
+import { WithCode } from "../../components/code.tsx";
+import { Time } from "../../components/figures.tsx";
+import { Box } from "../../components/page.tsx";
+import { Loaded } from "../../components/states.tsx";
+import { Mark } from "../../components/status.tsx";
+import { type Column, Table } from "../../components/table.tsx";
+import { BASE, databaseLink, to } from "../../router.ts";
+import { type Check, membersCheck } from "./checks.ts";
+
+interface Store {
+  Kind: "volume" | "database" | "other";
+  ID: string;
+  Name: string;
+  Replica: Check | null;
+  Backup: Check;
+  Restore: Check;
+}
+
+interface Data {
+  Stores: Store[];
+  Steps: string[];
+  Unchecked: string[];
+}
+
+const EVERY_MS = 15_000;
+
+export function DataBox({ name, namespace, databases }: { name: string; namespace: string; databases: JobStub[] }) {
+  const live = usePolled<Data>(operation("stack-data", name, namespace), EVERY_MS);
+  const cell = (check: Check) => <Safeguard check={live.error && check.Tone === "good" ? { ...check, Tone: "unknown" } : check} />;
+  const columns: Column<Store>[] = [
+    { title: "Stored in", cell: (store) => <StoreName store={store} namespace={namespace} /> },
+    { title: "Replica", cell: (store) => cell(store.Replica ?? membersCheck(databases.find((job) => job.ID === store.Name))) },
+    { title: "Backup", cell: (store) => cell(store.Backup) },
+    { title: "Tested restore", cell: (store) => cell(store.Restore), minor: true },
+  ];
+  return (
+    <Box title="Data" tools={<a href={`${BASE}/storage/backups`}>All backups</a>}>
+      <Loaded live={live}>
+        {({ Stores, Steps, Unchecked }) => (
+          <div class="stacked">
+            {Unchecked.map((reason) => (
+              <p key={reason} class="notice">
+                <Mark tone="warning" />
+                <span>{reason}</span>
+              </p>
+            ))}
+            {Stores.length > 0 && <Table what="data store" rows={Stores} rowKey={(store) => `${store.Kind}/${store.ID}/${store.Name}`} columns={columns} />}
+            {Stores.length + Unchecked.length === 0 && <p class="quiet">It has no volumes and no attached database. Files that its tasks write are lost when they are replaced.</p>}
+            {Steps.map((step) => (
+              <p key={step} class="hint wrap">
+                <WithCode text={step.replace(/, run: (.*)/, ", run `$1`.")} />
+              </p>
+            ))}
+          </div>
+        )}
+      </Loaded>
+    </Box>
+  );
+}
+
+function StoreName({ store: { Kind, ID, Name }, namespace }: { store: Store; namespace: string }) {
+  if (Kind === "other") return <span class="wrap">{Name}</span>;
+  const link = Kind === "database" ? databaseLink(Name, namespace) : withQuery(to`/storage/volumes/${ID}`, { namespace });
+  return (
+    <>
+      <a class="strong" href={link}>{Name}</a> <span class="hint">{Kind}</span>
+    </>
+  );
+}
+
+function Safeguard({ check }: { check: Check }) {
+  return (
+    <div class="safeguard">
+      <Mark tone={check.Tone} /> {check.Text} {check.Time > 0 && <Time ns={check.Time} />}
+      {check.Detail && <div class="hint"><WithCode text={check.Detail} /></div>}
+    </div>
+  );
+}

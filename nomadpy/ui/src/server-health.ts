@@ -1,0 +1,31 @@
+/** Count and describe the servers in autopilot's health report. Pure. */
+import { plural } from "./format.ts";
+
+export interface Peer {
+  /** The host's name, a dot and the region. */
+  Name: string;
+  SerfStatus: string;
+  Healthy: boolean;
+}
+
+export interface ServerReport<Server extends Peer = Peer> {
+  FailureTolerance: number;
+  /** The Raft peers. */
+  Servers: Server[] | null;
+  /** Dead servers that autopilot has removed from Raft. */
+  MissingServers?: { ID: string; Name: string; Address: string }[];
+}
+
+export const hostOf = (peer: Peer): string => peer.Name.replace(/\.[^.]*$/, "");
+
+export function serverCounts(report: ServerReport): { healthy: number; total: number } {
+  const peers = report.Servers ?? [];
+  return { healthy: peers.filter((peer) => peer.Healthy).length, total: peers.length + (report.MissingServers?.length ?? 0) };
+}
+
+export function serverSummary(report: ServerReport): string {
+  const { healthy, total } = serverCounts(report);
+  if (total === 1 && healthy) return "There is only one server. If it fails, scheduling stops until it is back.";
+  const count = healthy === total ? `All ${total} servers are healthy.` : `${healthy} of ${plural(total, "server")} ${healthy === 1 ? "is" : "are"} healthy.`;
+  return `${count} ${report.FailureTolerance ? `The cluster can tolerate ${report.FailureTolerance} more failing.` : "If one more fails, scheduling stops."}`;
+}
