@@ -34,6 +34,7 @@ from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.service import AllocCheckStatus, ReportedService, Service
 from nomadpy.models.network.ingress import has_routing_tags
+from nomadpy.models.network.service_tags import FAILOVER_TAG
 from nomadpy.runtime.clock import Clock
 
 
@@ -410,6 +411,11 @@ class AllocServices:
                 state = "has not passed yet" if is_starting else "is failing"
                 key = f"{identity} {state} {check.diagnosis if is_starting else ''}"
                 self._log_once(self._subject, f"Check {check.described()} {state}", key)
+        for row, ids in self._rows.values():
+            # Each failure of such a check is another failover, which needs its own event.
+            for identity in ids if FAILOVER_TAG in (row.tags or ()) else ():
+                if identity in self._checks and self._checks[identity].record.status == "success":
+                    self._logged.discard(f"{identity} is failing ")
         self._report()
 
     async def _describe_listeners(self, check: Check) -> str:

@@ -17,6 +17,7 @@ from nomadpy.models.jobs.job import UpdateStrategy
 from nomadpy.models.jobs.resources import AllocatedSharedResources, PortMapping
 from nomadpy.models.jobs.service import CheckRestart, Service, ServiceCheck, ServiceRegistration
 from nomadpy.models.jobs.task_blocks import RestartPolicy
+from nomadpy.models.network.service_tags import FAILOVER_TAG
 from nomadpy.simulator.real_agents.scripted_tasks import Script
 from tests.support.agent.agent_world import SECOND, World, allocation, kinds, task
 
@@ -330,6 +331,21 @@ async def test_a_check_that_never_passes_fails_the_deployment_by_name(
     assert 'Check "alive"' in str(events)
     assert "has not passed yet" in str(events)
     assert "is failing" not in str(events)
+
+
+@pytest.mark.parametrize(("tags", "count"), [([FAILOVER_TAG], 2), ([], 1)])
+async def test_every_failover_is_a_task_event_but_a_flapping_check_is_reported_once(
+    check_results: CheckResults, tags: list[str], count: int
+) -> None:
+    world, name = World(), "no recent failover"
+    alloc = placed(group={"services": [service(tags=tags, checks=[check(name)])]})
+    async with world.running():
+        world.servers.want(alloc)
+        for status in ("success", "failure", "success", "failure"):
+            check_results.statuses[name] = status
+            await asyncio.sleep(120)
+    events = (world.servers.reported[alloc.id].task_states or {})["task"].events or []
+    assert sum(name in str(event) for event in events) == count
 
 
 async def test_check_restart_restarts_within_the_policy_and_then_fails(
