@@ -5,6 +5,7 @@ import itertools
 import os
 import random
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -271,3 +272,33 @@ def test_a_database_whose_primary_does_not_respond_is_failing_before_its_checks_
     ]
     assert status.observed_health(JobHealth(state="healthy"), current).state == "failing"
     assert not status._failover_advice(None, current)
+
+
+def test_a_members_volume_opts_out_of_replicas(monkeypatch):
+    monkeypatch.setattr(volumes, "wait_until_offered", Mock())
+    client, stored = Mock(**{"put.return_value": {"Volume": {"NodeID": "n"}}}), database()
+    volumes._create(client, stored, stored.id, {})
+    assert client.put.call_args[0][1]["Volume"]["Replication"] == {"Enabled": False}
+
+
+@pytest.mark.parametrize(
+    ("connections", "at_own_limit", "problem"),
+    [(96, [], ""), (97, [], "all 97 connection slots"), (5, ["shop"], "CONNECTION LIMIT of shop")],
+)
+def test_a_member_reports_why_new_connections_fail(connections, at_own_limit, problem):
+    activity = {"connections": connections, "connection_limit": 97, "at_own_limit": at_own_limit}
+    problems = monitor.activity_problems(activity | {"read_damage": False})
+    assert problem in problems["connections"] if problem else not problems
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_the_primary_reports_that_patroni_is_paused(monkeypatch, tmp_path, is_paused):
+    patroni = {"role": "primary", "state": "running", "timeline": 1, "pause": is_paused}
+    monkeypatch.setattr(monitor, "get", lambda _: patroni)
+    monkeypatch.setattr(monitor, "REWINDING", tmp_path / "rewinding")
+    monkeypatch.setattr(monitor, "Rebuilder", Mock())
+    monkeypatch.setattr(monitor, "unarchived", Mock())
+    monkeypatch.setattr(monitor.Monitor, "_is_cut_off", lambda *_: False)
+    monkeypatch.setattr(monitor.Monitor, "_of_primary", lambda *_: {"problems": {}})
+    problems = monitor.Monitor("member", Mock()).observe(settings(database()))["problems"]
+    assert ("patronictl resume" in problems.get("configuration", "")) == is_paused

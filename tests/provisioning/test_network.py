@@ -238,6 +238,16 @@ def test_task_ports_are_never_opened_to_everyone():
     ]
 
 
+def test_firewalld_is_offered_the_blocked_ports_now_and_permanently():
+    peers = [host(2, facts={"zones": {"eth1": "internal"}}), host(1, current="10.0.0.1")]
+    assert laid_out(peers).firewall_commands(peers[0]) == []
+    layout = laid_out(peers, lambda _, port: port in (TASKS, WIREGUARD))
+    now, permanent = layout.firewall_commands(peers[0])
+    rule = "--add-rich-rule='rule family=ipv4 source address=10.0.0.1 port port=20000-32000 protocol={} accept'"
+    flags = f"{rule.format('tcp')} --add-port=4650/udp {rule.format('udp')}"
+    assert (now, permanent) == (f"firewall-cmd --zone=internal {flags}", f"{now} --permanent")
+
+
 def test_the_first_ranges_avoid_the_providers_defaults_and_the_rest_are_valid():
     defaults = [
         "10.128.0.0/9",

@@ -4,6 +4,7 @@ import pytest
 
 from nomadpy.api_client.client import Settings
 from nomadpy.cli.files.volume_spec import read_spec
+from nomadpy.models.jobs.preview import preview_name
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import VolumeOperation
 from nomadpy.models.nodes.volume_replica import ONLY_NODE, ReplicationPolicy, ReplicationStatus
@@ -15,7 +16,7 @@ from tests.support.import_samples import imported
 ON = ReplicationPolicy()
 
 
-def convert(setting="", service=""):
+def convert(setting="", service="", name="s"):
     text = f"""
 services:
   db: {{image: i, volumes: ["data:/data", "wal:/wal"], {service}}}
@@ -23,7 +24,7 @@ volumes:
   data: {{{setting and "x-nomadpy-replication: "}{setting}}}
   wal:
 """
-    return imported("compose", text, options={"compose_semantics": True})
+    return imported("compose", text, options={"compose_semantics": True, "name": name})
 
 
 @pytest.mark.parametrize(
@@ -61,6 +62,14 @@ def test_volumes_are_replicated_together_unless_they_opt_out(setting, data, wal)
 def test_a_setting_that_could_not_work_is_rejected(setting, message):
     with pytest.raises(InvalidRequestError, match=message):
         convert(setting)
+
+
+@pytest.mark.parametrize("setting", ["", "{interval: 1m}"])
+def test_a_previews_volumes_get_no_replica(setting):
+    (volumes,) = convert(setting, name=preview_name("shop", "fix")).stack.volumes
+    assert [volumes.request(name)["Replication"]["Enabled"] for name in volumes.names] == [
+        False
+    ] * 2
 
 
 def test_backup_commands_become_actions():

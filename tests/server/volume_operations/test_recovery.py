@@ -3,9 +3,11 @@
 import pytest
 
 from nomadpy.models.calls import VariableApply
+from nomadpy.models.calls.volume_replicas import ReplicationWrite
 from nomadpy.models.jobs.constraint import Constraint
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import VolumeBackup
+from nomadpy.models.nodes.volume_replica import ReplicationPolicy
 from nomadpy.rpc.methods import host_volumes, variables
 from nomadpy.runtime.errors import IndefiniteError, NomadError
 from nomadpy.server.volume_operations.recovery import choose_backup
@@ -157,6 +159,17 @@ async def test_recovering_a_databases_volume_points_to_its_own_backups():
         await s.world.until(lambda: s.world.state.node(s.volume.node_id).status == "down")
         with pytest.raises(NomadError, match="postgres restore -namespace default db NEW"):
             await s.start(host_volumes.RECOVER, force="true")
+
+
+async def test_a_databases_volume_cannot_get_a_replica():
+    async with storage() as s:
+        items = {"id": "db-1a2b3c4d"}
+        request = VariableApply(op="set", path="nomad/jobs/db/postgres", items=items)
+        await s.world.call(variables.APPLY, request)
+        await s.create(name=items["id"])
+        enable = ReplicationWrite(id=s.volume.id, policy=ReplicationPolicy())
+        with pytest.raises(NomadError, match='"db" replicates its own data'):
+            await s.world.call(host_volumes.SET_REPLICATION, enable)
 
 
 async def test_the_alert_for_a_lost_node_with_backups_names_the_recovery_command():

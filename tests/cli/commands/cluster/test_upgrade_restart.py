@@ -1,0 +1,27 @@
+"""`cluster upgrade` holds back the alerts that its restarts would cause."""
+
+import contextlib
+from unittest.mock import Mock
+
+import pytest
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.cluster.remote import upgrade
+from nomadpy.provisioning.maintenance import SETTLE_S
+from nomadpy.runtime.units import SECOND
+
+
+@pytest.mark.parametrize("error", [None, CliError("unhealthy")])
+def test_a_restart_is_announced_first_and_its_grace_period_ends_afterward(monkeypatch, error):
+    client = Mock(**{"restart.side_effect": error})
+    monkeypatch.setattr(upgrade.inventory, "cluster_status", lambda _: {"Servers": []})
+    monkeypatch.setattr(upgrade, "unhealthy_servers", lambda *_: "")
+    monkeypatch.setattr(upgrade._Rollout, "_restart", client.restart)
+    with contextlib.suppress(CliError):
+        upgrade._Rollout(client, [], None, "1", 100)._switch(Mock(agent={"name": "h2"}), "/opt/new")
+    assert [name for name, *_ in client.mock_calls] == ["put", "restart", "put"]
+    silences = [call.args[1] for call in client.put.call_args_list]
+    assert [(row["Subject"], row["Kind"], row["Duration"] / SECOND) for row in silences] == [
+        ("host/h2", "restart", 200),
+        ("host/h2", "restart", SETTLE_S),
+    ]
