@@ -26,6 +26,7 @@ from nomadpy.stacks.history import History
 from nomadpy.stacks.operations.status import read_history, running_releases
 from nomadpy.stacks.plan import StackPlan
 from nomadpy.stacks.release import Deployer
+from nomadpy.stacks.reporting.databases import database_summary
 from nomadpy.stacks.reporting.protection import protection_summary
 from nomadpy.stacks.requests import Row
 from nomadpy.stacks.rollout import Rollout
@@ -101,8 +102,9 @@ def show_urls(call: Call, plan: StackPlan) -> None:
 
 def show_protection(call: Call, plan: StackPlan) -> None:
     """Print what a stack's data survives, and the commands for what is missing."""
-    if lines := protection_summary(call.client, plan.state.namespace, plan.checked.stack):
-        say(each_line(lines))
+    subject = call.client, plan.state.namespace, plan.checked.stack
+    if lines := [*database_summary(*subject), *protection_summary(*subject)]:
+        say(each_line(list(dict.fromkeys(lines))))
 
 
 def follow_stack(call: Call, registered: list[tuple[JobText, Row]]) -> int:
