@@ -98,6 +98,14 @@ os.environ["NOMADPY_CONFIG_DIR"] = _CONTEXTS
 os.environ.pop("NOMADPY_CONTEXT", None)
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--speed",
+        choices=("quick", "slow"),
+        help="run only the tests of ./run test (quick) or of ./run test-slow (slow)",
+    )
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Check the test's prerequisites, and start it without contexts."""
@@ -145,7 +153,7 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
                 cause = [line[:300] for line in lines if line.startswith((">", "E "))][:8]
                 print(report.nodeid, *cause, sep="\n    ", file=log)
     if _left_out:
-        terminalreporter.write_sep("=", "left out of this run; ./run test-long has all")
+        terminalreporter.write_sep("=", "left out of this run")
         for reason, count in _left_out.items():
             terminalreporter.write_line(f"{count} tests {reason}")
     if selection.TURN is not None:

@@ -17,6 +17,8 @@ markers =
     long
     rotating
     seeded
+    slow
+    needs_root
 pythonpath = ..
 """
 OTHERS = """import pytest
@@ -71,6 +73,39 @@ def test_the_fixed_set_has_the_first_part_and_no_extended_file(suite):
 def test_a_turn_runs_all_e2e_files_and_a_share_of_the_rest(suite, turn):
     e2e = {f"share_{number}" for number, name in enumerate(FILES) if name.startswith("e2e/")}
     assert run(suite, turn)[0] == {"seeded", f"part[{1 + turn % 2}]", f"share_{turn}", *e2e}
+
+
+SPEEDS = """import pytest
+def test_fast(): ...
+@pytest.mark.slow
+def test_slow(): ...
+@pytest.mark.real_time
+def test_real(): ...
+@pytest.mark.needs_root
+def test_privileged(): ...
+"""
+
+
+def add_speeds(suite, user_id):
+    (suite / "test_speeds.py").write_text(f"import os\nos.geteuid = lambda: {user_id}\n{SPEEDS}")
+
+
+def test_the_quick_and_slow_runs_divide_the_fixed_set(suite):
+    add_speeds(suite, user_id=0)
+    quick, slow = (run(suite, "", "--speed", speed)[0] for speed in ("quick", "slow"))
+    assert slow == {"slow", "real"}
+    assert quick == run(suite, "")[0] - slow
+
+
+def test_an_ordinary_user_is_told_how_to_run_the_tests_that_need_root(suite):
+    add_speeds(suite, user_id=1000)
+    passed, printed = run(suite, "", "--speed", "quick")
+    assert passed == {"always", "seeded", "part[0]", "fast"}
+    assert re.search(r"^1 tests need root.*: sudo ./run test$", printed, re.MULTILINE)
+
+
+def test_every_quick_file_exists():
+    assert [name for name in selection.QUICK if not (selection.TESTS / name).exists()] == []
 
 
 def test_a_retried_test_is_recorded_with_its_first_failure(suite, tmp_path):

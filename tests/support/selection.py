@@ -1,7 +1,8 @@
 """Choose the tests and simulator seeds of a run.
 
-By default, every run takes the same fixed set (`./run test`). With NOMADPY_TURN=N, a run instead takes random seeds and a share of
-the remaining tests, both chosen by N (`./run test-rotating`). NOMADPY_LONG=1 leaves nothing out (`./run test-long`).
+By default, every run takes the same fixed set. `--speed=quick` (`./run test`) and `--speed=slow` (`./run test-slow`) divide that set
+between them. With NOMADPY_TURN=N, a run instead takes random seeds and a share of the remaining tests, both chosen by N
+(`./run test-rotating`). NOMADPY_LONG=1 leaves nothing out (`./run test-long`).
 """
 
 import hashlib
@@ -16,6 +17,22 @@ TURN = int(os.environ["NOMADPY_TURN"]) if os.environ.get("NOMADPY_TURN") else No
 TESTS = Path(__file__).resolve().parents[1]
 SHARES = 5
 _SEEDS = 1_000_000
+
+QUICK = (
+    "e2e/test_servers.py",
+    "e2e/test_jobs_and_nodes.py",
+    "e2e/test_task_starts.py",
+    "agent/drivers/docker/test_docker.py",
+    "agent/ingress/test_requests.py",
+    "agent/volumes/test_replica_transfers.py",
+    "agent/state/test_local_state.py",
+    "api/test_api_requests.py",
+    "api/test_api_responses.py",
+    "raft/test_over_tls.py",
+    "rpc/test_tls_network.py",
+    "simulation/test_services.py",
+)
+"""The files whose simulations and real-process tests are in `./run test`. It also has every other test that is not marked `slow`."""
 
 EXTENDED = {
     "e2e/test_stack_commands.py": "agent/drivers/docker/test_attachment.py",
@@ -85,6 +102,24 @@ def seeds(count, *, failed=()):
     return list(dict.fromkeys([*failed, *range(first, first + count)]))
 
 
+def is_quick(item):
+    """Whether a test of the fixed set is in `./run test`, as opposed to `./run test-slow`."""
+    name = item.path.relative_to(TESTS).as_posix()
+    if item.get_closest_marker("real_time") or name.startswith("simulation/"):
+        return name in QUICK
+    return not item.get_closest_marker("slow")
+
+
+def _fixed_set_reason(item, speed):
+    """Return why a run of this speed leaves out a test of the fixed set, or ""."""
+    quick = is_quick(item)
+    if TURN is not None or speed == ("slow" if quick else "quick"):
+        return "are in ./run test" if quick else "are in ./run test-slow"
+    if speed == "quick" and os.geteuid() != 0 and item.get_closest_marker("needs_root"):
+        return "need root, or packages that only root can install; run them with: sudo ./run test"
+    return ""
+
+
 def leave_out(config, items):
     """Remove the tests that this run skips, and return how many were removed for each reason.
 
@@ -93,13 +128,14 @@ def leave_out(config, items):
     """
     if LONG or config.option.keyword or any("::" in argument for argument in config.args):
         return {}
-    named = config.args_source is pytest.Config.ArgsSource.ARGS and TURN is None
+    is_default = TURN is None and not config.option.speed
+    named = config.args_source is pytest.Config.ArgsSource.ARGS and is_default
     shares = {} if named else {TESTS / name: at % SHARES for at, name in enumerate(EXTENDED)}
     seen = Counter()
     reasons = {}
     for item in items:
         if item.get_closest_marker("long"):
-            reasons[item] = "take over a minute"
+            reasons[item] = "take over a minute, and are in ./run test-long"
             continue
         if item.path in shares and item.get_closest_marker("real_time"):
             fixed = False
@@ -111,8 +147,12 @@ def leave_out(config, items):
             fixed, due = part == 0, part == 1 + (TURN or 0) % (parts - 1)
         else:
             fixed, due = True, bool(item.get_closest_marker("seeded"))
-        if not (fixed if TURN is None else due):
-            reasons[item] = "are in ./run test" if fixed else "are in ./run test-rotating"
+        if TURN is not None and due:
+            continue
+        if not fixed:
+            reasons[item] = "are in ./run test-rotating"
+        elif reason := _fixed_set_reason(item, config.option.speed):
+            reasons[item] = reason
     if reasons:
         config.hook.pytest_deselected(items=list(reasons))
         items[:] = [item for item in items if item not in reasons]
