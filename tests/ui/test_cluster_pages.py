@@ -311,3 +311,32 @@ def test_a_revert_and_a_rollback_name_the_volume_before_they_detach_it(stage, pa
     page.get_by_text("Rolling back ledger").wait_for()
     assert not stage.api.get("/v1/job/ledger")["TaskGroups"][0]["Volumes"]
     stage.api.send("DELETE", "/v1/job/ledger?purge=true")
+
+
+def test_a_lost_host_is_one_row_and_stays_in_the_counts(stage, page):
+    """The responses are those after autopilot's cleanup. tests/drill/test_ui_outages.py loses a real host."""
+    peer = stage.api.get("/v1/operator/autopilot/health")["Servers"][0]
+    node, stub = stage.api.get("/v1/nodes")[0], stage.api.get("/v1/jobs")[0]
+    alert = {"Subject": "host/h2", "Severity": "critical", "Incident": "i", "NextStep": ""}
+    health = {"State": "blocked", "Running": 0, "Desired": 1, "Reason": 'node "h2" was lost'}
+    responses = {
+        "operator/autopilot/health": {
+            "FailureTolerance": 0,
+            "Servers": [peer, peer | {"ID": "3", "Name": "h3.global", "Leader": False}],
+            "MissingServers": [{"ID": "2", "Name": "h2", "Address": ""}],
+        },
+        "nodes": [node, node | {"ID": "2", "Name": "h2", "Status": "down"}],
+        "jobs": [stub | {"Name": "ledger", "Health": health}],
+        "alerts": [alert | {"ID": kind, "Kind": kind} for kind in ("node-lost", "server-lost")],
+    }
+    for path, body in responses.items():
+        url = re.compile(rf"/v1/{path}(\?|$)")
+        page.route(url, lambda route, _request, body=body: route.fulfill(json=body))
+    page.goto(stage.at("/"))
+    expect(page.locator(".tile", has_text="Servers")).to_contain_text("2/3")
+    expect(page.locator(".tile", has_text="Nodes")).to_contain_text("1/2")
+    expect(page.locator(".incidents > li")).to_have_text(
+        [re.compile("Host h2.*2 of 3 servers.*ledger.*nomadpy cluster replace h2 USER@NEW")]
+    )
+    page.goto(stage.at("/servers"))
+    expect(page.get_by_role("row", name="h2.global")).to_contain_text("removed from Raft")
