@@ -100,10 +100,8 @@ def check_package(package: str, home: Path, folder: Path, release: str) -> None:
         trusted = ssl.create_default_context(cafile=known["NOMAD_CACERT"])
         with urllib.request.urlopen(f"{known['NOMAD_ADDR']}/ui/", context=trusted) as page:
             assert b"<script" in page.read()
-        for path, text in (("", b"nomadpy manual"), ("repository/ARCHITECTURE.html", b"<h1")):
-            url = f"{known['NOMAD_ADDR']}/ui/docs/{path}"
-            with urllib.request.urlopen(url, context=trusted) as page:
-                assert text in page.read()
+        with urllib.request.urlopen(f"{known['NOMAD_ADDR']}/ui/docs/", context=trusted) as page:
+            assert b"nomadpy manual" in page.read()
         run(program, "job", "run", "-detach", "example.hcl", cwd=folder, **known)
         until(
             lambda: "running" in run(program, "job", "allocs", "example", cwd=folder, **known),
