@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
-from nomadpy.api_client.client import Client
+from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
-from nomadpy.api_client.settings import Settings, proposed
+from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
 from nomadpy.backups.selection import choose_together, preferred, why_skipped
 from nomadpy.models.nodes.host_volume import HostVolume

@@ -22,6 +22,7 @@ from nomadpy.server.host_volumes.sets import VolumeSets
 from nomadpy.server.volume_operations import recovery, relocation_plans
 from nomadpy.server.volume_operations.lookup import VolumeLookup
 from nomadpy.server.volume_operations.progress import restore_time
+from nomadpy.server.volume_operations.recovery import BackupChoice
 from nomadpy.server.volume_operations.relocation_plans import RelocationPlan
 from nomadpy.server.volume_operations.replica_calls import act_on_replica, identity_of
 from nomadpy.server.volume_operations.targets import Obstacles, choose_target, consumers
@@ -184,7 +185,7 @@ class Planner:
 
     async def _backup_plan(
         self, context: CallContext, request: calls.Read | calls.Write
-    ) -> tuple[VolumePlan, recovery.BackupChoice]:
+    ) -> tuple[VolumePlan, BackupChoice]:
         volume = self._volumes.find(request)
         database = database_of(self._keyring, self._core.snapshot(), volume)
         if database and database.has_backups and not (volume.backup or volume.last_backup_time):
