@@ -40,7 +40,7 @@ pg_ctl("stop")
 shutil.rmtree(DATA)
 seed.create(settings | {"restore_source": "db"})
 pg_ctl("start")
-print(sql("TABLE orders"))
+print(sql("TABLE orders") + seed.restore_warning())
 """
 
 
