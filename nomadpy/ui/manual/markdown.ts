@@ -26,7 +26,7 @@ rules["code_inline"] = (tokens, index) => {
 rules["heading_close"] = (tokens, index) => {
   const { tag } = tokens[index]!;
   const id = escape(tokens[index - 2]!.attrGet("id")!);
-  return `${tag === "h1" ? "" : `<a class="anchor" href="#${id}" aria-label="Link to this section"></a>`}</${tag}>\n`;
+  return `${tag === "h1" ? "" : `<a class="anchor" href="#${id}" aria-hidden="true" tabindex="-1"></a>`}</${tag}>\n`;
 };
 
 /** Return the tokens of a document. Headings have IDs, and comments, which direct the doc tests, are removed. */
