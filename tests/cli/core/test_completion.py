@@ -151,8 +151,11 @@ def test_a_real_shell_completes_a_command_and_a_job(
 ) -> None:
     """The request to the agent shows what the shell completed."""
     if shutil.which(shell) is None:
-        pytest.fail(f"no {shell} here; ./run test installs it")
+        pytest.fail(f"no {shell} here; sudo ./run test installs it")
     (home / ".config/fish").mkdir(parents=True)
+    # Without this directory, fish leaves a process behind that parses every manual page.
+    for parent in (".local/share", ".cache"):
+        (home / parent / "fish/generated_completions").mkdir(parents=True)
     for name in (".bashrc", ".zshrc"):
         (home / name).write_text("PS1='ready> '\n")
     (home / ".config/fish/config.fish").write_text("function fish_prompt; echo 'ready> '; end\n")
