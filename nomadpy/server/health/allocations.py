@@ -79,7 +79,9 @@ class Inspector:
         has_started = any(map(self._is_established, self._tagged))
         if has_started and (text := service_roles.outage(self._snapshot, self._job, self._tagged)):
             if state in (DEGRADED, FAILING):
-                return FAILING, cause._replace(text=f"{text}; {cause.text}")
+                # The other instances' checks soon fail too, and would hide the cause.
+                why = service_roles.silent_node(self._snapshot, self._tagged) or cause.text
+                return FAILING, cause._replace(text=f"{text}; {why}")
             return FAILING, Cause(text)
         if state == HEALTHY and (text := service_roles.warning(self._snapshot, self._tagged)):
             return DEGRADED, Cause(text)

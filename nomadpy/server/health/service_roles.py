@@ -29,6 +29,15 @@ def outage(snapshot: Snapshot, job: Job, rows: Sequence[ServiceRegistration]) ->
     return ""
 
 
+def silent_node(snapshot: Snapshot, rows: Sequence[ServiceRegistration]) -> str:
+    """Describe the silent node that had the elected instance, or return ""."""
+    for row in rows:
+        node = snapshot.node(row.node_id)
+        if node and is_suspect(node) and ANY in (row.tags or ()) and row.status != "failure":
+            return f'node "{node.name}" is not responding'
+    return ""
+
+
 def warning(snapshot: Snapshot, rows: Sequence[ServiceRegistration]) -> str:
     """Describe a check that only degrades the job, or return ""."""
     tagged = [row for row in rows if ANY in (row.tags or ())]

@@ -236,3 +236,5 @@ async def test_a_job_is_failing_in_8_seconds_if_its_elected_instance_is_lost():
         assert health["State"] == "failing"
         # The UI's overview finds a lost host's consequences by these words.
         assert 'node "n1" is not responding' in health["Reason"]
+        await hosts[1].node.report(*hosts[1].node.wanted(), status="failed")
+        assert 'node "n1" is not responding' in (await world.get(jobs.HEALTH, "web"))["Reason"]
