@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Literal
 
+import msgspec
+
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.views import view, views
@@ -32,11 +34,15 @@ class Check(Wire, frozen=True):
 
 
 class Store(Wire, frozen=True, kw_only=True):
-    """A place that holds data. A database has no `replica`, because the UI shows its members' live health instead."""
+    """A place that holds data. A database has no `replica`, because the UI shows its members' live health instead.
+
+    node_ids: where a volume and its replica are.
+    """
 
     kind: Literal["volume", "database", "other"]
     id: str = ""
     name: str
+    node_ids: tuple[str, ...] = msgspec.field(default=(), name="NodeIDs")
     replica: Check | None
     backup: Check
     restore: Check
@@ -83,6 +89,7 @@ def read_stack_data(client: Client, namespace: str, jobs: Sequence[Job]) -> Stac
                 kind="volume",
                 id=volume.id,
                 name=volume.name,
+                node_ids=(volume.node_id, replica.node_id),
                 replica=replica_check(replica),
                 backup=backup,
                 restore=restore,

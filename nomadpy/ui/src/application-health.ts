@@ -48,7 +48,7 @@ export function applicationHealth(jobs: readonly JobStub[], databases: readonly 
 
 function countsOf(jobs: readonly JobStub[]): string {
   const services = `${jobs.filter(works).length} of ${plural(jobs.length, "service")} healthy`;
-  const lasting = jobs.filter((job) => job.Type === "service" || job.Type === "system");
+  const lasting = jobs.filter((job) => !job.Periodic && !job.ParameterizedJob);
   const sum = (name: "Running" | "Desired") => lasting.reduce((total, job) => total + (job.Health?.[name] ?? 0), 0);
   return sum("Desired") ? `${services}, ${sum("Running")} of ${plural(sum("Desired"), "instance")} running` : services;
 }

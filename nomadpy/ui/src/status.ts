@@ -32,6 +32,7 @@ const TONES: Record<string, Tone> = {
   starting: "progress",
   waiting: "progress",
   absent: "warning",
+  "not streaming": "warning",
   initializing: "progress",
   blocked: "warning",
   degraded: "warning",

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import type { JobStub } from "../../api/types.ts";
 import type { UsageHistory } from "../../api/usage.ts";
 import { changedSince } from "./changes.ts";
-import { membersCheck } from "./checks.ts";
+import { membersCheck, withLostNodes } from "./checks.ts";
 import { ratesOf } from "./traffic.ts";
 
 const history = (IngressRequests: (number | null)[], IngressErrors: (number | null)[] = []): UsageHistory => ({
@@ -28,6 +28,11 @@ test("an error rate is not good without requests, or without some node's data", 
 test("only a healthy database with a replica is good", () => {
   const toneOf = (State: string, Desired: number) => membersCheck({ Health: { State, Running: Desired, Desired, Reason: "" } } as JobStub).Tone;
   assert.deepEqual([toneOf("healthy", 3), toneOf("healthy", 1), toneOf("failing", 3), membersCheck(undefined).Tone], ["good", "warning", "bad", "unknown"]);
+});
+
+test("a replica is not good once its node is lost", () => {
+  const replica = { Tone: "good", Text: "on h1", Time: 1, Detail: "" } as const;
+  assert.deepEqual([withLostNodes(replica, []).Tone, withLostNodes(replica, ["h1"]).Tone], ["good", "warning"]);
 });
 
 test("changes after the last release are listed, newest first", () => {

@@ -11,6 +11,12 @@ export interface Check {
   Detail: string;
 }
 
+/** A replica's status lags behind the loss of its node or the volume's. lostNodes: the names of those that are lost. */
+export function withLostNodes(replica: Check, lostNodes: readonly string[]): Check {
+  if (replica.Tone !== "good" || !lostNodes.length) return replica;
+  return { ...replica, Tone: "warning", Detail: `Cannot reach ${lostNodes.join(" and ")}` };
+}
+
 /** A database's replication. Its job is healthy only while it has a primary and every replica streams. */
 export function membersCheck(database: JobStub | undefined): Check {
   const health = database?.Health;

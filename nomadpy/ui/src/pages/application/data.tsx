@@ -1,6 +1,8 @@
 /** Whether an application's data is safe. nomadpy/ui_worker/stack_data.py decides, and this shows the result. */
 import { withQuery } from "../../api/client.ts";
+import type { NodeRow } from "../../api/cluster-types.ts";
 import { usePolled } from "../../api/every.ts";
+import { useLive } from "../../api/live.ts";
 import { operation } from "../../api/operations.ts";
 import type { JobStub } from "../../api/types.ts";
 import { WithCode } from "../../components/code.tsx";
@@ -9,13 +11,15 @@ import { Box } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Mark } from "../../components/status.tsx";
 import { type Column, Table } from "../../components/table.tsx";
+import { isLost } from "../../node-state.ts";
 import { BASE, databaseLink, to } from "../../router.ts";
-import { type Check, membersCheck } from "./checks.ts";
+import { type Check, membersCheck, withLostNodes } from "./checks.ts";
 
 interface Store {
   Kind: "volume" | "database" | "other";
   ID: string;
   Name: string;
+  NodeIDs: string[];
   Replica: Check | null;
   Backup: Check;
   Restore: Check;
@@ -31,10 +35,13 @@ const EVERY_MS = 15_000;
 
 export function DataBox({ name, namespace, databases }: { name: string; namespace: string; databases: JobStub[] }) {
   const live = usePolled<Data>(operation("stack-data", name, namespace), EVERY_MS);
+  const lost = useLive<NodeRow[]>("/v1/nodes", ["Node"]).data?.filter(isLost) ?? [];
+  const replicaOf = ({ Name, NodeIDs, Replica }: Store) =>
+    Replica ? withLostNodes(Replica, lost.filter((node) => NodeIDs.includes(node.ID)).map((node) => node.Name)) : membersCheck(databases.find((job) => job.ID === Name));
   const cell = (check: Check) => <Safeguard check={live.error && check.Tone === "good" ? { ...check, Tone: "unknown" } : check} />;
   const columns: Column<Store>[] = [
     { title: "Stored in", cell: (store) => <StoreName store={store} namespace={namespace} /> },
-    { title: "Replica", cell: (store) => cell(store.Replica ?? membersCheck(databases.find((job) => job.ID === store.Name))) },
+    { title: "Replica", cell: (store) => cell(replicaOf(store)) },
     { title: "Backup", cell: (store) => cell(store.Backup) },
     { title: "Tested restore", cell: (store) => cell(store.Restore), minor: true },
   ];
@@ -77,7 +84,7 @@ function Safeguard({ check }: { check: Check }) {
   return (
     <div class="safeguard">
       <Mark tone={check.Tone} /> {check.Text} {check.Time > 0 && <Time ns={check.Time} />}
-      {check.Detail && <div class="hint"><WithCode text={check.Detail} /></div>}
+      {check.Detail && <div class="hint clamped" title={check.Detail}><WithCode text={check.Detail} /></div>}
     </div>
   );
 }

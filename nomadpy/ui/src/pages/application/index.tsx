@@ -106,20 +106,25 @@ export default function Application({ params }: PageProps) {
       <Head title={name} above={[`${BASE}/applications`, "Applications"]} actions={target && !live.data?.Current.includes(target) && rollBack(target, true)}>
         <span>namespace {namespace}</span>
       </Head>
+      {/* The status comes from events, so it does not wait for the agent's worker. */}
+      {jobs && jobs.length > 0 && (
+        <>
+          <div class="columns wide">
+            <StatusBox
+              namespace={namespace}
+              jobIds={jobs.map((job) => job.ID)}
+              health={health}
+              error={all.error?.message ?? databases.error}
+              urls={live.data?.Services.flatMap((service) => service.URLs) ?? []}
+            />
+            <LastChange release={live.data?.Releases?.[0]} jobs={jobs} />
+          </div>
+          <DataBox name={name} namespace={namespace} databases={databasesOf(jobs, databases.data ?? [])} />
+        </>
+      )}
       <Loaded live={live}>
         {(stack) => (
           <>
-            <div class="columns wide">
-              <StatusBox
-                namespace={namespace}
-                jobIds={stack.Services.map((service) => service.Job)}
-                health={health}
-                error={all.error?.message ?? databases.error}
-                urls={stack.Services.flatMap((service) => service.URLs)}
-              />
-              <LastChange release={stack.Releases?.[0]} jobs={jobs ?? []} />
-            </div>
-            <DataBox name={name} namespace={namespace} databases={databasesOf(jobs ?? [], databases.data ?? [])} />
             <Box title="Services">
               <ResourceList<JobStub>
                 what="service"

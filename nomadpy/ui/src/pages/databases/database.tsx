@@ -8,10 +8,13 @@ import { Box, Facts, Head } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Mark, Status } from "../../components/status.tsx";
 import { type Column, Table } from "../../components/table.tsx";
+import { DATABASE_KEY } from "../../filter.ts";
 import { bytes, sentence } from "../../format.ts";
 import { splitNamespace } from "../../match.ts";
 import { allocationLink, BASE, jobLink, type PageProps } from "../../router.ts";
 import { namespaceOr } from "../../session.ts";
+import { toneOf } from "../../status.ts";
+import { databaseState } from "./state.ts";
 
 interface Member {
   Node: string;
@@ -37,10 +40,10 @@ interface History extends Record<"Connections" | "Size" | "Lag", (number | null)
   Times: number[];
 }
 
-const COLUMNS: Column<Member>[] = [
+const columns = (isOutdated: boolean): Column<Member>[] => [
   { title: "Node", cell: (member) => <a href={allocationLink(member.Alloc)}>{member.Node}</a> },
   { title: "Role", cell: (member) => <span class="wrap">{member.Role}</span> },
-  { title: "State", cell: (member) => <Status status={member.State} /> },
+  { title: "State", cell: (member) => <Status status={member.State} tone={isOutdated ? "unknown" : toneOf(member.State)} /> },
   { title: "Lag", cell: (member) => (member.Lag === null ? "–" : bytes(member.Lag)), right: true },
   { title: "Version", cell: (member) => member.Version, minor: true, right: true },
 ];
@@ -70,20 +73,20 @@ export default function DatabasePage({ params }: PageProps) {
   const { name, namespace: given } = splitNamespace(params["name"] ?? "");
   const namespace = namespaceOr(given);
   const live = usePolled<DatabaseStatus>(operation("database", name, namespace));
-  // The job's health arrives as an event, while a poll may still be waiting for a lost host.
-  const reported = useMarkedJobs("nomadpy_postgres", namespace).data?.find((job) => job.ID === name)?.Health?.State;
-  const polled = live.error ? "unknown" : live.data?.Health;
-  const health = polled === "healthy" || reported === "failing" ? (reported ?? polled) : polled;
+  const jobs = useMarkedJobs(DATABASE_KEY, namespace);
+  const reported = jobs.error ? undefined : jobs.data?.find((job) => job.ID === name)?.Health;
+  const polled = live.error ? undefined : live.data;
+  const health = databaseState(polled && { state: polled.Health, reason: polled.Reason }, reported ? { state: reported.State, reason: reported.Reason } : undefined);
   return (
     <>
       <Head title={name} above={[`${BASE}/databases`, "Databases"]} actions={<a class="button" href={jobLink(name, namespace)}>Job and logs</a>}>
-        {live.data && health && <Status status={health} />}
+        {live.data && <Status status={health.state} />}
         <span>namespace {namespace}</span>
       </Head>
       <Loaded live={live}>
         {(database) => (
           <div class="roomy">
-            {[sentence(database.Reason), ...database.Problems].filter(Boolean).map((problem) => (
+            {[sentence(health.reason), ...database.Problems].filter(Boolean).map((problem) => (
               <p key={problem} class="notice">
                 <Mark tone="warning" />
                 <span>{problem}</span>
@@ -106,7 +109,7 @@ export default function DatabasePage({ params }: PageProps) {
               />
             </Box>
             <Box title="Members">
-              <Table what="member" rows={database.Members} rowKey={(member) => member.Alloc} columns={COLUMNS} />
+              <Table what="member" rows={database.Members} rowKey={(member) => member.Alloc} columns={columns(health.isOutdated)} />
             </Box>
             <Graphs name={name} namespace={namespace} />
             <p class="hint">

@@ -241,7 +241,7 @@ function Entry({ entry }: { entry: News }) {
       <a class={entry.state ? "strong" : "grow plain"} href={entry.to && addressOf(entry.to)}>
         {entry.state ? entry.text : withShortIds(entry.text)}
       </a>
-      {entry.detail && <span class="grow detail">{sentence(entry.detail)}</span>}
+      {entry.detail && <span class="grow detail clamped" title={entry.detail}>{sentence(entry.detail)}</span>}
       {entry.timeNs !== undefined && <Time ns={entry.timeNs} />}
     </>
   );
