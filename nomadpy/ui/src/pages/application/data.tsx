@@ -84,7 +84,7 @@ function Safeguard({ check }: { check: Check }) {
   return (
     <div class="safeguard">
       <Mark tone={check.Tone} /> {check.Text} {check.Time > 0 && <Time ns={check.Time} />}
-      {check.Detail && <div class="hint clamped" title={check.Detail}><WithCode text={check.Detail} /></div>}
+      {check.Detail && <div class={check.Tone === "bad" ? "hint clamped" : "hint"} title={check.Detail}><WithCode text={check.Detail} /></div>}
     </div>
   );
 }
