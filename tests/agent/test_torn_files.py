@@ -3,12 +3,15 @@
 from pathlib import Path
 from types import SimpleNamespace
 
+import pytest
+
 from nomadpy.agent.drivers.docker import join
 from nomadpy.agent.ingress.haproxy import FILES, Haproxy
 from nomadpy.agent.network.leases import remove_empty_leases
 from tests.support.agent.container_tasks import make_task
 
 
+@pytest.mark.needs_root
 def test_the_network_helper_is_written_again(tmp_path):
     task = make_task(tmp_path, "true")
     helper = Path(join._write_program(task))

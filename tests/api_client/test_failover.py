@@ -179,6 +179,7 @@ def test_the_ui_opens_on_a_server_that_responds(agents, capsys):
     assert agents[1].advertised in run(capsys, "ui", "-show-url")[1]
 
 
+@pytest.mark.needs_root
 @pytest.mark.parametrize("address", ["https://127.0.0.1:4646", "https://192.0.2.1:4646"])
 def test_every_route_of_an_ssh_context_uses_ssh(address):
     home = Context("prod", address, ssh="ssh://ann@192.0.2.1:2222").settings()
@@ -194,6 +195,7 @@ def test_every_route_of_an_ssh_context_uses_ssh(address):
     }
 
 
+@pytest.mark.needs_root
 def test_a_server_behind_nat_is_tried_where_it_was_set_up():
     logins.remember(["second"], "admin@203.0.113.2", [])
     home = Context("prod", "https://203.0.113.1:4646").settings()

@@ -20,6 +20,7 @@ PURE_PYTHON_SDISTS = {"pysyncobj"}
 GLIBC_MINOR = 35  # Ubuntu 22.04
 
 
+@pytest.mark.slow
 def test_every_imported_package_is_a_declared_dependency(import_graph):
     optional = [line for extra in PROJECT["optional-dependencies"].values() for line in extra]
     declared = {

@@ -65,10 +65,12 @@ def run(suite, turn, *arguments, **env):
     return set(re.findall(r"^PASSED \S+::test_(\S+)", printed, re.MULTILINE)), printed
 
 
+@pytest.mark.slow
 def test_the_fixed_set_has_the_first_part_and_no_extended_file(suite):
     assert run(suite, "")[0] == {"always", "seeded", "part[0]"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("turn", [2, 3])
 def test_a_turn_runs_all_e2e_files_and_a_share_of_the_rest(suite, turn):
     e2e = {f"share_{number}" for number, name in enumerate(FILES) if name.startswith("e2e/")}
@@ -108,6 +110,7 @@ def test_every_quick_file_exists():
     assert [name for name in selection.QUICK if not (selection.TESTS / name).exists()] == []
 
 
+@pytest.mark.slow
 def test_a_retried_test_is_recorded_with_its_first_failure(suite, tmp_path):
     (suite / "test_flaky.py").write_text(
         "import pytest\nRESULTS = [True, False]\n"
@@ -120,10 +123,12 @@ def test_a_retried_test_is_recorded_with_its_first_failure(suite, tmp_path):
     assert "first attempt" in log.read_text()
 
 
+@pytest.mark.slow
 def test_an_extended_file_runs_when_it_is_named(suite):
     assert run(suite, "", FILES[1])[0] == {"share_1"}
 
 
+@pytest.mark.slow
 def test_a_parallel_run_reports_what_it_left_out_and_how_to_repeat_it(suite):
     _, printed = run(suite, 40, "-n", "1")
     assert "1 tests take over a minute" in printed

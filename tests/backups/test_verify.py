@@ -80,6 +80,7 @@ def decrypted(key_file, data):
     return target.getvalue()
 
 
+@pytest.mark.slow
 def test_the_command_verifies_an_encrypted_backup_given_both_keys(rows, key_file, tmp_path, capsys):
     backup, kek = tmp_path / "backup", tmp_path / "kek"
     backup.write_bytes(encrypted(key_file, snapshot(rows).read()))

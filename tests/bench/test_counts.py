@@ -26,6 +26,7 @@ def run(monkeypatch, capsys):
     return main
 
 
+@pytest.mark.slow
 def test_added_calls_fail_the_comparison_and_are_named(run, tmp_path, monkeypatch, capsys):
     saved = tmp_path / "counts.json"
     run("job_read", "--save", saved)
@@ -52,6 +53,7 @@ def test_calls_modules_and_processes_are_within_their_budgets():
     assert "| processes.idle_host |" in done.stdout
 
 
+@pytest.mark.slow
 def test_ten_more_calls_per_read_exceed_the_budget(run, monkeypatch):
     monkeypatch.setattr(counts, "OPERATIONS", 256)
     run("--budgets", "job_read")

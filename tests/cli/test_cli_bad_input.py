@@ -126,6 +126,7 @@ def empty_cluster() -> dict[str, Any]:
     return {**lists, "PUT /v1/search": {"Matches": {}}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "reply", [(404, "not found"), (500, "No cluster leader"), (403, "Permission denied")]
 )

@@ -231,6 +231,7 @@ def _measured(script: str) -> float:
     return float(used)
 
 
+@pytest.mark.slow
 def test_a_closed_pipe_is_not_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     rows = [{**recorded("jobs", "list")[0], "ID": f"job-{i}"} for i in range(5000)]
     with fake_agent({"GET /v1/jobs": rows}, monkeypatch):

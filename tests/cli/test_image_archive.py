@@ -36,6 +36,7 @@ def saved(path, layers: dict[str, bytes | str], *, config="abc.json", images=1):
     return path
 
 
+@pytest.mark.needs_root
 @pytest.mark.parametrize(
     "layers",
     [

@@ -45,6 +45,7 @@ def test_the_check_recognizes_destructive_advice(source):
     assert any(map(ADVICE.search, messages(ast.parse(f"print({source})"))))
 
 
+@pytest.mark.slow
 def test_no_message_suggests_deleting_data():
     package = Path(nomadpy.__file__).parent
     violations = [

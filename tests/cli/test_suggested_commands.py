@@ -113,6 +113,7 @@ def test_the_check_recognizes_a_broken_suggestion(source, expected):
     assert expected in problem(*suggestion)
 
 
+@pytest.mark.slow
 def test_every_suggested_command_parses(suggested):
     assert len(suggested) > 300
     errors = [

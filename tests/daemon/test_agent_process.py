@@ -18,6 +18,7 @@ from nomadpy.pki.issuing import issue_certificate, write_ca, write_certificate
 from tests.support.agent_process import AgentProcess
 
 
+@pytest.mark.slow
 def test_sigterm_stops_a_dev_agent_cleanly(tmp_path: Path) -> None:
     with AgentProcess(tmp_path, "", "-dev") as agent:
         agent.until_ready()
@@ -28,6 +29,7 @@ def test_sigterm_stops_a_dev_agent_cleanly(tmp_path: Path) -> None:
         assert "Traceback" not in agent.output
 
 
+@pytest.mark.slow
 def test_sighup_during_config_loading_does_not_stop_the_agent(tmp_path: Path) -> None:
     slow = tmp_path / "slow.hcl"
     os.mkfifo(slow)
@@ -45,6 +47,7 @@ def test_sighup_during_config_loading_does_not_stop_the_agent(tmp_path: Path) ->
         agent.until_ready()
 
 
+@pytest.mark.slow
 def test_an_explicit_data_dir_is_kept_and_reused(tmp_path: Path) -> None:
     home = tmp_path / "home"
     ids = []
@@ -58,6 +61,7 @@ def test_an_explicit_data_dir_is_kept_and_reused(tmp_path: Path) -> None:
     assert len(ids[0]) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("service", ["http", "rpc"])
 def test_a_port_in_use_is_reported_with_exit_code_1(tmp_path: Path, service: str) -> None:
     with socket.socket() as blocker:
@@ -76,6 +80,7 @@ def test_a_port_in_use_is_reported_with_exit_code_1(tmp_path: Path, service: str
             assert list(agent.temporary.iterdir()) == []
 
 
+@pytest.mark.slow
 def test_an_invalid_configuration_exits_1_without_creating_a_directory(
     tmp_path: Path,
 ) -> None:
@@ -87,6 +92,7 @@ def test_an_invalid_configuration_exits_1_without_creating_a_directory(
         assert list(agent.temporary.iterdir()) == []
 
 
+@pytest.mark.slow
 def test_a_second_agent_on_one_data_dir_is_rejected(tmp_path: Path) -> None:
     home = tmp_path / "home"
     (tmp_path / "second").mkdir()
@@ -99,6 +105,7 @@ def test_a_second_agent_on_one_data_dir_is_rejected(tmp_path: Path) -> None:
         assert first.get("/v1/status/leader")
 
 
+@pytest.mark.slow
 def test_a_running_agent_reports_metrics(tmp_path: Path) -> None:
     config = 'client {\n  node_class = "fast"\n}\n'
     with AgentProcess(tmp_path, config, "-dev") as agent:
@@ -132,6 +139,7 @@ def test_a_running_agent_reports_metrics(tmp_path: Path) -> None:
         assert all(isinstance(text, str) for group in stats.values() for text in group.values())
 
 
+@pytest.mark.slow
 def test_metrics_track_allocations_and_plans(tmp_path: Path) -> None:
     task = {
         "Name": "main",
@@ -223,6 +231,7 @@ def reload_by_api(port: int) -> tuple[int, str]:
         return response.status, response.read().decode()
 
 
+@pytest.mark.slow
 def test_sighup_reloads_certificates_and_a_damaged_one_changes_nothing(tmp_path: Path) -> None:
     ca = _ClusterCA(tmp_path)
     first = ca.serial

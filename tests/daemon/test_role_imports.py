@@ -17,6 +17,7 @@ CODE = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", CODE)
 def test_an_agent_loads_only_the_code_of_its_role(role):
     loaded = subprocess.check_output([sys.executable, "-c", PROGRAM, role], text=True).split()

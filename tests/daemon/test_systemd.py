@@ -37,6 +37,7 @@ def until_message(manager, expected):
         pass
 
 
+@pytest.mark.slow
 def test_a_server_without_a_leader_is_ready_and_pings_the_watchdog(tmp_path, manager):
     with AgentProcess(tmp_path, SERVER_WITHOUT_QUORUM.format(tmp_path / "data")) as agent:
         until_message(manager, b"READY=1")
@@ -48,6 +49,7 @@ def test_a_server_without_a_leader_is_ready_and_pings_the_watchdog(tmp_path, man
         assert agent.exit_code() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("manager", ["path"], indirect=True)
 def test_an_agent_with_an_invalid_setting_is_never_ready(tmp_path, manager):
     with AgentProcess(tmp_path, "no_such_setting = 1", "-dev") as agent:

@@ -9,6 +9,8 @@ import subprocess
 import time
 from pathlib import Path
 
+import pytest
+
 from nomadpy.agent.drivers.isolation.cgroups import DEFAULT_PARENT, detect, task_folders
 from nomadpy.agent.drivers.supervisor.process import make_cgroups, remove_cgroups
 from nomadpy.demo import leftovers
@@ -34,6 +36,7 @@ def test_a_directory_with_the_same_prefix_keeps_its_processes(tmp_path: Path) ->
             process.wait()
 
 
+@pytest.mark.needs_root
 def test_empty_allocation_cgroups_are_removed_with_their_cluster(
     tmp_path: Path,
 ) -> None:
@@ -55,6 +58,7 @@ def test_empty_allocation_cgroups_are_removed_with_their_cluster(
         remove_cgroups([*groups[own_id], *groups[other_id]])
 
 
+@pytest.mark.needs_root
 def test_containers_of_another_directory_with_the_same_name_are_left_alone(tmp_path: Path) -> None:
     clusters = [tmp_path / "one/client-1", tmp_path / "another one/client-1"]
     running = []

@@ -30,7 +30,7 @@ from tests.support.real_cluster import (
     shell,
 )
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.needs_root]
 
 WRITERS = 16
 # This only detects a stalled failover on a busy machine. The fault kit measures the 3-second target.

@@ -16,7 +16,7 @@ from tests.support.real_cluster import (
     shell,
 )
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.needs_root]
 
 COUNTS = (120, 60, 20) if selection.LONG else (20, 8, 2)
 NO_RETRIES = {

@@ -450,6 +450,7 @@ def mount(tmp_path: Path) -> Iterator[Mount]:
         notes.undo_all()
 
 
+@pytest.mark.needs_root
 @needs_fuse
 @pytest.mark.parametrize("seed", range(6))
 def test_a_mounted_disk_behaves_like_the_model_and_a_cut_leaves_what_is_durable(
@@ -490,6 +491,7 @@ def _backing(path: Path) -> int:
     return os.stat(mounted.replace("/mount/", "/backing/tree/")).st_ino
 
 
+@pytest.mark.needs_root
 @needs_fuse
 def test_injected_errors_reach_the_process_until_cleared(mount: Mount) -> None:
     log, other = mount.mounted_at / "a.log", mount.mounted_at / "b"
@@ -514,6 +516,7 @@ def test_injected_errors_reach_the_process_until_cleared(mount: Mount) -> None:
         mount.ask("fault", operations=["wash"])
 
 
+@pytest.mark.needs_root
 @needs_fuse
 def test_a_full_disk_stays_full_until_space_is_freed(mount: Mount) -> None:
     file = mount.mounted_at / "a"
@@ -534,6 +537,7 @@ def test_a_full_disk_stays_full_until_space_is_freed(mount: Mount) -> None:
     (mount.mounted_at / "c").write_bytes(b"z" * 100_000)
 
 
+@pytest.mark.needs_root
 @needs_fuse
 def test_lying_disk_acknowledges_fsync_and_loses_the_data(mount: Mount) -> None:
     honest, lied = mount.mounted_at / "honest", mount.mounted_at / "lied"
@@ -555,6 +559,7 @@ def test_lying_disk_acknowledges_fsync_and_loses_the_data(mount: Mount) -> None:
     assert tree_on_disk(mount.mounted_at) == {"honest": b"true"}
 
 
+@pytest.mark.needs_root
 @needs_fuse
 def test_disk_flushes_pending_data_when_it_stops_lying(mount: Mount) -> None:
     mount.ask("fault", operations=["fsync", "fsyncdir"], lie=True)
@@ -567,6 +572,7 @@ def test_disk_flushes_pending_data_when_it_stops_lying(mount: Mount) -> None:
     assert tree_on_disk(mount.mounted_at) == {"a": b"x"}
 
 
+@pytest.mark.needs_root
 @needs_fuse
 def test_a_slow_disk_is_slow_and_others_do_not_wait_for_it(mount: Mount) -> None:
     slow, quick = mount.mounted_at / "slow", mount.mounted_at / "quick"
@@ -587,6 +593,7 @@ def test_a_slow_disk_is_slow_and_others_do_not_wait_for_it(mount: Mount) -> None
     thread.join()
 
 
+@pytest.mark.needs_root
 @needs_fuse
 def test_a_process_that_outlives_the_power_can_do_nothing(mount: Mount) -> None:
     file = mount.mounted_at / "a"
@@ -598,6 +605,7 @@ def test_a_process_that_outlives_the_power_can_do_nothing(mount: Mount) -> None:
         assert raised.value.errno == errno.EIO
 
 
+@pytest.mark.needs_root
 @needs_fuse
 def test_sqlite_keeps_every_commit_over_power_cuts(mount: Mount) -> None:
     # SQLite is known to be crash-safe, so this validates the disk itself.
@@ -629,6 +637,7 @@ def test_sqlite_keeps_every_commit_over_power_cuts(mount: Mount) -> None:
         assert seen.stdout.strip() == str(list(range(commits))), seen.stderr
 
 
+@pytest.mark.needs_root
 @needs_fuse
 def test_heal_removes_the_mounts_of_a_killed_kit(tmp_path: Path) -> None:
     disk = tmp_path / "nomadpy-jepsen-disk"

@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 TESTS = Path(__file__).parent.parent
 
 PROGRAM = """
@@ -20,6 +22,7 @@ print(m.machine.checksum())
 """
 
 
+@pytest.mark.slow
 def test_servers_with_different_hash_seeds_reach_the_same_state() -> None:
     sums = [
         subprocess.run(

@@ -9,6 +9,7 @@ from collections import Counter
 from typing import Any
 
 import msgspec
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -403,6 +404,7 @@ def check(m: Machine, before: Snapshot, forgotten: CollectedRows) -> None:
     assert sum(key.state == "active" for key in state.root_keys()) <= 1
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(sequence=SEQUENCES)
 def test_derived_state_always_matches_the_rows(
@@ -419,6 +421,7 @@ def test_derived_state_always_matches_the_rows(
         check(m, before, forgotten)
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(sequence=SEQUENCES, half=st.integers(0, 40))
 def test_same_log_produces_the_same_state_despite_retries_and_restores(
@@ -453,6 +456,7 @@ def test_same_log_produces_the_same_state_despite_retries_and_restores(
     assert after.table_indexes == before.table_indexes
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None)
 @given(sequence=SEQUENCES)
 def test_serialization_preserves_job_sharing(

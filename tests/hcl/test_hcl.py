@@ -177,6 +177,7 @@ def balanced(value: Any) -> bool:
     )
 
 
+@pytest.mark.slow
 @given(
     st.dictionaries(
         st.text(st.characters(exclude_categories=["Cs"]), max_size=5), JSON, max_size=4

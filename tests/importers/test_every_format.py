@@ -168,6 +168,7 @@ def test_corrupt_file_produces_jobs_or_an_error_with_a_position(name: str) -> No
     assert [message for message in messages if not re.match(r"file0|\w+\.inc", message)] == []
 
 
+@pytest.mark.slow
 @settings(max_examples=30, derandomize=True, deadline=None)
 @given(TEXTS)
 def test_any_string_survives_import_and_export(text: str) -> None:

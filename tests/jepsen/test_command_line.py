@@ -139,6 +139,7 @@ def test_directory_without_a_run_is_rejected(
     assert "run.json is not a valid run file: " in capsys.readouterr().err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seeds", ["5-1", "1-", "a"])
 def test_a_range_without_seeds_is_rejected(seeds: str, capfd: pytest.CaptureFixture[str]) -> None:
     assert main(["sim", "--seeds", seeds]) == FAILED

@@ -146,6 +146,7 @@ def test_the_launcher_rejects_a_foreign_node_before_it_is_built(tmp_path: Path) 
     assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.slow
 def test_the_product_contains_no_deliberate_faults() -> None:
     """The installed packages never mention the kit, its flags or its mutations."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())

@@ -117,6 +117,7 @@ def test_one_seed_has_one_outcome_and_nothing_arrives_before_it_was_sent(
         assert all(timestamp >= now for timestamp, _ in arrived)
 
 
+@pytest.mark.slow
 @given(link=links, seed=st.integers(0, 9))
 def test_packets_stay_ordered_unless_reordering_is_enabled(link: Link, seed: int) -> None:
     quiet = Link(

@@ -29,6 +29,7 @@ def test_the_check_recognizes_an_installation_by_name(command):
     assert BY_NAME.search(command)
 
 
+@pytest.mark.slow
 def test_no_document_script_or_message_installs_nomadpy_by_name():
     search = ["git", "grep", "-IE", r"\b(pip[3x]?|uvx?) ", "--", ":!tests/provisioning"]
     lines = subprocess.check_output(search, cwd=ROOT, text=True).splitlines()

@@ -54,6 +54,7 @@ def test_destinations_are_converted_for_ssh(text, expected):
     assert parse_destination(text) == parse_destination(expected) == expected
 
 
+@pytest.mark.needs_root
 @pytest.mark.parametrize("port", ["", ":22"])
 @pytest.mark.parametrize("user", ["me@corp.example", "CORP\\me", "me+ci"])
 def test_openssh_gets_the_username_and_no_interactive_settings(tmp_path, monkeypatch, user, port):

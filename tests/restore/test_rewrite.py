@@ -128,6 +128,7 @@ async def test_a_rehearsal_has_no_effect_outside_and_keeps_its_stopped_jobs():
         await new.runs_and_is_idle()
 
 
+@pytest.mark.slow
 async def test_the_hold_survives_an_election_and_finished_jobs_do_not_run_again():
     async with running(3) as world:
         old = await world.node("n0")

@@ -487,6 +487,7 @@ async def test_canceled_waiting_calls_free_queue_slots() -> None:
         assert first.done()
 
 
+@pytest.mark.slow
 async def test_replies_to_a_peer_that_does_not_read_are_bounded() -> None:
     async def large(context: CallContext, request: calls.Read) -> Answer:
         return Answer(body=b"x" * 900_000)

@@ -62,6 +62,7 @@ def plain(frame: Frame) -> bytes:
     return msgspec.msgpack.encode(frame)
 
 
+@pytest.mark.slow
 @given(sent=st.lists(any_frame, max_size=8), cuts=st.lists(st.integers(1, 3000), max_size=30))
 def test_frames_round_trip_across_any_split(sent: list[Frame], cuts: list[int]) -> None:
     data = b"".join(encode(frame) for frame in sent)

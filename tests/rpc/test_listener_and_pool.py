@@ -115,6 +115,7 @@ async def test_a_lost_connection_is_dialed_again_by_the_next_call() -> None:
         assert network.dials == 2
 
 
+@pytest.mark.slow
 async def test_dials_to_a_dead_peer_back_off_and_recover_quickly() -> None:
     async with cluster() as (network, listener, pool):
         assert listener._listening is not None

@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 
 SAMPLE = """
@@ -37,6 +39,7 @@ def register(dispatcher: Dispatcher) -> None:
 """
 
 
+@pytest.mark.slow
 def test_type_checking_finds_every_wrong_use_of_a_method(tmp_path: Path) -> None:
     sample = tmp_path / "sample.py"
     sample.write_text(SAMPLE)

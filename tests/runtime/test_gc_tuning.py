@@ -49,6 +49,7 @@ def clock(monkeypatch) -> Iterator[ManualClock]:
     gc.collect()
 
 
+@pytest.mark.slow
 def test_cycle_that_survives_a_quick_collection_is_freed_by_the_next(clock, monkeypatch) -> None:
     monkeypatch.setattr(gc_tuning, "SLOW_S", 60)
     cycle = ReferenceCycle()
@@ -59,6 +60,7 @@ def test_cycle_that_survives_a_quick_collection_is_freed_by_the_next(clock, monk
     assert gone() is None
 
 
+@pytest.mark.slow
 def test_survivors_are_frozen_and_new_cycles_are_collected(clock: ManualClock) -> None:
     kept = [ReferenceCycle() for _ in range(1000)]
     before = gc.get_freeze_count()
@@ -69,6 +71,7 @@ def test_survivors_are_frozen_and_new_cycles_are_collected(clock: ManualClock) -
     assert gone() is None
 
 
+@pytest.mark.slow
 def test_long_lived_cycle_is_freed_after_an_hour_of_heap_growth(clock: ManualClock) -> None:
     cycle = ReferenceCycle()
     gone = weakref.ref(cycle)
@@ -132,6 +135,7 @@ def test_only_a_server_freezes_after_a_collection_of_20_ms(monkeypatch, has_stat
         end()
 
 
+@pytest.mark.slow
 def test_a_small_heap_is_scanned_within_minutes_each_time_it_grows_by_a_tenth(monkeypatch) -> None:
     clock, live = ManualClock(), weakref.WeakSet()
     monkeypatch.setattr(sys, "getallocatedblocks", lambda: 600_000 + 70_000 * len(live))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import msgspec
+import pytest
 from hypothesis import event, given, settings
 from hypothesis import strategies as st
 
@@ -333,6 +334,7 @@ def check_choice(world: World, slow: Reference, group: TaskGroup, alloc: Allocat
     assert not slow.collides(alloc)
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(
     nodes=clusters(),
@@ -384,6 +386,7 @@ def exit_all(world: World) -> None:
     world.report(*filter(stopping, world.snapshot.allocs()), status="complete")
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(
     nodes=clusters(with_devices=True),
@@ -415,6 +418,7 @@ def test_device_placements_match_the_reference(
             decide(world, job)
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(
     nodes=clusters(with_volumes=True),
@@ -480,6 +484,7 @@ def decide(world: World, job: Job) -> Decision:
     return decision
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(nodes=clusters(), job=jobs(), other=jobs("other"), down=st.sets(st.integers(0, 7)))
 def test_stale_plan_places_only_what_still_fits(

@@ -6,6 +6,7 @@ from collections import Counter
 from typing import Any
 
 import msgspec
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -139,6 +140,7 @@ def check_placements(world: World, job: Job) -> None:
     assert len(bound) == len(set(bound))
 
 
+@pytest.mark.slow
 @settings(max_examples=120, deadline=None)
 @given(nodes=clusters(), job=jobs(), seed=st.integers(0, 5))
 def test_plan_is_valid_convergent_and_deterministic(nodes: list[Node], job: Job, seed: int) -> None:
@@ -163,6 +165,7 @@ def test_plan_is_valid_convergent_and_deterministic(nodes: list[Node], job: Job,
     assert rerun.plan is None or not (rerun.plan.placements or rerun.plan.stops)
 
 
+@pytest.mark.slow
 @settings(max_examples=120, deadline=None)
 @given(nodes=clusters(), job=jobs(kinds=("service", "batch")))
 def test_queued_allocations_fit_on_no_node(nodes: list[Node], job: Job) -> None:
@@ -237,6 +240,7 @@ class Steps:
             world.change_node(nodes[pick % len(nodes)].id, status=kind)
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(
     nodes=clusters(),
@@ -295,6 +299,7 @@ def _check_invariants(world: World, job: Job) -> None:
             assert not alloc.next_allocation
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(
     nodes=clusters(),
@@ -327,6 +332,7 @@ def test_system_job_never_has_two_allocations_on_a_node(
     assert decision.plan is None
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(
     attempts=st.integers(0, 4),

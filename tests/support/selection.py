@@ -20,8 +20,8 @@ _SEEDS = 1_000_000
 
 QUICK = (
     "e2e/test_servers.py",
-    "e2e/test_jobs_and_nodes.py",
     "e2e/test_task_starts.py",
+    "daemon/test_agent_process.py",
     "agent/drivers/docker/test_docker.py",
     "agent/ingress/test_requests.py",
     "agent/volumes/test_replica_transfers.py",
@@ -32,7 +32,7 @@ QUICK = (
     "rpc/test_tls_network.py",
     "simulation/test_services.py",
 )
-"""The files whose simulations and real-process tests are in `./run test`. It also has every other test that is not marked `slow`."""
+"""The files that `./run test` runs whole. From other files, it leaves out simulations and the tests marked `slow` or `real_time`."""
 
 EXTENDED = {
     "e2e/test_stack_commands.py": "agent/drivers/docker/test_attachment.py",
@@ -105,9 +105,8 @@ def seeds(count, *, failed=()):
 def is_quick(item):
     """Whether a test of the fixed set is in `./run test`, as opposed to `./run test-slow`."""
     name = item.path.relative_to(TESTS).as_posix()
-    if item.get_closest_marker("real_time") or name.startswith("simulation/"):
-        return name in QUICK
-    return not item.get_closest_marker("slow")
+    is_slow = item.get_closest_marker("slow") or item.get_closest_marker("real_time")
+    return name in QUICK or not (is_slow or name.startswith("simulation/"))
 
 
 def _fixed_set_reason(item, speed):

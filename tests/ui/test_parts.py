@@ -7,12 +7,15 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.docs.test_samples import check_job
 from tests.ui import editor_schema
 
 INTERFACE = Path(__file__).parents[2] / "nomadpy/ui"
 
 
+@pytest.mark.slow
 def test_unit_tests_of_the_pure_functions_pass() -> None:
     done = subprocess.run(
         # Use one process, because a process per file takes 100 times as long.

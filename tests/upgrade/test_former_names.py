@@ -37,6 +37,7 @@ def python(*arguments):
     return subprocess.run([sys.executable, *arguments], capture_output=True, text=True)
 
 
+@pytest.mark.slow
 def test_every_former_name_is_the_same_module_as_its_current_name():
     assert len(moved_modules()) > 400
     done = python("-c", CHECK)

@@ -12,6 +12,7 @@ METHOD = "class C:\n def m(self, a): ..."
 STRUCT = "import msgspec\nclass B(msgspec.Struct):\n {}: int\nclass S(B): ..."
 
 
+@pytest.mark.slow
 def test_every_released_name_still_works():
     done = subprocess.run([sys.executable, python_names.__file__], capture_output=True, text=True)
     advice = (

@@ -1,5 +1,7 @@
 """Templates give the files that Nomad 1.11.3 wrote with a real Vault."""
 
+import pytest
+
 from nomadpy.jobspec import vault_paths
 from nomadpy.models.jobs.task_blocks import Secret, Vault
 from tests.support.agent.template_world import template, templated
@@ -23,6 +25,7 @@ async def files(world, templates, *extra_args):
     return files | {"env": world.driver.configs[0].env["FROM_BLOCKS"]}
 
 
+@pytest.mark.slow
 async def test_with_vault_the_requests_and_the_files_are_nomads():
     world = VaultWorld(vault=ReplayedVault())
     assert await files(world, comparison.TEMPLATES, "vault_token") == RECORDED["files"]

@@ -130,6 +130,7 @@ async def test_during_an_outage_running_tasks_continue_and_new_ones_wait(status,
         assert world.events(old)[-1] == "Vault is available again"
 
 
+@pytest.mark.slow
 async def test_a_task_can_restart_and_its_agent_too_during_an_outage():
     world, alloc = VaultWorld(), using_vault(USER, KV)
     async with world.running() as agent:

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import jsonschema_rs
+import pytest
 
 from tests.support.wire.openapi import openapi, operation_for, strict
 from tests.wire.write_api_documents import OPENAPI, PAGE, openapi_text, page_text
@@ -57,6 +58,7 @@ def recorded() -> list[Any]:
     ]
 
 
+@pytest.mark.slow
 def test_real_nomad_responses_match_the_document() -> None:
     document = strict(openapi())
     checked, errors = 0, list[str]()

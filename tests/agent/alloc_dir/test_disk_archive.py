@@ -65,6 +65,7 @@ def entry(path: str, kind: str = "f", **kwargs: Any) -> bytes:
 TOP = entry("alloc/data", "d")
 
 
+@pytest.mark.needs_root
 def test_round_trip_preserves_modes_owners_and_times(tmp_path: Path) -> None:
     old = disk(tmp_path / "old")
     new = unpacked(pack(old, ["web", "api"]), tmp_path / "new")
@@ -84,11 +85,13 @@ def test_round_trip_preserves_modes_owners_and_times(tmp_path: Path) -> None:
     assert (new / "web/local" / os.fsdecode(b"odd \xff name")).read_text() == "odd"
 
 
+@pytest.mark.needs_root
 def test_setuid_bits_are_dropped(tmp_path: Path) -> None:
     new = unpacked(pack(disk(tmp_path / "old"), ["web", "api"]), tmp_path / "new")
     assert stat.S_IMODE((new / "alloc/data/tool").stat().st_mode) == 0o755
 
 
+@pytest.mark.needs_root
 def test_only_a_complete_archive_replaces_existing_data(tmp_path: Path) -> None:
     chunks = list(pack(disk(tmp_path / "old"), ["web", "api"]))
     new = tmp_path / "new"
@@ -160,6 +163,7 @@ def test_a_top_level_symlink_is_rejected(tmp_path: Path) -> None:
         unpacked(sealed(entry("alloc/data", "l", target=b"/etc")), tmp_path / "new")
 
 
+@pytest.mark.needs_root
 @pytest.mark.parametrize(
     "chunks",
     [

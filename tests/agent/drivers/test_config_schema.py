@@ -85,6 +85,7 @@ def test_both_drivers_coerce_args_and_labels_to_strings() -> None:
     )
 
 
+@pytest.mark.slow
 @given(
     st.lists(
         st.one_of(

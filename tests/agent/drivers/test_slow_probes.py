@@ -71,6 +71,7 @@ async def test_a_start_whose_probes_all_time_out_is_recoverable(tmp_path, monkey
     assert raised.value.recoverable
 
 
+@pytest.mark.needs_root
 def test_a_cni_plugin_that_was_slow_once_is_found_by_the_next_fingerprint(tmp_path, monkeypatch):
     slow_at_first(tmp_path / "bridge", "/usr/lib/cni/bridge")
     cni_plugins = plugins.Plugins([str(tmp_path)])

@@ -114,6 +114,7 @@ async def test_a_task_starts_with_a_certificate_whose_key_never_left_the_node() 
         running.cancel()
 
 
+@pytest.mark.slow
 async def test_certificates_are_renewed_at_two_thirds_of_their_lifetime() -> None:
     world = World()
     world.servers.sign = ca = FakeCA(LoopClock())

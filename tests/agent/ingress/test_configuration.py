@@ -75,6 +75,7 @@ def random_site(rng):
     )
 
 
+@pytest.mark.needs_root
 @pytest.mark.seeded
 @pytest.mark.parametrize("seed", seeds(12))
 def test_text_from_jobs_never_becomes_syntax(seed, tmp_path):

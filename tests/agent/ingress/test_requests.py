@@ -12,7 +12,7 @@ from nomadpy.models.network.certificates import Bundle
 from tests.support.agent.ingress_world import HOST, ingress_node, instance_at, output, route
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.needs_root]
 
 PLAIN, SECURE = f"http://{HOST}", f"https://{HOST}"
 

@@ -414,6 +414,7 @@ async def test_a_check_that_never_passes_returns_to_its_interval(
         assert len(check_results.times) <= 11
 
 
+@pytest.mark.slow
 async def test_thousands_of_checks_do_not_run_at_the_same_moment(
     check_results: CheckResults,
 ) -> None:

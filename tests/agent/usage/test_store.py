@@ -105,6 +105,7 @@ def test_only_the_listed_namespaces_are_returned(store):
     assert query(store, window, by="namespace", namespaces=()) == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("tasks", "name_length"), [(300, 18), (2, 7000)])
 def test_a_namespace_that_fills_the_store_loses_only_its_own_oldest_history(
     store, tmp_path, tasks, name_length
@@ -120,6 +121,7 @@ def test_a_namespace_that_fills_the_store_loses_only_its_own_oldest_history(
     assert "run-0" not in history
 
 
+@pytest.mark.slow
 def test_lowering_the_limit_shrinks_the_file(tmp_path):
     large = UsageStore(tmp_path / "usage.db", 64 * MIB)
     for step in range(30):

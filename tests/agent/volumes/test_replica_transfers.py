@@ -16,7 +16,12 @@ from nomadpy.runtime.errors import NomadError
 from tests.support.agent.replica_nodes import describe, disk, node
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.rotating(4)]
+pytestmark = [
+    pytest.mark.real_time,
+    pytest.mark.slow,
+    pytest.mark.needs_root,
+    pytest.mark.rotating(4),
+]
 
 MB = 1 << 20
 COUNTER = "while :; do n=$((n+1)); echo $n >>a/log; echo $n >>b/log; done"

@@ -41,6 +41,7 @@ def register(agent: AgentProcess, name: str, kind: str) -> str:
     return f"/v1/evaluation/{agent.put('/v1/jobs', {'Job': job})['EvalID']}"
 
 
+@pytest.mark.slow
 def test_an_agent_is_inspected_and_changed_over_http(tmp_path: Path) -> None:
     with AgentProcess(tmp_path, "", "-dev") as agent:
         agent.until_ready()
@@ -90,6 +91,7 @@ def test_an_agent_is_inspected_and_changed_over_http(tmp_path: Path) -> None:
         assert (status, text.startswith("1/1 nodes reported failure")) == (500, True)
 
 
+@pytest.mark.slow
 def test_debug_endpoints_need_acls_or_enable_debug(
     tmp_path: Path,
 ) -> None:

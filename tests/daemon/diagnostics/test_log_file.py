@@ -17,6 +17,7 @@ from nomadpy.runtime.rotating_file import RotatingFile
 from tests.support.agent_process import AgentProcess
 
 
+@pytest.mark.slow
 def test_an_agent_writes_and_exports_its_log_file(tmp_path: Path) -> None:
     path = tmp_path / "logs" / "agent.log"
     with AgentProcess(tmp_path, f'log_file = "{path}"\n', "-dev") as agent:

@@ -142,6 +142,7 @@ def test_certificate_gauges_count_down_to_expiry(tmp_path: Path) -> None:
     assert gauges["nomad.agent.tls.ca.expiration_seconds"]["Value"] > 600
 
 
+@pytest.mark.slow
 async def test_gc_pauses_are_summed_while_monitored() -> None:
     registry, runtime = Registry(), RuntimeGauges(SystemClock())
     registry.collect_with(runtime.collect)

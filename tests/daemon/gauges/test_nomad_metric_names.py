@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from nomadpy.runtime import metrics
 from nomadpy.runtime.metrics import Registry
 from tests.support.agent_process import AgentProcess
@@ -48,6 +50,7 @@ def group(name, memory_mb):
     }
 
 
+@pytest.mark.slow
 def test_an_agent_reports_the_series_of_nomad_each_with_help(tmp_path):
     with AgentProcess(tmp_path, TELEMETRY, "-dev") as agent:
         agent.until_ready()

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import socket
 
+import pytest
+
 from tests.support.agent_process import AgentProcess, free_port
 
 
@@ -15,6 +17,7 @@ def server(directory, serf, expect):
     return AgentProcess(directory, "", *flags, f"-data-dir={directory}/data", f"-config={config}")
 
 
+@pytest.mark.slow
 def test_a_server_is_joined_by_its_serf_port_and_one_in_use_is_only_a_warning(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as blocker:
         serf = free_port()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import time
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -199,6 +200,7 @@ def _recorded(number: int, op: CompactOp) -> list[Op]:
     return write(number, start, end, demanded, version if kind == "ok" else None, value, outcome=kind)  # fmt: skip
 
 
+@pytest.mark.slow
 @settings(max_examples=5000 if selection.LONG else 500, deadline=None)
 @given(small=small_histories())
 def test_the_verdict_agrees_with_trying_every_order(small: list[CompactOp]) -> None:

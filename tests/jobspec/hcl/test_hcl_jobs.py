@@ -158,6 +158,7 @@ def test_a_value_that_does_not_fit_its_variable_is_not_shown(kind: str) -> None:
     assert "secret" in errors
 
 
+@pytest.mark.slow
 def test_dynamic_blocks_that_multiply_are_rejected() -> None:
     nested = 'dynamic "group" {\n  for_each = range(1000)\n  labels = [group.key]\n  content {\n%s\n  }\n}'
     inner = 'dynamic "constraint" {\n  for_each = range(1000)\n  content {\n    value = 1\n  }\n}'

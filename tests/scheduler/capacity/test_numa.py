@@ -223,6 +223,7 @@ def valid_assignments(
     return choices
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(requested=demands, stock=inventories)
 def test_feasible_assignment_is_found_and_maximizes_preferences(
@@ -312,6 +313,7 @@ def test_the_plan_applier_takes_shares_up_to_a_whole_device_and_no_more(
     assert result.ok or result.dimension == "device oversubscribed"
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(shares=st.lists(st.sampled_from([None, 100, 250, 400, 500, 600, 1000]), max_size=10))
 def test_allocated_shares_never_exceed_a_device(shares: list[int | None]) -> None:

@@ -301,6 +301,7 @@ def test_node_list_is_capped_and_the_rest_are_counted() -> None:
     assert (len(explanation.nodes), explanation.left_out, explanation.total_nodes) == (5, 45, 50)
 
 
+@pytest.mark.slow
 @given(
     cpu=st.integers(1, 60).map(lambda n: n * 100),
     other=st.integers(0, 35).map(lambda n: n * 100 + 1),

@@ -149,6 +149,7 @@ def test_unsettled_and_unselected_allocations_do_not_move(reason: str) -> None:
     assert all(move.job_id != "kept" for move in run_rebalance(world, **selection).moves)
 
 
+@pytest.mark.slow
 @given(
     sizes=st.lists(st.integers(1, 35), min_size=2, max_size=8),
     goal=st.sampled_from(["", "pack", "spread"]),

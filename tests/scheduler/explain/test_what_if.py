@@ -144,6 +144,7 @@ def test_unknown_objects_are_rejected() -> None:
         run_what_if(world, nodes_added=[AddedNodes(count=0, like="n1")])
 
 
+@pytest.mark.slow
 @given(
     sizes=st.lists(st.tuples(st.integers(1, 20), st.integers(1, 3)), min_size=1, max_size=4),
     down=st.sets(st.sampled_from(["n0", "n1", "n2"]), max_size=2),

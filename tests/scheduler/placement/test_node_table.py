@@ -6,6 +6,7 @@ import weakref
 from typing import Any
 
 import msgspec
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -116,6 +117,7 @@ def step(world: World, what: str, job: Job, number: int, seed: int) -> None:
         world.apply(decide_and_compare(world, job, seed))
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(
     nodes=clusters(),
@@ -137,6 +139,7 @@ def test_cached_nodes_never_change_a_decision(
     world.check()
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(nodes=clusters(), task_groups=st.lists(groups("group"), min_size=1, max_size=5))
 def test_batch_matches_sequential_evaluation(
@@ -261,6 +264,7 @@ def test_a_restored_state_is_read_again() -> None:
     assert [row.node.id for row in world.table.view(job).rows] == ["b", "c", "d"]
 
 
+@pytest.mark.slow
 @settings(max_examples=80, deadline=None)
 @given(nodes=clusters(), one=groups("one"), other=groups("two"))
 def test_fast_plan_check_matches_the_full_check(

@@ -6,6 +6,7 @@ import math
 from collections.abc import Sequence
 from itertools import combinations
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -101,6 +102,7 @@ def distance(amount: Amount, need: Amount) -> float:
     )
 
 
+@pytest.mark.slow
 @given(pool=pools(), need=needs)
 def test_minimal_victim_set_is_found_whenever_one_exists(
     pool: list[Candidate], need: Amount
@@ -164,6 +166,7 @@ _UNNECESSARY_EVICTIONS = [
 ]
 
 
+@pytest.mark.slow
 @given(requested=jobs, nodes=st.integers(1, 4))
 @example(requested=_UNNECESSARY_EVICTIONS, nodes=1)
 @settings(max_examples=80, deadline=None)

@@ -444,6 +444,7 @@ def test_rebalancing_does_not_move_volume_writers() -> None:
         world.run(job)
 
 
+@pytest.mark.slow
 @settings(max_examples=120, deadline=None)
 @given(
     held=st.lists(st.sampled_from(["data", "both", "none"]), min_size=1, max_size=5),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import msgspec
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -199,6 +200,7 @@ def test_jobs_of_type_sysbatch_have_no_deployments() -> None:
     assert len(world.live(job)) == 4
 
 
+@pytest.mark.slow
 @given(
     count=st.integers(1, 5),
     parallel=st.integers(1, 5),

@@ -190,6 +190,7 @@ async def test_a_token_works_on_every_server_as_soon_as_it_was_acknowledged() ->
                     await ids(world, token, at=server)
 
 
+@pytest.mark.slow
 async def test_a_blocking_query_ends_with_a_rejection_when_its_token_was_revoked() -> None:
     async with controlled(3) as (world, access):
         await access.policy("ops", 'namespace "default" { policy = "read" }')

@@ -134,6 +134,7 @@ def test_other_services_and_options_need_a_management_token(url, receiver):
         classify(spec, restricted=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "host", ["p.uksouth.logic.azure.com", "a.environment.api.powerplatform.com"]
 )

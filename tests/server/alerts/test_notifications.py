@@ -136,6 +136,7 @@ async def test_admission_policies_limit_a_teams_channel_to_the_egress_of_its_job
         assert reach_of(world.state, "empty", []).allowed == ()
 
 
+@pytest.mark.slow
 async def test_flapping_is_damped(receiver):
     async with running() as world:
         outbox, node = await watched(world, receiver)
@@ -205,6 +206,7 @@ async def test_a_receiver_that_was_down_learns_of_an_incident_that_it_missed(rec
         assert outbox.titles() == [BACK]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 20))]
 )
@@ -227,6 +229,7 @@ async def test_leader_changes_lose_no_message(seed, receiver):
         assert outbox.titles() == [LOST, BACK]
 
 
+@pytest.mark.slow
 async def test_heartbeats_stop_without_a_quorum(receiver):
     async with running(3) as world:
         outbox, _ = await watched(world, receiver, type="heartbeat")

@@ -120,6 +120,7 @@ class Daemons:
         await self.run(20)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "lost", [slice(0, 2), slice(1, 3), slice(0, 3)], ids=["leader", "followers", "all"]
 )
@@ -136,6 +137,7 @@ async def test_an_outage_is_one_message_with_its_length_even_after_an_election(r
         assert outbox.events("team") == []
 
 
+@pytest.mark.slow
 async def test_servers_that_are_away_one_at_a_time_are_no_outage(receiver):
     async with running(3) as world:
         outbox = Outbox(world, receiver)

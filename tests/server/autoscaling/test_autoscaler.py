@@ -151,6 +151,7 @@ async def test_new_leader_does_not_wake_idle_groups() -> None:
         assert (status["Count"], status["Wanted"], status["Held"]) == (0, 0, "")
 
 
+@pytest.mark.slow
 async def test_new_leader_keeps_cooldowns_and_delays_scale_in() -> None:
     async with running(3) as world, asyncio.TaskGroup() as tasks:
         traffic = Traffic(await world.node())

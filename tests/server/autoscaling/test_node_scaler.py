@@ -122,6 +122,7 @@ def scaled(monkeypatch):
     return start
 
 
+@pytest.mark.slow
 async def test_pool_growth_accounts_for_system_jobs_and_returns_to_zero(scaled):
     async with scaled() as (world, provider):
         await world.register(job("logs", Type="system", cpu=1100, Priority=90))
@@ -275,6 +276,7 @@ async def test_a_failing_removal_drains_no_other_node_and_stops_no_addition(scal
         await provider.reaches(nodes=3, allocs=3)
 
 
+@pytest.mark.slow
 async def test_a_new_leader_continues_from_every_phase(scaled):
     async with scaled(3) as (world, provider):
         provider.boots = False

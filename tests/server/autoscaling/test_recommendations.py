@@ -107,6 +107,7 @@ async def test_measured_usage_is_recommended_and_applied_as_one_version():
         assert not offered(world)
 
 
+@pytest.mark.slow
 async def test_a_new_leader_knows_an_earlier_peak_and_a_dismissal():
     async with running(3, autoscaler=FAST_SETTINGS) as world, measured(world, sized()) as use:
         await world.until(lambda: len(rows(world)) == 2)

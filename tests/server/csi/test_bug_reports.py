@@ -117,6 +117,7 @@ async def test_a_drain_stops_the_plugin_after_its_volumes_are_detached(deadline_
         assert (old.tasks(), old.plugins.mounts) == ([], {})
 
 
+@pytest.mark.slow
 async def test_a_healthy_node_that_cannot_unmount_is_never_detached_by_a_timeout():
     """https://github.com/kubernetes/kubernetes/issues/106710 and https://github.com/kubernetes/kubernetes/issues/106902"""
     async with csi_world(1) as w:

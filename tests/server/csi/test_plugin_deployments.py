@@ -68,6 +68,7 @@ async def test_a_node_that_is_lost_during_a_slow_unmount_does_not_delay_the_move
         await w.writer(not_=first)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("servers", [1, pytest.param(2, marks=pytest.mark.long)])
 async def test_every_call_may_take_two_minutes_even_through_a_follower(servers):
     slow = """CreateVolume ControllerPublishVolume NodeStageVolume NodePublishVolume

@@ -263,6 +263,7 @@ def test_only_failed_groups_determine_the_rollback() -> None:
 # -- fetching ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_pulling_an_image_does_not_use_up_the_deadline() -> None:
     async with running() as world:
         node = await world.node()

@@ -270,6 +270,7 @@ async def test_watcher_survives_a_failed_write() -> None:
         assert failures == 2
 
 
+@pytest.mark.slow
 async def test_the_deployment_of_a_system_job_that_cannot_start_fails_and_it_is_left_alone() -> (
     None
 ):

@@ -134,6 +134,7 @@ async def test_expired_index_returns_available_events_and_reports_the_gap() -> N
                 assert await keys(reader, len(expected)) == expected
 
 
+@pytest.mark.slow
 async def test_new_server_forwards_readers_to_one_with_all_events() -> None:
     async with running(3) as world:
         names = [f"e{number}" for number in range(150)]
@@ -150,6 +151,7 @@ async def test_new_server_forwards_readers_to_one_with_all_events() -> None:
             assert await keys(reader, len(names)) == names
 
 
+@pytest.mark.slow
 async def test_slow_reader_gets_an_error_and_blocks_no_others() -> None:
     async with (
         running(event_buffer_size=50) as world,
@@ -173,6 +175,7 @@ async def test_slow_reader_gets_an_error_and_blocks_no_others() -> None:
         assert "resume with index=" in raised.value.message
 
 
+@pytest.mark.slow
 async def test_a_thousand_readers_get_everything_while_a_hundred_of_them_do_not_read() -> None:
     text = "x" * 30_000
     async with running(event_buffer_size=10) as world, AsyncExitStack() as stack:

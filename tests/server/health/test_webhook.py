@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import AsyncIterator
 
 import msgspec
+import pytest
 
 from nomadpy.fsm.commands import JobHealthUpdate
 from nomadpy.models.calls import JobDeregister
@@ -65,6 +66,7 @@ async def test_each_change_of_state_is_sent_once_and_in_order() -> None:
         assert [event["Sequence"] for event in receiver.events] == list(range(1, len(states) + 1))
 
 
+@pytest.mark.slow
 async def test_a_full_backlog_drops_the_oldest_events_and_counts_them() -> None:
     async with hooked(max_backlog=3) as (world, receiver):
         receiver.status = 500
@@ -89,6 +91,7 @@ async def test_a_change_that_is_proposed_twice_is_queued_once() -> None:
         assert len(world.state.rows(schema.HEALTH_NOTIFICATIONS)) == 1
 
 
+@pytest.mark.slow
 def test_the_simulator_catches_a_leader_that_ignores_rejected_events() -> None:
     def ignore_failures(server: SimServer) -> None:
         (duty,) = [d for d in server.process.server.duties._duties if d.name == "health-webhook"]

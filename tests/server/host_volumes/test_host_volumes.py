@@ -209,6 +209,7 @@ async def test_retried_request_creates_one_volume() -> None:
         assert len(node.calls) == 1
 
 
+@pytest.mark.slow
 async def test_plugin_can_take_a_minute_through_any_server() -> None:
     async with running(3) as world, volume_node(world) as node:
         node.hold = asyncio.Event()

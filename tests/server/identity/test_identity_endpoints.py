@@ -282,6 +282,7 @@ class TaskCredentials(msgspec.Struct):
         policy.build_client_verifier().verify(other.certificate, [])
 
 
+@pytest.mark.slow
 async def test_old_and_new_tasks_trust_each_other_throughout_a_rotation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

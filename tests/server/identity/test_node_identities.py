@@ -53,6 +53,7 @@ async def test_node_identity_names_the_node_and_works_as_a_credential() -> None:
             await world.call(nodes.SIGN_IDENTITY, invalid)
 
 
+@pytest.mark.slow
 async def test_enforcement_requires_a_matching_token_from_new_nodes() -> None:
     async with running(3, introduction_enforcement="strict") as world:
         node = other_node(world)

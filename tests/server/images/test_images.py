@@ -264,6 +264,7 @@ async def test_an_upload_moves_on_when_its_node_disconnects(tmp_path):
         await cluster.copies(image, exclude=gone)
 
 
+@pytest.mark.slow
 async def test_a_corrupt_copy_is_never_passed_on_and_is_repaired(tmp_path):
     async with cluster_of(tmp_path) as cluster:
         image = FakeImage(BASE)
@@ -280,6 +281,7 @@ async def test_a_corrupt_copy_is_never_passed_on_and_is_repaired(tmp_path):
         assert cluster.files(first) == set(image.data.values())
 
 
+@pytest.mark.slow
 async def test_an_image_is_kept_for_old_job_versions_and_collected_afterwards(tmp_path):
     async with cluster_of(tmp_path) as cluster:
         old, new, unused, abandoned = (FakeImage(BASE, text) for text in (b"1", b"2", b"3", b"44"))

@@ -122,6 +122,7 @@ async def pass_time(world: World, seconds: float) -> None:
     )
 
 
+@pytest.mark.slow
 async def test_periodic_job_launches_on_time_across_leader_changes() -> None:
     async with running(3) as world:
         node = await world.node()

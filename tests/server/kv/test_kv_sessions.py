@@ -16,6 +16,7 @@ from tests.support.server.kv_client import SECOND, KVClient
 from tests.support.server.server_world import body, job, running
 
 
+@pytest.mark.slow
 async def test_a_session_expires_twice_its_ttl_after_a_renewal_that_is_not_logged():
     async with running(3) as world:
         await world.node()
@@ -85,6 +86,7 @@ async def test_a_failed_node_ends_the_sessions_that_check_it_and_a_removed_one_e
         assert await store.sessions() == [elsewhere]
 
 
+@pytest.mark.slow
 async def test_a_session_on_a_server_ends_when_that_server_stops_responding():
     async with running(3) as world:
         store, leader = KVClient(world), world.cluster.leader()

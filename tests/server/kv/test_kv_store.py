@@ -79,6 +79,7 @@ async def test_a_value_whose_root_key_was_removed_is_an_error_until_it_is_replac
         assert await store.get("a") == b"1"
 
 
+@pytest.mark.slow
 async def test_one_change_wakes_only_its_own_watchers_among_5000(monkeypatch):
     async with kv_store() as store:
         index = (await store.read("", "recurse")).index

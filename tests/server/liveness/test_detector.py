@@ -112,6 +112,7 @@ async def discovered(world):
     return dns
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("with_leader", [False, True])
 async def test_a_lost_host_leaves_discovery_in_8_seconds_and_is_down_in_30(with_leader):
     async with site() as (world, hosts):
@@ -128,6 +129,7 @@ async def test_a_lost_host_leaves_discovery_in_8_seconds_and_is_down_in_30(with_
         assert not any(is_suspect(host.stored) for host in hosts)
 
 
+@pytest.mark.slow
 async def test_without_suspicion_a_host_lost_with_the_leader_keeps_its_traffic():
     async with site(suspect_after_probes=0) as (world, hosts):
         hosts[0].isolate()
@@ -136,6 +138,7 @@ async def test_without_suspicion_a_host_lost_with_the_leader_keeps_its_traffic()
         assert await discovered(world) == {1, 2, 3}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("lost", "explicit_ttl"), [(1, True), (2, False)])
 async def test_the_failover_ttl_applies_if_it_is_set_or_most_clients_are_silent(lost, explicit_ttl):
     async with site(always_wait_for_failover_ttl=explicit_ttl) as (world, hosts):
@@ -147,6 +150,7 @@ async def test_the_failover_ttl_applies_if_it_is_set_or_most_clients_are_silent(
         assert await discovered(world) == {host.port for host in hosts[lost:]}
 
 
+@pytest.mark.slow
 async def test_a_node_that_only_a_follower_can_reach_is_never_suspect():
     async with site() as (world, hosts):
         hosts[0].isolate([world.leading])
@@ -154,6 +158,7 @@ async def test_a_node_that_only_a_follower_can_reach_is_never_suspect():
         assert [event.message for event in hosts[0].stored.events] == ["Node registered"]
 
 
+@pytest.mark.slow
 async def test_a_brief_outage_ends_no_session_and_replaces_nothing():
     async with site() as (world, hosts):
         session = Session(
@@ -174,6 +179,7 @@ async def test_a_brief_outage_ends_no_session_and_replaces_nothing():
         assert len(list(world.state.allocs())) == 3
 
 
+@pytest.mark.slow
 async def test_a_suspect_instance_is_in_service_exactly_while_it_has_no_substitute():
     async with site() as (world, hosts):
         await deploy(world, hosts, "other")
@@ -190,6 +196,7 @@ async def test_a_suspect_instance_is_in_service_exactly_while_it_has_no_substitu
         assert await discovered(world) == {2}
 
 
+@pytest.mark.slow
 async def test_a_small_cluster_keeps_its_work_while_most_nodes_are_briefly_silent():
     async with site() as (world, hosts):
         for host in hosts[:2]:
@@ -224,6 +231,7 @@ async def test_a_blocking_query_leaves_a_silent_server_within_6_seconds():
         assert host.servers.ordered()[0] != address
 
 
+@pytest.mark.slow
 async def test_a_job_is_failing_in_8_seconds_if_its_elected_instance_is_lost():
     async with site() as (world, hosts):
         for host in hosts:

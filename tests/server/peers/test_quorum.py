@@ -224,6 +224,7 @@ async def test_a_dead_server_is_cleaned_up_while_a_majority_stays() -> None:
         await wait_for_voters(world, {"s0", "s1", "s2"})
 
 
+@pytest.mark.slow
 async def test_min_quorum_keeps_dead_servers() -> None:
     async with running(3) as world:
         await settings(

@@ -35,6 +35,7 @@ def agent_of(world: World) -> SnapshotAgent:
     return agent
 
 
+@pytest.mark.slow
 async def test_the_leader_saves_immediately_and_then_on_schedule_and_keeps_the_newest(
     tmp_path: Path,
 ) -> None:

@@ -679,6 +679,7 @@ async def test_prepublished_key_activates_on_time() -> None:
         assert active.key_id == response["Key"]["KeyID"]
 
 
+@pytest.mark.slow
 async def test_a_key_is_rotated_by_age_and_removed_when_nothing_needs_it() -> None:
     async with running(
         root_key_rotation_s=1000.0,

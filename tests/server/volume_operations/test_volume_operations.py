@@ -34,6 +34,7 @@ async def moves_under_faults(seed):
         assert moved
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 async def test_a_moved_volume_keeps_every_write_and_one_copy(seed):
     await moves_under_faults(seed)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -129,6 +130,7 @@ _WRITES = st.lists(
 _ROWS = st.dictionaries(_KEYS, st.tuples(st.sampled_from(["", "red"]), st.integers(0, 3)))
 
 
+@pytest.mark.slow
 @given(transactions=st.lists(st.tuples(_WRITES, _ROWS, st.booleans()), max_size=8))
 def test_table_matches_a_dict_under_any_writes_and_listings(
     transactions: list[tuple[list[tuple[str, Row | None]], dict[str, Row], bool]],

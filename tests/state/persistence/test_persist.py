@@ -323,6 +323,7 @@ def test_extras_come_back_in_order() -> None:
     assert persist.read(persist.write(full(), extras)).extras == extras
 
 
+@pytest.mark.slow
 @given(cuts=st.lists(st.integers(1, 400), min_size=1, max_size=50))
 def test_stream_can_be_split_anywhere(cuts: list[int]) -> None:
     state = _STATE

@@ -33,7 +33,7 @@ from tests.support.agent.container_tasks import log_text, make_driver, make_task
 from tests.support.docker_daemon import IMAGE, PrivateDocker
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.real_time
+pytestmark = [pytest.mark.real_time, pytest.mark.needs_root]
 
 
 async def test_a_container_runs_with_its_directories_environment_and_labels(

@@ -150,6 +150,7 @@ def test_output_that_is_copied_later_keeps_the_time_docker_recorded(tmp_path: Pa
     ]
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None)
 @given(
     steps=st.lists(

@@ -43,6 +43,7 @@ def test_a_task_needs_something_to_run():
     assert build({}, SystemClock())["java"].validate({}) == ["jar_path or class is required"]
 
 
+@pytest.mark.slow
 def test_the_attributes_are_what_the_jvm_prints_and_nomad_reports():
     output = subprocess.run(["java", "-version"], capture_output=True, text=True, check=True).stderr
     first, runtime, vm = output.splitlines()[-3:]

@@ -54,6 +54,7 @@ def arguments(task):
     return " ".join(command_line.arguments(config, task, "/images/disk.img"))
 
 
+@pytest.mark.needs_root
 @pytest.mark.parametrize(("config", "expected"), RECORDED)
 def test_the_command_line_is_nomads(tmp_path, config, expected):
     task = vm_task(tmp_path, {**config, "args": ["-snapshot"]}, memory_mb=200, ports=[SSH])
@@ -70,6 +71,7 @@ def test_validation_rejects_unsupported_options_but_skips_interpolated_ones():
     assert "init_path is not supported" in problem
 
 
+@pytest.mark.needs_root
 def test_in_a_group_network_qemu_listens_on_the_mapped_port(tmp_path):
     config = {"port_map": {"ssh": 22}}
     assert "tcp::2222-:22" in arguments(
@@ -138,6 +140,7 @@ async def test_a_guest_that_ignores_the_power_button_is_stopped_anyway(tmp_path,
     await driver.destroy(task.id)
 
 
+@pytest.mark.needs_root
 def test_the_agent_does_not_follow_a_symlink_in_place_of_the_monitor(tmp_path, monkeypatch):
     task = vm_task(tmp_path, {})
     monkeypatch.chdir(tmp_path)

@@ -49,6 +49,7 @@ def used(plan):
     ]
 
 
+@pytest.mark.needs_root
 @pytest.mark.parametrize(
     ("flags", "expected"),
     [
@@ -66,12 +67,14 @@ def test_a_new_host_has_one_cluster_address_that_a_rerun_keeps(droplet, flags, e
     assert used(rerun) == expected
 
 
+@pytest.mark.needs_root
 def test_an_existing_host_keeps_its_addresses_until_it_is_moved(droplet):
     droplet.config_file.write_text(configuration(droplet))
     assert used(Plan(droplet)) == [ANCHOR, PUBLIC, PUBLIC]
     assert used(Plan(droplet._replace(advertise=PRIVATE), moves=True)) == [PRIVATE] * 3
 
 
+@pytest.mark.needs_root
 def test_the_operators_own_settings_win(droplet):
     (droplet.config_dir / "a.hcl").write_text(
         f'bind_addr = "{ANCHOR}"\nclient {{ network_interface = "eth0" }}'
@@ -80,6 +83,7 @@ def test_the_operators_own_settings_win(droplet):
     assert used(Plan(droplet._replace(advertise=PRIVATE))) == [PRIVATE, PUBLIC, PUBLIC]
 
 
+@pytest.mark.needs_root
 def test_tasks_do_not_fall_back_to_the_public_interface(droplet):
     plan = Plan(droplet._replace(advertise=PRIVATE))
     ip("address flush dev eth1")
@@ -87,6 +91,7 @@ def test_tasks_do_not_fall_back_to_the_public_interface(droplet):
         used(plan)
 
 
+@pytest.mark.needs_root
 def test_ranges_are_free_on_the_host_unless_a_backup_or_the_operator_has_chosen(droplet):
     def chosen(backup=None):
         droplet.first_start.write_text(first_start_text(initial_ranges(Plan(droplet), backup)))
