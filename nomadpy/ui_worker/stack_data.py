@@ -7,21 +7,20 @@ from typing import Literal
 
 import msgspec
 
-from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.views import view, views
 from nomadpy.models.base import Wire
 from nomadpy.models.cluster.backups import BackupItem, BackupOverview
-from nomadpy.models.jobs.job import Job, JobListStub
+from nomadpy.models.jobs.job import Job
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeStub
 from nomadpy.models.nodes.volume_replica import ONLY_NODE, ReplicationStatus
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.stacks.reporting import protection
+from nomadpy.stacks.reporting.databases import attached_databases, database_id
 
 Tone = Literal["good", "progress", "warning", "bad", "ended", "unknown"]
 """As in the UI's status.ts."""
-
-_DATABASE_KEY = "nomadpy_postgres"
 
 
 class Check(Wire, frozen=True):
@@ -64,7 +63,7 @@ def read_stack_data(client: Client, namespace: str, jobs: Sequence[Job]) -> Stac
     except CliError as error:
         unchecked.append(f"Could not check its volumes: {_reason(error)}")
     try:
-        databases = _attached_databases(client, namespace, jobs)
+        databases = attached_databases(client, namespace, [job.id for job in jobs])
     except CliError as error:
         unchecked.append(f"Could not check its databases: {_reason(error)}")
     items, why_unknown = {}, "It is not in the cluster's backup status"
@@ -75,11 +74,11 @@ def read_stack_data(client: Client, namespace: str, jobs: Sequence[Job]) -> Stac
         except CliError as error:
             why_unknown = _reason(error)
     unknown, stores = Check("unknown", "unknown", detail=why_unknown), []
-    for name, database_id in databases:
-        item = items.get(("database", namespace, database_id))
+    for stub in databases:
+        item = items.get(("database", namespace, database_id(stub)))
         backup, restore = backup_checks(item) if item else (unknown, unknown)
         stores.append(
-            Store(kind="database", name=name, replica=None, backup=backup, restore=restore)
+            Store(kind="database", name=stub.id, replica=None, backup=backup, restore=restore)
         )
     for volume, replica in sorted(storage.volumes, key=lambda entry: entry.volume.name):
         item = items.get(("volume", namespace, volume.id))
@@ -165,19 +164,6 @@ def _unmanaged(name: str) -> Store:
 def _list_volumes(client: Client, namespace: str) -> list[HostVolumeStub]:
     query = {"namespace": namespace, "type": "host"}
     return views(HostVolumeStub, client.get("/v1/volumes", query, doing="listing volumes"))
-
-
-def _attached_databases(
-    client: Client, namespace: str, jobs: Sequence[Job]
-) -> list[tuple[str, str]]:
-    """Return the name and ID of each database that one of the jobs is attached to."""
-    query = {"meta": "true", "filter": f'ParentID == "" and "{_DATABASE_KEY}" in Meta'}
-    users, databases = {f"{namespace}/{job.id}" for job in jobs}, []
-    for stub in views(JobListStub, client.get("/v1/jobs", query, doing="listing databases")):
-        job = view(Job, client.get(f"/v1/job/{escaped(stub.id)}", doing="reading a database"))
-        if job.network_policy and users.intersection(job.network_policy.allow_from or ()):
-            databases.append((stub.id, (job.meta or {}).get(_DATABASE_KEY, "")))
-    return databases
 
 
 def _reason(error: CliError) -> str:

@@ -26,7 +26,7 @@ ROUTES = {
     "GET /v1/volumes": [VOLUME],
     "GET /v1/volume/host/v1": VOLUME,
     "GET /v1/volume/host/v1/replication": {"State": "current", "NodeName": "h2", "Time": 7},
-    "GET /v1/jobs": [{"ID": "pg"}, {"ID": "other"}],
+    "GET /v1/jobs": [{"ID": name, "Meta": DATABASE["Meta"]} for name in ("pg", "other")],
     "GET /v1/job/pg": DATABASE,
     "GET /v1/job/other": DATABASE | {"NetworkPolicy": {"AllowFrom": ["blog/web"]}},
     "GET /v1/backup": {

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from nomadpy.api_client.client import Client, Settings, escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import proposed
@@ -21,7 +23,7 @@ def database_summary(client: Client, namespace: str, stack: Stack) -> list[str]:
     if is_preview(stack.name):
         return []
     try:
-        databases = _attached(client, namespace, stack)
+        databases = attached_databases(client, namespace, [job.id for job in stack.jobs])
     except CliError as error:
         # The deployment has succeeded regardless.
         return [f"Data: its databases could not be checked. {error}"]
@@ -29,14 +31,20 @@ def database_summary(client: Client, namespace: str, stack: Stack) -> list[str]:
     return [
         line
         for stub in databases
-        for line in _describe(
-            client.settings, namespace, stub, items.get((stub.meta or {})[_DATABASE_KEY])
-        )
+        for line in _describe(client.settings, namespace, stub, items.get(database_id(stub)))
     ]
 
 
-def _attached(client: Client, namespace: str, stack: Stack) -> list[JobListStub]:
-    scope, users = {"namespace": namespace}, {f"{namespace}/{job.id}" for job in stack.jobs}
+def database_id(stub: JobListStub) -> str:
+    """Return the ID under which `backup status` lists a database."""
+    return (stub.meta or {})[_DATABASE_KEY]
+
+
+def attached_databases(
+    client: Client, namespace: str, job_ids: Iterable[str | None]
+) -> list[JobListStub]:
+    """Return the databases that one of the jobs is attached to."""
+    scope, users = {"namespace": namespace}, {f"{namespace}/{job_id}" for job_id in job_ids}
     query = scope | {"meta": "true", "filter": f'ParentID == "" and "{_DATABASE_KEY}" in Meta'}
     databases = []
     for stub in views(JobListStub, client.get("/v1/jobs", query, doing="listing databases")):
