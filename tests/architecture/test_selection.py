@@ -92,6 +92,7 @@ def add_speeds(suite, user_id):
     (suite / "test_speeds.py").write_text(f"import os\nos.geteuid = lambda: {user_id}\n{SPEEDS}")
 
 
+@pytest.mark.slow
 def test_the_quick_and_slow_runs_divide_the_fixed_set(suite):
     add_speeds(suite, user_id=0)
     quick, slow = (run(suite, "", "--speed", speed)[0] for speed in ("quick", "slow"))
@@ -99,6 +100,7 @@ def test_the_quick_and_slow_runs_divide_the_fixed_set(suite):
     assert quick == run(suite, "")[0] - slow
 
 
+@pytest.mark.slow
 def test_an_ordinary_user_is_told_how_to_run_the_tests_that_need_root(suite):
     add_speeds(suite, user_id=1000)
     passed, printed = run(suite, "", "--speed", "quick")

@@ -204,6 +204,7 @@ def fill(directory: Path) -> Path:
     return filler
 
 
+@pytest.mark.needs_root
 @pytest.mark.parametrize("crashed", [False, True])
 async def test_a_full_disk_fails_startup_and_preserves_the_node_identity(
     small_disk: Path, crashed: bool
@@ -232,6 +233,7 @@ async def test_a_full_disk_fails_startup_and_preserves_the_node_identity(
     await restarted.close()
 
 
+@pytest.mark.needs_root
 async def test_a_disk_that_is_full_in_the_middle_of_opening_changes_nothing(
     small_disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -249,6 +251,7 @@ async def test_a_disk_that_is_full_in_the_middle_of_opening_changes_nothing(
     assert len(await reopened(path)) == 2
 
 
+@pytest.mark.needs_root
 async def test_a_first_start_on_a_full_disk_leaves_nothing(small_disk: Path) -> None:
     fill(small_disk)
     with pytest.raises(OSError, match="no space left"):

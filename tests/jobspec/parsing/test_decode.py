@@ -190,6 +190,7 @@ JSON = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(JSON)
 def test_decoding_any_json_produces_plain_values_or_a_400(raw: Any) -> None:
     error = error_from(lambda: decode(raw, Job))

@@ -672,6 +672,7 @@ ROWS = [
 
 WEB_ROWS = [
     Row("GET", "/ui/api/stack/shop", "namespace:read-job"),
+    Row("GET", "/ui/api/stack-data/shop", "namespace:read-job"),
     Row("GET", "/ui/api/stack-rollback/shop", _SUBMIT, query="release=1"),
     Row("PUT", "/ui/api/stack-rollback/shop", _SUBMIT, query="release=1"),
     Row("GET", "/ui/api/job-rollback/{job}", "namespace:read-job", 400),
