@@ -7,22 +7,26 @@ from typing import Any
 
 from nomadpy.api_client.errors import CliError
 
+MAX_MB = 256
+"""The default limit, which only has to stop an endless input. It is twice a namespace's KV data, which `kv import` reads."""
+
 
 def read_file(path: str, *, max_mb: int = 0) -> str:
     """Return the text of a file, or of stdin for `-`, detecting its encoding.
 
-    max_mb: the size limit, if any. Raises CliError with the file name and the cause.
+    max_mb: the size limit, or 0 for MAX_MB. Raises CliError with the file name and the cause.
     """
     from nomadpy.hcl.text_files import read_text
 
     name = "standard input" if path == "-" else path
+    max_mb = max_mb or MAX_MB
     try:
-        data = read_bytes(path, (max_mb << 20) + 1 if max_mb else -1)
+        data = read_bytes(path, (max_mb << 20) + 1)
     except FileNotFoundError as cause:
         raise CliError(f"Cannot read {path}: no such file.") from cause
     except OSError as cause:
         raise CliError(f"Cannot read {path}: {cause.strerror}.") from cause
-    if max_mb and len(data) > max_mb << 20:
+    if len(data) > max_mb << 20:
         raise CliError(f"{name} is larger than {max_mb} MiB. Check that it is the right file.")
     try:
         return read_text(data)

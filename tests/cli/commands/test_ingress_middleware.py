@@ -80,3 +80,14 @@ def test_dots_in_toml_strings_and_comments_are_not_key_parts(tmp_path, quote):
     dots = "a." * 50
     text = f"# {dots}\n[http.middlewares.a.headers.customRequestHeaders]\nx = {quote}{dots}{quote.strip()}"
     assert list(read(tmp_path, "toml", text)["a"][0].request_headers.values()) == [dots]
+
+
+@pytest.mark.parametrize(
+    ("suffix", "text"),
+    [
+        ("YML", "http: {middlewares: {gzip: {compress: {}}}}"),
+        ("Toml", "[http.middlewares.gzip.compress]"),
+    ],
+)
+def test_the_extension_can_have_any_case(tmp_path, suffix, text):
+    assert read(tmp_path, suffix, text) == {"gzip": [Middleware(compress=True)]}

@@ -39,7 +39,7 @@ _TOML_STRING_OR_COMMENT = re.compile(
 
 def read_definitions(path: str) -> Definitions:
     """Return a file's middleware by name. Raises CliError unless all of it is valid."""
-    parse = _from_traefik if path.endswith((".yml", ".yaml", ".toml")) else _from_hcl
+    parse = _from_traefik if path.lower().endswith((".yml", ".yaml", ".toml")) else _from_hcl
     try:
         definitions = parse(path, read_file(path, max_mb=1))
     except (TagError, msgspec.ValidationError, ValueError, RecursionError) as error:
@@ -88,7 +88,7 @@ def _from_hcl(path: str, text: str) -> Definitions:
 
 def _from_traefik(path: str, text: str) -> Definitions:
     try:
-        document = _toml(text) if path.endswith(".toml") else _yaml(path, text)
+        document = _toml(text) if path.lower().endswith(".toml") else _yaml(path, text)
         middlewares = document["http"]["middlewares"].items()
     except InvalidRequestError as error:
         raise CliError(error.message) from None
