@@ -23,6 +23,7 @@ from nomadpy.agent.drivers.supervisor import process
 from nomadpy.models.allocations import interruptions
 from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import Backoff
+from nomadpy.runtime.clock import SystemClock
 
 log = logs.get(__name__)
 
@@ -31,6 +32,7 @@ RETRY_MOST_S = 5.0
 STOP_SIGNALS = frozenset(("2", "3", "9", "15"))
 _STOP_SIGNAL_NAMES = frozenset(("INT", "QUIT", "KILL", "TERM"))
 INTERRUPTED_WITHIN_S = 60
+_RECORDED_WITHIN_S = 5
 _EXIT_KILLED = 137
 # What Docker reports for a container that was running when the host crashed.
 _EXIT_UNKNOWN = 255
@@ -150,9 +152,11 @@ async def _ended_with_daemon(
 
 async def _was_stopped(engine: DockerEngine, task: Ending, ended_ns: int) -> bool:
     """Whether the daemon remembers sending the container a stop signal, as for `docker stop`."""
+    # Docker records a signal after sending it, so a quick exit can come first. A time in the future would block.
+    late_ns = min(max(SystemClock.now_ns() - ended_ns, 0), _RECORDED_WITHIN_S * 10**9)
     try:
         sent = await engine.signals_sent(
-            task.container, ended_ns - INTERRUPTED_WITHIN_S * 10**9, ended_ns
+            task.container, ended_ns - INTERRUPTED_WITHIN_S * 10**9, ended_ns + late_ns
         )
     except (ValueError, EngineError) as error:
         log.debug(
