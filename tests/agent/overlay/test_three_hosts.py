@@ -100,11 +100,11 @@ def test_without_wireguard_or_consent_nodes_use_their_local_bridge_and_explain_w
 
 
 def test_a_node_with_a_conflicting_route_joins_once_the_route_is_gone(cluster):
-    cluster.hosts[2].ip("route add 10.170.0.0/16 via 10.88.0.1")
+    cluster.hosts[2].ip("route add 10.74.0.0/16 via 10.88.0.1")
     cluster.server.cli("network", "enable", "-allow-unencrypted")
-    wait(lambda: "10.170.0.0/16 on interface eth0" in nodes(cluster)["h3"]["Problem"], "a conflict")
+    wait(lambda: "10.74.0.0/16 on interface eth0" in nodes(cluster)["h3"]["Problem"], "a conflict")
     assert not nodes(cluster)["h3"]["Subnet"]
-    cluster.hosts[2].ip("route del 10.170.0.0/16")
+    cluster.hosts[2].ip("route del 10.74.0.0/16")
     wait(lambda: all(n["Backend"] == "vxlan" for n in nodes(cluster).values()), "all nodes to join")
 
 
