@@ -163,4 +163,4 @@ def test_cleanup_removes_the_interfaces_routes_and_rules(cluster):
             host.namespace, "sh", "-c", "ip link; ip route; nft list ruleset; iptables-save"
         )
         assert "nomadpy" not in leftovers
-        assert "10.160." not in leftovers
+        assert "10.64." not in leftovers
