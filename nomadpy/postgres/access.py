@@ -15,7 +15,7 @@ from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.gotime import to_ns
 from nomadpy.postgres import control, members, record, sessions, urls
 from nomadpy.postgres.record import APP, SECOND_LOGIN, Account, Database, Login, find, put_variable
-from nomadpy.runtime.printable import one_line
+from nomadpy.runtime.printable import in_sentence, one_line
 
 MAX_ACCOUNTS = 50
 _RESERVED = re.compile(
@@ -52,7 +52,7 @@ def attach(client: Client, name: str, jobs: list[str], wanted: Attachment) -> No
     for job, (changed, stranded) in plans.items():
         if (items := stored[job].items or {}) | changed != items:
             put_variable(client, paths[job], items | changed, stored[job].modify_index)
-        names = one_line(" and ".join(changed))
+        names = one_line(in_sentence(changed))
         client.report(f'Job "{job}" can connect, and has {names} in the variable nomad/jobs/{job}.')
         for key in stranded:
             client.warn(one_line(f'Warning: {key} of job "{job}" still leads to another database.'))

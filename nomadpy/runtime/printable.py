@@ -36,6 +36,12 @@ def each_line(texts: Iterable[str]) -> str:
     return "\n".join(map(one_line, texts))
 
 
+def in_sentence(names: Iterable[str]) -> str:
+    """Join names as in "a, b and c"."""
+    *others, last = list(names) or [""]
+    return f"{', '.join(others)} and {last}" if others else last
+
+
 def size(count: float) -> str:
     """Format a byte count in binary units."""
     for unit in ("B", "KiB", "MiB", "GiB", "TiB"):

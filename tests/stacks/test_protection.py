@@ -114,6 +114,15 @@ def test_the_summary_reports_only_copies_that_exist(status, summary, step):
     assert step in lines[1]
 
 
+def test_the_summary_lists_every_node_with_a_copy():
+    volume = HostVolume(name="data")
+    copies = [
+        Protection(volume, ReplicationStatus(state="current", node_name=name, time=SECOND))
+        for name in ("h3", "h1", "h2")
+    ]
+    assert "copied to h1, h2 and h3 " in summarize(copies, [], Settings(), 100 * SECOND)[0]
+
+
 def test_an_earlier_backup_does_not_hide_a_failed_one():
     failed = VolumeOperation(id="o", kind="backup", step="", error="the hook failed")
     volume = HostVolume(name="data", last_backup_time=SECOND, operation=failed)

@@ -17,6 +17,7 @@ from nomadpy.models.jobs.preview import is_preview
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeStub
 from nomadpy.models.nodes.volume_replica import ONLY_NODE, ReplicationStatus
 from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.printable import in_sentence
 from nomadpy.runtime.units import duration_in_words
 from nomadpy.stacks.requests import host_volumes
 
@@ -135,7 +136,7 @@ def _replica_clauses(volumes: Sequence[Protection], now_ns: int) -> list[str]:
     copied = [entry for entry in volumes if has_copy(entry.replica)]
     pending = [entry for entry in volumes if awaits_first_copy(entry.replica)]
     alone = [entry for entry in volumes if entry not in copied and entry not in pending]
-    nodes = " and ".join(sorted({entry.replica.node_name for entry in copied}))
+    nodes = in_sentence(sorted({entry.replica.node_name for entry in copied}))
     age = duration_in_words(now_ns - min((entry.replica.time for entry in copied), default=now_ns))
     clauses = (
         (copied, f"copied to {nodes} {age} ago"),
