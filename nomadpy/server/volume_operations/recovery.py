@@ -43,7 +43,8 @@ def check_recoverable(snapshot: Snapshot, volume: HostVolume) -> None:
     if node is not None and is_reachable(node, volume):
         raise ConflictError(
             f"node {node.name} is {node.status} and has the volume, so `nomadpy volume move` can "
-            f"relocate it without losing data. If the host has failed, run `nomadpy node lost {node.id[:8]}` first"
+            f"relocate it without losing data. If the host has failed, run `nomadpy node lost {node.id[:8]}` first, "
+            "or replace the host with `nomadpy cluster replace`"
         )
     if node is not None and node.status == "ready" and (users := users_of(snapshot, volume)):
         raise in_use(volume, users)

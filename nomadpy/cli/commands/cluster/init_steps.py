@@ -258,7 +258,7 @@ def _print_restored(node: Member, backup: Backup, *, as_service: bool) -> None:
             _print_rebuild_steps(node, backup, backup.admin_token.secret_id)
             return
     say("Clients reconnect within a minute and keep their tasks:  nomadpy node status")
-    say("For each node whose host is gone:  nomadpy node lost NODE")
+    say("For each node whose host is gone:  nomadpy cluster replace NODE USER@NEW")
     if split_host_port(node.address)[0] not in backup.server_hosts:
         say(
             "This server has a new address. If a client does not reconnect, run `nomadpy cluster token create`\n"
