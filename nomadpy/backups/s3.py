@@ -125,6 +125,12 @@ class Bucket:
             return str(client.head_bucket(Bucket=self._settings.s3_bucket).get("BucketRegion", ""))
         return ""
 
+    def is_versioned(self) -> bool:
+        """Whether the bucket keeps deleted and overwritten objects. Raises StorageError."""
+        with self._client("inspect", "") as client:
+            response = client.get_bucket_versioning(Bucket=self._settings.s3_bucket)
+            return bool(response.get("Status") == "Enabled")
+
     def move(self, key: str, target: str) -> None:
         """Copy an object, and delete the original once the copy exists. Raises StorageError."""
         bucket = self._settings.s3_bucket

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
+import os
 import re
 import tempfile
 import time
@@ -18,6 +20,8 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.api_client.views import view
 from nomadpy.backups import layout, recovery_file
+from nomadpy.backups.access import CHECK_TIMEOUT_S, in_thread
+from nomadpy.backups.s3 import StorageError
 from nomadpy.models.cluster.backups import (
     BackupChange,
     BackupOverview,
@@ -31,6 +35,7 @@ from nomadpy.runtime.errors import ConfigError
 
 PATH = "/v1/backup"
 _SHOWN_ITEMS = 4
+_PROJECT_FILES = ("Dockerfile", "compose.yaml", "compose.yml", "docker-compose.yml")
 
 
 def overview(client: Client) -> BackupOverview:
@@ -50,6 +55,27 @@ def configure(client: Client, change: BackupChange) -> BackupsEnabled:
     return view(
         BackupsEnabled, client.put(PATH, msgspec.to_builtins(change), doing="enabling backups")
     )
+
+
+def read_recovery(client: Client) -> RecoveryFile:
+    """Return what the recovery file should contain now."""
+    return view(
+        RecoveryFile, client.get(f"{PATH}/recovery-file", doing="reading the recovery file")
+    )
+
+
+def versioning_warning(storage: Storage) -> str:
+    """Return a warning unless the bucket is known to keep deleted objects."""
+    risk = "Root on any host can get the access key and delete every backup"
+    try:
+        check = in_thread(layout.open_bucket(storage).is_versioned, storage.url, CHECK_TIMEOUT_S)
+        is_versioned = asyncio.run(check)
+    except (StorageError, OSError):
+        return (
+            "This machine could not read the bucket's versioning status (s3:GetBucketVersioning). "
+            f"{risk}, so make sure that versioning is on."
+        )
+    return "" if is_versioned else f"The bucket's versioning is off. {risk}, so turn it on."
 
 
 def storage_from(url: str, environment: Mapping[str, str], read: Callable[[str], str]) -> Storage:
@@ -108,11 +134,17 @@ class RecoveryTarget:
             self.existing.keyring_key if self.existing else ""
         )
 
+    @property
+    def is_in_project(self) -> bool:
+        """Whether the file is in a Git work tree, or next to the files of an application."""
+        path = self.path.absolute()
+        return any(os.path.exists(parent / ".git") for parent in path.parents) or any(
+            os.path.exists(path.parent / name) for name in _PROJECT_FILES
+        )
+
     def save(self, client: Client) -> RecoveryFile:
         """Write the file. One that leads to another destination is kept under a new name."""
-        recovery = view(
-            RecoveryFile, client.get(f"{PATH}/recovery-file", doing="reading the recovery file")
-        )
+        recovery = read_recovery(client)
         if self._keyring_key:
             needed = [text for text in recovery.also_needed if 'keyring "file"' not in text]
             recovery = replace(recovery, keyring_key=self._keyring_key, also_needed=needed)

@@ -13,13 +13,14 @@ from msgspec.structs import replace
 from nomadpy.api_client.errors import CliError
 from nomadpy.backups import recovery_file
 from nomadpy.backups.verification import run_scratch_server
+from nomadpy.cli.commands.backup_age import stale_backup_warning
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, Options, UsageError, many, number, text
 from nomadpy.cli.core.output import age, agreed, duration, pairs, parse_duration, say, table, warn
 from nomadpy.config.byte_sizes import parse_size
 from nomadpy.local import backups
 from nomadpy.local.text_input import read_file
-from nomadpy.models.cluster.backups import BackupChange, BackupOverview, BackupSchedule
+from nomadpy.models.cluster.backups import BackupChange, BackupOverview, BackupSchedule, Storage
 from nomadpy.postgres.cluster_backups import apply_policy
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import one_line, size
@@ -91,18 +92,25 @@ def enable(call: Call) -> int:
         keys=target.existing.keys if target and target.existing else None,
         force=options.on("force"),
     )
+    former = backups.read_recovery(client).storage if storage and before.policy.url else None
     say("==> Testing the destination from each host")
     result = backups.configure(client, change)
     say(f"It works from {', '.join(result.hosts)}.")
-    needs = target.save(client).also_needed if target else []
-    for warning in (*result.warnings, *needs):
+    recovery = target.save(client) if target else None
+    warnings = [*result.warnings, *(recovery.also_needed if recovery else ())]
+    if storage and recovery:
+        warnings.append(backups.versioning_warning(recovery.storage))
+    for warning in filter(None, warnings):
         warn(f"Warning: {warning}")
     try:
         has_databases = apply_policy(client, backups.overview(client))
         return _follow(call, saves=True, tests=True) or int(not has_databases)
     finally:
         if target:
-            say(f"\n{_keep_it(target.path)}")
+            say()
+            _report_file(target)
+        if former and recovery and (outdated := _outdated_copies(former, recovery.storage)):
+            warn(f"Warning: {outdated} Replace every copy with the new file now.")
 
 
 @command(
@@ -184,7 +192,7 @@ def write_recovery_file(call: Call) -> int:
     target = backups.RecoveryTarget(cluster_id, call.operand(), call.options.text("keyring-file"))
     for need in target.save(call.client).also_needed:
         warn(f"Warning: {need}")
-    say(_keep_it(target.path))
+    _report_file(target)
     return 0
 
 
@@ -217,15 +225,32 @@ def verify(call: Call) -> int:
         ("Jobs", report["Jobs"]),
     ]
     say(f"{pairs(rows)}\n\nThe recovery file works.")
+    if warning := stale_backup_warning(newest.saved_ms * 1_000_000):
+        warn(f"Warning: {warning}")
     return 0
 
 
-def _keep_it(path: Path) -> str:
-    return (
-        f"Wrote the recovery file {path}\n"
+def _report_file(target: backups.RecoveryTarget) -> None:
+    say(
+        f"Wrote the recovery file {target.path}\n"
         "Move it off this machine and the cluster, such as into a password manager.\n"
-        "`nomadpy cluster restore` cannot work without it, and anyone who has it can read all your data."
+        "`nomadpy cluster restore` cannot work without it, and anyone who has it can read all your data.\n"
+        "If you added files to /etc/nomadpy on the hosts, keep copies with it. They are not backed up."
     )
+    if target.is_in_project:
+        warn(
+            "Warning: The recovery file is in a project directory, where it could be committed or built into an image. "
+            "Move it before you commit or deploy."
+        )
+
+
+def _outdated_copies(former: Storage, current: Storage) -> str:
+    """Return what is wrong with the recovery files from before a change, or ""."""
+    if (former.url, former.endpoint) != (current.url, current.endpoint):
+        return "Earlier recovery files lead to the former destination, which gets no more backups."
+    if replace(former, region=current.region) != current:
+        return "Earlier recovery files have the former storage credentials, and stop working when those do."
+    return ""
 
 
 def _schedule(current: BackupSchedule, options: Options) -> BackupSchedule:

@@ -12,6 +12,7 @@ from nomadpy.api_client import contexts
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.backups import recovery_file
+from nomadpy.cli.commands.backup_age import stale_backup_warning
 from nomadpy.cli.commands.cluster.features import report_network
 from nomadpy.cli.commands.cluster.remote import setup
 from nomadpy.cli.commands.cluster.remote.hosts import (
@@ -167,6 +168,9 @@ class _Restore:
             for part in pending(journal.parts, "job")
             if part.note
         ]
+        if stale := stale_backup_warning(self._newest.saved_ms * 1_000_000):
+            warnings.append(stale)
+        lines.append("Files that you added to /etc/nomadpy on the old hosts are not restored")
         return lines + [
             one_line(f"Warning: {text}") for text in warnings + self._recovery.also_needed
         ]
@@ -251,7 +255,9 @@ def _print_result(journal: Journal, client: Client, hosts: list[Host]) -> None:
         say(
             "Anything that was written after those times is not in the restored cluster.\n"
             f'The context "{context}" reaches the cluster. Point your DNS records at: {addresses}\n'
-            "Erase the old hosts before they start again, because they would write to the same backups."
+            "Erase the old hosts before they start again, because they would write to the same backups.\n"
+            "If you deleted a token or revoked a certificate after the snapshot, it works again, so repeat that now.\n"
+            "If the addresses changed, give your team and CI new contexts with `nomadpy context share`."
         )
     setup.warn_of_overrides()
     check_complete(

@@ -1,0 +1,108 @@
+"""The `backup` commands name the mistakes that would make a later restore fail."""
+
+import msgspec
+import pytest
+
+from nomadpy.backups import layout, recovery_file
+from nomadpy.backups.encryption import generate_key
+from nomadpy.backups.s3 import backup_name
+from nomadpy.cli.commands import backup
+from nomadpy.cli.core.output import now_ns
+from nomadpy.local import backups
+from nomadpy.models.cluster.backups import EncryptionKeys, RecoveryFile, Storage
+from tests.support.cli.faking import fake_agent, run
+from tests.support.s3_servers import ACCESS_KEY, SECRET_KEY
+
+CLUSTER_ID = "0123abcd-0000-0000-0000-000000000000"
+HOUR_NS = 3600 * 10**9
+
+
+@pytest.fixture
+def enable(s3, monkeypatch, capsys):
+    """Return a function that runs `backup enable` against an agent that stores the destination, and returns stderr."""
+    stored, keys = {}, {"StateKey": generate_key(), "Password": "example"}
+
+    def configure(_, body):
+        stored.update(body.get("Storage") or {})
+        return {"Hosts": ["h1"], "Warnings": []}
+
+    routes = {
+        "GET /v1/backup": lambda *_: {
+            "ClusterID": CLUSTER_ID,
+            "Policy": {"URL": stored.get("URL", "")},
+        },
+        "PUT /v1/backup": configure,
+        "GET /v1/backup/recovery-file": lambda *_: {
+            "ClusterID": CLUSTER_ID,
+            "Storage": stored,
+            "Keys": keys,
+        },
+    }
+    for name, value in s3.environment.items():
+        monkeypatch.setenv(name, value)
+
+    def command(*words):
+        status, _, error = run(capsys, "backup", "enable", "-detach", *words)
+        assert status == 0, error
+        return error
+
+    with fake_agent(routes, monkeypatch):
+        yield command
+
+
+def versioned_url(s3):
+    bucket = s3.new_bucket()
+    s3.client.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    return f"s3://{bucket}/prod"
+
+
+def test_a_new_key_or_destination_makes_earlier_recovery_files_outdated(enable, s3, monkeypatch):
+    url = versioned_url(s3)
+    assert [enable(url), enable(url), enable("-keep-daily=3")] == ["", "", ""]
+    assert "lead to the former destination" in enable("-force", f"{url}2")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "another-secret")
+    error = enable(f"{url}2")
+    assert "former storage credentials" in error
+    assert "another-secret" not in error
+    assert SECRET_KEY not in error
+
+
+def test_a_bucket_without_versioning_is_reported(enable, s3):
+    assert "versioning is off" in enable(f"s3://{s3.new_bucket()}/prod")
+
+
+def test_versioning_that_cannot_be_read_does_not_pass_for_on(s3):
+    assert "could not read" in backups.versioning_warning(storage(s3, "s3://no-such-bucket/a"))
+
+
+@pytest.mark.parametrize("marker", [".git", "deploy/Dockerfile"])
+def test_a_recovery_file_in_a_project_is_reported(enable, s3, tmp_path, marker):
+    (tmp_path / "shop/deploy").mkdir(parents=True)
+    (tmp_path / "shop" / marker).touch()
+    path = tmp_path / "shop/deploy/recovery.json"
+    assert "could be committed" in enable(f"-recovery-file={path}", versioned_url(s3))
+
+
+def storage(s3, url):
+    return Storage(
+        url=url, endpoint=s3.endpoint, access_key_id=ACCESS_KEY, secret_access_key=SECRET_KEY
+    )
+
+
+@pytest.mark.parametrize(("age_hours", "is_reported"), [(2, False), (72, True)])
+def test_verify_notices_a_destination_that_gets_no_more_backups(
+    s3, tmp_path, monkeypatch, capsys, age_hours, is_reported
+):
+    bucket, path = s3.new_bucket(), tmp_path / "recovery.json"
+    recovery = RecoveryFile(
+        cluster_id=CLUSTER_ID,
+        storage=storage(s3, f"s3://{bucket}/prod"),
+        keys=EncryptionKeys(state_key=generate_key(), password="example"),
+    )
+    path.write_bytes(msgspec.json.encode(recovery))
+    name = backup_name("state", now_ns() - age_hours * HOUR_NS, 1, CLUSTER_ID)
+    s3.put(bucket, layout.directory(recovery.storage, layout.STATE) + name)
+    monkeypatch.setattr(recovery_file, "download", lambda *_: None)
+    monkeypatch.setattr(backup, "run_scratch_server", lambda *_, **__: {"Jobs": 1})
+    status, _, error = run(capsys, "backup", "verify", str(path))
+    assert (status, "saved 3 days ago" in error, bool(error)) == (0, is_reported, is_reported)
