@@ -359,3 +359,21 @@ def test_a_stored_secret_replaces_the_environment_variable_that_compose_uses():
     assert [secret.path for secret in task.secrets] == [f"nomad/jobs/{result.job().id}"]
     with pytest.raises(InvalidRequestError, match="name of an environment variable"):
         service("x-nomadpy-secret-env: ['a}b']")
+
+
+@pytest.mark.parametrize(
+    ("setting", "is_reported"),
+    [
+        ("URL=postgresql+asyncpg://app:hunter2@db.example.org:5432/shop", True),
+        ("URL=redis://10.0.0.5", True),
+        ("DB_HOST=db.example.org", True),
+        ("URL=postgres://app.user:hunter2@db/shop", False),
+        ("URL=https://api.example.org", False),
+        ("DB_HOST=127.0.0.1", False),
+    ],
+)
+def test_a_preview_names_the_variables_that_lead_to_an_outside_database(setting, is_reported):
+    text = report(preview(f"environment: ['{setting}']")[1])
+    assert (f"outside this project in {setting.partition('=')[0]}," in text) == is_reported
+    assert "hunter2" not in text
+    assert "outside this project" not in report(service(f"environment: ['{setting}']"))

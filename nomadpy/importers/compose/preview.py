@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
-from nomadpy.importers.model import Workload
+import re
+
+from nomadpy.importers.model import Container, Workload
 
 _OVERRIDE = "Change that in an override file for previews"
+_DATA_URL = re.compile(
+    r"(?:jdbc:)?(?:postgres(?:ql)?|mysql|mariadb|mssql|sqlserver|mongodb|rediss?|amqps?)(?:\+\w+)?://(?:[^/]*@)?([\w.-]+)"
+)
+_DATA_HOST_NAME = re.compile(r"(?:\w+_)?(?:DB|DATABASE|PG|POSTGRES|MYSQL|MONGO|REDIS)_?HOST")
 
 
 def isolate(stack: str, workload: Workload) -> None:
@@ -19,6 +25,11 @@ def isolate(stack: str, workload: Workload) -> None:
             raise service["volumes"].error(
                 f'would let a preview write to "{mount.source}", which other copies use. {_OVERRIDE}'
             )
+    if names := [name for task in group.containers for name in _outside_databases(task)]:
+        service.differs(
+            f"the preview uses the database outside this project in {', '.join(names)}, and can change its data. "
+            "If that is production, set another value for previews"
+        )
     if service["ports"]:
         service["ports"].remarks.clear()
         service["ports"].differs(
@@ -32,6 +43,17 @@ def isolate(stack: str, workload: Workload) -> None:
             route._replace(host_names=tuple(_host_name(stack, host) for host in route.host_names))
             for route in endpoint.routes
         ]
+
+
+def _outside_databases(container: Container) -> list[str]:
+    """Return the variables that name a database or queue by a qualified host name or an IP address."""
+    names = []
+    for name, value in container.env.items():
+        url = _DATA_URL.match(value)
+        host = url[1] if url else value if _DATA_HOST_NAME.fullmatch(name) else ""
+        if re.fullmatch(r"[\w-]+\.[\w.-]+", host) and not host.startswith(("127.", "0.")):
+            names.append(name)
+    return names
 
 
 def _host_name(stack: str, host: str) -> str:
