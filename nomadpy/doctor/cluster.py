@@ -13,7 +13,7 @@ import msgspec
 from nomadpy.doctor import exposure
 from nomadpy.doctor.findings import NO_BACKUPS, Finding
 from nomadpy.models.cluster.alerts import MAX_CLOCK_SKEW_S
-from nomadpy.models.cluster.backups import BackupOverview
+from nomadpy.models.cluster.backups import HIDDEN_ITEMS, BackupOverview
 from nomadpy.models.cluster.hosts import HostSurvey
 from nomadpy.models.network.exposure import Exposure
 from nomadpy.models.network.overlay import NO_TUNNEL
@@ -114,8 +114,11 @@ def check_hosts(get: Get) -> Iterator[Finding]:
         )
 
 
-def _check_alerts(get: Get) -> Iterator[Finding]:
-    """Alerts are warnings here, so that one team's failing job does not fail the check of a host."""
+def _check_alerts(get: Get, *, is_limited: bool = False) -> Iterator[Finding]:
+    """Alerts are warnings here, so that one team's failing job does not fail the check of a host.
+
+    is_limited: whether the token lacks some permissions. The servers leave out the alerts that it cannot read.
+    """
     response = get("/v1/alerts?namespace=*")
     if response.status in (404, 501):
         return  # The agent is older than alerts.
@@ -135,7 +138,10 @@ def _check_alerts(get: Get) -> Iterator[Finding]:
             f"{alert['Subject']} ({alert['Severity']}): {alert['Cause']}",
             alert["NextStep"],
         )
-    if not firing:
+    if not firing and is_limited:
+        message = "This token sees no firing alerts, but it may not be allowed to read all of them"
+        yield Finding("alerts", "skip", message, "Set NOMAD_TOKEN to a management token.")
+    elif not firing:
         yield Finding(
             "alerts",
             "ok",
@@ -239,6 +245,13 @@ def check_backup_status(document: Mapping[str, Any]) -> list[Finding]:
             Finding(
                 "backups", "warn", message, details if overview.policy.enabled else NO_BACKUPS.fix
             )
+        )
+    if waiting := [i.title for i in overview.items if i.status == "pending" and not i.backup_time]:
+        message = f"Waiting for the first backup: {_names(waiting)}"
+        findings.append(Finding("backups", "warn", message, details))
+    if hidden := next((text for text in overview.warnings if text.startswith(HIDDEN_ITEMS)), ""):
+        findings.append(
+            Finding("backups", "skip", hidden, "Set NOMAD_TOKEN to a management token.")
         )
     covered = [item for item in overview.items if item.is_covered]
     saved, tested = (

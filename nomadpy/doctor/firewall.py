@@ -1,7 +1,8 @@
 """Find host firewall rules that block the agent's ports, and suggest the commands that open them.
 
 Rules are read, not evaluated: a port counts as blocked when incoming traffic is dropped by default and no rule accepts the
-port, a whole source network or an external interface. connectivity.py sends real packets.
+port, a whole source network or an external interface. One of the cluster's ports also counts as blocked when a rule denies it
+to everyone before any accepts it. connectivity.py sends real packets.
 """
 
 from __future__ import annotations
@@ -49,6 +50,14 @@ _IPTABLES_DROPS = re.compile(r"^((:|-P )INPUT DROP|-A INPUT -j (DROP|REJECT))\b"
 _IPTABLES_PORTS = r" .*--dports? ([\d,:]+) .*-j ACCEPT"
 _IPTABLES_TRUSTED = re.compile(
     r"^-A \S+ (-s (?!127\.)\S+ |-i (?!lo )\S+ )+-j ACCEPT$", re.MULTILINE
+)
+_IPTABLES_DENIED = re.compile(
+    r"^-A (?:INPUT|ufw6?-user-input) -p (\w+) -m \w+ --dports? ([\d,:]+) -j (?:DROP|REJECT)\b",
+    re.MULTILINE,
+)
+_NFT_DENIED = re.compile(
+    r"^\s*(tcp|udp) dport ([\d-]+|\{[^}]*\}) (?:counter packets \d+ bytes \d+ )?(?:drop|reject)\b",
+    re.MULTILINE,
 )
 _NFT_INPUT_CHAIN = re.compile(r"hook input [^}]*?policy (\w+);(.*?)^\t}", re.MULTILINE | re.DOTALL)
 _NFT_CATCH_ALL = re.compile(r"^\s*(counter packets \d+ bytes \d+ )?(drop|reject)\b", re.MULTILINE)
@@ -125,7 +134,7 @@ def _check_incoming(
     )
     if vxlan in cluster:
         findings += rules.check([vxlan._replace(source=source)], f"To accept VXLAN from {senders}")
-    findings = findings or [passed]
+    findings = findings or _check_denials(ruleset, address, cluster) or [passed]
     if client.enabled:
         dynamic = [
             PortRange(protocol, client.min_dynamic_port, client.max_dynamic_port, source)
@@ -137,6 +146,45 @@ def _check_incoming(
             "To serve the ingress and published services from this node",
         )
     return findings
+
+
+def _check_denials(ruleset: Ruleset, address: str, ports: Sequence[PortRange]) -> list[Finding]:
+    """Find the rules that deny a port by its number, which also work in a firewall that accepts by default."""
+    other_family = _other_family(address)
+    listings = [
+        (table.name, _IPTABLES_DENIED, _iptables_input(table.listing))
+        for table in ruleset.iptables
+        if not table.name.startswith(other_family)
+    ]
+    for table in ruleset.nftables:
+        chains = [chain.name for chain in table.base_chains if chain.hook == "input"]
+        if chains and not table.name.startswith(other_family) and "nomadpy" not in table.name:
+            listing = run("nft", "list", "table", *table.name.split())
+            name = f"nftables table {table.name}"
+            listings += [(name, _NFT_DENIED, _nftables_rules(listing, chain)) for chain in chains]
+    findings = []
+    for name, pattern, text in listings:
+        denied: set[PortRange] = set()
+        for rule in pattern.finditer(text):
+            earlier = text[: rule.start()]
+            if not (_IPTABLES_TRUSTED.search(earlier) or _NFT_TRUSTED.search(earlier)):
+                denied.update(
+                    port
+                    for port in ports
+                    if port.protocol == rule[1]
+                    and not _not_listed({port.first}, [rule[2]])
+                    and not _is_accepted(port, earlier)
+                )
+        if denied:
+            fix = "Delete that rule, or put one before it that accepts the cluster's hosts."
+            message = f"A rule in {name} denies {_describe(denied)}"
+            findings.append(Finding("firewall", "warn", message, fix))
+    return findings
+
+
+def _other_family(address: str) -> tuple[str, ...]:
+    """Return the prefixes of the tables that do not see this address's packets."""
+    return ("iptables", "ip ") if ":" in address else ("ip6",)
 
 
 def _client_ports(config: Config) -> set[access.Port]:
@@ -194,7 +242,7 @@ class _IncomingRules:
         # Each filter has the text of its accept rules, and builds the commands that add more.
         self._filters: list[tuple[str, Callable[[Sequence[PortRange]], list[str]]]] = []
         self._closed_to_mapped_ports: list[tuple[str, str]] = []
-        other_family = ("iptables", "ip ") if ":" in address else ("ip6",)
+        other_family = _other_family(address)
         for table in ruleset.iptables:
             text = _iptables_input(table.listing)
             if table.name.startswith(other_family) or _IPTABLES_TRUSTED.search(text):

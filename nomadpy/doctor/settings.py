@@ -6,6 +6,7 @@ from pathlib import Path
 
 from cryptography import x509
 
+from nomadpy.config.addresses import is_loopback
 from nomadpy.config.cluster_defaults import unsafe_settings
 from nomadpy.config.model import Config
 from nomadpy.doctor.findings import Finding
@@ -55,6 +56,14 @@ def check_security(config: Config) -> list[Finding]:
         risks.append(
             ("tls.http: tokens and secrets cross the network unencrypted", "tls { http = true }")
         )
+    addresses = config.consul.get("default", {}).get("bind_addresses") or ()
+    if not all(is_loopback(str(address)) for address in addresses):
+        risks.append(
+            (
+                "consul.bind_addresses: Consul's API has no TLS, so tokens and keys cross the network unencrypted",
+                "consul { bind_addresses = [] }",
+            )
+        )
     if config.client.enabled:
         docker = config.plugins.get("docker", {})
         volumes = docker.get("volumes")
@@ -79,6 +88,12 @@ def check_security(config: Config) -> list[Finding]:
                 "docker",
                 "volumes.enabled: jobs can mount host directories",
                 "volumes { enabled = false }",
+            ),
+            (
+                isinstance(volumes, dict) and volumes.get("allowed_paths"),
+                "docker",
+                "volumes.allowed_paths: jobs in every namespace can write to these host directories",
+                "volumes { allowed_paths = [] }",
             ),
             (
                 podman.get("allow_privileged"),

@@ -13,7 +13,7 @@ from nomadpy.doctor import cluster, firewall, host, network, runtimes, settings
 from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.pki.issuing import issue_certificate
 from nomadpy.runtime.data_dir_lock import lock_data_dir
-from tests.support.cli.faking import run
+from tests.support.cli.faking import fake_agent, run
 
 GIB, DAY_S = 1 << 30, 86_400
 NOW_S = 1_800_000_000
@@ -185,3 +185,56 @@ def test_an_open_tcp_port_does_not_count_for_the_tunnels_udp_port():
     rules = ":INPUT DROP [0:0]\n-A INPUT -p tcp -m tcp --dport 4650 -j ACCEPT\n"
     assert firewall.blocked_by_iptables(rules, {4650}, "udp") == {4650}
     assert firewall.blocked_by_iptables(rules.replace("tcp", "udp"), {4650}, "udp") == set()
+
+
+def test_shared_host_directories_and_an_open_consul_api_are_unsafe(tmp_path):
+    def reported():
+        findings = settings.check_security(load([str(tmp_path)], CLIENT))
+        return {finding.message.partition(":")[0]: finding.fix for finding in findings}
+
+    (tmp_path / "0.hcl").write_text(
+        'consul {\nbuiltin = true\nbind_addresses = ["0.0.0.0"]\n}\n'
+        'plugin "docker" {\nconfig {\nvolumes { allowed_paths = ["/srv"] }\n}\n}'
+    )
+    names = ("consul.bind_addresses", "plugin.docker.config.volumes.allowed_paths")
+    (tmp_path / "1.hcl").write_text("\n".join(reported()[name].split("`")[1] for name in names))
+    assert reported().keys().isdisjoint(names)
+
+
+@pytest.mark.parametrize(
+    ("item", "warnings", "status"),
+    [
+        ({"Status": "ok", "BackupTime": 1}, [], "ok"),
+        ({"Status": "pending", "BackupTime": 1}, [], "ok"),
+        ({"Status": "pending"}, [], "warn"),
+        ({"Status": "unprotected", "Coverage": "none"}, [], "warn"),
+        ({"Status": "ok", "BackupTime": 1}, ["Your token cannot read 2 of the 3 items"], "skip"),
+    ],
+)
+def test_backups_pass_only_if_everything_was_seen_and_has_a_backup(item, warnings, status):
+    overview = {"Items": [{"Kind": "state", **item}], "Warnings": warnings}
+    assert [finding.status for finding in cluster.check_backup_status(overview)] == [status]
+
+
+@pytest.mark.parametrize(("code", "status"), [(403, "skip"), (404, "ok")])
+def test_alerts_do_not_pass_for_a_token_that_may_not_see_them(
+    code, status, tmp_path, monkeypatch, capsys
+):
+    (tmp_path / "a.hcl").write_text("servr {}\n")  # This leaves out the host checks.
+    routes = {"GET /v1/status/leader": "h1:4647", "GET /v1/alerts": []}
+    with fake_agent(routes, monkeypatch) as agent:
+        agent.default = (code, "")
+        findings = json.loads(run(capsys, "doctor", "-json", "-config", str(tmp_path))[1])
+    assert [finding["Status"] for finding in findings if finding["Check"] == "alerts"] == [status]
+
+
+def test_an_unhealthy_driver_and_a_node_outside_the_network_are_reported():
+    driver = {"Detected": True, "Healthy": False, "HealthDescription": "no response"}
+    node = {"Name": "n1", "Status": "ready", "Drivers": {"docker": driver}}
+    assert "docker on n1" in cluster.check_nodes([node])[0].message
+    assert cluster.check_nodes([])[0].status == "warn"
+    outside = node | {"Backend": "", "Problem": "WireGuard is not installed"}
+    (finding,) = cluster.check_network({"Config": {"Enabled": True}, "Nodes": [outside]})
+    assert finding.status == "warn"
+    alone = {"FailureTolerance": 0, "Servers": [{"Name": "s1", "Healthy": True}]}
+    assert cluster.check_quorum(alone)[0].status == "warn"

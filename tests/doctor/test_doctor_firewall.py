@@ -38,7 +38,7 @@ shell(sys.argv[1])
 server = socket.create_server(("", 4647))
 finding = check()
 print(finding.status, reachable())
-if finding.fix:
+if "`" in finding.fix:
     shell(finding.fix.split("`")[1])
     print(check().status, reachable())
 """
@@ -47,6 +47,7 @@ DROP = "iptables -P INPUT DROP; iptables -A INPUT -i lo -j ACCEPT; "
 TABLE = "nft add table inet filter; nft 'add chain inet filter input { type filter hook input priority 0; policy %s; }'; "
 RULE = "nft 'add rule inet filter input %s'; "
 NFT_DROP = TABLE % "drop" + RULE % 'iif "lo" accept' + RULE % "tcp dport { 22, 80 } accept"
+DENY = "iptables -A INPUT -p tcp --dport 4647 -j DROP"
 OPEN, BLOCKED_THEN_FIXED = "ok True", "warn False ok True"
 
 
@@ -64,6 +65,11 @@ OPEN, BLOCKED_THEN_FIXED = "ok True", "warn False ok True"
         (NFT_DROP + RULE % "tcp dport 4646-4648 counter accept", OPEN),
         (NFT_DROP + RULE % "ip saddr 10.77.0.0/24 accept", OPEN),
         (TABLE % "accept" + RULE % "reject", BLOCKED_THEN_FIXED),
+        (DENY, "warn False"),
+        ("iptables -A INPUT -s 10.77.0.2 -p tcp --dport 4647 -j ACCEPT; " + DENY, OPEN),
+        ("iptables -A INPUT -s 192.0.2.9 -p tcp --dport 4647 -j DROP", OPEN),
+        (TABLE % "accept" + RULE % "tcp dport { 25, 4647 } counter drop", "warn False"),
+        (TABLE % "accept" + RULE % "udp dport 4647 drop", OPEN),
     ],
 )
 def test_a_blocked_port_is_reported_and_the_suggested_command_opens_it(rules, expected):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import functools
 import json
 import os
 import re
@@ -18,7 +17,13 @@ from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.connection import settings_from
 from nomadpy.cli.core.flags import many
 from nomadpy.cli.core.output import now_ns, say
-from nomadpy.doctor.cluster import _check_alerts, check_cluster, check_hosts, check_open_ports
+from nomadpy.doctor.cluster import (
+    Response,
+    _check_alerts,
+    check_cluster,
+    check_hosts,
+    check_open_ports,
+)
 from nomadpy.doctor.findings import Finding
 from nomadpy.runtime.errors import ConfigError
 from nomadpy.runtime.printable import one_line
@@ -156,14 +161,20 @@ def _cluster(settings: Settings, fix: str) -> Iterator[Finding]:
     try:
         # Some checks are about the agent that responds, and any server of a context will do.
         client = Client(Client(settings).locate(), answer_s=REQUEST_TIMEOUT_S)
-        get = functools.partial(client.raw, "GET")
+        statuses: set[int] = set()
+
+        def get(path: str) -> Response:
+            response = client.raw("GET", path)
+            statuses.add(response.status)
+            return response
+
         for finding in check_cluster(get, lambda: now_ns() / 1e9):
             yield finding
             if (finding.check, finding.status) == ("leader", "fail"):
                 return
         yield from check_hosts(get)
         yield from check_open_ports(get)
-        yield from _check_alerts(get)
+        yield from _check_alerts(get, is_limited=403 in statuses)
     except CliError as error:
         message, _, advice = str(error).partition("\n")
         yield Finding("api", "fail", message.rstrip("."), fix if error.away else advice or fix)

@@ -14,6 +14,7 @@ from nomadpy.models import calls
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.cluster.backup_calls import BackupWrite, RelayGrant, RelayRequest
 from nomadpy.models.cluster.backups import (
+    HIDDEN_ITEMS,
     BackupItem,
     BackupOverview,
     DatabaseRepository,
@@ -88,7 +89,7 @@ class BackupEndpoints:
                 items = [*(items[:1] if policy.enabled else ()), *configured, *items[1:]]
             visible, warnings = list(filter(is_visible, items)), list(self._warnings(state))
             if hidden := len(items) - len(visible):
-                warnings.append(f"Your token cannot read {hidden} of the {len(items)} items")
+                warnings.append(f"{HIDDEN_ITEMS} {hidden} of the {len(items)} items")
             overview = BackupOverview(
                 cluster_id=cluster_id(state),
                 paused=is_isolated(state),
