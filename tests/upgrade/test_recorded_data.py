@@ -36,7 +36,10 @@ REEVALUATED_FIELDS = {"SnapshotIndex", "ClassEligibility", "FailedTGAllocs", "Wa
 LATEST = Path(__file__).parent / "recorded/2b10440.tar.xz"
 THIRD_RELEASE = Path(__file__).parent / "recorded/d3f5f84.tar.xz"
 # These have `full/`, with a row in every table.
-WITH_EVERY_TABLE = [LATEST, Path(__file__).parent / "recorded/2f6839c.tar.xz"]
+WITH_EVERY_TABLE = [
+    Path(__file__).parent / f"recorded/{commit}.tar.xz"
+    for commit in ("2b10440", "2f6839c", "221f390")
+]
 
 pytestmark = pytest.mark.real_time
 

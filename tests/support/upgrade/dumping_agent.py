@@ -17,9 +17,12 @@ from nomadpy.fsm import commands
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.autoscaling.pool_scaling import PoolScaling
 from nomadpy.models.autoscaling.recommendation import Usage
+from nomadpy.models.cluster.backups import BackupRecord, RestoreTest
 from nomadpy.models.cluster.regions import RegionServer, SharedRows
 from nomadpy.models.cluster.trust import AgentCertificate
+from nomadpy.models.nodes.volume_replica import ReplicaGeneration, ReplicationPolicy, VolumeReplica
 from nomadpy.state.persistence import persist
+from nomadpy.state.schema import HOST_VOLUMES
 
 _ID = "5b0c1d2e-3f40-4a51-8b62-7c83d94ea5f6"
 _LATER_NS = 4_000_000_000 * 10**9
@@ -48,11 +51,36 @@ def _leader_commands():
     ]
 
 
+async def _protect_volume(server):
+    """Store what a leader would if it had a second client and a backup destination."""
+
+    def volume():
+        table = server.store.snapshot().rows(HOST_VOLUMES)
+        (key,) = table.keys()
+        return table.get(key)
+
+    propose, volume_id = server.server.core.propose, volume().id
+    policies = {volume_id: ReplicationPolicy()}
+    await propose(commands.VolumeReplicationSet(namespace="default", policies=policies))
+    epoch = volume().epoch
+    generation = ReplicaGeneration(id=_ID, epoch=epoch, time=_LATER_NS, size_bytes=4096)
+    replica = VolumeReplica(
+        namespace="default", volume_id=volume_id, node_id=_ID, generation=generation, epoch=epoch
+    )
+    test = RestoreTest(time=_LATER_NS, passed_time=_LATER_NS, downloaded_bytes=4096)
+    backup = BackupRecord(kind="volume", namespace="default", id=volume_id, name="kept", test=test)
+    await propose(commands.VolumeReplicasWrite(added=[replica]))
+    await propose(
+        commands.BackupRecordsUpdate(changes=[(("volume", "default", volume_id), backup)])
+    )
+
+
 async def _record(server, directory):
     while server.store.snapshot().job("default", "last") is None:
         await asyncio.sleep(0.5)
     for command in _leader_commands():
         await server.server.core.propose(command)
+    await _protect_volume(server)
     while empty := [name for name, rows in server.store.snapshot().tables.items() if not len(rows)]:
         print("Empty tables:", *empty, flush=True)
         await asyncio.sleep(1)
