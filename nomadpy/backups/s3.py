@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import functools
 import hashlib
 import re
 import shutil
@@ -191,6 +192,7 @@ class Bucket:
         import botocore.session
 
         settings, session = self._settings, botocore.session.Session()
+        session.register_component("data_loader", _model_loader())
         if not settings.use_instance_role:
             session.get_component("credential_provider").remove("iam-role")
         config = botocore.config.Config(
@@ -214,6 +216,14 @@ class Bucket:
             aws_session_token=settings.session_token or None,
             config=config,
         )
+
+
+@functools.cache
+def _model_loader() -> Any:
+    """Return the loader that all sessions share. Each loader parses and keeps its own copy of the large S3 model."""
+    import botocore.loaders
+
+    return botocore.loaders.create_loader()
 
 
 def _parse(key: str) -> StoredBackup | None:

@@ -1,8 +1,10 @@
 """Backups in a bucket: what is uploaded, what retention deletes, and how failures are reported."""
 
 import contextlib
+import gc
 import http.server
 import io
+import sys
 import threading
 from typing import ClassVar
 
@@ -222,3 +224,16 @@ def test_an_unusable_bucket_configuration_is_rejected(setting, error):
     with pytest.raises(ConfigError, match=error) as raised:
         load_text(f"snapshot_agent {{\n aws_storage {{\n {setting}\n }}\n}}\n", dev=True)
     assert SECRET_KEY not in raised.value.message
+
+
+def test_an_operation_leaves_little_for_the_garbage_collector(s3):
+    """An agent seldom scans its whole heap, and a parsed S3 model has over 100,000 objects."""
+    bucket = Bucket(storage(s3.endpoint, s3.new_bucket()))
+    bucket.keys("")
+    gc.disable()
+    try:
+        before = sys.getallocatedblocks()
+        bucket.keys("")
+        assert sys.getallocatedblocks() - before < 30_000
+    finally:
+        gc.enable()
