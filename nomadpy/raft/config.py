@@ -25,7 +25,8 @@ class RaftConfig(msgspec.Struct, kw_only=True, frozen=True):
     - snapshot_step_bytes: each multiple of this in the last snapshot's size adds another `snapshot_entries`, which keeps the
       snapshot cost per entry constant.
     - trailing_entries, trailing_bytes: how much log is kept after a snapshot, so that a slightly lagging follower does not need
-      one.
+      one. The only server of a cluster keeps none in memory.
+    - segment_bytes: the size of a log file, which stays on disk until every snapshot covers all of its entries.
     - fsync: turn it off only for tests and dev servers, because a power loss then drops acknowledged writes.
     - formats: the lowest and highest log formats that the state machine reads.
     """
@@ -45,7 +46,7 @@ class RaftConfig(msgspec.Struct, kw_only=True, frozen=True):
     trailing_entries: int = 10240
     trailing_bytes: int = 64 << 20
     fsync: bool = True
-    segment_bytes: int = 64 << 20
+    segment_bytes: int = 16 << 20
     max_command_bytes: int = 4 << 20
     max_batch: int = 2000
     max_batch_bytes: int = 4 << 20

@@ -176,7 +176,7 @@ class Replica(Consensus):
         return SnapshotHeader(applied, term, self.history.at(applied))
 
     def snapshot_written(self, header: SnapshotHeader) -> None:
-        """Compact the log after a local snapshot is written, keeping the trailing entries."""
+        """Compact the log after a local snapshot is written, keeping the trailing entries if another server may need them."""
         self.snapshots.adopt(header)
         self.history.rebase(header.index, header.configuration, header.term)
         self._compact()
@@ -204,12 +204,15 @@ class Replica(Consensus):
                 1 + self.snapshots.size(latest) // self.settings.snapshot_step_bytes
             )
             oldest = self.snapshots.headers[0].index
-            first = self.journal.trailing(
-                min(latest.index, self.journal.last_index),
-                self.settings.trailing_entries,
-                self.settings.trailing_bytes,
-            )
-            self.journal.compact(first, min(first, oldest))
+            covered = min(latest.index, self.journal.last_index)
+            if self.followers():
+                first = self.journal.trailing(
+                    covered, self.settings.trailing_entries, self.settings.trailing_bytes
+                )
+                self.journal.compact(first, min(first, oldest))
+            else:
+                # Until there is a second snapshot, the log on disk is the only other copy of the first.
+                self.journal.compact(covered, oldest if oldest < covered else 0)
         self._bytes_at_snapshot = self.journal.command_bytes
 
     # ---- applying entries

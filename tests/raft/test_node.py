@@ -328,6 +328,36 @@ async def test_received_snapshot_is_decoded_off_the_event_loop() -> None:
         assert steps == [("decoded", True), ("replaced", False)]
 
 
+@pytest.mark.parametrize(("servers", "trailing"), [(1, 0), (3, 15)])
+async def test_entries_before_a_snapshot_stay_in_memory_only_for_other_servers(servers, trailing):
+    async with cluster() as c:
+        await c.started(servers, snapshot_entries=20, trailing_entries=15)
+        leader = await c.leader()
+        for n in range(50):
+            await leader.node.propose(b"%d" % n)
+        await asyncio.sleep(0.5)
+        assert leader.node.snapshots.latest.index - leader.node.journal.first_index == trailing
+        joiner = c.member("late")
+        joiner.start()
+        await leader.node.add_server(joiner.peer)
+        await until(lambda: joiner.machine.values == leader.machine.values)
+
+
+async def test_the_only_server_replays_its_log_when_its_first_snapshot_is_corrupt() -> None:
+    async with cluster() as c:
+        await c.started(1, snapshot_entries=20, segment_bytes=100)
+        member = await c.leader()
+        for n in range(25):
+            await member.node.propose(b"%d" % n)
+        await asyncio.sleep(0.5)
+        (path,) = map(member.node.snapshots.path, member.node.snapshots.headers)
+        values = list(member.machine.values)
+        await member.stop()
+        member.files.damage(path, 30, b"?")
+        member.start()
+        await until(lambda: member.machine.values == values)
+
+
 async def test_large_commands_trigger_an_early_snapshot() -> None:
     async with cluster() as c:
         await c.started(1, snapshot_bytes=10_000, trailing_bytes=3_000)
