@@ -13,8 +13,10 @@ import os
 import re
 import shutil
 import signal
+import socket
 import sys
 import tempfile
+from collections import deque
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
@@ -22,18 +24,25 @@ from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 import msgspec
+import psutil
 
+from nomadpy.agent.alloc_dir.safe_directories import remove_tree
 from nomadpy.agent.volumes.backups.confine import MOUNTS_VARIABLE
 from nomadpy.agent.volumes.backups.errors import UNDECRYPTABLE, BackupError
 from nomadpy.config.integrations.cluster_settings import CA_VARIABLE
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.models.nodes.volume_backup import VolumeBackup
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.units import SECOND
 
 if TYPE_CHECKING:
     from nomadpy.agent.volumes.backups.repair import Repair
 
+log = logs.get(__name__)
+
 LOCK_WAIT_S = 900.0
+RESTORE_LOCK_WAIT_S = 30.0
 _HAS_KEYS = "repository already contains keys"
 _LOCK_RETRY_S = 5.0
 _READ_ONLY = "NOMADPY_READ_ONLY"
@@ -48,6 +57,9 @@ _VANISHED = re.compile(
     rb"(error|scan|can not obtain).*no such file or directory\s*"
     rb"|Warning: (at least one source file|failed to read all source data).*"
 )
+_CANNOT_LOCK = re.compile(r"unable to create lock|invalid lock file|already locked")
+_DAMAGED_SNAPSHOT = "Error loading snapshot"
+_NOT_DELETED = re.compile(r"unable to remove \S*snapshot")
 _NO_REPOSITORY = re.compile(
     r"unable to open config file: .*(does not exist|no such file|not found|NoSuchKey)"
     r"|repository does not exist",
@@ -56,6 +68,8 @@ _NO_REPOSITORY = re.compile(
 
 Lock = Callable[[str], contextlib.AbstractAsyncContextManager[object]]
 """Excludes everyone else from creating or repairing the repository with this name."""
+
+_failed_pids = deque[int](maxlen=100)
 
 
 class _Snapshot(msgspec.Struct):
@@ -68,7 +82,7 @@ async def restic_version() -> str:
     """Return the installed version, or "" if there is none."""
     program = shutil.which("restic")
     try:
-        words = (await _run([program, "version"], {}, "")).split() if program else []
+        words = (await _run([program, "version"], {}, ""))[0].split() if program else []
     except BackupError:
         return ""
     return words[1].decode() if len(words) > 1 else ""
@@ -192,10 +206,15 @@ class Repository:
                 if backup.volume_id == volume_id and backup.id not in earlier
             ]
 
+        words = [*self._host, *tags, *stamp, f"./{os.path.basename(path)}"]
         try:
-            await self._restic(
-                "backup", *self._host, *tags, *stamp, f"./{os.path.basename(path)}", confine=path
-            )
+            try:
+                await self._restic("backup", *words, confine=path)
+            except BackupError as error:
+                if _DAMAGED_SNAPSHOT not in error.message:
+                    raise
+                # The search for a parent fails at any damaged snapshot, even another volume's. This skips the search.
+                await self._restic("backup", "--force", *words, confine=path)
         except BackupError:
             # restic saves a partial snapshot, which must not be restored.
             with contextlib.suppress(BackupError):
@@ -218,7 +237,23 @@ class Repository:
         """Restore a backup as the only entry of a new directory, and verify its contents."""
         # Without this option, which restic 0.14 lacks, sparse files grow to their full size.
         sparse = ["--sparse"] if b"--sparse" in await self._restic("restore", "--help") else []
-        await self._restic("restore", *sparse, "--verify", "--target", str(target), backup_id)
+        words = ["restore", *sparse, "--verify", "--target", str(target), backup_id]
+        try:
+            await self._restic(*words, wait_s=RESTORE_LOCK_WAIT_S)
+        except BackupError as error:
+            if not _CANNOT_LOCK.search(error.message):
+                raise
+            await self._restore_unlocked(words, target, can_wait="already locked" in error.message)
+
+    async def _restore_unlocked(self, words: list[str], target: Path, *, can_wait: bool) -> None:
+        """A lost host's lock lasts for 30 minutes, and full storage accepts none. A prune can fail this restore, but not corrupt it."""
+        try:
+            await self._restic(*words, "--no-lock")
+        except BackupError:
+            if not can_wait:
+                raise
+            await asyncio.to_thread(remove_tree, target)
+            await self._restic(*words)
 
     async def delete(self, backup_ids: list[str], *, wait_s: float = LOCK_WAIT_S) -> None:
         """Delete backups, and the data that only they use."""
@@ -304,15 +339,48 @@ class Repository:
         deadline_s = asyncio.get_running_loop().time() + wait_s
         while True:
             try:
-                return await _run([program, "--quiet", *words], self._environment, confine)
+                output, warnings = await _run(
+                    [program, "--quiet", *words], self._environment, confine
+                )
+                break
             except BackupError as error:
                 is_locked = "already locked" in error.message
                 if not is_locked or asyncio.get_running_loop().time() >= deadline_s:
                     raise BackupError(self._redacted(error.message)) from None
-            # This removes only the locks of processes that have died.
-            with contextlib.suppress(BackupError):
-                await _run([program, "unlock"], self._environment, "")
+                with contextlib.suppress(BackupError):
+                    await self._remove_stale_locks(program, error.message)
             await asyncio.sleep(_LOCK_RETRY_S)
+        if warnings := self._redacted(warnings):
+            # Some versions of restic exit with 0 after they fail to delete a snapshot.
+            if _NOT_DELETED.search(warnings):
+                raise BackupError(f"restic failed: {warnings}")
+            log.warning("restic printed a warning", repository=self._namespace, warning=warnings)
+        return output
+
+    async def _remove_stale_locks(self, program: str, error: str) -> None:
+        from nomadpy.agent.volumes.backups import stale_locks
+
+        async def restic(*words: str) -> bytes:
+            return (await _run([program, "--quiet", *words], self._environment, ""))[0]
+
+        now_s = SystemClock().now_ns() / SECOND
+        host = stale_locks.Host(
+            name=socket.gethostname(),
+            agent_age_s=now_s - psutil.Process().create_time(),
+            failed_pids=_failed_pids,
+            has_process=stale_locks.process_exists,
+        )
+        if (blocking := stale_locks.named_in(error)) and not host.is_stale(blocking):
+            return
+        for lock_id in (await restic("list", "locks", "--no-lock")).decode().split():
+            # `unlock` also skips a lock that is unreadable or has been released.
+            with contextlib.suppress(BackupError, ValueError, msgspec.DecodeError):
+                text = await restic("cat", "lock", lock_id, "--no-lock")
+                lock = msgspec.json.decode(text, type=stale_locks.LockFile)
+                age_s = now_s - datetime.fromisoformat(lock.time).timestamp()
+                if host.is_hazard(stale_locks.HeldLock(lock.hostname, lock.pid, age_s)):
+                    return
+        await restic("unlock")
 
     def _redacted(self, text: str) -> str:
         for value in self._block.environment.values():
@@ -349,7 +417,8 @@ def _backup_of(snapshot: _Snapshot) -> VolumeBackup:
     )
 
 
-async def _run(command: list[str], environment: dict[str, str], confine: str) -> bytes:
+async def _run(command: list[str], environment: dict[str, str], confine: str) -> tuple[bytes, str]:
+    """Return the output and the warnings."""
     if CA_VARIABLE not in environment:
         return await _execute(command, environment, confine)
     with tempfile.NamedTemporaryFile(prefix="nomadpy-ca-", buffering=0) as file:
@@ -357,7 +426,9 @@ async def _run(command: list[str], environment: dict[str, str], confine: str) ->
         return await _execute(command, environment | {"SSL_CERT_FILE": file.name}, confine)
 
 
-async def _execute(command: list[str], environment: dict[str, str], confine: str) -> bytes:
+async def _execute(
+    command: list[str], environment: dict[str, str], confine: str
+) -> tuple[bytes, str]:
     try:
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-I", _CONFINE, confine, *command),
@@ -374,10 +445,18 @@ async def _execute(command: list[str], environment: dict[str, str], confine: str
         output, errors = await asyncio.gather(process.stdout.read(), _errors(process.stderr))
         code = await process.wait()
     finally:
+        if process.returncode != 0:
+            _failed_pids.append(process.pid)
         await _interrupt(process)
-    if code and (code != _EXIT_INCOMPLETE or errors.strip()):
-        raise BackupError(f"restic failed: {' '.join(errors.decode(errors='replace').split())}")
-    return output
+    message = " ".join(errors.decode(errors="replace").split())
+    if code < 0:
+        advice = "; check whether the node ran out of memory" * (code == -signal.SIGKILL)
+        raise BackupError(
+            f"restic failed: it was killed by signal {-code}{advice}. {message}".strip()
+        )
+    if code and (code != _EXIT_INCOMPLETE or message):
+        raise BackupError(f"restic failed: {message or f'exit code {code}'}")
+    return output, message
 
 
 async def _errors(stream: asyncio.StreamReader) -> bytes:
