@@ -14,8 +14,8 @@ from nomadpy.backups.s3 import StorageError
 from nomadpy.models.cluster.backup_calls import StorageCheck, TaskResult
 
 T = TypeVar("T")
-CHECK_TIMEOUT_S = 13.0
-"""Less than the timeout of a call between servers."""
+CHECK_TIMEOUT_S = 40.0
+"""Covers loading botocore on a busy host, and its attempts to connect. Backup.Enable must have time for two checks."""
 
 
 async def in_thread(work: Callable[[], T], url: str, timeout_s: float) -> T:

@@ -209,9 +209,11 @@ class Router:
         finally:
             timers[0].cancel()
 
-    async def call_at(self, address: str, method: Method[Q, R], request: Q) -> R:
+    async def call_at(
+        self, address: str, method: Method[Q, R], request: Q, *, timeout_s: float = CALL_TIMEOUT_S
+    ) -> R:
         """Call another server. Raises UnreachableError."""
-        return await self._pool.call(address, method, request, timeout_s=CALL_TIMEOUT_S)
+        return await self._pool.call(address, method, request, timeout_s=timeout_s)
 
     @asynccontextmanager
     async def open_at(

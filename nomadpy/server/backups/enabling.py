@@ -31,6 +31,7 @@ from nomadpy.state.tables.cluster_settings import settings_index
 from nomadpy.state.tables.restore_mode import is_rehearsal
 
 _SHOWN_HOSTS = 5
+_HOST_TIMEOUT_S = CHECK_TIMEOUT_S + 5
 
 
 class Enabling:
@@ -119,7 +120,7 @@ class Enabling:
             name: str, call: Callable[[StorageCheck], Awaitable[TaskResult]], node_id: str = ""
         ) -> None:
             try:
-                async with asyncio.timeout(CHECK_TIMEOUT_S + 5):
+                async with asyncio.timeout(_HOST_TIMEOUT_S):
                     result = await call(
                         StorageCheck(id=core.entropy.uuid(), storage=storage, node_id=node_id)
                     )
@@ -133,10 +134,11 @@ class Enabling:
             if member.hello.id != core.settings.id and member.status != "left"
         ]
         nodes = [node for node in core.snapshot().nodes() if node.status != "down"]
+        call_peer = partial(router.call_at, timeout_s=_HOST_TIMEOUT_S)
         await asyncio.gather(
             check(core.settings.name, partial(check_storage, None)),
             *(
-                check(peer.name, partial(router.call_at, peer.rpc, methods.CHECK_SERVER))
+                check(peer.name, partial(call_peer, peer.rpc, methods.CHECK_SERVER))
                 for peer in peers
             ),
             *(

@@ -6,11 +6,13 @@ import re
 import pytest
 from msgspec.structs import replace
 
+from nomadpy.backups.access import CHECK_TIMEOUT_S
+from nomadpy.backups.s3 import ATTEMPTS, CONNECT_TIMEOUT_S
 from nomadpy.doctor.cluster import check_backup_status
 from nomadpy.models import calls
 from nomadpy.models.access.namespace import Namespace
-from nomadpy.models.cluster.backup_calls import RelayRequest, TaskResult
-from nomadpy.models.cluster.backups import Retention
+from nomadpy.models.cluster.backup_calls import BackupWrite, RelayRequest, TaskResult
+from nomadpy.models.cluster.backups import BackupChange, Retention
 from nomadpy.models.cluster.cluster_status import BackupStatus
 from nomadpy.models.cluster.settings import ClusterSettingsChange, SettingsWrite
 from nomadpy.models.envelope import QueryOptions
@@ -221,3 +223,18 @@ async def test_a_recovery_does_not_silently_undo_a_restore(bucket):
         await store.nodes[0].node.heartbeat("down")
         plan = await store.world.get(host_volumes.PLAN_RECOVERY, store.volume.id)
         assert "recover with -backup 0" in plan["Warnings"][-1]
+
+
+async def test_busy_hosts_have_time_to_test_the_destination(monkeypatch):
+    async def respond_slowly(*_):
+        await asyncio.sleep(CHECK_TIMEOUT_S - 1)
+        return TaskResult(passed=True)
+
+    monkeypatch.setattr(SimulatedBucket, "respond", respond_slowly)
+    bucket = SimulatedBucket(monkeypatch)
+    async with storage(servers=3, heartbeat_min_ttl_s=3600.0) as store:
+        await bucket.connect(store)
+        request = BackupWrite(change=BackupChange(storage=STORAGE))
+        result = body(await store.world.call(methods.ENABLE, request))
+    assert (len(result["Hosts"]), result["Warnings"]) == (5, [])
+    assert ATTEMPTS * CONNECT_TIMEOUT_S < CHECK_TIMEOUT_S < methods.ENABLE.node_wait_s / 2
