@@ -15,6 +15,7 @@ from nomadpy.jobspec.dependencies import dependency_errors
 from nomadpy.jobspec.schedules import cron
 from nomadpy.jobspec.validation.error_list import format_errors, nested
 from nomadpy.jobspec.validation.group import group_errors, group_warnings
+from nomadpy.jobspec.validation.hazards import hazard_warnings
 from nomadpy.jobspec.validation.network_policy import network_policy_errors
 from nomadpy.jobspec.validation.placement import affinity_errors, constraint_errors, spread_errors
 from nomadpy.jobspec.validation.proxy import proxied_job_errors
@@ -78,7 +79,8 @@ def warnings(job: Job) -> list[str]:
     if promoting and len(promoting) != len(updated):
         notes.append("auto_promote must be true for all groups to enable automatic promotion")
     for group in job.task_groups or []:
-        notes += nested(f"Group {go_quote(group.name)} has warnings", group_warnings(group))
+        group_notes = [*group_warnings(group), *hazard_warnings(job, group)]
+        notes += nested(f"Group {go_quote(group.name)} has warnings", group_notes)
     if job.type in ("service", "system") and any(map(_outpaces_stagger, updated)):
         notes.append(
             "stagger has no effect, so this job updates faster than it specifies. "

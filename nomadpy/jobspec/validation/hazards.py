@@ -1,0 +1,75 @@
+"""Warn about valid groups that would corrupt their data, or never finish an update or a start."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Iterator
+
+from nomadpy.hcl.durations import go_quote
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.task import Task
+
+_DATABASE_DIRECTORIES = (
+    "/data/db",
+    "/var/lib/mysql",
+    "/var/lib/postgresql",
+    "/var/lib/postgresql/data",
+)
+"""Where the official images of MongoDB, MySQL, MariaDB and PostgreSQL keep their files."""
+_REDIS_IMAGE = re.compile(r"(?:^|/)(?:redis|valkey)(?:$|[:@])")
+_LISTED_SERVICE = re.compile(r'\b(?:nomadService|service) +"([^"]+)"')
+
+
+def hazard_warnings(job: Job, group: TaskGroup) -> Iterator[str]:
+    """Yield the warnings for one of the job's groups."""
+    canaries = (group.update.canary or 0) if group.update and job.type == "service" else 0
+    if group.volumes and (canaries or group.count > 1):
+        yield from _shared_databases(job, group)
+    for volume in (group.volumes or {}).values() if canaries else ():
+        has_one_writer = volume.access_mode in ("single-node-writer", "multi-node-single-writer")
+        if volume.type == "csi" and has_one_writer and not volume.read_only:
+            yield (
+                f"volume {go_quote(volume.source)} allows one writer, so a canary waits forever for the "
+                "allocation that it should replace; set canary = 0"
+            )
+    for task in group.tasks or ():
+        if task.templates and task.services:
+            yield from _restart_loops(task)
+
+
+def _shared_databases(job: Job, group: TaskGroup) -> Iterator[str]:
+    constraints = (*(job.constraints or ()), *(group.constraints or ()))
+    if any(rule.operand == "distinct_hosts" for rule in constraints):
+        return
+    for task in group.tasks or ():
+        for mount in task.volume_mounts or ():
+            volume = (group.volumes or {}).get(mount.volume or "")
+            if volume is None or volume.type != "host" or volume.read_only or mount.read_only:
+                continue
+            is_own = volume.per_alloc or volume.sticky
+            is_exclusive = is_own or volume.access_mode == "single-node-single-writer"
+            if not is_exclusive and _is_database_directory(task, mount.destination or ""):
+                yield (
+                    f"two instances can write to the database files in volume {go_quote(volume.source)} at the same "
+                    "time, which corrupts them; run one instance, and update it without canaries or start-first"
+                )
+
+
+def _is_database_directory(task: Task, destination: str) -> bool:
+    path, image = posixpath.normpath(destination), str((task.config or {}).get("image", ""))
+    return path in _DATABASE_DIRECTORIES or (path == "/data" and bool(_REDIS_IMAGE.search(image)))
+
+
+def _restart_loops(task: Task) -> Iterator[str]:
+    """A restart deregisters the task's services, which changes the template again."""
+    own = {service.name for service in task.services or ()}
+    for template in task.templates or ():
+        if template.change_mode == "restart" and not template.once:
+            for name in sorted(
+                own.intersection(_LISTED_SERVICE.findall(template.embedded_tmpl or ""))
+            ):
+                yield (
+                    f"task {go_quote(task.name)} lists its own service {go_quote(name)} in a template, so it restarts "
+                    'forever; set change_mode to "signal" or "noop"'
+                )
