@@ -71,6 +71,8 @@ def main(flags: Mapping[str, Any], build: Callable[[Config], Node] = Node) -> in
 
 def _warn_of_missing_safeguards(config: Config) -> None:
     """Without ACLs there are no tenants to separate, and a setting that is spelled out is the operator's decision."""
+    if config.dev_mode and not config.acl.enabled and os.geteuid() == 0:
+        log.warning("any local user can run commands as root through this dev agent")
     for unsafe in unsafe_settings(config) if config.acl.enabled else ():
         if unsafe.configured(config) is None:
             log.warning(

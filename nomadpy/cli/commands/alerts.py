@@ -113,7 +113,20 @@ def add_channel(call: Call) -> int:
     if call.options.text("namespace") == "*":
         words += ["-namespace", "*"]
     say(f"Test it with: nomadpy alerts channel test {shlex.join([*words, name])}")
+    if namespace == "*" and channel["Type"] != "heartbeat" and _lacks_heartbeat(call):
+        warn(
+            "A cluster that is down cannot report it. To hear about that too, add an uptime monitor's ping URL: "
+            f"nomadpy alerts channel add {shlex.join([*words, '-type', 'heartbeat'])} NAME URL"
+        )
     return 0
+
+
+def _lacks_heartbeat(call: Call) -> bool:
+    try:
+        channels = call.client.get("/v1/alerts/channels", _scope(call))
+    except CliError:  # The channel was saved regardless.
+        return False
+    return all(channel["Type"] != "heartbeat" for channel in channels)
 
 
 @command(

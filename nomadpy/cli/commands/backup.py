@@ -16,7 +16,7 @@ from nomadpy.backups.verification import run_scratch_server
 from nomadpy.cli.commands.backup_age import stale_backup_warning
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, Options, UsageError, many, number, text
-from nomadpy.cli.core.output import age, agreed, duration, pairs, parse_duration, say, table, warn
+from nomadpy.cli.core.output import age, agreed, pairs, parse_duration, say, table, warn
 from nomadpy.config.byte_sizes import parse_size
 from nomadpy.local import backups
 from nomadpy.local.text_input import read_file
@@ -24,6 +24,7 @@ from nomadpy.models.cluster.backups import BackupChange, BackupOverview, BackupS
 from nomadpy.postgres.cluster_backups import apply_policy
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import one_line, size
+from nomadpy.runtime.units import interval_in_words
 
 _DETACH = Flag("detach", "Do not wait for the results.")
 _KEYRING = text(
@@ -296,11 +297,11 @@ def _show(overview: BackupOverview) -> None:
         ("Destination", policy.url + f" at {policy.endpoint}" * bool(policy.endpoint)),
         (
             "Schedule",
-            f"every {duration(schedule.interval)}, keeping {keep.hourly} hourly, {keep.daily} daily and {keep.weekly} weekly",
+            f"{interval_in_words(schedule.interval)}, keeping {keep.hourly} hourly, {keep.daily} daily and {keep.weekly} weekly",
         ),
         (
             "Test restores",
-            f"every {duration(schedule.test_interval)}, within {budgets[0]} of disk and {budgets[1]} of downloads",
+            f"{interval_in_words(schedule.test_interval)}, within {budgets[0]} of disk and {budgets[1]} of downloads",
         ),
         *[("Excluded", ", ".join(schedule.exclude))] * bool(schedule.exclude),
     ]

@@ -24,6 +24,10 @@ from nomadpy.local.text_input import read_file
 _PREFIX = "nomadpy-context-v1:"
 # SSH options can run commands, and file paths belong to one machine, so neither is exported or imported.
 _SHARED = ("name", "address", "token", "ca_pem", "namespace", "region", "server_name", "ssh")
+_SECRETS_IN_REACH = {
+    "viewer": "A viewer can read logs, and any password that is written directly in a Compose file or job file.",
+    "deployer": "A deployer can read every secret in the namespace. For branch builds, use another -namespace.",
+}
 
 
 @command(
@@ -70,6 +74,8 @@ def share(call: Call) -> int:
         f"Gave {call.operand()} the {role} role in {scope}{expiry}. To revoke it, run: {revoke}\n"
         "Send the output privately. The recipient runs: nomadpy context import -name NAME -use FILE"
     )
+    if role in _SECRETS_IN_REACH:
+        warn(_SECRETS_IN_REACH[role])
     if context.ssh:
         warn(
             f"The context connects through {context.ssh}, so the recipient needs an SSH login on that host. "

@@ -64,6 +64,13 @@ SCHEMA: Schema = {
     "vault": Part("VaultConfiguration", _PLACES),
     "consul": Part("ConsulConfiguration", _PLACES),
 }
+_RULE_FIELDS = (
+    "Capabilities",
+    "HostNameConfiguration",
+    "NodePoolConfiguration",
+    "PortConfiguration",
+    "Team",
+)
 
 
 @command(
@@ -118,6 +125,7 @@ def apply(call: Call) -> int:
     if call.options.on("adopt-history"):
         namespace["HistoryStart"] = 0
     namespace_team.apply_flags(call.options, namespace)
+    former = _readable(call.client, str(namespace.get("Name")))
     call.client.put("/v1/namespace", namespace, doing="applying namespace")
     is_team = namespace.get("Team") is not None and namespace["Team"].get("Enabled", True)
     team = namespace_team.stored_team(call.client, namespace["Name"]) if is_team else None
@@ -126,7 +134,23 @@ def apply(call: Call) -> int:
         namespace_team.report(call.client, team)
     elif namespace.get("Team") is not None:
         say("It is not a team namespace, so the restrictions for teams do not apply to it.")
+    if (shared := namespace.get("SharedWith")) and shared != former.get("SharedWith"):
+        readers = "every namespace" if "*" in shared else ", ".join(shared)
+        warn(f"Tasks in {readers} can read all of this namespace's KV keys.")
+    current = former and _readable(call.client, namespace["Name"])
+    if current and any(former.get(field) != current.get(field) for field in _RULE_FIELDS):
+        warn(
+            "The new rules apply when a job is submitted. Running jobs that break them keep running."
+        )
     return 0
+
+
+def _readable(client: Client, name: str) -> Row:
+    """Return the stored namespace, or {} if it is new or cannot be read."""
+    try:
+        return _known(client, name) or {}
+    except ApiError:
+        return {}
 
 
 @command(
@@ -139,6 +163,9 @@ def delete(call: Call) -> int:
     name = call.operand()
     call.client.delete(f"/v1/namespace/{escaped(name)}", doing="deleting namespace")
     say(f'Successfully deleted namespace "{name}"!')
+    warn(
+        "ACL policies that name it also apply to a new namespace with that name, so delete them before you reuse it."
+    )
     return 0
 
 

@@ -66,6 +66,7 @@ def port_forward(call: Call) -> int:
             f"Forwarding 127.0.0.1:{listener.getsockname()[1]} to port {instance.port} of {call.operand()} "
             f"(allocation {short(instance.alloc_id)}). Press Ctrl-C to stop."
         )
+        warn("Any user of this machine can connect to that port.")
         forwarder.serve(listener)
     return 0
 

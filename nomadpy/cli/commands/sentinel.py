@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from nomadpy.api_client.client import escaped
+from nomadpy.api_client.errors import ApiError
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, text
-from nomadpy.cli.core.output import pairs, say, section, table
+from nomadpy.cli.core.output import pairs, say, section, table, warn
 from nomadpy.local.text_input import read_file
 
 _COLUMNS = {
@@ -46,9 +47,22 @@ def apply(call: Call) -> int:
         "EnforcementLevel": level,
         "Policy": read_file(path),
     }
+    former_level = level if "level" in call.options.given else _current_level(call)
     call.client.put(_path(call), policy, doing="writing policy")
     say(f'Successfully wrote {level} policy "{name}"!')
+    if former_level not in ("", level):
+        warn(
+            f"Warning: The policy was {former_level}, and no longer rejects jobs. "
+            f"To enforce it, repeat this command with -level {former_level}."
+        )
     return 0
+
+
+def _current_level(call: Call) -> str:
+    try:
+        return str(call.client.get(_path(call))["EnforcementLevel"])
+    except ApiError:  # The policy is new, or the write reports the error.
+        return ""
 
 
 @command("sentinel list [options]", "List job admission policies.", flags=(JSON,))

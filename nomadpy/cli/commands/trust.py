@@ -73,6 +73,12 @@ def _revoke(call: Call, body: Row) -> int:
                 say(f"Revoked certificate {entry['Serial']}")
             else:
                 say(f"Revoked {entry['Kind']} {entry['Name']} ({short(entry['ID'])})")
+    if any(entry["Kind"] == "client" for entry in response["Revoked"]):
+        renew = proposed(call.client.settings, "ingress certificate renew", ["-all"], namespace="*")
+        warn(
+            "A client holds its jobs' secrets and the keys of all ingress certificates. "
+            f"If it was compromised, change those secrets, and run: {renew}"
+        )
     for warning in response["Warnings"]:
         warn(f"Warning: {warning}")
     return 0
@@ -134,6 +140,7 @@ def rotate_ca(call: Call) -> int:
         "Earlier join tokens no longer work. To update a copy of the CA file, run: "
         + proposed(client.settings, "cluster ca", ["-update"], namespace="")
     )
+    say("Earlier snapshots contain the old CA, so save a new one.")
     _show_leftovers(client, status)
     return 0
 

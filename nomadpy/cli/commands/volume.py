@@ -260,6 +260,7 @@ def claim_delete(call: Call) -> int:
         f"/v1/volumes/claim/{claim['ID']}", in_namespace(claim), doing="deleting volume claim"
     )
     say(f'Volume claim "{claim["ID"]}" successfully deleted')
+    warn("The group's next allocation can use another volume, which does not have this one's data.")
     return 0
 
 

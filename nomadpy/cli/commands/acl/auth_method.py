@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 from nomadpy.api_client.client import escaped
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
-from nomadpy.cli.core.output import pairs, parse_duration, say, section, table
+from nomadpy.cli.core.output import pairs, parse_duration, say, section, table, warn
 from nomadpy.local.text_input import read_file, read_json, with_numbers
 
 TYPES = ("OIDC", "JWT")
 
+TOKENS_REMAIN = "Tokens from earlier logins stay valid until they expire. To find and revoke them, see `nomadpy acl token list`."
+_LOOPBACK_URL = re.compile(r"http://(localhost|127\.[\d.]+|\[::1\])([:/]|$)")
 _FIELDS = (
     text(
         "type",
@@ -57,6 +60,7 @@ def create(call: Call) -> int:
         raise UsageError(f"Missing required flags: {', '.join(missing)}")
     method = {"Name": call.options.text("name"), **_fields_from_flags(call)}
     created = call.client.put("/v1/acl/auth-method", method, doing="creating ACL auth method")
+    _warn_of_plain_http(created)
     return _show(call, created)
 
 
@@ -74,6 +78,7 @@ def update(call: Call) -> int:
         raise UsageError("Please provide at least one flag to update the ACL auth method")
     before = call.client.get(_path(call), doing="reading ACL auth method")
     updated = call.client.put(_path(call), {**before, **changes}, doing="updating ACL auth method")
+    _warn_of_plain_http(updated)
     return _show(call, updated)
 
 
@@ -110,7 +115,17 @@ def delete(call: Call) -> int:
     """Delete an auth method."""
     call.client.delete(_path(call), doing="deleting ACL auth method")
     say(f"ACL auth method {call.operand()} successfully deleted")
+    warn(TOKENS_REMAIN)
     return 0
+
+
+def _warn_of_plain_http(method: dict[str, Any]) -> None:
+    for name in ("OIDCDiscoveryURL", "JWKSURL"):
+        url = str((method.get("Config") or {}).get(name) or "").lower()
+        if url.startswith("http://") and not _LOOPBACK_URL.match(url):
+            warn(
+                f"Warning: {name} does not use HTTPS, so anyone who can tamper with its responses can log in as anyone."
+            )
 
 
 def _path(call: Call) -> str:

@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from nomadpy.api_client.client import escaped
+from nomadpy.cli.commands.acl.auth_method import TOKENS_REMAIN
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
-from nomadpy.cli.core.output import pairs, say, stamp_text, table
+from nomadpy.cli.core.output import pairs, say, stamp_text, table, warn
 
 _FIELDS = {"description": "Description", "selector": "Selector", "bind-type": "BindType"} | {
     "bind-name": "BindName",
@@ -99,6 +100,7 @@ def delete(call: Call) -> int:
     """Delete a binding rule."""
     call.client.delete(_path(call), doing="deleting ACL binding rule")
     say(f"ACL binding rule {call.operand()} successfully deleted")
+    warn(TOKENS_REMAIN)
     return 0
 
 

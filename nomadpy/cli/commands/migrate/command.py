@@ -12,7 +12,7 @@ from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
-from nomadpy.cli.core.output import each_line, say, section, table
+from nomadpy.cli.core.output import each_line, say, section, table, warn
 from nomadpy.migration import consul_kv, consul_services
 from nomadpy.migration.copying import KINDS, NOT_TAKEN, Outcome, copy_all
 from nomadpy.migration.kinds import Setting
@@ -296,3 +296,11 @@ def _report(call: Call, outcomes: list[Outcome]) -> None:
         if dry_run
         else f"\n{summary}."
     )
+    if any(
+        (outcome.kind, outcome.result) == ("job", "created")
+        and not any(note.startswith("not started") for note in outcome.notes)
+        for outcome in outcomes
+    ):
+        warn(
+            "Warning: Without -stopped, copied jobs run in both clusters until you stop the old ones."
+        )

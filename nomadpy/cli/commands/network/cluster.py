@@ -7,7 +7,7 @@ from typing import Any
 
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, number, text
-from nomadpy.cli.core.output import each_line, pairs, say, section, short, table
+from nomadpy.cli.core.output import each_line, pairs, say, section, short, table, warn
 
 _CONFIGURATION = "/v1/network/configuration"
 
@@ -97,6 +97,10 @@ def disable(call: Call) -> int:
     """Disable the cluster network."""
     _update(call, {"Enabled": False})
     say("The cluster network is disabled for new allocations.")
+    warn(
+        "Warning: New allocations are not isolated by namespace, and cannot use virtual addresses. "
+        "Jobs with a network policy, which includes Compose stacks and databases, depend on the cluster network."
+    )
     return 0
 
 
@@ -112,6 +116,7 @@ def release(call: Call) -> int:
     """Release retired subnets."""
     call.client.put("/v1/network/release", {"Subnets": call.operands}, doing="releasing subnets")
     say(f"Released {', '.join(call.operands)}")
+    warn("If a former host still runs, shut it down, or two allocations can get the same address.")
     return 0
 
 

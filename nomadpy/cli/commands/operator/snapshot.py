@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import os
+import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -65,6 +66,12 @@ def save(call: Call) -> int:
     finally:
         temporary.unlink(missing_ok=True)
     say(f"State file written to {path}")
+    # A scheduled script's output on stderr often triggers an email.
+    if sys.stderr.isatty() and not call.options.on("redact"):
+        warn(
+            "The file is not encrypted, and has the cluster's tokens and keys, so protect it like a password. "
+            "It does not include volumes or images."
+        )
     return 0
 
 

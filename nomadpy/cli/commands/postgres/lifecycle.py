@@ -9,8 +9,10 @@ from nomadpy.cli.commands.postgres.status import show_status
 from nomadpy.cli.commands.volume_recovery import confirm_loss
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, Options, UsageError, many, number, text
-from nomadpy.cli.core.output import say
+from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.output import say, warn
 from nomadpy.postgres import (
+    cluster_backups,
     control,
     job,
     lifecycle,
@@ -18,7 +20,7 @@ from nomadpy.postgres import (
     volumes,
 )
 from nomadpy.postgres.changes import Changes, restore_time
-from nomadpy.postgres.record import MAX_MEMBERS
+from nomadpy.postgres.record import MAX_MEMBERS, Database
 
 SETTINGS = (
     text(
@@ -144,7 +146,9 @@ def scale(call: Call) -> int:
 def update(call: Call) -> int:
     """Update a database."""
     database = control.require(call.client, call.operand())
-    show_status(call, operations.update(call.client, database, _changes(call.options)))
+    database = operations.update(call.client, database, _changes(call.options))
+    show_status(call, database)
+    _warn_of_risks(call, database)
     return 0
 
 
@@ -186,4 +190,30 @@ def _start(call: Call, plan: lifecycle.StartPlan) -> int:
     show_status(call, plan.database)
     hint = control.hint(call.client, "attach", plan.database.name, "JOB")
     say(f"\nTo give a job its DATABASE_URL, run: {hint}")
+    _warn_of_risks(call, plan.database)
     return 0
+
+
+def _warn_of_risks(call: Call, database: Database) -> None:
+    """Name the settings with which a database can lose commits."""
+    enable = proposed(call.client.settings, "backup enable", ["URL"], namespace="")
+    if not database.backup:
+        warn(
+            f"Warning: The database has no backups, so a mistake or the loss of its hosts is final. Run: {enable}"
+        )
+    elif database.backup_volume:
+        update = control.hint(call.client, "update", "-backup", "cluster", database.name)
+        warn(
+            f'Warning: The backups are in the volume "{database.backup_volume}". Unless that is network storage, they are '
+            f"lost with the host. For off-site backups, run `{enable}`, and then: {update}"
+        )
+    elif "backup" in call.options.given and _has_own_passphrase(database):
+        warn(
+            "Keep a copy of NOMADPY_BACKUP_PASSPHRASE outside the cluster. The backups cannot be restored without it."
+        )
+    if database.replication == "async" and database.members > 1:
+        warn("Warning: With asynchronous replication, a failover can lose acknowledged commits.")
+
+
+def _has_own_passphrase(database: Database) -> bool:
+    return bool(database.backup_passphrase) and not cluster_backups.is_relayed(database)

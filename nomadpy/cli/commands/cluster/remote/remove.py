@@ -57,6 +57,7 @@ def remove_host(call: Call) -> None:
         server_steps = _server_plan(client, host) if any(m.is_server for m in roles) else []
         leave_volumes = call.options.on("leave-volumes")
         plan = _node_plan(client, node_id, leave_volumes=leave_volumes) if node_id else []
+        plan += _dns_warning(client) if node_id else []
         plan += server_steps
         successor = _successor(client, connections, host, members) if roles else None
         if successor:
@@ -163,6 +164,18 @@ def _node_plan(client: Client, node_id: str, *, leave_volumes: bool) -> list[str
             dynamic, "To move them, its agent must be running, and another client must be eligible."
         )
     return [f"Move its volumes to other nodes: {dynamic}", *steps]
+
+
+def _dns_warning(client: Client) -> list[str]:
+    """DNS keeps sending visitors to a host that has left."""
+    try:
+        if not client.get("/v1/ingress/routes", {"namespace": "*"}):
+            return []
+    except CliError:  # An older server has no ingress.
+        return []
+    return [
+        "Warning: It stops serving your sites. Remove its address from your DNS records or load balancer first"
+    ]
 
 
 def _stranded(volumes: str, reason: str) -> CliError:

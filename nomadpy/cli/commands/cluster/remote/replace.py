@@ -99,6 +99,10 @@ def replace_host(call: Call) -> None:
     say(
         f"Replaced {old.name} with {new.agent['name']}. Update any DNS records that have the old address."
     )
+    if old.server_id:
+        say(
+            "A context that CI imports for each run lists the old server, so replace it: nomadpy context share"
+        )
 
 
 class _Replacement:

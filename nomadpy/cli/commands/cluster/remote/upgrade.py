@@ -103,7 +103,9 @@ class _Rollout:
         )
 
     def plan(self, hosts: Sequence[Host]) -> list[str]:
-        lines = ["Save a snapshot on this machine"]
+        lines = [
+            "Save a snapshot on this machine. It has the cluster's secrets, and stays until you delete it"
+        ]
         if self._bundle:
             lines += [
                 f"{host.destination}: {packages.plan(missing, supported=host.facts['has_apt'])}"
@@ -116,6 +118,10 @@ class _Rollout:
             f"  {host.agent['name']} ({host.destination}): {self._running_version(host)} -> {self._version}"
             for host in hosts
         ]
+        if self._bundle:
+            lines.append(
+                'A new version can affect running jobs, so first read "Version notes" in docs/guide/upgrade.md'
+            )
         if sum(member.is_server for member in self._members) < 3:
             lines.append("With fewer than three servers, the API is unavailable while one restarts")
         return lines
