@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import copy
 import os
 import re
 import shutil
 import subprocess
+import sys
 import tempfile
+import threading
 from collections import deque
-from collections.abc import Callable, Collection, Iterable
-from functools import cached_property
+from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import cached_property, partial
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.progress import Meter, meter_of
 from nomadpy.api_client.settings import proposed
 from nomadpy.importers.target import ImageSource
+from nomadpy.local.build_order import predecessors
 from nomadpy.local.docker_cli import (
     BUILD_HOST_VARIABLE,
     Docker,
@@ -24,16 +28,20 @@ from nomadpy.local.docker_cli import (
     builder,
 )
 from nomadpy.local.images import (
+    BlobClaims,
     look_up,
     node_architectures,
     push_local,
     running_architecture,
     valid_name,
 )
+from nomadpy.local.parallel import Cancellation, Step, run_steps
 from nomadpy.models.images import PREFIX, ImageTarget, runs_on
 from nomadpy.models.registries import parse_image
 from nomadpy.runtime.printable import each_line, one_line
 
+PARALLEL_LIMIT_VARIABLE = "COMPOSE_PARALLEL_LIMIT"
+DEFAULT_PARALLEL_LIMIT = 4
 _COLOR = re.compile(r"\x1b\[[0-9;]*m")
 _ELSEWHERE = f"To build on another machine over SSH, set {BUILD_HOST_VARIABLE}=USER@HOST."
 
@@ -53,6 +61,8 @@ class ImageBuilder:
     ) -> None:
         """attached: Docker inherits stdout and stderr, unless the listener is a `Meter`. Otherwise, only a failed build's error has its output.
 
+        Builds that overlap report their output line by line instead of inheriting it.
+
         build_host: see `Docker`. pulled: images that the nodes are known to pull successfully.
         """
         self._client, self._namespace, self._attached = client, namespace, attached
@@ -60,6 +70,8 @@ class ImageBuilder:
         self._provided: dict[tuple[object, ...], str] = {}
         self._builds: dict[tuple[object, ...], LocalImage] = {}
         self._uploaded: dict[str, str] = {}
+        self._claims, self._upload_lock = BlobClaims(), threading.Lock()
+        self._is_concurrent = False
         self.architectures: dict[str, list[str]] = {}
         """By tag, the CPUs of the nodes that may run an image, or none to allow any. The default is the default node pool's."""
         self.inspected: dict[str, LocalImage] = {}
@@ -71,16 +83,71 @@ class ImageBuilder:
 
     def build_all(self, sources: Iterable[ImageSource]) -> None:
         """Call this first, because a service may use the tag that a later one builds."""
-        for source in sources:
-            if source.build:
+        pending = self._pending(source for source in sources if source.build)
+        if len({(source.build, source.dockerfile) for source in pending}) < 2 or _limit() == 1:
+            for source in pending:
                 self.provide(source)
+            return
+        # A base that is also a service is built and uploaded in one step.
+        builds: dict[tuple[object, ...], tuple[ImageSource, str]] = {}
+        services = [(source, self._platform(source)) for source in pending]
+        for source, platform in services:
+            for base in source.bases:
+                chosen = _own_platform(base) or platform
+                builds.setdefault((_key(base), chosen), (base, chosen))
+            builds[_key(source), platform] = source, platform
+
+        def build(source: ImageSource, platform: str, worker: ImageBuilder) -> None:
+            image = worker._built(source, platform)
+            if (source, platform) in services:
+                reference = worker._upload(source, source.name, worker._docker, image)
+                self._provided[_key(source)] = reference
+
+        self._run_concurrently(
+            [partial(build, *pair) for pair in builds.values()],
+            predecessors([source for source, _ in builds.values()]),
+        )
+
+    def provide_all(self, sources: Sequence[ImageSource]) -> None:
+        """Build and upload everything that `provide` will need, several images at a time."""
+        self.build_all(sources)
+        pending = [source for source in self._pending(sources) if source.tag not in self._uploaded]
+        if len(pending) > 1 and _limit() > 1:
+            steps = [partial(ImageBuilder.provide, source=source) for source in pending]
+            self._run_concurrently(steps, [()] * len(steps))
+        for source in sources:
+            self.provide(source)
 
     def provide(self, source: ImageSource) -> str:
         """Return what a task's `image` is set to."""
-        key = source.tag, source.build, source.dockerfile
-        if key not in self._provided:
+        if (key := _key(source)) not in self._provided:
             self._provided[key] = self._provide(source)
         return self._provided[key]
+
+    def _pending(self, sources: Iterable[ImageSource]) -> list[ImageSource]:
+        distinct: dict[tuple[object, ...], ImageSource] = {}
+        for source in sources:
+            distinct.setdefault(_key(source), source)
+        return [source for key, source in distinct.items() if key not in self._provided]
+
+    def _run_concurrently(
+        self, steps: Sequence[Callable[[ImageBuilder], object]], after: Sequence[Collection[int]]
+    ) -> None:
+        """Give each step a copy of this builder that has its own connection, and shares the results."""
+        docker, target = copy.copy(self._docker), self._target
+        docker.cancellation = Cancellation()
+        is_attached = self._attached and not isinstance(self._client.listener, Meter)
+
+        def run(step: Callable[[ImageBuilder], object], client: Client) -> None:
+            worker = copy.copy(self)
+            worker._client, worker._docker, worker._target = client, docker, target
+            worker._attached, worker._is_concurrent = is_attached, True
+            step(worker)
+
+        planned = [
+            Step(partial(run, step), waits) for step, waits in zip(steps, after, strict=True)
+        ]
+        run_steps(self._client, planned, _limit(), docker.cancellation)
 
     @cached_property
     def _target(self) -> ImageTarget:
@@ -137,7 +204,9 @@ class ImageBuilder:
     def _find(self, source: ImageSource, architecture: str) -> tuple[Docker, LocalImage | None]:
         """Look on the build host, then on this machine. Images from registries need no Docker."""
         problem = "Docker has no such image"
-        for docker in [self._docker, Docker()] if self._docker.ssh_url else [self._docker]:
+        local = Docker()
+        local.cancellation = self._docker.cancellation
+        for docker in [self._docker, local] if self._docker.ssh_url else [self._docker]:
             try:
                 if image := docker.image(source.tag, architecture):
                     self.inspected[source.tag] = image
@@ -187,15 +256,19 @@ class ImageBuilder:
                     f"No jobs were changed: {source.tag} is for {image.architecture}, but its nodes are {' or '.join(allowed)}. {advice}"
                 )
             )
-        if not self._uploaded:
-            self._before_upload()
-        pushed = push_local(self._client, docker, image, name, namespace=self._namespace)
+        with self._upload_lock:
+            if not self._uploaded:
+                self._before_upload()
+        pushed = push_local(
+            self._client, docker, image, name, namespace=self._namespace, claims=self._claims
+        )
         self._client.report(
             one_line(f"Uploaded {source.tag}: {pushed.summary}"), "image", source.tag
         )
-        if pushed.warning and not self._uploaded:
-            self._client.warn(pushed.warning)
-        self._uploaded[source.tag], self.inspected[source.tag] = pushed.reference, image
+        with self._upload_lock:
+            if pushed.warning and not self._uploaded:
+                self._client.warn(pushed.warning)
+            self._uploaded[source.tag], self.inspected[source.tag] = pushed.reference, image
         return pushed.reference
 
     def _built(self, source: ImageSource, platform: str) -> LocalImage:
@@ -217,24 +290,32 @@ class ImageBuilder:
             raise CliError(f"Cannot build {source.name}: the docker command is not on PATH.")
         self._client.report(one_line(f"Building {source.tag}"), "image", source.tag)
         meter, tail = meter_of(self._client.listener), deque[str](maxlen=20)
-        is_attached = self._attached and not isinstance(self._client.listener, Meter)
+        is_attached = self._attached and not (
+            self._is_concurrent or isinstance(self._client.listener, Meter)
+        )
         meter.advance(valid_name(source.name), "building")
         flags = [f"--platform={platform}"] if platform and not _own_platform(source) else []
         with tempfile.TemporaryFile() as dockerfile:
             dockerfile.write(source.dockerfile.encode())
             dockerfile.seek(0)
-            with subprocess.Popen(
-                ["docker", "build", f"--tag={source.tag}", *flags, *source.build],
-                env=self._docker.environment | dict(source.secrets),
-                stdin=dockerfile,
-                stdout=None if is_attached else subprocess.PIPE,
-                stderr=None if is_attached else subprocess.STDOUT,
-                errors="replace",
-            ) as build:
+            with (
+                subprocess.Popen(
+                    ["docker", "build", f"--tag={source.tag}", *flags, *source.build],
+                    env=self._docker.environment | dict(source.secrets),
+                    stdin=dockerfile,
+                    stdout=None if is_attached else subprocess.PIPE,
+                    stderr=None if is_attached else subprocess.STDOUT,
+                    errors="replace",
+                ) as build,
+                self._docker.cancellation.tracking(build),
+            ):
                 for output in build.stdout or ():
                     if line := _COLOR.sub("", output).rstrip():
                         tail.append(line)
                         meter.advance(valid_name(source.name), f"building: {line.strip()}")
+                        if self._attached and self._is_concurrent:
+                            text = each_line([f"[{source.name}] {line}"])
+                            self._client.report(text, "image", source.tag)
         if build.returncode:
             head = f"The build of {source.name} failed, so no jobs were changed."
             raise CliError(each_line([head, *tail, *self._build_advice(platform)]))
@@ -249,6 +330,20 @@ class ImageBuilder:
         if platform and native not in platform.split("/"):
             return [f"Building for {platform} on {native} needs emulation. {_ELSEWHERE}"]
         return []
+
+
+def _key(source: ImageSource) -> tuple[object, ...]:
+    return source.tag, source.build, source.dockerfile
+
+
+def _limit() -> int:
+    """Return how many images are processed at a time. As in Compose, -1 removes the limit."""
+    text = os.environ.get(PARALLEL_LIMIT_VARIABLE) or str(DEFAULT_PARALLEL_LIMIT)
+    if not re.fullmatch(r"-1|[1-9][0-9]{0,8}", text):
+        raise CliError(
+            f"Invalid {PARALLEL_LIMIT_VARIABLE} {text[:100]!r}. Use a positive number, or -1 for no limit."
+        )
+    return sys.maxsize if text == "-1" else int(text)
 
 
 def _own_platform(source: ImageSource) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import os
 import re
@@ -11,6 +12,7 @@ from typing import IO, Any
 import msgspec
 
 from nomadpy.api_client.errors import CliError
+from nomadpy.local.parallel import Cancellation
 from nomadpy.runtime.printable import one_line
 
 BUILD_HOST_VARIABLE = "NOMADPY_BUILD_HOST"
@@ -67,6 +69,8 @@ class Docker:
                 f"Invalid build host {build_host[:100]!r}. Use USER@HOST, USER@HOST:PORT, or a name from ~/.ssh/config."
             )
         self.ssh_url = destination and f"ssh://{destination}"
+        self.cancellation = Cancellation()
+        """Stops the commands that have no timeout. The others are short, and some of them clean up."""
         # An attestation has a timestamp, which would give an unchanged image a new ID.
         self.environment = {"BUILDX_NO_DEFAULT_ATTESTATIONS": "1", **os.environ}
         if self.ssh_url:
@@ -82,23 +86,29 @@ class Docker:
     ) -> str:
         """Return the output of a command."""
         try:
-            done = subprocess.run(
+            with subprocess.Popen(
                 ["docker", *arguments],
                 env=self.environment,
                 stdin=subprocess.DEVNULL,
                 stdout=stdout,
                 stderr=subprocess.PIPE,
                 errors="replace",
-                timeout=timeout_s,
-                check=False,
-            )
+            ) as process:
+                is_long = timeout_s is None
+                try:
+                    with (
+                        self.cancellation.tracking(process) if is_long else contextlib.nullcontext()
+                    ):
+                        output, errors = process.communicate(timeout=timeout_s)
+                finally:
+                    process.kill()
         except OSError as error:
             raise CliError(f"Cannot run docker: {error}. Install the Docker CLI.") from error
         except subprocess.TimeoutExpired as error:
             raise DockerTimeoutError(f"Cannot run docker: {error}") from error
-        if done.returncode:
-            raise CliError(f"docker {arguments[0]} failed: {one_line(done.stderr.strip())}")
-        return done.stdout or ""
+        if process.returncode:
+            raise CliError(f"docker {arguments[0]} failed: {one_line(errors.strip())}")
+        return output or ""
 
     def image(self, name: str, architecture: str = "") -> LocalImage | None:
         """Return an image, or None if it is missing. architecture: preferred if the image has several."""

@@ -65,7 +65,11 @@ class ImageArchive:
         known: Mapping[str, Blob] | None = None,
         cleanup: contextlib.ExitStack | None = None,
     ) -> None:
-        """known: layers that need not be read, by digest. cleanup: closes temporary files."""
+        """known: layers that need not be read, by digest. cleanup: closes temporary files.
+
+        With `known`, the archive is Docker's own output, so a file that is named after its layer's digest is not hashed
+        either. The node that receives it verifies it.
+        """
         self._cleanup = cleanup or contextlib.ExitStack()
         self._files: dict[str, IO[bytes] | gzip.GzipFile] = {}
         self._archive = archive
@@ -82,7 +86,7 @@ class ImageArchive:
         self.config = self._measure(entries[0].config, MAX_CONFIG_BYTES)
         self.layers: list[Blob] = []
         digests = [""] * len(layers)
-        if known:
+        if known is not None:
             digests = msgspec.json.decode(
                 self.open(self.config.digest).read(), type=_Config
             ).rootfs.diff_ids
@@ -92,6 +96,12 @@ class ImageArchive:
                 self.layers.append(known[digest])
                 continue
             remaining = MAX_IMAGE_BYTES - sum(layer.size for layer in self.layers)
+            if digest and name == f"blobs/{digest.replace(':', '/')}":
+                member = archive.getmember(name)
+                if member.isreg() and member.size <= remaining:
+                    self._members[digest] = name
+                    self.layers.append(Blob(digest=digest, size=member.size))
+                    continue
             self.layers.append(self._measure(name, remaining))
 
     def open(self, digest: str) -> IO[bytes] | gzip.GzipFile:

@@ -5,10 +5,11 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import re
+import threading
 import time
 import zlib
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
@@ -22,6 +23,7 @@ from nomadpy.api_client.progress import meter_of
 from nomadpy.local.docker_cli import Docker, LocalImage
 from nomadpy.local.image_archive import ImageArchive, read_archive
 from nomadpy.local.image_export import ImageExport, config_digest, equivalent_config
+from nomadpy.local.parallel import Cancellation
 from nomadpy.models.images import (
     CHUNK_BYTES,
     MAX_NAME_LENGTH,
@@ -42,7 +44,8 @@ RENEW_S = 300.0
 """How often a long upload repeats its manifest, so that it is not collected as abandoned."""
 REPLICATION_S = 300.0
 FAST_LINK_BYTES_PER_S = 30 << 20
-"""Above this rate, compressing a chunk takes longer than sending it."""
+"""Above this rate, compressing a chunk takes longer than sending it. A slow CPU lowers the threshold."""
+_TRIAL_CHUNKS = 4
 _MAX_NODES = 20
 _CLOCK = SystemClock()
 _OPERATION = "pushing image"
@@ -68,6 +71,32 @@ class PushedImage(NamedTuple):
         return "" if self.copies > 1 else "The image is stored on only one node."
 
 
+class BlobClaims:
+    """Lets one of several concurrent pushes export and send what they share, such as a base image. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._claimed: set[str] = set()
+        self._released = threading.Condition()
+        self.pushed: dict[tuple[str, ...], list[Blob]] = {}
+        """The blobs of each pushed image, by the digests that were looked up for it. Another name for it needs no lookup."""
+
+    @contextlib.contextmanager
+    def claim(self, digests: set[str]) -> Iterator[bool]:
+        """Yield True while holding these digests. If another push has any of them, wait for it and yield False."""
+        with self._released:
+            if is_free := self._claimed.isdisjoint(digests):
+                self._claimed |= digests
+            else:
+                self._released.wait_for(lambda: self._claimed.isdisjoint(digests))
+        try:
+            yield is_free
+        finally:
+            if is_free:
+                with self._released:
+                    self._claimed -= digests
+                    self._released.notify_all()
+
+
 def push_image(client: Client, local_tag: str, name: str, *, namespace: str = "") -> PushedImage:
     """Push an image of the local Docker daemon, and wait until it is replicated. Raises CliError.
 
@@ -91,17 +120,27 @@ def push_local(
     *,
     namespace: str = "",
     keeps_digest: bool = False,
+    claims: BlobClaims | None = None,
 ) -> PushedImage:
     """Like `push_image`, for an inspected image. keeps_digest: even if that takes a full export."""
     meter_of(client.listener).advance(valid_name(name), "exporting the image")
     config = b"" if keeps_digest else equivalent_config(image)
     digests = [config_digest(image), f"sha256:{hashlib.sha256(config).hexdigest()}", *image.layers]
-    target = look_up(client, namespace, digests) or ImageTarget()
-    with contextlib.ExitStack() as cleanup:
-        export = ImageExport(
-            docker, image, {blob.digest: blob for blob in target.blobs}, cleanup, config
+    claims, key = claims or BlobClaims(), tuple(digests)
+    while True:
+        docker.cancellation.check()
+        blobs = (
+            claims.pushed.get(key) or (look_up(client, namespace, digests) or ImageTarget()).blobs
         )
-        return _Upload(client, export, valid_name(name), namespace).run()
+        stored = {blob.digest: blob for blob in blobs}
+        with contextlib.ExitStack() as cleanup:
+            missing = set(image.layers) - stored.keys()
+            if cleanup.enter_context(claims.claim(missing)):
+                export = ImageExport(docker, image, stored, cleanup, config)
+                name = valid_name(name)
+                pushed = _Upload(client, export, name, namespace, docker.cancellation).run()
+                claims.pushed[key] = [export.config, *export.layers]
+                return pushed
 
 
 def look_up(client: Client, namespace: str, digests: Sequence[str] = ()) -> ImageTarget | None:
@@ -152,7 +191,7 @@ def _architecture_of(client: Client, node_id: str) -> str:
 def push_archive(client: Client, path: Path, name: str, *, namespace: str = "") -> PushedImage:
     """Like `push_image`, for a file that `docker save` wrote."""
     with read_archive(path) as archive:
-        return _Upload(client, archive, name, namespace).run()
+        return _Upload(client, archive, name, namespace, Cancellation()).run()
 
 
 def valid_name(text: str) -> str:
@@ -162,17 +201,48 @@ def valid_name(text: str) -> str:
     return re.sub(r"[^a-z0-9]+", "-", text.lower())[:MAX_NAME_LENGTH].strip("-") or "image"
 
 
-def _compressed(data: bytes) -> bytes | None:
-    """Return a chunk in gzip format, or None if that saves too little."""
-    packed = zlib.compress(data, 4, wbits=31)
-    return packed if len(packed) < 0.95 * len(data) else None
+class _Compression:
+    """Compresses chunks until the link proves to be faster than the compressor.
+
+    A compressed chunk understates a link's speed, because the server spends time on inflating it. So whenever one is sent
+    faster than it was compressed, up to a limit, an uncompressed one follows as a trial.
+    """
+
+    def __init__(self) -> None:
+        self._is_fast_link = self._is_trial_due = False
+        self._trials = 0
+        self._bytes_per_s = float(FAST_LINK_BYTES_PER_S)
+
+    def pack(self, data: bytes) -> bytes | None:
+        """Return a chunk in gzip format, or None to send it as it is."""
+        if self._is_trial_due and self._trials < _TRIAL_CHUNKS:
+            self._is_trial_due, self._trials = False, self._trials + 1
+            return None
+        if self._is_fast_link:
+            return None
+        began_s = _CLOCK.monotonic()
+        packed = zlib.compress(data, 4, wbits=31)
+        if len(data) == CHUNK_BYTES and (elapsed_s := _CLOCK.monotonic() - began_s) > 0:
+            self._bytes_per_s = min(FAST_LINK_BYTES_PER_S, len(data) / elapsed_s)
+        return packed if len(packed) < 0.95 * len(data) else None
+
+    def observe(self, data_bytes: int, sent_bytes: int, elapsed_s: float) -> None:
+        """Record how long a chunk took to send."""
+        compressible_bytes = self._bytes_per_s * elapsed_s
+        self._is_fast_link |= sent_bytes > compressible_bytes
+        self._is_trial_due |= data_bytes > compressible_bytes
 
 
 class _Upload:
     def __init__(
-        self, client: Client, archive: ImageArchive | ImageExport, name: str, namespace: str
+        self,
+        client: Client,
+        archive: ImageArchive | ImageExport,
+        name: str,
+        namespace: str,
+        cancellation: Cancellation,
     ) -> None:
-        self._client = client
+        self._client, self._cancellation = client, cancellation
         self._archive = archive
         self._manifest = ImageManifest(name=name, config=archive.config, layers=archive.layers)
         self._query = {"namespace": namespace} if namespace else {}
@@ -180,7 +250,7 @@ class _Upload:
         self._meter = meter_of(client.listener)
         self._remaining: dict[str, int] = {}
         self._total_bytes = 0
-        self._is_fast_link = False
+        self._compression = _Compression()
 
     def run(self) -> PushedImage:
         failures = 0
@@ -209,6 +279,7 @@ class _Upload:
         return pushed
 
     def _step(self) -> PushStatus:
+        self._cancellation.check()
         body = msgspec.to_builtins(self._manifest)
         response = self._client.put("/v1/images", body, self._query, doing=_OPERATION)
         status = msgspec.convert(response, PushStatus)
@@ -229,7 +300,7 @@ class _Upload:
         def read(offset: int) -> tuple[bytes, bytes | None]:
             file.seek(offset)
             data = file.read(CHUNK_BYTES)
-            return data, None if self._is_fast_link else _compressed(data)
+            return data, self._compression.pack(data)
 
         # An empty chunk returns the offset at which an interrupted upload resumes.
         offset = self._put(image, blob, 0, b"", None) if blob.size > CHUNK_BYTES else 0
@@ -248,6 +319,7 @@ class _Upload:
 
     def _put(self, image: str, blob: Blob, offset: int, data: bytes, packed: bytes | None) -> int:
         """Send a chunk, and return where the next one starts."""
+        self._cancellation.check()
         body, began_s = packed or data, _CLOCK.monotonic()
         response = self._client.raw(
             "PUT",
@@ -259,7 +331,7 @@ class _Upload:
         )
         if response.status != 200:
             raise self._client.failed(response, _OPERATION)
-        self._is_fast_link |= len(body) > FAST_LINK_BYTES_PER_S * (_CLOCK.monotonic() - began_s)
+        self._compression.observe(len(data), len(body), _CLOCK.monotonic() - began_s)
         if data:
             self._sent[blob.digest] = self._sent.get(blob.digest, 0) + len(data)
         offset = msgspec.json.decode(response.body, type=BlobProgress).offset
@@ -272,6 +344,7 @@ class _Upload:
     def _wait_for_copies(self, status: PushStatus) -> int:
         copies, index, deadline_s = status.copies, 0, _CLOCK.monotonic() + REPLICATION_S
         while copies < status.wanted_copies and _CLOCK.monotonic() < deadline_s:
+            self._cancellation.check()
             query = {
                 **self._query,
                 "prefix": self._manifest.name,

@@ -99,6 +99,7 @@ def _push(
     ) as push:
         try:
             for polls in itertools.count():
+                docker.cancellation.check()
                 with contextlib.suppress(subprocess.TimeoutExpired):
                     push.wait(_POLL_S)
                 if has_enough() or push.returncode == 0:

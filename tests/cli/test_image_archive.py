@@ -20,10 +20,10 @@ LAYER = b"layer" * 100
 DIGEST = f"sha256:{hashlib.sha256(LAYER).hexdigest()}"
 
 
-def saved(path, layers: dict[str, bytes | str], *, config="abc.json", images=1):
+def saved(path, layers: dict[str, bytes | str], *, config="abc.json", images=1, settings=b"{}"):
     """Write an archive. A string stands for a symbolic link."""
     manifest = [{"Config": config, "RepoTags": ["web:1"], "Layers": list(layers)}] * images
-    files = {config: b"{}", **layers, "manifest.json": json.dumps(manifest).encode()}
+    files = {config: settings, **layers, "manifest.json": json.dumps(manifest).encode()}
     with tarfile.open(path, "w") as archive:
         for name, content in files.items():
             member = tarfile.TarInfo(name)
@@ -89,3 +89,20 @@ def test_a_damaged_archive_causes_no_other_exception(tmp_path):
         path.write_bytes(data[: rng.randrange(8000)])
         with contextlib.suppress(CliError), read_archive(path):
             pass
+
+
+def test_dockers_own_export_is_hashed_only_where_its_names_are_not_layer_digests(
+    tmp_path, monkeypatch
+):
+    other, hashed, measure = b"other", [], image_archive.measure
+    digests = [DIGEST, f"sha256:{hashlib.sha256(other).hexdigest()}"]
+    layers = {f"blobs/sha256/{DIGEST[7:]}": LAYER, "blobs/sha256/packed": gzip.compress(other)}
+    settings = json.dumps({"rootfs": {"diff_ids": digests}}).encode()
+    monkeypatch.setattr(
+        image_archive, "measure", lambda *words: hashed.append(measure(*words)) or hashed[-1]
+    )
+    with read_archive(saved(tmp_path / "image.tar", layers, settings=settings), {}) as archive:
+        assert [layer.digest for layer in archive.layers] == digests
+        assert [layer.size for layer in archive.layers] == [len(LAYER), len(other)]
+        assert archive.open(DIGEST).read() == LAYER
+        assert hashed == [archive.config, archive.layers[1]]

@@ -3,6 +3,7 @@
 import gzip
 import hashlib
 import os
+import zlib
 from types import SimpleNamespace
 from unittest.mock import MagicMock, Mock
 
@@ -39,7 +40,7 @@ def platforms(monkeypatch):
     target = builds.ImageTarget(architectures={"": ["arm64"], "arm": ["arm64"], "x86": ["amd64"]})
     monkeypatch.delenv("DOCKER_DEFAULT_PLATFORM", raising=False)
     monkeypatch.setattr(builds, "look_up", lambda *_: target)
-    monkeypatch.setattr(builds, "builder", lambda _: Mock(environment={}))
+    monkeypatch.setattr(builds, "builder", lambda _: MagicMock(environment={}))
     monkeypatch.setattr(builds, "shutil", Mock())
     monkeypatch.setattr(builds, "subprocess", Mock(Popen=popen))
     monkeypatch.setattr(builds.ImageBuilder, "_upload", lambda *_: "uploaded")
@@ -74,3 +75,40 @@ def test_an_upload_is_compressed_if_that_saves_space(tmp_path, monkeypatch, is_t
     sent = client.raw.call_args.kwargs
     assert sent["headers"].get("Content-Encoding") == ("gzip" if is_text else None)
     assert (gzip.decompress(sent["data"]) if is_text else sent["data"]) == layer
+
+
+@pytest.mark.parametrize(
+    ("compress_s", "link_mb_per_s", "compressed"),
+    [
+        (0.03, 2.5, range(40, 41)),
+        (0.03, 20, range(36, 40)),
+        (0.03, 1000, range(3)),
+        (0.3, 20, range(3)),
+    ],
+    ids=["slow link", "medium link", "fast link", "slow CPU"],
+)
+def test_compression_stops_if_it_is_slower_than_the_link(
+    monkeypatch, compress_s, link_mb_per_s, compressed
+):
+    """On the fast link, the server's time dominates: 5 ms for a chunk, and 10 ms more to inflate it."""
+    clock = Mock(**{"monotonic.side_effect": [0, compress_s] * 40})
+    monkeypatch.setattr(images, "_CLOCK", clock)
+    monkeypatch.setattr(images, "zlib", Mock(zlib, compress=lambda data, *_, **__: data[:400_000]))
+    compression, data, count = images._Compression(), bytes(images.CHUNK_BYTES), 0
+    for _ in range(40):
+        packed = compression.pack(data)
+        count += bool(packed)
+        sent = len(packed or data)
+        elapsed_s = sent / link_mb_per_s / 1e6 + (0.015 if packed else 0.005) * (link_mb_per_s > 20)
+        compression.observe(len(data), sent, elapsed_s)
+    assert count in compressed
+
+
+def test_an_image_with_several_names_is_looked_up_once(monkeypatch):
+    look_up, claims = Mock(return_value=None), images.BlobClaims()
+    monkeypatch.setattr(images, "look_up", look_up)
+    monkeypatch.setattr(images, "ImageExport", Mock(return_value=Mock(layers=[])))
+    monkeypatch.setattr(images, "_Upload", Mock())
+    for name in ("web", "worker"):
+        images.push_local(Mock(), Mock(), builds.LocalImage("id"), name, claims=claims)
+    assert (look_up.call_count, images._Upload.call_count) == (1, 2)

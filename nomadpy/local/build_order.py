@@ -1,0 +1,73 @@
+"""Decide which image builds must not overlap.
+
+A Dockerfile can start from another service's image without the Compose file declaring that. Such builds keep their order.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Sequence
+from fnmatch import fnmatchcase
+
+from nomadpy.importers.target import ImageSource
+
+_MAX_DOCKERFILE_BYTES = 1 << 20
+_IMAGE = re.compile(r"(?im)^\s*FROM\s+(?:--\S+\s+)*(\S+)|[-,=]from=([^\s,]+)")
+_VARIABLE = re.compile(r"\$\{[^}]*\}+|\$\w+")
+_ANY = "*"
+
+
+def predecessors(sources: Sequence[ImageSource]) -> list[set[int]]:
+    """Return the indexes of the earlier builds that each build waits for."""
+    inputs = [_input_patterns(source) for source in sources]
+
+    def uses(user: int, other: int) -> bool:
+        return any(fnmatchcase(_name(sources[other].tag), pattern) for pattern in inputs[user])
+
+    def are_related(first: int, second: int) -> bool:
+        one, other = sources[first], sources[second]
+        return (
+            _with_version(one.tag) == _with_version(other.tag)
+            or (one.build, one.dockerfile) == (other.build, other.dockerfile)
+            or uses(first, second)
+            or uses(second, first)
+        )
+
+    return [
+        {earlier for earlier in range(index) if are_related(earlier, index)}
+        for index in range(len(sources))
+    ]
+
+
+def _input_patterns(source: ImageSource) -> set[str]:
+    """Return patterns for the names of the images that a build may read. A variable can stand for anything."""
+    if not (text := source.dockerfile or _read_dockerfile(source.build)):
+        return {_ANY}
+    text = re.sub(r"[\\`][ \t]*\r?\n", "", re.sub(r"(?m)^[ \t]*#.*\n", "", text))
+    images = [base or mounted for base, mounted in _IMAGE.findall(text)]
+    images += [word.partition("docker-image://")[2] for word in source.build]
+    return {_name(_VARIABLE.sub(_ANY, image).strip("\"'")) for image in images if image}
+
+
+def _read_dockerfile(arguments: Sequence[str]) -> str:
+    """Return "" if it is remote or unreadable."""
+    named = (word.removeprefix("--file=") for word in arguments if word.startswith("--file="))
+    path = next(named, os.path.join(arguments[-1], "Dockerfile"))
+    try:
+        if not os.path.isfile(path) or os.path.getsize(path) > _MAX_DOCKERFILE_BYTES:
+            return ""
+        with open(path, encoding="utf-8-sig", errors="replace") as file:
+            return file.read()
+    except OSError:
+        return ""
+
+
+def _name(image: str) -> str:
+    """Leave out the registry, path and version, which can be spelled in several ways."""
+    return re.split("[:@]", image.rpartition("/")[2])[0]
+
+
+def _with_version(tag: str) -> str:
+    name = tag.rpartition("/")[2]
+    return name if ":" in name else f"{name}:latest"
