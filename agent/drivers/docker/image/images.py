@@ -268,7 +268,8 @@ class Images:
             (await self._engine.info()).get("DriverStatus")
         )
         plan = LoadPlan(
-            [] if self._transfers.is_suspect(tag) else await self._loaded_layers(), for_containerd
+            [] if self._transfers.is_suspect(tag) else await self._present_layers(name),
+            for_containerd,
         )
         try:
             await self._engine.load_archive(await preparing.partial_archive(name, tag, plan))
@@ -280,13 +281,18 @@ class Images:
                 await preparing.partial_archive(name, tag, plan._replace(present=()))
             )
 
-    async def _loaded_layers(self) -> list[list[str]]:
+    async def _present_layers(self, name: str) -> list[list[str]]:
+        """Return the layers of the loaded images, and of this image if it was built with the node's own Docker."""
         assert self._pulled is not None
         async with self._guard:
             existing = {str(image["Id"]) for image in await self._engine.images()}
-        return [
+        present = [
             row.layers for image, row in self._pulled.items() if row.layers and image in existing
         ]
+        if (digest := name.partition("@")[2]) in existing:
+            details = await self._engine.image(digest) or {}
+            present.append((details.get("RootFS") or {}).get("Layers") or [])
+        return present
 
     async def _refresh(
         self, name: str, task: TaskConfig, config: DockerTaskConfig, preparing: Preparing

@@ -11,6 +11,7 @@ import msgspec
 import pytest
 
 from nomadpy.agent.drivers.base import DriverError
+from nomadpy.models.images import LoadPlan
 from nomadpy.runtime.errors import NotFoundError
 from tests.support.agent.container_tasks import make_driver, make_task
 
@@ -87,3 +88,31 @@ async def test_a_loaded_image_is_reused_only_by_its_own_namespace(docker_host, t
     assert owner.tags == [tag, tag]
     await driver._engine.remove_image(tag)
     await driver.close()
+
+
+class LayeredNamespace(Namespace):
+    """See ProvidesImages."""
+
+    plan = LoadPlan()
+
+    async def partial_archive(self, reference: str, tag: str, plan: LoadPlan):
+        self.plan = plan
+        return await self.image_archive(reference, tag)
+
+    async def registry_login(self, image: str):
+        raise NotImplementedError
+
+
+async def test_an_image_that_the_nodes_docker_built_needs_no_layers(docker_host, tmp_path):
+    driver, owner = make_driver(docker_host), LayeredNamespace(has_image=True)
+    task = make_task(tmp_path, "true", more={"image": REFERENCE})
+    await driver._engine.load_archive(await owner.image_archive(REFERENCE, "built:1"))
+    try:
+        with pytest.raises(DriverError, match="not in this"):
+            await driver.make_ready(task, LayeredNamespace(has_image=False))
+        await driver.make_ready(task, owner)
+        assert owner.plan.for_containerd or [digest_of(LAYER)] in owner.plan.present
+    finally:
+        for tag in owner.tags:
+            await driver._engine.remove_image(tag)
+        await driver.close()
