@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import importlib
+from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
-from nomadpy.importers import chronos, marathon
-from nomadpy.importers.aurora import jobs as aurora
-from nomadpy.importers.compose import services as compose
-from nomadpy.importers.ecs import services as ecs
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.jobs.stack import Stack, stack_of
-from nomadpy.importers.kubernetes import workloads as kubernetes
 from nomadpy.importers.model import Workload
 from nomadpy.importers.report import Finding, findings
 from nomadpy.runtime.errors import InvalidRequestError
@@ -25,14 +21,32 @@ class Format(NamedTuple):
     runs: str
 
 
-FORMATS = {
-    "aurora": Format(aurora.read, aurora.REASONS, "job in the `jobs` list"),
-    "chronos": Format(chronos.read, chronos.REASONS, "job"),
-    "compose": Format(compose.read, compose.REASONS, "active service under `services`"),
-    "ecs": Format(ecs.read, ecs.REASONS, "task definition"),
-    "kubernetes": Format(kubernetes.read, kubernetes.REASONS, "Deployment or other pod workload"),
-    "marathon": Format(marathon.read, marathon.REASONS, "app"),
+_MODULES = {
+    "aurora": ("nomadpy.importers.aurora.jobs", "job in the `jobs` list"),
+    "chronos": ("nomadpy.importers.chronos", "job"),
+    "compose": ("nomadpy.importers.compose.services", "active service under `services`"),
+    "ecs": ("nomadpy.importers.ecs.services", "task definition"),
+    "kubernetes": ("nomadpy.importers.kubernetes.workloads", "Deployment or other pod workload"),
+    "marathon": ("nomadpy.importers.marathon", "app"),
 }
+
+
+class _Formats(Mapping[str, Format]):
+    """Imports a format when it is first used, because `up` needs only one."""
+
+    def __getitem__(self, name: str) -> Format:
+        path, runs = _MODULES[name]
+        module = importlib.import_module(path)
+        return Format(module.read, module.REASONS, runs)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(_MODULES)
+
+    def __len__(self) -> int:
+        return len(_MODULES)
+
+
+FORMATS = _Formats()
 ALIASES = {"k8s": "kubernetes", "swarm": "compose"}
 
 

@@ -45,9 +45,11 @@ def job_urls(client: Client, job: Row, namespace: str) -> list[str]:
 def _urls(client: Client, job: JobText, node: str) -> Iterator[str]:
     for service in _services(job.job):
         yield from _service_urls(service, node)
-    for port in _ports(client, job.id, job.namespace):
-        # An import's dynamic ports are only for the proxy.
-        if job.submission is not None or port["Value"] in _static_ports(job):
+    # An import's dynamic ports are only for the proxy.
+    is_job_file = job.submission is not None
+    static = set() if is_job_file else _static_ports(job)
+    for port in _ports(client, job.id, job.namespace) if is_job_file or static else ():
+        if is_job_file or port["Value"] in static:
             yield _port_url(port)
 
 

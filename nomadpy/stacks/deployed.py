@@ -63,12 +63,17 @@ class StackState(NamedTuple):
         )
 
 
-def read_stack(client: Client, namespace: str, name: str) -> StackState:
-    """Return a stack, which need not exist. Raises CliError."""
-    jobs = {}
+def read_stack(
+    client: Client, namespace: str, name: str, earlier: StackState | None = None
+) -> StackState:
+    """Return a stack, which need not exist. earlier: supplies the jobs that have not changed since. Raises CliError."""
+    jobs, known = {}, earlier.jobs if earlier and earlier.namespace == namespace else {}
     for stub in stack_jobs(client, name, namespace):
         path = f"/v1/job/{escaped(stub.id)}"
-        if not stub.parent_id and (job := readable(client, path, namespace=namespace)):
+        old = known.get(stub.id, {})
+        if (old.get("ModifyIndex"), old.get("Status")) == (stub.modify_index, stub.status):
+            jobs[stub.id] = old
+        elif not stub.parent_id and (job := readable(client, path, namespace=namespace)):
             jobs[stub.id] = job
     volumes = host_volumes(client, namespace)
     try:

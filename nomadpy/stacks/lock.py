@@ -64,13 +64,15 @@ class DeployLock:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, error_type: object = None, *_: object) -> None:
         self._closed.set()
         if self._renewer is None:
             return
         self._renewer.join()
-        # An unreleased lock expires. The connection is new, because an interrupt can leave a response unread.
-        with contextlib.suppress(CliError), self._connect() as client:
+        # An interrupt can leave a response unread, so the connection is new after an error.
+        connection = self._connect() if error_type else contextlib.nullcontext(self._client)
+        # An unreleased lock expires.
+        with contextlib.suppress(CliError), connection as client:
             released = self._send(client, "lock-release", {"Lock": {"ID": self._lock_id}})
             query = {"namespace": self._namespace, "cas": released["ModifyIndex"]}
             client.delete(self._path, query)

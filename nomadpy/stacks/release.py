@@ -20,7 +20,7 @@ from nomadpy.stacks.apply import Applied, write_stack
 from nomadpy.stacks.data_changes import detached, remember_mounts
 from nomadpy.stacks.deployed import attached_volumes, volume_sources
 from nomadpy.stacks.history import History, abandon_after, add_release, digest, same_jobs
-from nomadpy.stacks.jobs import task_names
+from nomadpy.stacks.jobs import stack_jobs, task_names
 from nomadpy.stacks.plan import StackPlan
 from nomadpy.stacks.prefetch import prefetch_images
 from nomadpy.stacks.record import (
@@ -150,8 +150,11 @@ class Deployer:
     def _replaced_jobs(self) -> list[Job]:
         """Return the jobs whose specification is no longer the one that this command registered."""
         reader, replaced = SteadyReader(self._client, self._client.warn), []
+        listed = reader.retry(self._listed_indexes) if len(self._registered) > 1 else {}
         for document in self._registered:
             job = view(Job, document)
+            if listed.get(job.id) == job.job_modify_index:
+                continue
             read = partial(job_versions, self._client, job.namespace, job.id)
             versions = reader.retry(read)
             # An upgrade can add fields to stored jobs, so compare versions from the same response.
@@ -159,6 +162,10 @@ class Deployer:
             if versions and digest(versions[0]) != digest(submitted):
                 replaced.append(job)
         return replaced
+
+    def _listed_indexes(self) -> dict[str, int]:
+        stubs = stack_jobs(self._client, self._state.name, self._state.namespace)
+        return {stub.id: stub.job_modify_index for stub in stubs}
 
     def _was_reverted(self, job: Job) -> bool:
         path = f"/v1/job/{escaped(job.id)}/deployments"
@@ -211,6 +218,8 @@ class Deployer:
             return
         jobs = {job_id: job for job_id, job in state.jobs.items() if job_id not in self._removed}
         for job, response in applied.registered:
+            if jobs.get(job.id, {}).get("JobModifyIndex") == response["JobModifyIndex"]:
+                continue
             # The job may already have been reverted.
             for version in reversed(job_versions(self._client, job.namespace, job.id)):
                 if version["JobModifyIndex"] <= response["JobModifyIndex"]:

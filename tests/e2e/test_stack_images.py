@@ -87,6 +87,21 @@ def test_a_shared_build_is_exported_once_and_then_only_where_it_changes(app):
     assert "with all layers" not in (app.site.host.data_dir / "agent.log").read_text()
 
 
+def test_distinct_builds_overlap_and_send_their_common_layer_once(app):
+    app.write("base/Dockerfile", f"FROM {IMAGE}\nCOPY Dockerfile /{app.name}\n")
+    app.run("docker", "build", "--tag=common:1", "base")
+    for name in "ab":
+        app.write(f"{name}/Dockerfile", "FROM common:1\nCOPY page /\n")
+        app.write(f"{name}/page", f"{app.name} {name}")
+    app.define({name: service(build=name) for name in "ab"})
+    output = app.cli("up")
+    assert output.rindex("Building ") < output.index("Uploaded ")
+    assert f"[{app.name}-b] " in output
+    assert output.count("sent 1 of ") == 1
+    for name in "ab":
+        assert app.sh(name, "cat /page") == f"{app.name} {name}"
+
+
 def test_a_local_image_needs_no_pull_policy_and_no_existing_namespace(app, monkeypatch):
     monkeypatch.setenv("NOMAD_NAMESPACE", "new")
     with registry() as images:

@@ -13,6 +13,8 @@ from nomadpy.api_client.roles import ensure_policy
 from nomadpy.importers.jobs.volumes import VolumeSet
 from nomadpy.sdk.testing import dev_agent
 from nomadpy.stacks import lock as locking
+from nomadpy.stacks.building import local_docker
+from nomadpy.stacks.deployed import read_stack
 from nomadpy.stacks.lock import DeployLock, lock_path
 from nomadpy.stacks.release_files import with_revealed_values
 from tests.support.cli.faking import run
@@ -354,3 +356,29 @@ def test_a_rollback_does_not_restore_a_service_whose_dependency_is_gone(app):
 
 def test_down_warns_about_a_misspelled_name(app):
     assert "Check its name" in app.cli("down", "-v", "-name", "shpo")
+
+
+def test_an_unchanged_stack_is_not_read_twice(app, monkeypatch):
+    """Each request costs a round trip, which a laptop notices."""
+    app.define(a={}, b={}, c={})
+    app.up()
+    requests, raw = [], Client.raw
+
+    def record(client, method, path, **options):
+        requests.append(f"{method} {path}")
+        return raw(client, method, path, **options)
+
+    monkeypatch.setattr(Client, "raw", record)
+    monkeypatch.setattr(local_docker, "compose_volumes", lambda _: pytest.fail("listed volumes"))
+    assert app.up().count(": unchanged") == 3
+    assert requests.count(f"GET /v1/job/{app.name}-a") == 1
+    assert not [line for line in requests if line.endswith(("/versions", "/v1/allocations"))]
+
+
+def test_a_job_that_changed_during_the_build_is_read_again(app, api):
+    app.define(a={}, b={})
+    app.up()
+    earlier = read_stack(api, "default", app.name)
+    api.delete(f"/v1/job/{app.name}-a")
+    jobs = read_stack(api, "default", app.name, earlier).jobs
+    assert [jobs[f"{app.name}-{name}"]["Stop"] for name in "ab"] == [True, False]

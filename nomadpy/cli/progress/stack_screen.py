@@ -154,6 +154,9 @@ class QuietFollower(Follower):
     def _headline(self, text: str) -> None:
         pass
 
+    def _allocations(self, identity: str, evaluation: dict[str, Any]) -> None:
+        pass
+
     def _event(self, text: str, *, keep: bool = False) -> None:
         if keep and not _STILL_STARTING.search(text):
             say(wrapped(one_line(text)))

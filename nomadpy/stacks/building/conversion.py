@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import os
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import cached_property
 
 from nomadpy.api_client.client import Client, escaped
@@ -201,6 +201,12 @@ class ComposeConversion:
             return storage
         if not state.can_record and (options.reseed or options.copy_volumes):
             raise CliError(f'Seeding needs access to the variable "{record_path(state.name)}".')
+        # With -copy-volumes, a problem with Docker is an error, and must come before any build.
+        docker_volumes = (
+            self._docker_volumes
+            if options.copy_volumes
+            else _OnDemand(lambda: self._docker_volumes)
+        )
         running = (job for job in state.specs if job.status != "dead")
         tasks = frozenset(task.name for job in running for _, task in job_tasks(job))
         return dataclasses.replace(
@@ -213,7 +219,7 @@ class ComposeConversion:
             creates_volumes=self._creates_volumes,
             image_volumes=self._image_volumes.get,
             frozen_tasks=tasks - state.record.protected_tasks - self._replaced_tasks,
-            docker_volumes=self._docker_volumes,
+            docker_volumes=docker_volumes,
             copy_docker_volumes=options.copy_volumes,
         )
 
@@ -300,6 +306,22 @@ class ComposeConversion:
         if message not in self._warned:
             self._warned.add(message)
             self._client.warn(one_line(message))
+
+
+class _OnDemand(Mapping[str, list[str]]):
+    """Spares a project without volumes the Docker commands that list them."""
+
+    def __init__(self, read: Callable[[], Mapping[str, list[str]]]) -> None:
+        self._read = read
+
+    def __getitem__(self, key: str) -> list[str]:
+        return self._read()[key]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._read())
+
+    def __len__(self) -> int:
+        return len(self._read())
 
 
 def _interpretations(name: str) -> set[str]:

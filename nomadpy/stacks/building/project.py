@@ -37,7 +37,7 @@ from nomadpy.stacks.building.sources import Sources, report_findings
 from nomadpy.stacks.cluster import check_nodes, describe
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.job_files import stack_job
-from nomadpy.stacks.jobs import job_tasks, stack_jobs
+from nomadpy.stacks.jobs import job_tasks
 from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.operations.removal import ActiveServices
 from nomadpy.stacks.plan import Scope, StackPlan, plan_stack
@@ -46,6 +46,7 @@ from nomadpy.stacks.selection import only, selected_jobs
 from nomadpy.stacks.stored_inputs import read_variables, variables_path
 
 _Provide = Callable[[ImageSource], str]
+_Built = tuple[Stack, set[str], ProjectIdentity | None, StackState]
 
 
 def plan_project(
@@ -56,10 +57,10 @@ def plan_project(
     lock: acquired before the build, so that a slow build cannot overwrite a later deployment.
     """
     if is_compose(sources.paths):
-        stack, defined, identity = _build_compose(client, sources, preview, lock)
+        stack, defined, identity, earlier = _build_compose(client, sources, preview, lock)
     else:
-        stack, defined, identity = _build_jobs(client, sources, lock)
-    state = read_stack(client, stack.jobs[0].namespace, stack.name)
+        stack, defined, identity, earlier = _build_jobs(client, sources, lock)
+    state = read_stack(client, stack.jobs[0].namespace, stack.name, earlier)
     return plan_stack(
         client,
         state,
@@ -115,8 +116,8 @@ def _deployed_inputs(client: Client, sources: Sources) -> Inputs:
 
 def _build_compose(
     client: Client, sources: Sources, preview: str, lock: DeployLock | None
-) -> tuple[Stack, set[str], ProjectIdentity | None]:
-    """Return the jobs to deploy, the IDs of all jobs that the files define, and the project's identity."""
+) -> _Built:
+    """Return the jobs to deploy, the IDs of all jobs that the files define, the project's identity, and the stack before the build."""
     if sources.variables and (sources.variables.flags or sources.variables.files):
         raise UsageError("-var and -var-file are for job files. Compose files use the environment.")
     inputs = sources.inputs()
@@ -146,12 +147,11 @@ def _build_compose(
         conversion.finish(draft, provide, images.inspected),
         {job.id for job in full_stack.jobs},
         identity,
+        conversion.state,
     )
 
 
-def _build_jobs(
-    client: Client, sources: Sources, lock: DeployLock | None
-) -> tuple[Stack, set[str], ProjectIdentity | None]:
+def _build_jobs(client: Client, sources: Sources, lock: DeployLock | None) -> _Built:
     """Like `_build_compose`, for job files."""
     options = {
         "env-file": sources.env_files,
@@ -176,6 +176,7 @@ def _build_jobs(
         _selected(sources, _job_stack(client, sources, provide)),
         {job.id for job in full_stack.jobs},
         identity,
+        state,
     )
 
 
@@ -205,11 +206,11 @@ class _ImageSources:
             raise CliError(
                 f"The jobs are in several namespaces ({', '.join(namespaces)}). Deploy each one with -f."
             )
-        _check_types(client, draft)
+        _check_types(client, draft, state)
         [namespace] = namespaces
 
         def before_upload() -> None:
-            if create_namespace(client, namespace):
+            if not state.jobs and create_namespace(client, namespace):
                 client.report(f'Created namespace "{namespace}"', "namespace", namespace)
 
         images = ImageBuilder(
@@ -229,10 +230,7 @@ class _ImageSources:
                 tags[_image(task)] = [
                     cpu for cpu in tags.get(_image(task), ()) if cpu in cpus
                 ] or cpus
-        used = [source for source in self._sources if source.tag in tags]
-        images.build_all(used)
-        for source in used:
-            images.provide(source)
+        images.provide_all([source for source in self._sources if source.tag in tags])
         self.inspected = images.inspected
         return lambda source: images.provide(source) if source.tag in tags else source.tag
 
@@ -273,9 +271,9 @@ def _job_stack(client: Client, sources: Sources, provide: _Provide) -> Stack:
     return stack
 
 
-def _check_types(client: Client, stack: Stack) -> None:
+def _check_types(client: Client, stack: Stack, state: StackState) -> None:
     """In a Compose file, a small edit such as adding `restart` can change a job's type."""
-    present = {job.id: job for job in stack_jobs(client, stack.name, stack.jobs[0].namespace)}
+    present = {job.id: job for job in state.specs}
     for job in stack.jobs:
         old, new = present.get(job.id), view(Job, job.job).type or "service"
         if old and old.type != new:
