@@ -16,7 +16,7 @@ import { HOME, type Page, Sources } from "./sources.ts";
 
 const EXIT_BROKEN_LINKS = 3;
 
-/** The home page only repeats titles, and source files would crowd out the pages that explain them. */
+/** The home page only repeats titles, and source files would outrank the pages that explain them. */
 function searchEntries({ pages, navigation }: Sources): Entry[] {
   const guides = new Set(navigation[0]?.entries.map((entry) => entry.page));
   const weight = (page: Page) => {
