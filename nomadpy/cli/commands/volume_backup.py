@@ -71,6 +71,7 @@ def schedule(call: Call) -> int:
         in_namespace(volume),
         doing="scheduling backups",
     )
+    _show_warnings(response)
     if saved := response["Volume"].get("Backup"):
         say(
             f'Scheduled backups for "{saved["Schedule"]}" ({saved["TimeZone"]}), keeping {saved["Keep"]}'
@@ -170,6 +171,11 @@ def cancel(call: Call) -> int:
     return 0
 
 
+def _show_warnings(response: Row) -> None:
+    for warning in (response.get("Warnings") or "").splitlines():
+        warn(f"Warning: {warning}")
+
+
 def _path(volume: Row, route: str) -> str:
     return f"/v1/volume/host/{volume['ID']}/{route}"
 
@@ -180,6 +186,7 @@ def _operate(call: Call, kind: str, query: dict[str, str], success: str) -> int:
     started = call.client.put(
         _path(volume, kind), None, {**namespace, **query}, doing=f"starting the {kind}"
     )
+    _show_warnings(started)
     if call.options.on("detach"):
         say(f"Started the {kind}")
         return 0

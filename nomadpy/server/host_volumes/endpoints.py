@@ -56,7 +56,7 @@ from nomadpy.server.host_volumes.rules import (
     check_replication,
     place,
 )
-from nomadpy.server.host_volumes.sets import policy_change
+from nomadpy.server.host_volumes.sets import lone_schedule_warning, policy_change
 from nomadpy.server.jobs.reads import truth
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
@@ -297,6 +297,9 @@ class HostVolumes:
             _check_growth(self._core.snapshot(), before, volume, registering=registering)
             if policy:
                 require((CHANGE_REPLICATION,), context.principal.rights, volume.namespace)
+            if volume.backup != before.backup:
+                advice = lone_schedule_warning(self._core.snapshot(), volume)
+                warning = f"{warning}\n{advice}".strip()
         try:
             provisioned = await call_node(volume)
         except NomadError as error:

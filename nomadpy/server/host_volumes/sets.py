@@ -8,6 +8,7 @@ from nomadpy.fsm.commands import VolumeReplicationSet
 from nomadpy.models.jobs.job import VolumeRequest
 from nomadpy.models.nodes.host_volume import HostVolume, host_requests, index_of, source_of
 from nomadpy.models.nodes.volume_replica import ReplicationPolicy
+from nomadpy.runtime.printable import in_sentence
 from nomadpy.state.engine.snapshot import Snapshot
 
 _Links = dict[str, list[list[VolumeRequest]]]
@@ -89,6 +90,39 @@ def policy_change(
         if policy.enabled and member.plugin_id and (member.is_replicated or not member.replication):
             policies[member.id] = policy
     return VolumeReplicationSet(namespace=volume.namespace, policies=policies)
+
+
+def lone_backup_warning(snapshot: Snapshot, volume: HostVolume) -> str:
+    """Return the warning for a manual backup that leaves out the rest of the volume's set, or ""."""
+    if not (others := VolumeSets(snapshot).of(volume)[1:]):
+        return ""
+    return (
+        f"this backup leaves out {_names(others)}, which the same jobs use. Separate backups are not from the "
+        "same moment; after `nomadpy backup enable`, `nomadpy backup run` captures the volumes together"
+    )
+
+
+def lone_schedule_warning(snapshot: Snapshot, volume: HostVolume) -> str:
+    """Return the warning for a backup schedule that the rest of the volume's set does not share, or ""."""
+    others = [
+        other
+        for other in VolumeSets(snapshot).of(volume)[1:]
+        if _schedule(other) != _schedule(volume)
+    ]
+    if not others:
+        return ""
+    return (
+        f"the same jobs also use {_names(others)}, whose backups may not be from the same moment. To capture "
+        "the volumes together, give them the same schedule and time zone with `nomadpy volume backup schedule`"
+    )
+
+
+def _schedule(volume: HostVolume) -> tuple[str, str] | None:
+    return (volume.backup.schedule, volume.backup.time_zone) if volume.backup else None
+
+
+def _names(volumes: Iterable[HostVolume]) -> str:
+    return in_sentence(sorted(f'"{volume.name}"' for volume in volumes))
 
 
 def _base(name: str) -> str:

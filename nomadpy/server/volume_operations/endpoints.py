@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+import msgspec
 from msgspec.structs import replace
 
 from nomadpy.models import calls
@@ -21,7 +22,7 @@ from nomadpy.server.host_volumes.rules import (
     check_idle,
     is_in_policy_backup,
 )
-from nomadpy.server.host_volumes.sets import VolumeSets
+from nomadpy.server.host_volumes.sets import VolumeSets, lone_backup_warning
 from nomadpy.server.jobs.reads import truth
 from nomadpy.server.volume_operations import progress
 from nomadpy.server.volume_operations.lookup import VolumeLookup
@@ -86,9 +87,11 @@ class VolumeOperationEndpoints:
         return Answer()
 
     async def back_up(self, _: CallContext, request: calls.Write) -> Answer:
-        """Start a backup."""
+        """Start a backup. If its jobs also use other volumes, the operation is returned with `Warnings`."""
         volume = self._volumes.to_back_up(request)
-        return await self._start(volume, VolumeOperation(id="", kind="backup", step="backup"))
+        warning = lone_backup_warning(self._core.snapshot(), volume)
+        operation = VolumeOperation(id="", kind="backup", step="backup")
+        return await self._start(volume, operation, warning)
 
     async def restore(self, context: CallContext, request: calls.Write) -> Answer:
         """Start replacing an unused volume's files with the backup in the `backup` flag.
@@ -183,10 +186,14 @@ class VolumeOperationEndpoints:
             )
         return written({"Index": applied.index}, applied.index)
 
-    async def _start(self, volume: HostVolume, operation: VolumeOperation) -> Answer:
+    async def _start(
+        self, volume: HostVolume, operation: VolumeOperation, warning: str = ""
+    ) -> Answer:
         check_idle(volume)
         operation = replace(operation, id=self._core.entropy.uuid())
         applied = await self._core.propose(progress.change(volume, operation))
+        if warning:
+            return written(msgspec.to_builtins(operation) | {"Warnings": warning}, applied.index)
         return written(operation, applied.index)
 
     async def _wait_for_policy_backups(self, request: calls.Write) -> None:

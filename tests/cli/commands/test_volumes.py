@@ -384,3 +384,17 @@ def test_scheduling_backups_keeps_the_rest_of_the_volume(plugin, verb, capsys, m
     assert hourly["Parameters"] == volume["Parameters"]
     assert hourly["HostPath"] == ("" if plugin else volume["HostPath"])
     assert off["Backup"] is None
+
+
+@pytest.mark.parametrize("words", ["create -detach data", "schedule data off"])
+def test_a_backup_command_prints_the_servers_warning(words, capsys, monkeypatch):
+    volume, warnings = VOLUME | {"PluginID": "mkdir"}, {"Warnings": 'this leaves out "wal"'}
+    routes = {
+        LIST: hosts(STUB),
+        f"GET /v1/volume/host/{ID}": volume,
+        f"PUT /v1/volume/host/{ID}/backup": warnings,
+        "PUT /v1/volume/host/create": {"Volume": volume} | warnings,
+    }
+    with fake_agent(routes, monkeypatch):
+        code, _, errors = run(capsys, "volume", "backup", *words.split())
+    assert (code, 'Warning: this leaves out "wal"' in errors) == (0, True)

@@ -3,11 +3,13 @@
 import asyncio
 import contextlib
 
+from msgspec.structs import replace
+
 from nomadpy.models import calls
 from nomadpy.models.calls.volume_backups import VolumeBackupsReply, VolumeTaskReply
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import HostVolumeInfo
-from nomadpy.models.nodes.volume_backup import VolumeBackup
+from nomadpy.models.nodes.volume_backup import BackupPolicy, VolumeBackup
 from nomadpy.restore.plan import parts_of
 from nomadpy.rpc.methods import host_volumes
 from nomadpy.runtime.units import SECOND
@@ -156,3 +158,34 @@ async def test_a_cluster_restore_knows_which_volumes_are_used_together(monkeypat
     async with service(monkeypatch) as app:
         data, wal = (part for part in parts_of(app.world.state, 0) if part.kind == "volume")
         assert data.set_id == wal.set_id != ""
+
+
+async def test_a_manual_backup_names_the_volumes_that_it_leaves_out(monkeypatch):
+    async with service(monkeypatch) as app:
+        request = calls.Write(id=app.volume("data").id)
+        started = body(await app.world.call(host_volumes.BACK_UP, request))
+        assert started["ID"] == app.volume("data").operation.id
+        assert 'leaves out "wal"' in started["Warnings"]
+    async with storage() as store:
+        await store.create()
+        assert "Warnings" not in body(await store.start(host_volumes.BACK_UP))
+
+
+async def test_a_schedule_causes_a_warning_until_the_volumes_share_it_and_their_capture(
+    monkeypatch,
+):
+    async def schedule(name, cron):
+        policy = cron and BackupPolicy(schedule=cron)
+        request = calls.HostVolumeWrite(
+            volume=replace(app.volume(name), backup=policy, host_path="")
+        )
+        return body(await app.world.call(host_volumes.CREATE, request)).get("Warnings") or ""
+
+    async with service(monkeypatch) as app:
+        assert 'also use "wal"' in await schedule("data", "* * * * *")
+        assert 'also use "data"' in await schedule("wal", "@yearly")
+        assert 'also use "data"' in await schedule("wal", None)
+        assert await schedule("wal", "* * * * *") == ""
+        await asyncio.sleep(90)
+        data, wal = app.tasks[:2]
+        assert data.capture_id == wal.capture_id != ""
