@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import contextlib
 import gzip
 import io
@@ -20,6 +21,13 @@ from nomadpy.postgres.record import Database, find
 from nomadpy.runtime.printable import one_line
 
 _CHUNK_BYTES = 32 << 10
+_UNSUPPORTED_COMPRESSION = {
+    b"\x28\xb5\x2f\xfd": "zstd",
+    b"\x04\x22\x4d\x18": "lz4",
+    b"\xfd7zXZ": "xz",
+    b"BZh": "bzip2",
+    b"PK\x03\x04": "zip",
+}
 # These are the variables of the official image. $0 is the SQL database, if the user chose one.
 _AS_OWNER = """
 value() { printenv "$1" || { file=$(printenv "$1_FILE") && cat "$file"; } || echo "$2"; }
@@ -58,7 +66,15 @@ def from_file(file: io.BufferedReader) -> Source:
             raise CliError(f"Cannot read the dump: {error}") from error
 
     chunks = read()
-    head = next(chunks, b"")
+    head = next(chunks, b"").removeprefix(codecs.BOM_UTF8)
+    for signature, name in _UNSUPPORTED_COMPRESSION.items():
+        if head.startswith(signature):
+            raise CliError(f"The dump is compressed with {name}. Decompress it first.")
+    if head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        raise CliError(
+            "The dump is in UTF-16, as written by PowerShell's > operator, which can damage its data. "
+            "Write it again with `pg_dump --file`."
+        )
     is_archive = head.startswith((b"PGDMP", b"toc.dat"))
     if not is_archive and b"-- PostgreSQL database" not in head:
         raise CliError(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import re
 from collections.abc import Iterable, Iterator
 
@@ -25,6 +26,9 @@ _NEEDS_SUPERUSER = re.compile(
     rb"|FOREIGN DATA WRAPPER|CAST|OPERATOR (CLASS|FAMILY)) "
 )
 _COPY = re.compile(rb"COPY .* FROM stdin;\s*$", re.DOTALL)
+_TRANSACTION_TIMEOUT = b"SET transaction_timeout = 0;"
+"""pg_dump 17 and later always write this, and earlier servers reject it."""
+_IF_SUPPORTED = b"SELECT pg_catalog.set_config(name, '0', false) FROM pg_catalog.pg_settings WHERE name = 'transaction_timeout';\n"
 
 
 class Dump:
@@ -34,7 +38,7 @@ class Dump:
         """Read up to the first object. Raises MemberError."""
         self.options: dict[str, str] = {}
         self.omitted_grants = 0
-        self._lines = iter(lines)
+        self._lines = _with_original_line_ends(iter(lines))
         self._database = identifier(database).encode()
         self._as_owner = f"SET ROLE {identifier(owner)};\n".encode()
         self._is_complete = False
@@ -70,6 +74,8 @@ class Dump:
             return
         if _PRIVILEGE.match(statement):
             self.omitted_grants += 1
+        elif statement.startswith(_TRANSACTION_TIMEOUT):
+            yield _IF_SUPPORTED
         elif _COPY.match(statement):
             # The table may belong to an extension.
             yield b"RESET ROLE;\n" + statement
@@ -101,6 +107,14 @@ class Dump:
             if not (quote := _open_quote(line, quote)) and line.rstrip().endswith(b";"):
                 return b"".join(lines)
         return b""
+
+
+def _with_original_line_ends(lines: Iterator[bytes]) -> Iterator[bytes]:
+    """Windows and `docker exec -t` add a carriage return to every line, also inside strings. The first line is a comment."""
+    first = next(lines, b"")
+    is_converted = first.endswith(b"\r\n")
+    for line in itertools.chain([first], lines):
+        yield line[:-2] + b"\n" if is_converted and line.endswith(b"\r\n") else line
 
 
 def _open_quote(line: bytes, quote: bytes) -> bytes:
