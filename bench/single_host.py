@@ -22,6 +22,7 @@ from nomadpy.sdk import Client
 IMAGE = "nomadpy-bench:1"
 NOMADPY = (sys.executable, "-m", "nomadpy")
 TIMEOUT_S = 900
+INIT_ATTEMPTS = 5
 
 
 class SingleHost:
@@ -77,13 +78,24 @@ def single_host(settings: str = "") -> Iterator[SingleHost]:
         cleanup.callback(docker.close)
         os.environ["DOCKER_HOST"] = docker.endpoint
         make_image(docker, IMAGE)
-        cli("cluster", "init", "-no-service", "-raw-exec", f"-data-dir={config_dir.parent}")
+        _init(config_dir.parent)
         host = SingleHost(config_dir.parent)
         # Cgroups would outlive the namespaces.
         cleanup.callback(cli, "node", "cleanup", "-force", f"-config={config_dir}")
         cleanup.callback(host.stop_agent)
         cli("network", "enable", "-allow-unencrypted")
         yield host
+
+
+def _init(data_dir: Path) -> None:
+    """On a busy machine, `cluster init` can stop waiting for the agent. Running it again resumes."""
+    for attempt in range(1, INIT_ATTEMPTS + 1):
+        try:
+            cli("cluster", "init", "-no-service", "-raw-exec", f"-data-dir={data_dir}")
+            return
+        except RuntimeError:
+            if attempt == INIT_ATTEMPTS:
+                raise
 
 
 def cli(*arguments: str) -> None:

@@ -8,7 +8,7 @@ are scripted on simulated nodes. The agent's wall clock jumps ahead four times p
 their defaults. Only the timers that enforce them are shortened (see _SETTINGS and aging_agent.py).
 
 Exits with 1 if a column's peak in the last third of the run exceeds its peak in the middle third by MAX_GROWTH. Raft's log
-is reported separately, because it is deleted in segments of 64 MiB.
+has a column and a limit of its own, because it is deleted in segments of 16 MiB.
 """
 
 from __future__ import annotations
@@ -32,12 +32,20 @@ from nomadpy.cli.main import main as run_command
 from nomadpy.demo.client import until
 from nomadpy.demo.dockerd import BUSYBOX
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.units import SECOND
 
 DEPLOYS, STEPS = 10, 4
 """Per round."""
 STEP_S = 365 * 86_400 // (100 * STEPS)
 PREVIEW_TTL_S = 72 * 3600
-MAX_GROWTH = {"memory_mb": 1.03, "blocks": 1.1, "rows": 1.1, "files": 1.1, "disk_mb": 1.1}
+MAX_GROWTH = {
+    "memory_mb": 1.03,
+    "blocks": 1.1,
+    "rows": 1.1,
+    "files": 1.1,
+    "disk_mb": 1.1,
+    "raft_mb": 1.15,
+}
 _SETTINGS = """
 server {
   heartbeat_grace      = "10m"
@@ -78,8 +86,7 @@ def still_growing(samples: list[Sample]) -> list[str]:
     return [
         name
         for name, values in zip(Sample._fields, zip(*samples, strict=True), strict=True)
-        if name in MAX_GROWTH
-        and max(values[-third:]) > MAX_GROWTH[name] * max(values[third:-third])
+        if max(values[-third:]) > MAX_GROWTH[name] * max(values[third:-third])
     ]
 
 
@@ -167,7 +174,7 @@ def _service(name: str, release: int) -> dict[str, Any]:
         {"command": "/bin/sh", "args": ["-c", script]},
         Networks=[{"DynamicPorts": [{"Label": "http"}]}],
         Services=[web_service(name, {"Type": "tcp"})],
-        Update={"MinHealthyTime": 0},
+        Update={"MinHealthyTime": 0, "HealthyDeadline": TIMEOUT_S * SECOND, "ProgressDeadline": 0},
     )
 
 
@@ -198,7 +205,7 @@ def _aging(host: SingleHost) -> Iterator[TextIO]:
         agent = [sys.executable, "-m", "bench.aging_agent", host.config_dir, str(theirs.fileno())]
         subprocess.Popen(agent, stdout=log, stderr=log, pass_fds=[theirs.fileno()])
         theirs.close()
-        until(lambda: _is_ready(host), seconds=120, what="the agent to restart", every_s=0.5)
+        until(lambda: _is_ready(host), seconds=TIMEOUT_S, what="the agent to restart", every_s=0.5)
         key = next(host.data_dir.rglob("global-server-nomad-key.pem"))
         tls = [f"-ca={ca}", f"-cert={key.with_name('global-server-nomad.pem')}", f"-key={key}"]
         simulate = "simulate nodes -count=4 -shape=big -mode=live -dc=simulated".split()
