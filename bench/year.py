@@ -18,6 +18,7 @@ import contextlib
 import io
 import json
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -194,6 +195,17 @@ def _is_ready(host: SingleHost) -> bool:
 
 
 @contextlib.contextmanager
+def kept_running(command: list[str], log: TextIO) -> Iterator[None]:
+    """Run a command until the block ends, and restart it whenever it fails."""
+    loop = ["sh", "-c", 'until "$@"; do sleep 1; done', "sh", *command]
+    with subprocess.Popen(loop, stdout=log, stderr=log, start_new_session=True) as shell:
+        try:
+            yield
+        finally:
+            os.killpg(shell.pid, signal.SIGTERM)
+
+
+@contextlib.contextmanager
 def _aging(host: SingleHost) -> Iterator[TextIO]:
     """Replace the host's agent with aging_agent.py, add simulated nodes, and yield the control socket."""
     host.stop_agent()
@@ -209,11 +221,9 @@ def _aging(host: SingleHost) -> Iterator[TextIO]:
         key = next(host.data_dir.rglob("global-server-nomad-key.pem"))
         tls = [f"-ca={ca}", f"-cert={key.with_name('global-server-nomad.pem')}", f"-key={key}"]
         simulate = "simulate nodes -count=4 -shape=big -mode=live -dc=simulated".split()
-        with subprocess.Popen([*NOMADPY, *simulate, *tls], stdout=log, stderr=log) as nodes:
-            try:
-                yield control
-            finally:
-                nodes.terminate()
+        # The simulated nodes exit if a busy agent is slow to accept them.
+        with kept_running([*NOMADPY, *simulate, *tls], log):
+            yield control
 
 
 def main() -> None:
