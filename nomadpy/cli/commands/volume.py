@@ -26,7 +26,6 @@ from nomadpy.cli.core.id_lookup import (
 )
 from nomadpy.cli.core.output import (
     age,
-    duration,
     pairs,
     say,
     section,
@@ -41,7 +40,7 @@ from nomadpy.cli.files.volume_spec import EXAMPLE_HCL, EXAMPLE_JSON, read_spec
 from nomadpy.local.text_input import read_file, write_new
 from nomadpy.models.nodes.host_volume import HostVolumeStub
 from nomadpy.models.nodes.volume_replica import ReplicationStatus
-from nomadpy.runtime.units import duration_in_words
+from nomadpy.runtime.units import duration_in_words, interval_in_words
 
 _TYPE = text("type", "The volume type: host or csi.", "type")
 _COLUMNS = "ID|Name|Namespace|Plugin ID|Node ID|Node Pool|State"
@@ -479,7 +478,7 @@ def _backup_rows(volume: Row) -> Iterator[tuple[str, str]]:
     if policy := volume.get("Backup"):
         yield "Schedule", f"{policy['Schedule']} ({policy['TimeZone']}), keep {policy['Keep']}"
     elif interval_ns := volume.get("ClusterBackupInterval"):
-        yield "Schedule", f"every {duration(interval_ns)}, by the cluster's policy"
+        yield "Schedule", f"{interval_in_words(interval_ns)}, by the cluster's policy"
     yield "Last Backup", stamp(last) if (last := volume.get("LastBackupTime")) else "never"
     if operation := volume.get("Operation"):
         result = "failed" if operation["Error"] else "complete"
