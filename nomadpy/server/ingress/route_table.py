@@ -48,12 +48,15 @@ def claimed_routes(reads: Reads, dialects: Sequence[str]) -> list[Claimed]:
     declared.sort(
         key=lambda entry: (entry[2].source != "ingress", entry[0].create_index, entry[0].id)
     )
-    claims = _Claims(reads, proxied)
     groups_by_route: dict[Route, list[tuple[str, str]]] = {}
-    decided = [
-        (job, group, route, route.problem or claims.claim(job, replace(route, jobs=())))
-        for job, group, route in declared
-    ]
+    decided = [(job, group, route, route.problem) for job, group, route in declared]
+    # Only a route from tags can lose its claim here.
+    if any(route.source != "ingress" for _, _, route in declared):
+        claims = _Claims(reads, proxied)
+        decided = [
+            (job, group, route, problem or claims.claim(job, replace(route, jobs=())))
+            for job, group, route, problem in decided
+        ]
     # If /admin loses its claim, the route for / would serve it without its middleware.
     unprotected = {
         (

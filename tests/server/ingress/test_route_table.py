@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+from unittest.mock import Mock
 
 import pytest
 
@@ -11,6 +12,7 @@ from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.nodes.proxy import PEER_ATTRIBUTE
 from nomadpy.rpc.methods import deployments, jobs, namespaces, proxies, service_registrations
 from nomadpy.runtime.errors import ValidationError
+from nomadpy.server.ingress import route_table
 from nomadpy.server.ingress.route_table import wanted_certificates
 from tests.support.server.routed_jobs import (
     register_instances,
@@ -277,3 +279,16 @@ async def test_a_connect_service_that_its_node_names_joins_the_mesh():
         await register_instances(world, node, "api-dc1")
         rows = {row.name: row for row in (await asyncio.wait_for(waiting, 5)).services}
         assert (rows["api-dc1"].meshed, len(rows["api-dc1"].instances)) == (True, 1)
+
+
+async def test_claims_are_decided_only_once_a_route_comes_from_tags(monkeypatch):
+    claims = Mock(wraps=route_table._Claims)
+    monkeypatch.setattr(route_table, "_Claims", claims)
+    async with running(ingress_tags=BOTH) as world:
+        node = await world.node()
+        await world.register(routed_job("shop", HostNames=["shop.example.org"]))
+        assert len((await table(world, node)).routes) == 1
+        claims.assert_not_called()
+        await world.register(tagged_job("web", *TAGS))
+        assert len((await table(world, node)).routes) == 2
+        claims.assert_called()
