@@ -5,6 +5,7 @@ A route's backend is `route:NAMESPACE:SERVICE:NUMBER`, and its servers are `ALLO
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import re
 import socket
@@ -17,6 +18,8 @@ FILES = "files"
 MAX_WEIGHT = 256
 BUILTIN = "builtin"
 """The server that stands for the built-in proxy."""
+CACHED = 2048
+"""The size of each cache. Every change rebuilds the configuration of all routes, and most of them are as before."""
 _HEALTH = "check inter 5m fastinter 1s downinter 1s rise 1 observe layer4 error-limit 2 on-error mark-down"
 """The servers run the real health checks. These only skip an unreachable instance until it accepts connections again."""
 
@@ -42,9 +45,12 @@ def backend_name(kind: str, *parts: object) -> str:
     return ":".join((kind, *(_word(str(part)) for part in parts)))
 
 
+_cached_name = functools.lru_cache(maxsize=CACHED)(backend_name)
+
+
 def route_backend(route: Route) -> str:
     """Return the name of a route's backend."""
-    return backend_name("route", route.namespace, route.service, route.number)
+    return _cached_name("route", route.namespace, route.service, route.number)
 
 
 def endpoint(address: str, port: int) -> str:
@@ -57,22 +63,29 @@ def endpoint(address: str, port: int) -> str:
     return f"{prefix}@{text}:{port}" if 0 < port < 65536 else ""
 
 
+_cached_endpoint = functools.lru_cache(maxsize=CACHED)(endpoint)
+
+
 def servers_of(route: Route) -> Servers:
     """Return a route's servers. An instance whose address or role changes gets a new name."""
     usable = [
         (instance, address)
         for instance in route.instances
-        if (address := endpoint(instance.address, instance.port))
+        if (address := _cached_endpoint(instance.address, instance.port))
     ]
     canaries = sum(instance.canary for instance, _ in usable)
     stable, canary = weights(route.canary_percent, len(usable) - canaries, canaries)
     backend, servers = route_backend(route), {}
     for instance, address in usable:
         options = f"{address} {_HEALTH}{protocol_options(route)}"
-        role = "canary" if instance.canary else "stable"
-        name = f"{_word(instance.alloc_id)}:{role}:{digest(options, 8)}"
+        name = _server_name(instance.alloc_id, "canary" if instance.canary else "stable", options)
         servers[backend, name] = Server(options, canary if instance.canary else stable)
     return servers
+
+
+@functools.lru_cache(maxsize=CACHED)
+def _server_name(alloc_id: str, role: str, options: str) -> str:
+    return f"{_word(alloc_id)}:{role}:{digest(options, 8)}"
 
 
 def ca_file(route: Route) -> str:

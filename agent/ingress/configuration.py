@@ -10,6 +10,7 @@ queues requests for a route that has no instance, and wakes a job that is scaled
 
 from __future__ import annotations
 
+import functools
 import re
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, NamedTuple
@@ -19,6 +20,7 @@ import msgspec
 from nomadpy.agent.ingress import body_limits
 from nomadpy.agent.ingress.backends import (
     BUILTIN,
+    CACHED,
     FILES,
     Servers,
     auth_backends,
@@ -440,12 +442,15 @@ class _Writer:
 
 def _prefixes(route: Route) -> Iterator[str]:
     """The servers have validated these. Checking again keeps a bug there out of the map files."""
-    for prefix in route.prefixes:
-        host, slash, path = prefix.partition("/")
-        if (host == ANY_HOST or is_valid_host(host)) and is_valid_path(
-            slash + path.removesuffix(EXACT).removesuffix("/")
-        ):
-            yield prefix
+    return filter(_is_valid_prefix, route.prefixes)
+
+
+@functools.lru_cache(maxsize=CACHED)
+def _is_valid_prefix(prefix: str) -> bool:
+    host, slash, path = prefix.partition("/")
+    return (host == ANY_HOST or is_valid_host(host)) and is_valid_path(
+        slash + path.removesuffix(EXACT).removesuffix("/")
+    )
 
 
 def _binds(endpoints: list[Place], options: str = "") -> Iterator[str]:

@@ -1,11 +1,13 @@
 """The generated configuration, checked by `haproxy -c`."""
 
 import random
+from unittest.mock import Mock
 
 import pytest
 
+from nomadpy.agent.ingress import backends
 from nomadpy.agent.ingress.backends import weights
-from nomadpy.agent.ingress.configuration import Site, configuration
+from nomadpy.agent.ingress.configuration import Host, Site, configuration
 from nomadpy.agent.ingress.haproxy import Haproxy, find_program
 from nomadpy.agent.ingress.settings import IngressSettings, ingress_settings
 from nomadpy.models.network.certificates import Bundles
@@ -114,3 +116,21 @@ def test_weights_give_canaries_their_percentage():
 def test_an_invalid_option_is_rejected_by_name(name, value):
     with pytest.raises(ValueError, match=name):
         ingress_settings({name: value})
+
+
+def test_rebuilding_the_configuration_checks_only_the_names_of_a_new_route(monkeypatch):
+    def build(count):
+        instance = ProxiedInstance(id="", alloc_id="a", address="127.0.0.1", port=80)
+        routes = [
+            Route(service=f"rebuilt-{n}", prefixes=(f"rebuilt-{n}.org/",), instances=(instance,))
+            for n in range(count)
+        ]
+        return configuration(Site(routes=routes), IngressSettings(), Host(None, 100))
+
+    build(10)
+    word, is_valid_host = Mock(wraps=backends._word), Mock(return_value=True)
+    monkeypatch.setattr(backends, "_word", word)
+    monkeypatch.setattr(f"{configuration.__module__}.is_valid_host", is_valid_host)
+    assert len(build(11).servers) == 11
+    assert [call.args[0] for call in word.call_args_list] == ["", "rebuilt-10", "0"]
+    is_valid_host.assert_called_once_with("rebuilt-10.org")
