@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import importlib
-from collections.abc import Callable, Iterator, Mapping
+from collections import UserDict
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from nomadpy.importers.inputs import Inputs
@@ -21,40 +22,32 @@ class Format(NamedTuple):
     runs: str
 
 
-_MODULES = {
-    "aurora": ("nomadpy.importers.aurora.jobs", "job in the `jobs` list"),
-    "chronos": ("nomadpy.importers.chronos", "job"),
-    "compose": ("nomadpy.importers.compose.services", "active service under `services`"),
-    "ecs": ("nomadpy.importers.ecs.services", "task definition"),
-    "kubernetes": ("nomadpy.importers.kubernetes.workloads", "Deployment or other pod workload"),
-    "marathon": ("nomadpy.importers.marathon", "app"),
-}
-
-
-class _Formats(Mapping[str, Format]):
-    """Imports a format when it is first used, because `up` needs only one."""
+class _Formats(UserDict[str, Format | tuple[str, str]]):
+    """A row may give a module's name and `runs`. The module is imported on first use, because `up` needs only one."""
 
     def __getitem__(self, name: str) -> Format:
-        path, runs = _MODULES[name]
-        module = importlib.import_module(path)
-        return Format(module.read, module.REASONS, runs)
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(_MODULES)
-
-    def __len__(self) -> int:
-        return len(_MODULES)
+        if isinstance(row := self.data[name], Format):
+            return row
+        module = importlib.import_module(f"nomadpy.importers.{row[0]}")
+        return Format(module.read, module.REASONS, row[1])
 
 
-FORMATS = _Formats()
+FORMATS = _Formats(
+    aurora=("aurora.jobs", "job in the `jobs` list"),
+    chronos=("chronos", "job"),
+    compose=("compose.services", "active service under `services`"),
+    ecs=("ecs.services", "task definition"),
+    kubernetes=("kubernetes.workloads", "Deployment or other pod workload"),
+    marathon=("marathon", "app"),
+)
 ALIASES = {"k8s": "kubernetes", "swarm": "compose"}
 
 
 def convert(name: str, inputs: Inputs) -> tuple[Stack, list[Finding]]:
     """Convert files to jobs, and return them with the report. Raises InvalidRequestError."""
-    chosen = FORMATS.get(ALIASES.get(name.lower(), name.lower()))
-    if chosen is None:
+    if (key := ALIASES.get(name.lower(), name.lower())) not in FORMATS:
         raise InvalidRequestError(f'unknown format "{name}"; use one of {", ".join(FORMATS)}')
+    chosen = FORMATS[key]
     workloads = chosen.read(inputs)
     if not workloads:
         raise InvalidRequestError(f"{', '.join(inputs.paths)}: found no {chosen.runs}")
