@@ -220,10 +220,11 @@ class _Compression:
             return None
         if self._is_fast_link:
             return None
-        began_s = _CLOCK.monotonic()
+        # With wall time, one stall would turn compression off for a slow link.
+        began_s = time.thread_time()
         packed = zlib.compress(data, 4, wbits=31)
-        if len(data) == CHUNK_BYTES and (elapsed_s := _CLOCK.monotonic() - began_s) > 0:
-            self._bytes_per_s = min(FAST_LINK_BYTES_PER_S, len(data) / elapsed_s)
+        if len(data) == CHUNK_BYTES and (cpu_s := time.thread_time() - began_s) > 0:
+            self._bytes_per_s = min(FAST_LINK_BYTES_PER_S, len(data) / cpu_s)
         return packed if len(packed) < 0.95 * len(data) else None
 
     def observe(self, data_bytes: int, sent_bytes: int, elapsed_s: float) -> None:

@@ -91,8 +91,8 @@ def test_compression_stops_if_it_is_slower_than_the_link(
     monkeypatch, compress_s, link_mb_per_s, compressed
 ):
     """On the fast link, the server's time dominates: 5 ms for a chunk, and 10 ms more to inflate it."""
-    clock = Mock(**{"monotonic.side_effect": [0, compress_s] * 40})
-    monkeypatch.setattr(images, "_CLOCK", clock)
+    clock = Mock(**{"thread_time.side_effect": [0, compress_s] * 40})
+    monkeypatch.setattr(images, "time", clock)
     monkeypatch.setattr(images, "zlib", Mock(zlib, compress=lambda data, *_, **__: data[:400_000]))
     compression, data, count = images._Compression(), bytes(images.CHUNK_BYTES), 0
     for _ in range(40):
