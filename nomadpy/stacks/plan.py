@@ -18,6 +18,7 @@ from nomadpy.importers.service_inputs import ProjectIdentity
 from nomadpy.importers.stack_storage import StackStorage, base_name
 from nomadpy.jobspec.data_mounts import DataMount, data_mounts
 from nomadpy.jobspec.diff_text import diff_lines
+from nomadpy.jobspec.validation.hazards import shared_database_warnings
 from nomadpy.models.images import PREFIX
 from nomadpy.models.jobs.diff import JobDiff
 from nomadpy.models.jobs.job import Job
@@ -125,6 +126,7 @@ class StackPlan:
         if not allow_data_loss:
             self.check_losses(settings, from_files=not self.scope.rollback_to)
             self._check_single_writer()
+            self._check_databases()
         if self.scope.rollback_to:
             self.check_volumes_exist()
 
@@ -183,6 +185,19 @@ class StackPlan:
                 "If you renamed it, add -prune to stop it first. To run both, add -allow-data-loss."
             )
             raise CliError(each_line([head, *lines, tail]))
+
+    def _check_databases(self) -> None:
+        changed = {change.job for change in self.changes if change.action != "unchanged"}
+        jobs = [view(Job, job.job) for job in self.checked.stack.jobs if job.id in changed]
+        lines = [
+            f"  {job.id}: {warning}"
+            for job in jobs
+            for group in job.task_groups or ()
+            for warning in shared_database_warnings(job, group)
+        ]
+        if lines:
+            head = "No changes were made, because a database would be damaged:"
+            raise CliError(each_line([head, *lines, "To proceed anyway, add -allow-data-loss."]))
 
     def check_volumes_exist(self) -> None:
         """Raise CliError if a job would be stopped in favor of a version whose volume has been deleted."""

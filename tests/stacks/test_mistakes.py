@@ -382,3 +382,16 @@ def test_a_job_that_changed_during_the_build_is_read_again(app, api):
     api.delete(f"/v1/job/{app.name}-a")
     jobs = read_stack(api, "default", app.name, earlier).jobs
     assert [jobs[f"{app.name}-{name}"]["Stop"] for name in "ab"] == [True, False]
+
+
+@pytest.mark.parametrize("deploy", [{"replicas": 2}, {"update_config": {"order": "start-first"}}])
+def test_two_instances_never_start_on_one_database_without_consent(app, deploy):
+    volumes, service = app.volumes("data"), {"volumes": ["data:/var/lib/mysql"]}
+    app.define(volumes, a=service)
+    app.up()
+    app.define(volumes, a=service | {"deploy": deploy})
+    error = app.rejects()
+    assert f'volume "{app.name}-data"' in error
+    assert "-allow-data-loss" in error
+    app.up("-allow-data-loss")
+    assert "unchanged" in app.up()

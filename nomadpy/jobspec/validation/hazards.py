@@ -23,10 +23,9 @@ _LISTED_SERVICE = re.compile(r'\b(?:nomadService|service) +"([^"]+)"')
 
 def hazard_warnings(job: Job, group: TaskGroup) -> Iterator[str]:
     """Yield the warnings for one of the job's groups."""
-    canaries = (group.update.canary or 0) if group.update and job.type == "service" else 0
-    if group.volumes and (canaries or group.count > 1):
-        yield from _shared_databases(job, group)
-    for volume in (group.volumes or {}).values() if canaries else ():
+    if group.volumes:
+        yield from shared_database_warnings(job, group)
+    for volume in group.volumes.values() if group.volumes and _has_canaries(job, group) else ():
         has_one_writer = volume.access_mode in ("single-node-writer", "multi-node-single-writer")
         if volume.type == "csi" and has_one_writer and not volume.read_only:
             yield (
@@ -38,7 +37,10 @@ def hazard_warnings(job: Job, group: TaskGroup) -> Iterator[str]:
             yield from _restart_loops(task)
 
 
-def _shared_databases(job: Job, group: TaskGroup) -> Iterator[str]:
+def shared_database_warnings(job: Job, group: TaskGroup) -> Iterator[str]:
+    """Yield a warning for each database directory that two of the group's instances can write to."""
+    if group.count < 2 and not _has_canaries(job, group):
+        return
     constraints = (*(job.constraints or ()), *(group.constraints or ()))
     if any(rule.operand == "distinct_hosts" for rule in constraints):
         return
@@ -54,6 +56,10 @@ def _shared_databases(job: Job, group: TaskGroup) -> Iterator[str]:
                     f"two instances can write to the database files in volume {go_quote(volume.source)} at the same "
                     "time, which corrupts them; run one instance, and update it without canaries or start-first"
                 )
+
+
+def _has_canaries(job: Job, group: TaskGroup) -> bool:
+    return bool(job.type == "service" and group.update and group.update.canary)
 
 
 def _is_database_directory(task: Task, destination: str) -> bool:
