@@ -12,7 +12,14 @@ from nomadpy.sdk.testing import dev_agent
 from nomadpy.version import RELEASE
 from tests.support.docs.doc_blocks import blocks_of
 from tests.support.docs.doc_steps import file_name, steps_of_block
-from tests.support.installed_package import CHECKOUT, check_package, run, scratch_directory, uv
+from tests.support.installed_package import (
+    CHECKOUT,
+    check_package,
+    repository,
+    run,
+    scratch_directory,
+    uv,
+)
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
@@ -21,24 +28,6 @@ pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 def directory() -> Iterator[Path]:
     with scratch_directory() as directory:
         yield directory
-
-
-def repository(directory: Path) -> Path:
-    """Copy the checkout into a new git repository. Building in place would remove files that other tests use."""
-    home = directory / "repository"
-    home.mkdir()
-    listed = run("git", "ls-files", "-co", "--exclude-standard", cwd=CHECKOUT).splitlines()
-    files = "\n".join(
-        name for name in listed if (CHECKOUT / name).exists() or (CHECKOUT / name).is_symlink()
-    )
-    (directory / "files").write_text(files)
-    run("tar", "-cf", directory / "all.tar", "-T", directory / "files", cwd=CHECKOUT)
-    run("tar", "-xf", directory / "all.tar", cwd=home)
-    run("git", "init", "-q", cwd=home)
-    run("git", "add", "-A", cwd=home)
-    author = ("-c", "user.name=nomadpy", "-c", "user.email=nomadpy@localhost")
-    run("git", *author, "commit", "-q", "-m", "All", cwd=home)
-    return home
 
 
 @pytest.mark.parametrize("source", ["wheel", "git"])

@@ -55,6 +55,24 @@ def uv() -> str:
     return path
 
 
+def repository(directory: Path) -> Path:
+    """Copy the checkout into a new git repository. Building in place would remove files that other tests use."""
+    home = directory / "repository"
+    home.mkdir()
+    listed = run("git", "ls-files", "-co", "--exclude-standard", cwd=CHECKOUT).splitlines()
+    files = "\n".join(
+        name for name in listed if (CHECKOUT / name).exists() or (CHECKOUT / name).is_symlink()
+    )
+    (directory / "files").write_text(files)
+    run("tar", "-cf", directory / "all.tar", "-T", directory / "files", cwd=CHECKOUT)
+    run("tar", "-xf", directory / "all.tar", cwd=home)
+    run("git", "init", "-q", cwd=home)
+    run("git", "add", "-A", cwd=home)
+    author = ("-c", "user.name=nomadpy", "-c", "user.email=nomadpy@localhost")
+    run("git", *author, "commit", "-q", "-m", "All", cwd=home)
+    return home
+
+
 def check_license_notices(built_ui: Path) -> None:
     """Check that every library in the UI's bundle comes with its license."""
     sections = (built_ui / "THIRD-PARTY-LICENSES.md").read_text().split("\n## ")[1:]

@@ -32,7 +32,7 @@ PARTS = {
     "drill-failover": "drill/test_postgres_failover.py drill/test_ui_outages.py",
     "drill-recovery": "drill/test_restore.py drill/test_data_recovery.py drill/test_fenced_database.py",
     "drill-power": "drill/test_*power_cuts.py drill/test_lab.py",
-    "drill-setup": "drill/test_providers.py drill/test_over_ssh.py",
+    "drill-setup": "drill/test_providers.py drill/test_over_ssh.py drill/test_tool_install.py",
     "drill-production": "drill/test_production*.py drill/test_runbooks.py",
     "drill-other": "drill/*",
     "e2e-stacks": "e2e/test_stack_*.py e2e/test_up.py",
