@@ -101,7 +101,7 @@ def replace_host(call: Call) -> None:
     )
     if old.server_id:
         say(
-            "A context that CI imports for each run lists the old server, so replace it: nomadpy context share"
+            "A context that CI imports for each run lists the old server, so replace it: nomadpy context share RECIPIENT"
         )
 
 
