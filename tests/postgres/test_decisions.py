@@ -82,7 +82,10 @@ def test_running_members_keep_their_volumes_and_at_most_one_is_spare(members):
 )
 def test_strict_mode_needs_three_members(members, replication, expected):
     stored = database(members=members, replication=replication)
-    assert list(configuration.replication_mode(settings(stored)).values()) == expected
+    mode = configuration.replication_mode(settings(stored))
+    assert [mode["synchronous_mode"], mode["synchronous_mode_strict"]] == expected
+    # A synchronous replica has every acknowledged commit, however far behind it is.
+    assert (mode["maximum_lag_on_failover"] > 1 << 40) == mode["synchronous_mode"]
 
 
 def test_an_empty_volume_never_replaces_an_existing_database():

@@ -8,6 +8,9 @@ from .local import DATA, Json, Settings
 
 S3_CA_FILE = "/secrets/s3-ca.pem"
 TLS_FILES = {"tls_certificate": "/secrets/server.pem", "tls_key": "/secrets/server-key.pem"}
+_ANY_LAG_BYTES = 1 << 50
+_ASYNC_LAG_BYTES = 1 << 20
+"""Patroni's default."""
 
 
 def replication_mode(settings: Settings) -> Json:
@@ -16,6 +19,9 @@ def replication_mode(settings: Settings) -> Json:
     return {
         "synchronous_mode": is_synchronous,
         "synchronous_mode_strict": is_synchronous and int(settings["members"]) >= 3,
+        # Only the synchronous replica can take over, and it has every acknowledged commit. The WAL that it lacks, such
+        # as that of an unfinished bulk load, must not prevent a failover.
+        "maximum_lag_on_failover": _ANY_LAG_BYTES if is_synchronous else _ASYNC_LAG_BYTES,
     }
 
 
