@@ -5,6 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from nomadpy.config.addresses import is_loopback
 from nomadpy.config.cluster_defaults import unsafe_settings
@@ -19,7 +21,7 @@ EXPIRY_WARNING_S = 30 * _DAY_S
 def check_settings(config: Config, *, now_s: float) -> list[Finding]:
     """Run the checks of this module."""
     findings = check_certificates(config, now_s=now_s)
-    return findings + check_security(config)
+    return findings + _check_key(config) + check_security(config)
 
 
 def check_certificates(config: Config, *, now_s: float) -> list[Finding]:
@@ -116,6 +118,29 @@ def check_security(config: Config) -> list[Finding]:
         for risk, snippet in risks
     ]
     return findings or [Finding("security", "ok", "No unsafe settings")]
+
+
+def _check_key(config: Config) -> list[Finding]:
+    """Report a key that does not fit the certificate. A running agent works on with the pair that it has loaded."""
+    tls = config.tls
+    if not (tls.http or tls.rpc):
+        return []
+    try:
+        certificate = x509.load_pem_x509_certificate(plain_pem(Path(tls.cert_file).read_bytes()))
+    except (OSError, ValueError, x509.InvalidVersion):
+        return []  # The expiry check reports this.
+    try:
+        key = load_pem_private_key(plain_pem(Path(tls.key_file).read_bytes()), password=None)
+        if key.public_key() == certificate.public_key():
+            return []
+        message = f"{tls.key_file} is not the key of {tls.cert_file}"
+    except PermissionError:
+        return [Finding("certificates", "skip", f"Cannot read {tls.key_file}", "Run this as root.")]
+    except (OSError, ValueError, TypeError, UnsupportedAlgorithm) as error:
+        reason = getattr(error, "strerror", None) or "not an unencrypted PEM private key"
+        message = f"{tls.key_file}: {reason}"
+    fix = "Restore the key, or issue a new certificate, before the agent restarts."
+    return [Finding("certificates", "warn", message, fix)]
 
 
 def _check_expiry(subject: str, path: str, fix: str, now_s: float) -> Finding:

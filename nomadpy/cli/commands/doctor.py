@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 import re
+import shlex
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -25,11 +26,12 @@ from nomadpy.doctor.cluster import (
     check_open_ports,
 )
 from nomadpy.doctor.findings import Finding
-from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.errors import ConfigError, NomadError
 from nomadpy.runtime.printable import one_line
 
 if TYPE_CHECKING:
     from nomadpy.config.interfaces import HostNetwork
+    from nomadpy.config.model import Config
 
 REQUEST_TIMEOUT_S = 15.0
 
@@ -120,7 +122,7 @@ def _findings(call: Call) -> Iterator[Finding]:
             "config", "fail", error.message, "The agent cannot start until this is fixed."
         )
     else:
-        yield Finding("config", "ok", f"Loaded {', '.join(paths)}")
+        yield _check_config(host.config, paths)
         yield from check_host(host)
         yield from check_servers(host.config)
         yield from check_settings(host.config, now_s=now_ns() / 1e9)
@@ -129,6 +131,22 @@ def _findings(call: Call) -> Iterator[Finding]:
                 settings = _local_agent(settings, host, paths)
         yield from _connectivity(settings, host)
     yield from _cluster(settings, "Check `systemctl status nomadpy` and `journalctl -u nomadpy`.")
+
+
+def _check_config(config: Config, paths: Sequence[str]) -> Finding:
+    """Run the checks of `config validate`. An error is only a warning, because the agent's flags may correct it."""
+    from nomadpy.config.load import check_tls
+    from nomadpy.daemon.validation import check_startup
+
+    try:
+        check_tls(config)
+        check_startup(config)
+    except NomadError as error:
+        reason = error.message.partition("\n")[0]
+        message = f"An agent cannot start with this configuration: {reason}"
+        fix = f"Run `nomadpy config validate {shlex.join(paths)}` for details."
+        return Finding("config", "warn", message, fix)
+    return Finding("config", "ok", f"Loaded {', '.join(paths)}")
 
 
 def _connectivity(settings: Settings, host: HostNetwork) -> list[Finding]:

@@ -1,0 +1,179 @@
+"""Break what a passing check vouches for, and see that `doctor` reports it."""
+
+import json
+import os
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+
+import pytest
+
+from nomadpy.agent.host_firewall import access
+from nomadpy.agent.network import fingerprint
+from nomadpy.cli.commands import doctor
+from nomadpy.config.interfaces import HostNetwork
+from nomadpy.config.load import load_text
+from nomadpy.doctor import cluster, connectivity, firewall, host, network, runtimes, settings
+from nomadpy.doctor.findings import Finding
+from nomadpy.pki.certificate_authority import create_ca
+from nomadpy.pki.issuing import issue_certificate
+from tests.support.cli.faking import run
+
+NOW_S = 1_800_000_000
+
+
+def client_config(tmp_path, text=""):
+    return load_text(text, flags={"client": True, "data_dir": str(tmp_path)})
+
+
+def responding(body, status=200):
+    return lambda _: SimpleNamespace(status=status, body=json.dumps(body).encode())
+
+
+def problems(findings):
+    return "; ".join(finding.message for finding in findings if finding.is_problem)
+
+
+@pytest.mark.parametrize(
+    ("text", "status", "reason"),
+    [
+        ('bind_addr = "127.0.0.1"', "ok", "Loaded"),
+        ('bind_addr = "0.0.0.0"', "warn", "without TLS"),
+        ('bind_addr = "127.0.0.1"\nkeyring "file" { path = "DIR/gone.key" }', "warn", "gone.key"),
+    ],
+)
+def test_a_configuration_passes_only_if_the_agent_would_start_with_it(
+    tmp_path, monkeypatch, capsys, text, status, reason
+):
+    monkeypatch.setattr(host, "check_host", lambda _: [])
+    monkeypatch.setattr(doctor, "_cluster", lambda *_: [])
+    monkeypatch.setattr(doctor, "_connectivity", lambda *_: [])
+    text += '\ndata_dir = "DIR"\nserver { enabled = true }'
+    (tmp_path / "a.hcl").write_text(text.replace("DIR", str(tmp_path)))
+    code, out, _ = run(capsys, "doctor", "-json", "-config", str(tmp_path))
+    (finding,) = (row for row in json.loads(out) if row["Check"] == "config")
+    assert (code, finding["Status"], reason in finding["Message"]) == (0, status, True)
+    assert run(capsys, "config", "validate", str(tmp_path))[0] == (status != "ok")
+
+
+@pytest.mark.parametrize(
+    ("key", "reason"),
+    [("own", ""), ("other", "is not the key of"), ("empty", "private key"), ("gone", "No such")],
+)
+def test_a_certificate_without_its_key_is_reported(tmp_path, key, reason):
+    ca = create_ca("ours", now_ns=NOW_S * 10**9)
+    certificate, own = issue_certificate(*ca, "client", "global", days=90, now_ns=NOW_S * 10**9)
+    files = {"ca": ca[0], "cert": certificate, "own": own, "other": ca[1], "empty": b""}
+    for name, content in files.items():
+        (tmp_path / name).write_bytes(b"\xef\xbb\xbf" + content)
+    text = f'tls {{\nrpc = true\nca_file = "DIR/ca"\ncert_file = "DIR/cert"\nkey_file = "DIR/{key}"\n}}'
+    config = client_config(tmp_path, text.replace("DIR", str(tmp_path)))
+    findings = settings.check_settings(config, now_s=NOW_S)
+    reported = problems(finding for finding in findings if finding.check == "certificates")
+    assert (bool(reported), reason in reported) == (bool(reason), True)
+
+
+@pytest.mark.parametrize(
+    ("inodes", "free_inodes", "flags", "reason"),
+    [
+        (1000, 500, 0, ""),
+        (0, 0, 0, ""),  # Btrfs has no fixed number.
+        (1000, 0, 0, "100% of its inodes"),
+        (1000, 500, os.ST_RDONLY, "read-only"),
+    ],
+)
+def test_free_space_does_not_pass_a_disk_that_cannot_take_a_file(
+    tmp_path, monkeypatch, inodes, free_inodes, flags, reason
+):
+    blocks = (1 << 25, 1 << 24, 1 << 24)
+    status = os.statvfs_result((4096, 4096, *blocks, inodes, free_inodes, free_inodes, flags, 255))
+    monkeypatch.setattr(os, "statvfs", lambda _: status)
+    (finding,) = host.check_disks(client_config(tmp_path))
+    assert (finding.status, reason in finding.message) == ("warn" if reason else "ok", True)
+
+
+@pytest.mark.parametrize("flags", [0, os.ST_NOEXEC])
+def test_a_noexec_allocation_directory_is_reported(tmp_path, monkeypatch, flags):
+    status = os.statvfs_result((4096, 4096, 1, 1, 1, 0, 0, 0, flags, 255))
+    monkeypatch.setattr(os, "statvfs", lambda _: status)
+    monkeypatch.setattr(runtimes, "check_runtimes", lambda _: [])
+    monkeypatch.setattr(firewall, "firewall_findings", lambda _: [])
+    monkeypatch.setattr(network, "check_ports", lambda _: Finding("ports", "ok", ""))
+    findings = host.check_host(HostNetwork(client_config(tmp_path), {}, "", ""))
+    assert ("mounted noexec" in problems(findings)) == bool(flags)
+
+
+@pytest.mark.parametrize(("address", "status"), [("10.0.0.5", "ok"), ("172.26.64.9", "warn")])
+def test_an_interface_in_the_bridges_subnet_is_reported(tmp_path, monkeypatch, address, status):
+    for name in (*runtimes.NEEDED, *runtimes.VARIANTS):
+        (tmp_path / name).touch(0o755)
+    interfaces = {"eth0": [SimpleNamespace(family=socket.AF_INET, address=address)]}
+    monkeypatch.setattr(fingerprint.psutil, "net_if_addrs", lambda: interfaces)
+    config = client_config(tmp_path, f'client {{ cni_path = "{tmp_path}" }}')
+    assert runtimes.check_cni(config, str(tmp_path)).status == status
+
+
+@pytest.mark.parametrize("changes", [[], [("inet filter", None)]])
+def test_missing_firewall_rules_for_tasks_are_reported(tmp_path, monkeypatch, changes):
+    monkeypatch.setattr(access, "load", lambda _: "saved")
+    monkeypatch.setattr(access, "owner_id", lambda _: "owner")
+    ruleset = SimpleNamespace(changes=lambda *_: changes)
+    findings = firewall._check_exceptions(client_config(tmp_path), ruleset)
+    assert ("outdated in inet filter" in problems(findings)) == bool(changes)
+
+
+@pytest.mark.parametrize(
+    ("silent_for", "status"), [((), "ok"), (("task",), "fail"), (("task", ""), "skip")]
+)
+def test_dns_passes_only_if_it_responds_to_a_task(monkeypatch, silent_for, status):
+    def query_dns(namespace, address):
+        return "timed out" if namespace in silent_for else ""
+
+    monkeypatch.setattr(connectivity.packets, "query_dns", query_dns)
+    with ThreadPoolExecutor(1) as pool:
+        finding = connectivity._check_dns([connectivity._Bridge("br", "gateway", ["task"])], pool)
+    assert finding.status == status
+
+
+@pytest.mark.parametrize(
+    ("survey", "status"),
+    [
+        ({}, "ok"),
+        ({"NeedReboot": {"h2": "a new kernel"}}, "warn"),
+        ({"Differences": [{"Setting": "acl.enabled", "Groups": [["h1"], ["h2"]]}]}, "warn"),
+        ({"Unchecked": ["h2"]}, "skip"),
+    ],
+)
+def test_hosts_pass_only_if_all_of_them_agree_and_need_no_reboot(survey, status):
+    (finding,) = cluster.check_hosts(responding(survey))
+    assert (finding.status, "h2" in finding.message) == (status, status != "ok")
+
+
+@pytest.mark.parametrize(
+    ("port", "fields", "statuses"),
+    [
+        ({}, {}, ["ok"]),
+        ({"Warning": "It bypasses the login."}, {}, ["warn", "ok"]),
+        ({}, {"PublicNodes": ["h1"]}, ["warn", "ok"]),
+        ({}, {"Problems": ["h2 did not respond"]}, ["warn"]),
+    ],
+)
+def test_unintended_ports_and_an_incomplete_list_of_them_are_reported(port, fields, statuses):
+    row = {"Node": "h1", "Address": "*", "Port": 20000, "Protocol": "tcp"}
+    row |= {"Reason": cluster.exposure.DYNAMIC, **port}
+    body = {"Ports": [row], "Problems": [], "PublicNodes": [], "TrustedSources": [], **fields}
+    assert [finding.status for finding in cluster.check_open_ports(responding(body))] == statuses
+    assert cluster.check_open_ports(responding(body, 500))[0].status == "skip"
+
+
+@pytest.mark.parametrize(
+    ("item", "paused", "status"),
+    [
+        ({"Status": "failing", "Detail": "The backup is overdue"}, False, "fail"),
+        ({"Status": "untested", "Detail": "Too large to test"}, False, "warn"),
+        ({"Status": "ok"}, True, "warn"),
+    ],
+)
+def test_an_earlier_backup_does_not_hide_a_current_problem(item, paused, status):
+    overview = {"Items": [{"Kind": "state", "BackupTime": 1, **item}], "Paused": paused}
+    assert [finding.status for finding in cluster.check_backup_status(overview)] == [status]
