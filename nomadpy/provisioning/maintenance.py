@@ -15,7 +15,7 @@ from nomadpy.models.allocations.interruptions import FAIL, RECOVER, policy_of
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.cluster.alerts import MAX_GRACE_S, RESTART, SETTLE_S
 from nomadpy.models.cluster.hosts import HostSurvey
-from nomadpy.models.jobs.health import FINISHED, HEALTHY, STOPPED, JobHealth
+from nomadpy.models.jobs.health import FAILED, FINISHED, HEALTHY, STOPPED, JobHealth
 from nomadpy.models.jobs.job import JobListStub, find_group
 from nomadpy.models.network.ingress import FLOATING_ATTRIBUTE
 from nomadpy.models.nodes.node import REBOOT_DRAIN_KEY, Node, NodeListStub, is_rebooting, is_suspect
@@ -207,6 +207,15 @@ def jobs_problem(client: Client, jobs: Collection[JobKey]) -> str:
         if key in jobs and health.state != HEALTHY
     ]
     return "; ".join(problems[:3])
+
+
+def failed_jobs(client: Client, jobs: Collection[JobKey]) -> list[str]:
+    """Describe those of these jobs that have failed for good. `jobs_problem` does not wait for a finished batch job."""
+    return [
+        f"{job_name((job.namespace, job.id))} ({job.health.reason})"
+        for job in views(JobListStub, client.get("/v1/jobs", _EVERYWHERE, doing="listing jobs"))
+        if (job.namespace, job.id) in jobs and job.health and job.health.state == FAILED
+    ]
 
 
 def job_name(key: JobKey) -> str:

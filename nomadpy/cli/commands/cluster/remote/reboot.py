@@ -155,7 +155,11 @@ class _Rollout:
                 lambda: self._ingress_problem(node) or maintenance.jobs_problem(client, healthy),
                 stable_polls=_STABLE_POLLS,
             )
-        host.report("Healthy")
+        # Batch work can fail at any time, for its own reasons, so this does not stop the command.
+        if failed := maintenance.failed_jobs(client, healthy):
+            warn(one_line(f"Warning: jobs failed while {name} rebooted: {', '.join(failed)}"))
+        else:
+            host.report("Healthy")
 
     def _check(self, host: Host) -> None:
         if host.call("check_boot") == power.boot_id():
