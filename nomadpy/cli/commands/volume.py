@@ -314,8 +314,11 @@ def _write(call: Call, verb: str, done: str, doing: str) -> int:
             f"Volume {created['ID']} was created, but node {created['NodeID']} has not reported it. "
             f"Check that the client is running. To see the volume, run: {hint}"
         )
-    say(f'  ✓ Host volume "{short(created["ID"])}" ready\n')
-    _show(read_volume(call.client, created), call.id_length, allocations=False, indent="    ")
+    # The wait also ends for a token that cannot read nodes, and for a node that went down after it reported the volume.
+    current, title = read_volume(call.client, created), f'Host volume "{short(created["ID"])}"'
+    state = current["State"]
+    say(f"  ✓ {title} ready\n" if state == "ready" else f"  {title} is {state}\n")
+    _show(current, call.id_length, allocations=False, indent="    ")
     return 0
 
 

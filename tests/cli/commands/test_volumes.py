@@ -175,6 +175,31 @@ def test_create_succeeds_for_a_token_that_cannot_read_nodes(
     assert (status, err) == (0, "")
 
 
+@pytest.mark.parametrize(
+    ("node", "state", "expected_status"),
+    [
+        ((403, "Permission denied"), "pending", 0),
+        (NODE_ROUTES[f"GET /v1/node/{NODE}"], "unavailable", 0),
+        ({"HostVolumes": None}, "pending", 1),
+    ],
+    ids=["cannot read nodes", "node is down", "never reported"],
+)
+def test_a_volume_that_is_not_ready_is_not_reported_as_ready(
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    node: Any,
+    state: str,
+    expected_status: int,
+) -> None:
+    monkeypatch.setattr(sys, "stdin", io.StringIO(SPEC))
+    volume = VOLUME | {"State": state}
+    routes = {CREATE: {"Volume": volume}, f"GET /v1/node/{NODE}": node, READ: volume}
+    with fake_agent(routes, monkeypatch):
+        status, out, err = run(capsys, "volume", "create", "-")
+    assert (status, "ready" in out) == (expected_status, False)
+    assert "has not reported it" in err if status else f"is {state}" in out
+
+
 def test_create_reads_stdin_and_can_detach(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
