@@ -27,6 +27,9 @@ RECORD = "frozen"
 _V1, _V2 = "freezer.state", "cgroup.freeze"
 _FREEZE_POLL_S = 0.001
 _LEASE_POLL_S = 0.05
+_FIRST_ATTEMPT_S = 0.05
+"""How long a v1 cgroup may take to freeze before it is thawed for another attempt. It doubles, so that slow I/O can finish."""
+_THAW_S = 0.01
 
 
 class Settings(NamedTuple):
@@ -73,17 +76,26 @@ def _now_s() -> float:
 
 def _hold(settings: Settings, controls: list[str], leases: list[int]) -> str:
     deadline_s, is_ready = _now_s() + settings.limit_s, False
+    attempt_s, retry_at_s = _FIRST_ATTEMPT_S, _now_s() + _FIRST_ATTEMPT_S
     while (left_s := deadline_s - _now_s()) > 0:
         if any(times and times[0] <= _now_s() for times in map(lease_file.read, leases)):
             return "interrupted"
+        wait_s = _LEASE_POLL_S
         if not is_ready:
             # cgroup v1 can stay in FREEZING until the request is repeated.
             for control in controls:
                 Path(control).write_text("FROZEN" if control.endswith(_V1) else "1")
-            if is_ready := all(map(is_frozen, controls)):
+            pending = [control for control in controls if not is_frozen(control)]
+            if is_ready := not pending:
                 os.write(1, b"frozen\n")
-        wait_s = min(left_s, _LEASE_POLL_S if is_ready else _FREEZE_POLL_S)
-        if readable := select.select([0, settings.agent_fd], [], [], wait_s)[0]:
+            elif _now_s() < retry_at_s:
+                wait_s = _FREEZE_POLL_S
+            else:
+                # On v1, a thread that waits for a frozen one, as exec does, can only be frozen after a thaw.
+                _thaw_all([control for control in pending if control.endswith(_V1)])
+                wait_s, attempt_s = _THAW_S, 2 * attempt_s
+                retry_at_s = _now_s() + wait_s + attempt_s
+        if readable := select.select([0, settings.agent_fd], [], [], min(left_s, wait_s))[0]:
             is_complete = readable == [0] and all(map(is_frozen, settings.controls))
             return "complete" if is_complete else "interrupted"
     return "expired"

@@ -80,6 +80,36 @@ def test_a_pause_ends_at_its_limit_although_the_worker_hangs(control, tmp_path):
     wait(lambda: not freezer.is_frozen(control))
 
 
+EXEC_WITH_A_THREAD = """
+import os, threading
+(thread := threading.Thread(target=threading.Event().wait)).start()
+print(thread.native_id, flush=True)
+input()
+os.execv("/bin/sleep", ["sleep", "600"])
+"""
+
+
+@pytest.mark.parametrize("control", [*filter(None, [FOUND.legacy.get("freezer")])], indirect=True)
+def test_v1_freezes_a_task_whose_exec_waits_for_a_frozen_thread(control, tmp_path):
+    members = Path(control).with_name("tasks")
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with subprocess.Popen([sys.executable, "-IS", "-c", EXEC_WITH_A_THREAD], **pipes) as task:
+        try:
+            # Arrange the outcome of a race, in which the request arrives just after exec has begun.
+            members.write_text(task.stdout.readline())
+            Path(control).write_text("FROZEN")
+            wait(lambda: freezer.is_frozen(control))
+            print(file=task.stdin, flush=True)
+            wait(lambda: "State:\tD" in Path(f"/proc/{task.pid}/status").read_text())
+            members.write_text(str(task.pid))
+            with freezing(control, tmp_path, 10) as (process, _):
+                assert process.stdout.readline() == "frozen\n"
+                assert freezer.is_frozen(control)
+        finally:
+            freezer._thaw_all([control])
+            task.kill()
+
+
 async def test_the_next_agent_thaws_what_a_killed_freezer_left_but_another_pause_does_not(
     control, tmp_path
 ):
