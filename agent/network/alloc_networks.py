@@ -33,8 +33,9 @@ from nomadpy.agent.network.plugins import (
     PluginError,
     Plugins,
     PluginTimeoutError,
+    search_path,
 )
-from nomadpy.runtime import logs
+from nomadpy.runtime import logs, programs
 from nomadpy.runtime.clock import Clock
 
 log = logs.get(__name__)
@@ -79,6 +80,7 @@ class AllocNetworks:
         self._expected: dict[str, tuple[frozenset[str], int]] = {}
         self._removing: set[str] = set()
         self._swept_bridges: set[str] = set()
+        self._has_warned_of_flows = False
 
     def folder(self, container: str) -> str:
         """Return the directory that holds an allocation's network files."""
@@ -172,6 +174,8 @@ class AllocNetworks:
         self._removing.add(record.container)
         self._expected.pop(record.container, None)
         failures = self._disconnect(record)
+        if record.runtime.get("portMappings"):
+            self._forget_udp_flows(record)
         with self._locked(record.container):
             namespaces.remove(self.namespace(record.container))
             self._removing.discard(record.container)
@@ -284,6 +288,21 @@ class AllocNetworks:
             except PluginError as error:
                 failures.append(error.message)
         return failures
+
+    def _forget_udp_flows(self, record: Record) -> None:
+        """A client that keeps sending would stay on the removed address, even once a host process has the port.
+
+        The portmap plugin deletes such conntrack entries only when it maps the port again.
+        """
+        program = shutil.which("conntrack", path=search_path("")) or "conntrack"
+        for address in addresses(record):
+            try:
+                programs.run([program, "-D", "-p", "udp", "--reply-src", address], TIMEOUT_S)
+            except OSError as error:
+                # It also fails when nothing matches.
+                if "0 flow entries" not in str(error) and not self._has_warned_of_flows:
+                    self._has_warned_of_flows = True
+                    log.warning("UDP flows may stay on stopped instances", error=str(error))
 
     def _call(self, command: str, record: Record, step: int) -> dict[str, Any]:
         assert record.chain is not None

@@ -25,13 +25,14 @@ from nomadpy.agent.network.fingerprint import REASON, NetworkFingerprint
 from nomadpy.agent.network.firewall import Firewall
 from nomadpy.agent.network.plugins import PluginError, Plugins
 from nomadpy.agent.network.settings import PACKAGED, NetworkSettings
+from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.demo.leftovers import remove_folder
 from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.models.nodes.node import Node
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 from tests.support.agent.agent_world import allocation
-from tests.support.network_namespaces import ip, own_network
+from tests.support.network_namespaces import Neighbor, ip, own_network
 
 pytestmark = pytest.mark.real_time
 
@@ -233,14 +234,14 @@ def test_a_late_repair_does_not_recreate_a_removed_network(
     assert not os.path.exists(networks.folder("late"))
 
 
-def connected(settings):
+def connected(settings, protocol="tcp"):
     networks = AllocNetworks(
         settings.run_dir, Plugins(settings.plugin_dirs), Firewall(settings.run_dir), SystemClock()
     )
     record = Record(
         container="kept",
         chain=chains.bridge(settings),
-        runtime={"portMappings": [{"hostPort": 24310, "containerPort": 80, "protocol": "tcp"}]},
+        runtime={"portMappings": [{"hostPort": 24310, "containerPort": 80, "protocol": protocol}]},
         bridge=settings.bridge,
         subnets=[settings.subnet],
     )
@@ -248,6 +249,33 @@ def connected(settings):
     for step in range(networks.steps(record)):
         record = networks.add(record, step)
     return networks, record
+
+
+def test_a_udp_client_follows_a_host_port_into_a_network_and_back_to_the_host(settings, tmp_path):
+    with contextlib.ExitStack() as stack:
+        stack.callback(Neighbor(tmp_path / "client", "peer", "10.99.0.1/24", "10.99.0.2/24").close)
+        # Like any host firewall, this keeps connection tracking on while no port is mapped.
+        subprocess.run(
+            ["iptables", "-t", "nat", "-A", "OUTPUT", "-j", "REDIRECT", "-p", "sctp"], check=True
+        )
+
+        def bound(namespace, port):
+            sock = stack.enter_context(socket_in(str(namespace), socket.AF_INET, socket.SOCK_DGRAM))
+            sock.bind(("", port))
+            sock.settimeout(10)
+            return sock
+
+        def reaches(server, message):
+            client.sendto(message, ("10.99.0.1", 24310))
+            return server.recv(100) == message
+
+        client, host = bound(tmp_path / "client", 0), bound("", 24310)
+        assert reaches(host, b"before")
+        networks, record = connected(settings, "udp")
+        with bound(networks.namespace(record.container), 80) as task:
+            assert reaches(task, b"mapped")
+        networks.remove(record)
+        assert reaches(host, b"after")
 
 
 def test_a_mac_address_that_udev_changed_does_not_rebuild_the_network(settings):
