@@ -24,7 +24,7 @@ def is_only_local(
     name = parse_image(tag)._replace(version=image.id)
     status = registries.anonymous_status(name)
     if status not in registries.DENIED:
-        return if_unknown if status == registries.UNREACHABLE else status == 404
+        return status == 404 if status in (200, 404) else if_unknown
     is_official = name.registry == DOCKER_HUB and name.repository.startswith("library/")
     if is_official or not registries.has_docker_login(name.registry):
         return True

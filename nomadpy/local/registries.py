@@ -10,6 +10,7 @@ import re
 import urllib.error
 import urllib.request
 from pathlib import Path
+from typing import Any
 from urllib.parse import urlencode, urlsplit
 
 from nomadpy.models.registries import DOCKER_HUB, ImageName, registry_host
@@ -76,6 +77,20 @@ def _status(method: str, registry: str, path: str, login: str) -> int:
         return UNREACHABLE
 
 
+class _Redirects(urllib.request.HTTPRedirectHandler):
+    """Keeps the method, which urllib would change to GET, and the Authorization header within one origin."""
+
+    def redirect_request(
+        self, req: urllib.request.Request, *args: Any, **kwargs: Any
+    ) -> urllib.request.Request | None:
+        if redirected := super().redirect_request(req, *args, **kwargs):
+            redirected.method = req.get_method()
+            is_same_origin = urlsplit(redirected.full_url)[:2] == urlsplit(req.full_url)[:2]
+            if is_same_origin and (authorization := req.get_header("Authorization")):
+                redirected.add_unredirected_header("Authorization", authorization)
+        return redirected
+
+
 def _request(method: str, url: str, authorization: str) -> tuple[int, str, bytes]:
     """Return the status, the authentication challenge and the body."""
     headers = {"Accept": _MANIFESTS if method == "HEAD" else "*/*", "User-Agent": "nomadpy"}
@@ -83,8 +98,9 @@ def _request(method: str, url: str, authorization: str) -> tuple[int, str, bytes
     if authorization:
         request.add_unredirected_header("Authorization", authorization)
     proxies = urllib.request.ProxyHandler({} if is_loopback(request.host) else None)
+    opener = urllib.request.build_opener(proxies, _Redirects)
     try:
-        with urllib.request.build_opener(proxies).open(request, timeout=TIMEOUT_S) as response:
+        with opener.open(request, timeout=TIMEOUT_S) as response:
             return response.status, "", response.read(_MAX_TOKEN_BYTES)
     except urllib.error.HTTPError as error:
         with error:

@@ -30,7 +30,10 @@ def parse_image(image: str) -> ImageName:
     """Split an image's name by Docker's rules, without validating it."""
     name, _, digest = image.partition("@")
     first, slash, rest = name.partition("/")
-    has_host = slash and ("." in first or ":" in first or first == "localhost")
+    # A repository cannot have uppercase letters, so Docker takes such a component for a host.
+    has_host = slash and (
+        "." in first or ":" in first or first == "localhost" or first != first.lower()
+    )
     registry = registry_host(first) if has_host else DOCKER_HUB
     repository, _, tag = (rest if has_host else name).partition(":")
     if registry == DOCKER_HUB and "/" not in repository:

@@ -7,13 +7,14 @@ import json
 import socket
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from nomadpy.api_client.errors import CliError
-from nomadpy.local import registries
+from nomadpy.local import image_origins, registries
 from nomadpy.local.docker_cli import Docker, LocalImage
 from nomadpy.local.layer_receiver import Receiver
 from nomadpy.models.registries import is_rejection, login_path, parse_image, registry_of_path
@@ -25,6 +26,7 @@ from nomadpy.server.variables.endpoints import path_error
     [
         ("redis:7", ("docker.io", "library/redis", "7")),
         ("index.docker.io/team/app", ("docker.io", "team/app", "latest")),
+        ("Mirror/app", ("mirror", "app", "latest")),
         ("localhost:5000/a/b:1@sha256:ab", ("localhost:5000", "a/b", "sha256:ab")),
     ],
 )
@@ -87,6 +89,54 @@ def test_a_registry_with_tokens_tells_public_from_private_and_checks_a_login():
         for name, status in ("public", 200), ("private", 401):
             assert registries.anonymous_status(parse_image(f"{host}/{name}")) == status
         assert [registries.login_status(host, "a", password) for password in "bc"] == [200, 401]
+
+
+def redirecting(target, requests):
+    """Return a registry that has moved to `target`. It records each request's method and Authorization header."""
+
+    class Handler(TokenRegistry):
+        def do_GET(self):
+            requests.append((self.command, self.headers.get("Authorization")))
+            if self.path.startswith("/v2/"):
+                self.send_response(307)
+                self.send_header("Location", f"{target}/moved{self.path}")
+                self.end_headers()
+            else:
+                super().do_GET()
+
+    return HTTPServer(("127.0.0.1", 0), Handler)
+
+
+def test_a_redirect_within_a_registry_keeps_the_login_and_the_method():
+    requests = []
+    with serving(redirecting("", requests)) as server:
+        host = f"127.0.0.1:{server.server_port}"
+        assert [registries.login_status(host, "a", password) for password in "bc"] == [200, 401]
+        assert registries.anonymous_status(parse_image(f"{host}/public")) == 200
+    assert requests[-2:] == [("HEAD", "Bearer guest")] * 2
+
+
+def test_a_redirect_to_another_host_drops_the_authorization_header():
+    requests = []
+    with (
+        serving(redirecting("", requests)) as other,
+        serving(redirecting(f"http://127.0.0.1:{other.server_port}", [])) as server,
+    ):
+        registries._request("GET", f"http://127.0.0.1:{server.server_port}/v2/", "Bearer user")
+    assert requests == [("GET", None)]
+
+
+@pytest.mark.parametrize(
+    ("status", "verdicts"),
+    [(200, [False, False]), (404, [True, True]), (429, [False, True]), (503, [False, True])],
+)
+def test_only_200_means_that_a_registry_has_an_image(monkeypatch, status, verdicts):
+    monkeypatch.setattr(registries, "anonymous_status", lambda _: status)
+    image = SimpleNamespace(id="sha256:ab", in_containerd=True)
+    assert verdicts == [
+        image_origins.is_only_local(None, "web", image, was_pulled=False, if_unknown=guess)
+        for guess in (False, True)
+    ]
 
 
 def test_the_receiver_keeps_only_verified_blobs_whatever_it_is_sent(tmp_path, monkeypatch):
