@@ -83,6 +83,8 @@ class Members:
         self._bootstrap = bootstrap
         self._clock = clock
         self._members: dict[str, Member] = {}
+        self.pruned: set[str] = set()
+        """The IDs that an operator deleted. Other servers still list them, which must not bring them back."""
         self._configuration = configuration
         self._warned_ids: frozenset[str] = frozenset()
         self._leaving = False
@@ -232,6 +234,7 @@ class Members:
                 member.status = GOODBYE
                 if prune:
                     del self._members[hello.id]
+                    self.pruned.add(hello.id)
 
     async def _greet(self, address: str) -> None:
         try:
@@ -268,7 +271,8 @@ class Members:
             self._settings.rpc_address
         }
         for hello in reply.members:
-            if hello.id not in self._members and hello.rpc not in known_addresses:
+            is_new = hello.id not in self._members and hello.id not in self.pruned
+            if is_new and hello.rpc not in known_addresses:
                 # Known only secondhand. It counts once it responds, but its address is worth trying.
                 self._members[hello.id] = Member(hello, self._clock.monotonic())
 
@@ -299,6 +303,7 @@ class Members:
             hello = msgspec.structs.replace(hello, rpc=known.hello.rpc)
         if known is None:
             log.info("server joined", name=hello.name, address=hello.rpc, id=hello.id)
+            self.pruned.discard(hello.id)
         self._compare_access_control(hello)
         status = GOODBYE if hello.leaving else "alive"
         self._members[hello.id] = Member(hello, self._clock.monotonic(), status)

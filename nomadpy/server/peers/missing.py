@@ -16,7 +16,7 @@ from nomadpy.state.tables.trust import agent_certificates, is_revoked
 def missing_servers(
     state: Snapshot, members: Sequence[Member], peer_ids: Collection[str], removed: Collection[str]
 ) -> list[MissingServer]:
-    """Return the former peers that are expected back, by name. removed: the IDs that left Raft permanently.
+    """Return the former peers that are expected back, by name. removed: the IDs that are not expected back.
 
     Only one server learns of a force-leave, and a restart clears the member list. So the replicated state must confirm the
     loss, with an alert or with the node on the same host.

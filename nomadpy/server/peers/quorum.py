@@ -108,7 +108,8 @@ class Quorum:
         voters = [s for s in servers if s.voter]
         live = sum(s.healthy for s in voters)
         peer_ids = {server.id for server in servers}
-        missing = missing_servers(core.snapshot(), self._members.all(), peer_ids, raft.removed)
+        gone = self._members.pruned.union(raft.removed)
+        missing = missing_servers(core.snapshot(), self._members.all(), peer_ids, gone)
         return written(
             OperatorHealthReply(
                 healthy=all(s.healthy for s in servers) and leader is not None,

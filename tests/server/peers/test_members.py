@@ -178,18 +178,20 @@ async def test_force_left_server_stays_left_until_it_makes_contact() -> None:
         assert {m.hello.name: m.status for m in members.all()}[gone.name] == "alive"
 
 
-async def test_a_pruned_server_is_forgotten() -> None:
+async def test_a_pruned_server_is_forgotten_until_it_returns_even_if_others_list_it() -> None:
     async with running(3) as world:
         await asyncio.sleep(2)
         gone = next(s for s in world.servers if s is not world.leading)
         await gone.crash(power=False)
         await asyncio.sleep(8)
-        for server in world.cluster.live():
-            assert server.process is not None
-            server.process.server.members.force_leave(gone.name, prune=True)
+        members = world.leader.server.members
+        members.force_leave(gone.name, prune=True)
         await asyncio.sleep(3)
-        names = {m.hello.name for m in world.leader.server.members.all()}
-        assert gone.name not in names
+        assert gone.name not in {m.hello.name for m in members.all()}
+        await gone.start()
+        await asyncio.sleep(3)
+        assert {m.hello.name: m.status for m in members.all()}[gone.name] == "alive"
+        assert not members.pruned
 
 
 async def test_server_in_another_region_is_not_a_member() -> None:

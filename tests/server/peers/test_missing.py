@@ -4,6 +4,8 @@ import asyncio
 import contextlib
 from types import SimpleNamespace
 
+import pytest
+
 from nomadpy.doctor.cluster import check_quorum
 from nomadpy.fsm.commands import NodeStatus
 from nomadpy.models.calls import AutopilotConfigWrite
@@ -45,9 +47,10 @@ async def test_a_removed_server_is_missing_until_it_returns():
         assert await missing(world) == []
 
 
-async def test_a_server_that_was_forced_to_leave_is_not_missing():
+@pytest.mark.parametrize("prune", [False, True])
+async def test_a_server_that_was_forced_to_leave_is_not_missing(prune):
     async with without_one_server() as (world, dead):
-        world.leader.server.members.force_leave(dead.name, prune=False)
+        world.leader.server.members.force_leave(dead.name, prune=prune)
         await asyncio.sleep(30)
         assert await missing(world) == []
 
