@@ -45,6 +45,7 @@ def test_a_database_with_one_copy_is_reported_with_the_remedies(capsys, monkeypa
     [
         ({"BackupTime": time.time_ns() - 5 * 86400 * 10**9}, "Backed up 5 days ago"),
         ({"BackupTime": 1, "Error": "no route"}, "Its backups are failing"),
+        ({"BackupTime": 1, "Test": {"Error": "bad page"}}, "Its last test restore failed"),
         ({}, "The first off-site backup is pending"),
         ({"Coverage": "own"}, "It has its own backup location"),
         ((403, "Permission denied"), "Its backups could not be checked"),

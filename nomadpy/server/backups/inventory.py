@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from msgspec.structs import replace
 
 from nomadpy.backups.layout import POSTGRES
-from nomadpy.backups.retention import DAY, HOUR
+from nomadpy.backups.retention import DAY
 from nomadpy.jobspec.data_mounts import unmanaged_data
 from nomadpy.models.cluster.backups import (
     RELAY_ENDPOINT,
@@ -24,6 +24,7 @@ from nomadpy.runtime.printable import one_line
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.backups import restore_tests
 from nomadpy.server.backups.policy import (
+    OVERDUE_NS,
     has_current_settings,
     is_excluded,
     is_member_volume,
@@ -103,7 +104,7 @@ class Inventory:
         return replace(item, error=error, backup_pending=is_pending)
 
     def _overdue(self, due_ns: int | None) -> str:
-        return "The backup is overdue" if due_ns and self.now_ns > due_ns + HOUR else ""
+        return "The backup is overdue" if due_ns and self.now_ns > due_ns + OVERDUE_NS else ""
 
     def _volumes_and_databases(self, keyring: Keyring) -> Iterator[BackupItem]:
         seen: set[ItemKey] = set()

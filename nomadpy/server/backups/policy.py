@@ -23,6 +23,8 @@ from nomadpy.runtime.units import SECOND
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import BACKUP_RECORDS, CLUSTER_SETTINGS
 
+OVERDUE_NS = 3600 * SECOND
+"""How long after its scheduled time a backup counts as overdue."""
 POLICY, SECRETS = "backup.policy", "backup.secrets"
 MAX_EXCLUDED = 100
 
@@ -64,6 +66,25 @@ def policy_snapshots(state: Reads) -> list[BackupStatus]:
             status, failing=True, last_failure=from_ns(record.attempt_time), last_error=record.error
         )
     return [status]
+
+
+def verified_snapshots(state: Reads, now_ns: int) -> list[BackupStatus]:
+    """Like `policy_snapshots`, but also failing if the backup is overdue or its test restore failed.
+
+    Alerts and metrics report those two conditions separately.
+    """
+    statuses, record = policy_snapshots(state), state.rows(BACKUP_RECORDS).get(("state", "", ""))
+    if not statuses or record is None or record.error:
+        return statuses
+    due_ns = next_multiple(record.backup_time, policy_of(state).schedule.interval)
+    if record.test.error:
+        time_ns, error = record.test.time, f"The test restore failed: {record.test.error}"
+    elif record.backup_time and now_ns > due_ns + OVERDUE_NS:
+        time_ns, error = due_ns, "The backup is overdue"
+    else:
+        return statuses
+    failure = {"failing": True, "last_failure": from_ns(time_ns), "last_error": error}
+    return [msgspec.structs.replace(status, **failure) for status in statuses]
 
 
 def is_excluded(policy: ClusterBackupPolicy, namespace: str, name: str) -> bool:

@@ -28,7 +28,7 @@ from nomadpy.models.nodes.node import VERSION_ATTRIBUTE, Node
 from nomadpy.raft.config import PeerSpec
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import operator
-from nomadpy.server.backups.policy import policy_snapshots
+from nomadpy.server.backups.policy import verified_snapshots
 from nomadpy.server.endpoint_base import Services, written
 from nomadpy.server.peers.log_format import LogFormats
 from nomadpy.server.peers.members import Member
@@ -62,10 +62,16 @@ class ClusterStatuses:
             upgrade=self._formats.status(),
             servers=sorted(servers, key=lambda server: (server.name, server.id)),
             missing_servers=missing_servers(
-                snapshot, self._members.all(), {server.id for server in servers}, raft.removed
+                snapshot,
+                self._members.all(),
+                {server.id for server in servers},
+                self._members.pruned.union(raft.removed),
             ),
             clients=clients,
-            backups=[*policy_snapshots(snapshot), *configured_backups(self._members.all())],
+            backups=[
+                *verified_snapshots(snapshot, self._core.clock.now_ns()),
+                *configured_backups(self._members.all()),
+            ],
             restore_notice=restore_mode.notice(snapshot),
         )
         return written(status)

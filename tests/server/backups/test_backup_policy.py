@@ -18,10 +18,10 @@ from nomadpy.models.cluster.settings import ClusterSettingsChange, SettingsWrite
 from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.nodes.volume_backup import BackupPolicy
 from nomadpy.rpc.methods import backups as methods
-from nomadpy.rpc.methods import cluster_settings, host_volumes, namespaces
+from nomadpy.rpc.methods import cluster_settings, host_volumes, namespaces, operator
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.runtime.units import SECOND
-from nomadpy.server.backups.policy import policy_of
+from nomadpy.server.backups.policy import policy_of, verified_snapshots
 from nomadpy.server.volume_operations import schedule
 from tests.support.server.acl_world import managed
 from tests.support.server.backup_policy import STORAGE, SimulatedBucket, enable
@@ -238,3 +238,24 @@ async def test_busy_hosts_have_time_to_test_the_destination(monkeypatch):
         result = body(await store.world.call(methods.ENABLE, request))
     assert (len(result["Hosts"]), result["Warnings"]) == (5, [])
     assert ATTEMPTS * CONNECT_TIMEOUT_S < CHECK_TIMEOUT_S < methods.ENABLE.node_wait_s / 2
+
+
+async def test_cluster_status_notices_an_overdue_backup_and_a_failed_test_restore(bucket):
+    async with storage() as store:
+        world = store.world
+        await bucket.connect(store)
+        await enable(world)
+        await store.until(lambda: statuses(world)["state"] == "ok")
+        assert [
+            row["Failing"] for row in (await world.get(operator.CLUSTER_STATUS))["Backups"]
+        ] == [False]
+        (late,) = verified_snapshots(
+            world.state, world.leader.server.core.clock.now_ns() + 3 * 3600 * SECOND
+        )
+        assert (late.failing, late.last_error) == (True, "The backup is overdue")
+        bucket.result = TaskResult(error="cannot decrypt")
+        await world.call(methods.TEST, calls.Write())
+        await store.until(lambda: statuses(world)["state"] == "failing")
+        (status,) = (await world.get(operator.CLUSTER_STATUS))["Backups"]
+        assert status["Failing"]
+        assert status["LastError"] == "The test restore failed: cannot decrypt"

@@ -195,10 +195,11 @@ def _backup(backup: Json) -> str:
             ("Last Snapshot", backup["LastSnapshot"]),
         ]
     if to_ns(backup["LastFailure"]):
+        server = backup["LastFailureServer"]
         rows += [
             (
                 "Last Failure",
-                f"{_format_time(backup['LastFailure'])} on {backup['LastFailureServer']}",
+                _format_time(backup["LastFailure"]) + (f" on {server}" if server else ""),
             ),
             ("Last Error", backup["LastError"]),
         ]
