@@ -10,6 +10,7 @@ from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.network.ingress import HAPROXY_ATTRIBUTE, PROBLEMS_ATTRIBUTE, Route
 from nomadpy.models.network.middleware import DEFINITIONS, plain_name
+from nomadpy.models.network.overlay import NAT_ATTRIBUTE
 from nomadpy.models.nodes.host_ports import host_names
 from nomadpy.server.deployments.canary_errors import unused_limits
 from nomadpy.server.ingress.job_routes import job_routes, routed_host_names, with_tags_version
@@ -21,7 +22,7 @@ from nomadpy.state.schema import WEB_CERTIFICATES
 from nomadpy.state.tables.host_name_quota import host_name_quota_errors
 from nomadpy.state.tables.ingress import HostOwners
 from nomadpy.state.tables.proxies import MayRead
-from nomadpy.state.tables.service_blocks import service_blocks
+from nomadpy.state.tables.service_blocks import has_own_network, service_blocks
 
 MAX_LISTED = 3
 """The nodes whose problems are listed."""
@@ -83,11 +84,39 @@ def route_warnings(reads: Reads, job: Job, dialects: Sequence[str]) -> list[str]
         if route.problem
     ]
     warnings += filter(None, (missing_certificate(reads, route) for route in routes))
+    warnings += dict.fromkeys(
+        f'the ingress does not verify the certificates of service "{route.service}"; set backend_ca in an ingress block'
+        for route in routes
+        if route.https and not route.backend_ca and not route.problem
+    )
+    warnings += _unencrypted_across_nat(reads, job, routes)
     if not all(route.problem for route in routes):
         warnings += missing_haproxy(reads)
     if any(route.http2 and not route.problem for route in routes):
         warnings += _outdated_for_grpc(reads)
     return [*warnings, *middleware_warnings(reads, job, dialects), *unused_limits(job)]
+
+
+def _unencrypted_across_nat(reads: Reads, job: Job, routes: list[Route]) -> list[str]:
+    """Other nodes reach a host-mode task behind NAT at its public address, outside the tunnel."""
+    routed = {route.service for route in routes if not (route.https or route.problem)}
+    names = {
+        service.name
+        for group in job.task_groups or ()
+        for _, service in service_blocks(group)
+        if (service.name in routed or service.proxy)
+        and service.sidecar is None
+        and not has_own_network(group)
+    }
+    if not names or reads.node_count() < 2:
+        return []
+    if not any(NAT_ATTRIBUTE in (node.attributes or {}) for node in reads.nodes()):
+        return []
+    return [
+        f'if service "{name}" runs on a node behind NAT, its requests from other nodes are not encrypted; '
+        'set mode = "bridge" in its network block to send them through WireGuard'
+        for name in sorted(names)
+    ]
 
 
 def middleware_warnings(reads: Reads, job: Job, dialects: Sequence[str]) -> list[str]:

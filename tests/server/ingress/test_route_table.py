@@ -292,3 +292,27 @@ async def test_claims_are_decided_only_once_a_route_comes_from_tags(monkeypatch)
         await world.register(tagged_job("web", *TAGS))
         assert len((await table(world, node)).routes) == 2
         claims.assert_called()
+
+
+async def test_an_unverified_https_backend_gets_a_warning():
+    pem = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
+    async with running() as world:
+        for block, warns in (
+            ({"Protocol": "https"}, True),
+            ({"Protocol": "https", "BackendCA": pem}, False),
+            ({}, False),
+        ):
+            response = await world.register(routed_job(HostNames=[HOST], **block))
+            assert ("does not verify" in response["Warnings"]) == warns
+
+
+async def test_a_route_to_host_mode_gets_a_warning_if_it_can_cross_nat():
+    in_host_mode, on_bridge = routed_job(HostNames=[HOST]), routed_job(HostNames=[HOST])
+    on_bridge["TaskGroups"][0]["Networks"][0]["Mode"] = "bridge"
+    async with running() as world:
+        await world.node("n0")
+        await world.node("n1")
+        assert "behind NAT" not in (await world.register(in_host_mode))["Warnings"]
+        await world.node("n2", attributes={"unique.network.nat-address": "203.0.113.7"})
+        assert "behind NAT" in (await world.register(in_host_mode))["Warnings"]
+        assert "behind NAT" not in (await world.register(on_bridge))["Warnings"]
