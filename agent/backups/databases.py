@@ -9,7 +9,7 @@ import msgspec
 from nomadpy.agent.drivers.base import no_input
 from nomadpy.agent.runner.alloc_runner import AllocRunner
 from nomadpy.models.cluster.backup_calls import BackupTask, MemberReport, TaskResult
-from nomadpy.models.cluster.backups import DATABASE_META
+from nomadpy.models.jobs.job import DATABASE_META
 
 _MEMBER = ("python3", "-m", "member")
 _MAX_OUTPUT_BYTES = 64 << 10

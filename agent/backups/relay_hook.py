@@ -11,7 +11,8 @@ from nomadpy.agent.hooks.base import AllocHook, HookedAlloc, HookState
 from nomadpy.agent.network.alloc_networks import AllocNetworks
 from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.models.cluster.backup_calls import RelayGrant
-from nomadpy.models.cluster.backups import DATABASE_META, RELAY_PORT
+from nomadpy.models.cluster.backups import RELAY_PORT
+from nomadpy.models.jobs.job import DATABASE_META
 
 Grants = Callable[[str], Awaitable[RelayGrant]]
 """Returns a namespace's access to the storage."""

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.views import views
-from nomadpy.models.jobs.job import JobListStub
+from nomadpy.models.jobs.job import DATABASE_META, JobListStub
 from nomadpy.postgres import control, members
 from nomadpy.postgres.record import Database
 
@@ -42,7 +42,7 @@ def replicated_databases(client: Client) -> list[Replicated]:
     jobs = client.get("/v1/jobs", {"namespace": "*", "meta": "true"}, doing="listing jobs")
     databases = []
     for job in views(JobListStub, jobs):
-        if "nomadpy_postgres" in (job.meta or ()) and not job.stop:
+        if DATABASE_META in (job.meta or ()) and not job.stop:
             scoped = Client(
                 client.settings._replace(namespace=job.namespace), listener=client.listener
             )

@@ -9,7 +9,7 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.views import view
 from nomadpy.config.cluster_defaults import quoted
-from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.job import DATABASE_META, Job, TaskGroup
 from nomadpy.models.jobs.task import Task
 from nomadpy.postgres.record import Database, Row, find
 
@@ -96,7 +96,7 @@ def deployed(client: Client, database: Database) -> Row | None:
     """Return the database's job. Raises CliError if another job has its name."""
     job: Row | None = find(client, f"/v1/job/{database.name}")
     ids = (database.id, *database.former_ids)
-    if job is not None and (view(Job, job).meta or {}).get("nomadpy_postgres") not in ids:
+    if job is not None and (view(Job, job).meta or {}).get(DATABASE_META) not in ids:
         raise CliError(f'The job "{database.name}" already exists, and is not this database.')
     return job
 
@@ -128,7 +128,7 @@ def submit(client: Client, database: Database, *, start: bool = False) -> str:
 
 def _apply(wanted: Row, job: Row) -> None:
     (group, task), (new_group, new_task) = _parts(job), _parts(wanted)
-    if job["Meta"]["nomadpy_postgres"] != wanted["Meta"]["nomadpy_postgres"]:
+    if job["Meta"][DATABASE_META] != wanted["Meta"][DATABASE_META]:
         job["Meta"] |= wanted["Meta"]
         group["Volumes"].pop("data", None)
     group["Count"] = new_group["Count"]

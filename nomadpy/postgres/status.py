@@ -16,7 +16,7 @@ from nomadpy.api_client.views import view, views
 from nomadpy.models.access.variable import Variable
 from nomadpy.models.base import Wire
 from nomadpy.models.jobs.health import JobHealth
-from nomadpy.models.jobs.job import JobListStub
+from nomadpy.models.jobs.job import DATABASE_META, JobListStub
 from nomadpy.postgres import catalog, control, members, record, volumes
 from nomadpy.postgres.members import Member, Replica
 from nomadpy.postgres.record import Database, find
@@ -98,7 +98,7 @@ def list_databases(client: Client) -> list[Listed]:
                         database, _health(scoped, database)
                     )
     for job in views(JobListStub, find(client, "/v1/jobs", optional=bool(rows), meta=True)):
-        database_id = (job.meta or {}).get("nomadpy_postgres")
+        database_id = (job.meta or {}).get(DATABASE_META)
         if database_id and not job.parent_id:
             health = (job.health and job.health.state) or job.status
             row = Listed(job.id, job.namespace, database_id, health)
@@ -117,7 +117,7 @@ def read_status(client: Client, database: Database) -> Status:
     ]
     problems = [f"{m.node}: {problem}" for m in current for problem in m.problems.values()]
     if SystemClock.now_ns() - health.since > _FAILOVER_NS:
-        problems += _failover_advice(client, current)
+        problems += _failover_advice(client, current, database.replication)
     periods = []
     if leader:
         is_archiving = leader.problems.keys().isdisjoint(("archiving", "backups"))
@@ -185,15 +185,16 @@ def _unfinished_work(client: Client, database: Database, current: list[Member]) 
         yield f"The image is from an earlier nomadpy, and does not check its backups. Run: {hint('update')}"
 
 
-def _failover_advice(client: Client, current: list[Member]) -> list[str]:
+def _failover_advice(client: Client, current: list[Member], replication: str) -> list[str]:
     if {member.state for member in current} != {"not streaming", "disconnected"}:
         return []
     if any(member.can_take_over for member in current):
         return []
     replica = next(member for member in current if member.state == "not streaming")
     patronictl = proposed(client.settings, "alloc exec", [replica.alloc_id[:8], "patronictl"])
+    lacking = "is over 1 MiB behind" if replication == "async" else "may lack commits"
     return [
-        "There is no primary. A replica that may lack commits does not take over on its own.",
+        f"There is no primary. A replica that {lacking} does not take over on its own.",
         f"If the other hosts are permanently off, promote the one with the least lag: {patronictl} failover",
     ]
 

@@ -15,7 +15,7 @@ from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
-from nomadpy.models.jobs.job import Job, JobListStub
+from nomadpy.models.jobs.job import DATABASE_META, Job, JobListStub
 from nomadpy.models.nodes.host_volume import HostVolumeStub, host_requests, index_of, source_of
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.postgres import control, in_place, lifecycle
@@ -30,7 +30,6 @@ from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.record import DEPLOYED, restore_key
 from nomadpy.stacks.stopping import stop_in_order, stop_order
 
-_DATABASE_KEY = "nomadpy_postgres"
 _UNDO_TIMES_KEPT = 100
 
 
@@ -72,7 +71,7 @@ def plan_application(
     documents = dict(stack.jobs)
     if not documents and (document := find(client, f"/v1/job/{escaped(name)}")):
         documents[name] = document
-    specs = [job for job in views(Job, documents.values()) if _DATABASE_KEY not in (job.meta or {})]
+    specs = [job for job in views(Job, documents.values()) if DATABASE_META not in (job.meta or {})]
     earlier, warnings = _load(client, name), _release_warnings(client, stack, until_ns)
     has_run = earlier is not None and any(
         earlier.revisions.get(job.id) != job.job_modify_index for job in specs
@@ -193,7 +192,7 @@ def _attached(client: Client, name: str, specs: list[Job]) -> list[Database]:
     databases = [
         control.require(client, stub["ID"])
         for stub in stubs
-        if _DATABASE_KEY in (stub.get("Meta") or {})
+        if DATABASE_META in (stub.get("Meta") or {})
     ]
     return [database for database in databases if own.intersection(database.allow_from.split())]
 
@@ -240,7 +239,10 @@ def _how_to_continue(plan: ApplicationPlan) -> str:
     progress = plan.progress
     data = "may be partly restored" if progress.is_changing else "is unchanged"
     undo = f", or with -to {timestamp(progress.undo_ns)} to undo it" * bool(progress.undo_ns)
-    return f'"{plan.name}" stays stopped, and its data {data}. Rerun this command to finish the restore{undo}.'
+    return (
+        f'"{plan.name}" stays stopped, and its data {data}. Rerun this command to finish the restore{undo}. '
+        "Do that within four hours, because stopped jobs are then garbage collected by default."
+    )
 
 
 def _stop(client: Client, plan: ApplicationPlan) -> None:

@@ -240,8 +240,9 @@ def test_a_member_on_a_lost_host_is_not_shown_as_starting(monkeypatch, message, 
 )
 def test_status_suggests_a_failover_only_if_the_other_members_are_lost(states, is_stuck):
     current = [members.Member(alloc_id=state, node_id="", node="", state=state) for state in states]
-    advice = status._failover_advice(Call(Options({}), []).client, current)
+    advice = status._failover_advice(Call(Options({}), []).client, current, "async")
     assert any("patronictl failover" in line for line in advice) == is_stuck
+    assert any("over 1 MiB behind" in line for line in advice) == is_stuck
 
 
 def test_members_are_added_together_and_removed_one_at_a_time():
@@ -274,7 +275,7 @@ def test_a_database_whose_primary_does_not_respond_is_failing_before_its_checks_
         for state in ("disconnected", "not streaming")
     ]
     assert status.observed_health(JobHealth(state="healthy"), current).state == "failing"
-    assert not status._failover_advice(None, current)
+    assert not status._failover_advice(None, current, "sync")
 
 
 def test_a_members_volume_opts_out_of_replicas(monkeypatch):

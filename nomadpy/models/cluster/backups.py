@@ -11,8 +11,6 @@ POLICY_FORMAT = 12
 RELAY_PORT = 8011
 RELAY_ENDPOINT = f"https://127.0.0.1:{RELAY_PORT}"
 """Where a database reaches the cluster's storage, inside its own network namespace."""
-DATABASE_META = "nomadpy_postgres"
-"""The job metadata that holds a database's ID."""
 HIDDEN_ITEMS = "Your token cannot read"
 """How the warning starts if an overview is incomplete."""
 

@@ -15,6 +15,9 @@ from nomadpy.models.jobs.task_blocks import Consul, RestartPolicy
 from nomadpy.models.network.ingress import has_routing_tags
 from nomadpy.models.network.policy import NetworkPolicy
 
+DATABASE_META = "nomadpy_postgres"
+"""The job metadata that holds a database's ID."""
+
 
 class CSIMountOptions(Wire, frozen=True, kw_only=True):
     fs_type: str = msgspec.field(default="", name="FSType")

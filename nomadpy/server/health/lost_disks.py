@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.handover import DISK_LOST
 from nomadpy.models.allocations.terminal_status import terminal
+from nomadpy.models.jobs.job import DATABASE_META
 from nomadpy.server.health.allocations import Cause
 
 REPORT_NS = 3600 * 10**9
@@ -21,7 +22,7 @@ def lost_disk(allocs: Iterable[Allocation], now_ns: int) -> Cause | None:
             text.startswith(DISK_LOST)
             and not terminal(alloc)
             # A database's disk is sticky only to keep the member near its volume.
-            and not (alloc.job and "nomadpy_postgres" in (alloc.job.meta or ()))
+            and not (alloc.job and DATABASE_META in (alloc.job.meta or ()))
             and now_ns < alloc.create_time + REPORT_NS
         ):
             return Cause(text[0].lower() + text[1:], alloc.create_time, alloc.id)

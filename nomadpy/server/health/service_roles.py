@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.job import DATABASE_META, Job
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.network.service_tags import ELECTED_TAG
 from nomadpy.models.nodes.node import is_suspect
@@ -13,7 +13,6 @@ from nomadpy.state.schema import SERVICE_DETAILS
 
 ANY, WARN, IGNORE = ELECTED_TAG, "nomadpy.health=warn", "nomadpy.health=ignore"
 TAGS = frozenset((ANY, WARN, IGNORE))
-_DATABASE_KEY = "nomadpy_postgres"
 
 
 def outage(snapshot: Snapshot, job: Job, rows: Sequence[ServiceRegistration]) -> str:
@@ -23,7 +22,7 @@ def outage(snapshot: Snapshot, job: Job, rows: Sequence[ServiceRegistration]) ->
     served = {row.service_name for row in current if row.status != "failure"}
     for row in tagged:
         if row.service_name not in served:
-            if _DATABASE_KEY in (job.meta or {}):
+            if DATABASE_META in (job.meta or {}):
                 return "the database has no primary"
             return f'no instance of service "{row.service_name}" passes {_checks(snapshot, row)}'
     return ""

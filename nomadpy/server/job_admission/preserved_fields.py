@@ -10,8 +10,9 @@ import msgspec
 
 from nomadpy.jobspec.multiregion import given_back
 from nomadpy.models.calls import JobWrite
-from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.job import DATABASE_META, Job
 from nomadpy.scheduler.scaling.registered_counts import Counted, Wishes, settle
+from nomadpy.server.job_admission.database_edits import undone_changes
 from nomadpy.state.engine.snapshot import Snapshot
 
 SCALED_COUNTS = 7
@@ -21,7 +22,7 @@ SCALED_COUNTS = 7
 def with_preserved_fields(
     job: Job, request: JobWrite, snapshot: Snapshot, *, remember: bool
 ) -> Counted:
-    """Return the job to register, with notes about its counts."""
+    """Return the job to register, with notes about its counts and about other changes that it undoes."""
     present = snapshot.job(job.namespace, job.id)
     # The counts of a failover are not preserved.
     present = present and given_back(present)
@@ -33,7 +34,13 @@ def with_preserved_fields(
         from_file=request.submission is not None,
     )
     events = snapshot.scaling_events(job.namespace, job.id)
-    return settle(job, present, wishes, events=events, remember=remember)
+    counted = settle(job, present, wishes, events=events, remember=remember)
+    # The `postgres` commands edit the current version, so they enforce its index and send no file.
+    is_edit = request.enforce_index is not None and request.submission is None
+    if present and DATABASE_META in (present.meta or ()) and not is_edit:
+        lost = [*counted.lost, *undone_changes(present, counted.job)]
+        return msgspec.structs.replace(counted, lost=lost)
+    return counted
 
 
 def reverted(earlier: Job, present: Job, snapshot: Snapshot, *, remember: bool) -> Job:

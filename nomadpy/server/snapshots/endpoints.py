@@ -93,7 +93,7 @@ class Snapshots:
         log.info("snapshot saved", index=meta.index, bytes=size)
 
     async def restore(self, _: CallContext, _request: calls.Write, stream: Stream) -> None:
-        """Receive an archive and replace the state with it. Send a warning, as text, if locks were kept.
+        """Receive an archive and replace the state with it. Send any warning about locks as text.
 
         Raises InvalidRequestError, without changing anything, if the archive is invalid.
         """

@@ -1,9 +1,10 @@
-"""Tell the operator which keys and variables a restore did not roll back because they are locked."""
+"""Tell the operator which locks a restore did not roll back, and which databases had no lock to keep."""
 
 from __future__ import annotations
 
 import json
 
+from nomadpy.models.jobs.job import DATABASE_META
 from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
@@ -11,15 +12,31 @@ from nomadpy.state.kv import sessions
 from nomadpy.state.tables.restored_locks import SINCE_FORMAT
 
 MAX_LISTED = 20
+Lock = tuple[str, str, str]
+"""A namespace, "key" or "variable", and a name."""
 
 
 def warning(before: Snapshot, after: Snapshot) -> str:
     """Return the warning for a restore that turned `before` into `after`, or ""."""
-    if before.log_format() < SINCE_FORMAT:
-        return ""
-    kept = sorted(_locked(before) & _locked(after))
+    kept = _locked(before) & _locked(after) if before.log_format() >= SINCE_FORMAT else set()
+    return "\n".join([*_kept_lines(sorted(kept)), *_database_lines(after, kept)])
+
+
+def _database_lines(state: Snapshot, kept: set[Lock]) -> list[str]:
+    """Without its lock, Patroni chooses a primary among the members that were in sync when the snapshot was saved."""
+    return [
+        f"Database {json.dumps(job.id)} in namespace {job.namespace} has no current primary lock, so a former primary "
+        "can take over without the latest commits. Check its data before applications write to it."
+        for job in state.jobs()
+        if (database_id := (job.meta or {}).get(DATABASE_META))
+        and not job.stop
+        and (job.namespace, "key", f"service/{database_id}/leader") not in kept
+    ][:MAX_LISTED]
+
+
+def _kept_lines(kept: list[Lock]) -> list[str]:
     if not kept:
-        return ""
+        return []
     # Names are quoted, because keys can contain control characters.
     lines = [
         f"  {kind} {json.dumps(name)} in namespace {namespace}"
@@ -27,10 +44,10 @@ def warning(before: Snapshot, after: Snapshot) -> str:
     ]
     if len(kept) > MAX_LISTED:
         lines.append(f"  and {len(kept) - MAX_LISTED} more")
-    return "\n".join(["These are locked, so they kept their current holders and values:", *lines])
+    return ["These are locked, so they kept their current holders and values:", *lines]
 
 
-def _locked(state: Snapshot) -> set[tuple[str, str, str]]:
+def _locked(state: Snapshot) -> set[Lock]:
     keys = {
         (entry.namespace, "key", entry.key)
         for session in values(state.rows(schema.SESSIONS))

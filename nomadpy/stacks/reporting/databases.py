@@ -10,12 +10,10 @@ from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import Stack
 from nomadpy.models.cluster.backups import BackupItem, BackupOverview
-from nomadpy.models.jobs.job import Job, JobListStub
+from nomadpy.models.jobs.job import DATABASE_META, Job, JobListStub
 from nomadpy.models.jobs.preview import is_preview
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.units import duration_in_words
-
-_DATABASE_KEY = "nomadpy_postgres"
 
 
 def database_summary(client: Client, namespace: str, stack: Stack) -> list[str]:
@@ -37,7 +35,7 @@ def database_summary(client: Client, namespace: str, stack: Stack) -> list[str]:
 
 def database_id(stub: JobListStub) -> str:
     """Return the ID under which `backup status` lists a database."""
-    return (stub.meta or {})[_DATABASE_KEY]
+    return (stub.meta or {})[DATABASE_META]
 
 
 def attached_databases(
@@ -45,10 +43,10 @@ def attached_databases(
 ) -> list[JobListStub]:
     """Return the databases that one of the jobs is attached to."""
     scope, users = {"namespace": namespace}, {f"{namespace}/{job_id}" for job_id in job_ids}
-    query = scope | {"meta": "true", "filter": f'ParentID == "" and "{_DATABASE_KEY}" in Meta'}
+    query = scope | {"meta": "true", "filter": f'ParentID == "" and "{DATABASE_META}" in Meta'}
     databases = []
     for stub in views(JobListStub, client.get("/v1/jobs", query, doing="listing databases")):
-        if _DATABASE_KEY in (stub.meta or {}):
+        if DATABASE_META in (stub.meta or {}):
             document = client.get(f"/v1/job/{escaped(stub.id)}", scope, doing="reading a database")
             policy = view(Job, document).network_policy
             if policy and users.intersection(policy.allow_from or ()):
@@ -93,6 +91,9 @@ def _describe(
     elif item.error:
         backups = "Its backups are failing"
         suggest("see why", "postgres status", stub.id)
+    elif item.test.error:
+        backups = "Its last test restore failed"
+        suggest("see why", "backup status", scope="")
     elif item.backup_time:
         backups = f"Backed up {duration_in_words(SystemClock.now_ns() - item.backup_time)} ago"
     elif item.coverage == "own":

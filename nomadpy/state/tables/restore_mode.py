@@ -7,6 +7,7 @@ knows of the original's jobs, channels and credentials. `cluster set` cannot cre
 from __future__ import annotations
 
 from nomadpy.models.cluster.settings import REHEARSAL, RESTORE_HOLD
+from nomadpy.models.jobs.job import DATABASE_META
 from nomadpy.runtime.errors import ConflictError
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import CLUSTER_SETTINGS
@@ -35,7 +36,7 @@ def holds_job(state: Reads, namespace: str, job_id: str) -> bool:
     row = state.rows(CLUSTER_SETTINGS).get(RESTORE_HOLD)
     if row is None or (job := state.job(namespace, job_id)) is None or job.stop:
         return False
-    return "nomadpy_postgres" not in (job.meta or {}) or job.job_modify_index <= int(row.value)
+    return DATABASE_META not in (job.meta or {}) or job.job_modify_index <= int(row.value)
 
 
 def check_backups_writable(state: Reads) -> None:

@@ -8,7 +8,7 @@ from nomadpy.state import schema
 from tests.server.snapshots.test_snapshots import restore, save
 from tests.server.variables.test_variables import Client as VariableClient
 from tests.support.server.kv_client import SECOND, KVClient
-from tests.support.server.server_world import body, running
+from tests.support.server.server_world import body, job, running
 
 
 async def holder(store, key):
@@ -140,3 +140,16 @@ async def test_the_warning_lists_20_locks_and_escapes_their_names():
 
         assert lines[1] == r'  key "00\u202e" in namespace default'
         assert lines[21:] == ["  and 3 more"]
+
+
+async def test_a_database_without_a_primary_lock_gets_a_warning():
+    async with running() as world:
+        await world.node()
+        store = KVClient(world)
+        await world.register(job(Meta={"nomadpy_postgres": "web-1"}))
+        primary = await acquire(store, "service/web-1/leader", ttl="60s", behavior="delete")
+        snapshot = await save(world)
+        assert "former primary" not in await restore(world, snapshot, warns=True)
+        await store.destroy(primary)
+        warning = await restore(world, snapshot, warns=True)
+        assert warning.startswith('Database "web" in namespace default has no current primary lock')
