@@ -37,10 +37,13 @@ _PARTIAL = ".part"
 
 
 class _Partial(NamedTuple):
-    """The received part of a blob. It does not survive an agent restart."""
+    """The received part of a blob. It does not survive an agent restart.
+
+    hash: computed in a thread while the next chunk arrives. On a CPU without SHA instructions, both take about as long.
+    """
 
     offset: int
-    hash: hashlib._Hash
+    hash: asyncio.Future[hashlib._Hash]
 
 
 class BlobStore:
@@ -77,13 +80,14 @@ class BlobStore:
             end = offset + len(data)
             if end > blob.size:
                 raise InvalidRequestError(f"blob {blob.digest} is larger than {blob.size} bytes")
-            digest = self._partials[part].hash.copy() if offset else hashlib.sha256()
-            digest.update(data)
+            # A canceled request must leave the hash for the one that resumes the upload.
+            start = await asyncio.shield(self._partials[part].hash) if offset else hashlib.sha256()
+            digest = asyncio.get_running_loop().run_in_executor(None, _extended, start, data)
             if end == blob.size:
                 # If the last step fails, the blob starts over.
                 self._partials.pop(part, None)
-            if end == blob.size and f"sha256:{digest.hexdigest()}" != blob.digest:
-                raise InvalidRequestError(f"the data does not match digest {blob.digest}")
+                if f"sha256:{(await digest).hexdigest()}" != blob.digest:
+                    raise InvalidRequestError(f"the data does not match digest {blob.digest}")
             try:
                 await asyncio.to_thread(_write, part, offset, data, blob.size - offset)
                 if end == blob.size:
@@ -160,6 +164,12 @@ class BlobStore:
 def _partial_path(path: Path, blob: Blob) -> Path:
     # The size is part of the name so that an upload with a wrong size cannot disturb a correct one.
     return path.with_name(f"{path.name}.{blob.size}{_PARTIAL}")
+
+
+def _extended(start: hashlib._Hash, data: bytes) -> hashlib._Hash:
+    digest = start.copy()
+    digest.update(data)
+    return digest
 
 
 def _write(part: Path, offset: int, data: bytes, remaining_bytes: int) -> None:

@@ -67,8 +67,8 @@ class ImageArchive:
     ) -> None:
         """known: layers that need not be read, by digest. cleanup: closes temporary files.
 
-        With `known`, the archive is Docker's own output, so a file that is named after its layer's digest is not hashed
-        either. The node that receives it verifies it.
+        With `known`, the archive is Docker's own output, so an uncompressed layer is not hashed either: the configuration
+        has its digest. The node that receives it verifies it.
         """
         self._cleanup = cleanup or contextlib.ExitStack()
         self._files: dict[str, IO[bytes] | gzip.GzipFile] = {}
@@ -96,11 +96,12 @@ class ImageArchive:
                 self.layers.append(known[digest])
                 continue
             remaining = MAX_IMAGE_BYTES - sum(layer.size for layer in self.layers)
-            if digest and name == f"blobs/{digest.replace(':', '/')}":
-                member = archive.getmember(name)
-                if member.isreg() and member.size <= remaining:
+            is_plain = name == f"blobs/{digest.replace(':', '/')}" or name.endswith("/layer.tar")
+            if digest and is_plain and not isinstance(file := self._open(name), gzip.GzipFile):
+                size = file.seek(0, io.SEEK_END)
+                if size <= remaining:
                     self._members[digest] = name
-                    self.layers.append(Blob(digest=digest, size=member.size))
+                    self.layers.append(Blob(digest=digest, size=size))
                     continue
             self.layers.append(self._measure(name, remaining))
 

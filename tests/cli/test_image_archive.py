@@ -91,12 +91,17 @@ def test_a_damaged_archive_causes_no_other_exception(tmp_path):
             pass
 
 
-def test_dockers_own_export_is_hashed_only_where_its_names_are_not_layer_digests(
-    tmp_path, monkeypatch
+@pytest.mark.parametrize(
+    ("plain", "packed"),
+    [(f"blobs/sha256/{DIGEST[7:]}", "blobs/sha256/packed"), ("a/layer.tar", "b/layer.tar")],
+    ids=["OCI", "legacy"],
+)
+def test_dockers_own_export_is_hashed_only_where_it_is_compressed(
+    tmp_path, monkeypatch, plain, packed
 ):
     other, hashed, measure = b"other", [], image_archive.measure
     digests = [DIGEST, f"sha256:{hashlib.sha256(other).hexdigest()}"]
-    layers = {f"blobs/sha256/{DIGEST[7:]}": LAYER, "blobs/sha256/packed": gzip.compress(other)}
+    layers = {plain: LAYER, packed: gzip.compress(other)}
     settings = json.dumps({"rootfs": {"diff_ids": digests}}).encode()
     monkeypatch.setattr(
         image_archive, "measure", lambda *words: hashed.append(measure(*words)) or hashed[-1]
