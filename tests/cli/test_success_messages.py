@@ -6,6 +6,7 @@ import pytest
 
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.cluster import status as cluster_status
 from nomadpy.cli.progress.restore_report import check_complete, print_parts
 from nomadpy.postgres import control
 from nomadpy.restore import jobs
@@ -104,3 +105,9 @@ def test_a_database_is_not_ready_without_its_primary_replicas_and_backups(
 def poll_twice(_seconds):
     """Stand in for `poll`, so that a wait ends without sleeping."""
     return range(2)
+
+
+@pytest.mark.parametrize("has_failed", [False, True])
+def test_cluster_status_gives_no_all_clear_while_a_server_has_failed(has_failed):
+    call = SimpleNamespace(client=SimpleNamespace(get=lambda *_, **__: []))
+    assert (cluster_status._alerts(call, has_failed_server=has_failed) == "No alerts") != has_failed

@@ -26,6 +26,11 @@ def cut_until_down(site, host):
 
 
 @pytest.mark.core
+def test_setup_leaves_no_join_token(default):
+    assert default.get("/v1/cluster/join-tokens") == []
+
+
+@pytest.mark.core
 def test_the_application_returns_after_all_hosts_lose_power(default):
     with default.step("Power cut of all hosts", outage=True):
         on_each(default.hosts, Host.power_off)

@@ -49,5 +49,5 @@ def restore_warning(client: Client, contents: archive.Contents) -> str:
         return ""
     return (
         f"Warning: The snapshot is from before server {', '.join(names)} was revoked. The server stays revoked, but "
-        'it knows the restored ACL tokens and root keys. Replace them now: see "Revoke a stolen server" in the manual.'
+        'it knows the restored ACL tokens and root keys. Replace them now: see "Revoke a stolen server" on the manual\'s certificates page.'
     )

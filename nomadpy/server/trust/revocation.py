@@ -124,7 +124,7 @@ class Revocations:
             warnings.append(
                 "A server holds every ACL token, the root keys"
                 + (" and the CA key" if has_ca else "")
-                + '. If it was stolen, replace them now: follow "Revoke a stolen server" in the manual.'
+                + '. If it was stolen, replace them now: follow "Revoke a stolen server" on the manual\'s certificates page.'
             )
         if "certificate" in kinds and not any(
             report and report.verifies_users for report in reports.values()

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from nomadpy.backups.selection import choose_together, is_same_moment, preferred, why_skipped
 from nomadpy.fsm.formats import needs_finalization
+from nomadpy.jobspec.data_mounts import data_mounts
 from nomadpy.models.gotime import from_ns
+from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.nodes.host_volume import PENDING, HostVolume
 from nomadpy.models.nodes.volume_backup import RECOVERY_FORMAT, VolumeBackup
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
@@ -96,6 +98,32 @@ def unreachable_replicas(snapshot: Snapshot, volume: HostVolume, since_ns: int) 
         f"node {node.name}, which is {node.status}, has a replica from {from_ns(row.time)[:19]}Z"
         for row in replicas_of(snapshot, volume.id)
         if row.time > since_ns and (node := snapshot.node(row.node_id)) and node.status != "ready"
+    ]
+
+
+def stack_mismatch(snapshot: Snapshot, volume: HostVolume, job_ids: Collection[str]) -> list[str]:
+    """Return a warning if its jobs' stack has volumes on other nodes, such as uploads that a database's rows refer to."""
+    jobs = [job for job in snapshot.jobs(volume.namespace) if STACK_KEY in (job.meta or ())]
+    stacks = {(job.meta or {})[STACK_KEY] for job in jobs if job.id in job_ids}
+    sources = {
+        mount.source
+        for job in jobs
+        if (job.meta or {})[STACK_KEY] in stacks
+        for mount in data_mounts(job)
+        if mount.kind == "volume" and not mount.read_only
+    }
+    names = {
+        f'"{other.name}"'
+        for other in snapshot.host_volumes()
+        if other.namespace == volume.namespace
+        and other.node_id != volume.node_id
+        and other.name.partition("[")[0] in sources
+    }
+    if not names:
+        return []
+    return [
+        f"the stack's other volumes ({', '.join(sorted(names))}) do not go back to this time, so they can have later "
+        "writes; to return all of them to one time afterward, use `nomadpy backup restore`"
     ]
 
 

@@ -189,3 +189,33 @@ async def test_a_schedule_causes_a_warning_until_the_volumes_share_it_and_their_
         await asyncio.sleep(90)
         data, wal = app.tasks[:2]
         assert data.capture_id == wal.capture_id != ""
+
+
+async def test_the_plan_names_the_volumes_of_the_stack_that_keep_later_writes(monkeypatch):
+    def mounting(name, source, stack):
+        definition = job(
+            name,
+            group={"Volumes": {"v": {"Name": "v", "Type": "host", "Source": source}}},
+            Meta={"nomadpy_stack": stack},
+        )
+        definition["TaskGroups"][0]["Tasks"][0]["VolumeMounts"] = [
+            {"Volume": "v", "Destination": "/v"}
+        ]
+        return definition
+
+    async with service(monkeypatch) as app:
+        for name in ("uploads", "unrelated"):
+            volume = HostVolume(
+                name=name,
+                plugin_id="mkdir",
+                requested_capabilities=[WRITER],
+                node_id=app.store.nodes[1].node.id,
+            )
+            await app.world.call(host_volumes.CREATE, calls.HostVolumeWrite(volume=volume))
+        await app.world.register(mounting("web", "uploads", "shop"))
+        await app.world.register(mounting("blog", "unrelated", "blog"))
+        await app.lose_node()
+        app.add("data", 1)
+        assert "stack" not in (await app.plan("data"))[1]
+        await app.world.register(mounting("db", "data", "shop"))
+        assert 'other volumes ("uploads") do not go back' in (await app.plan("data"))[1]

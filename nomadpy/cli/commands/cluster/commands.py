@@ -56,7 +56,7 @@ _SHARED = (
         "Datacenter. Defaults to dc1, or to the server's datacenter when joining.",
         "datacenter",
     ),
-    Flag("dry-run", "Print the configuration without changing anything."),
+    Flag("dry-run", "Print the configuration, or the plan with -ssh, without changing anything."),
     Flag(
         "install-packages",
         "Install the distribution packages that a client lacks, such as Docker and HAProxy. This is the default over SSH.",

@@ -43,4 +43,7 @@ def report_network(client: Client, node_ids: Collection[str] | None, timeout_s: 
     for node in failing:
         warn(f"Warning: the cluster network did not start on {node['Name']}: {node['Problem']}")
     if failing:
-        warn("Until it does, tasks there use a local bridge. Check with: nomadpy network status")
+        warn(
+            "Until it does, other hosts reach the tasks there only through mapped ports and the proxy, without encryption. "
+            "Check with: nomadpy network status"
+        )

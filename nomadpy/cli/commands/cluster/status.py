@@ -63,9 +63,12 @@ def status(call: Call) -> int:
         backups
         or "No server reports scheduled backups. Run: nomadpy backup enable s3://BUCKET/PREFIX",
     )
+    has_failed = any(server["Status"] == "failed" for server in cluster["Servers"])
     section(
         "Alerts",
-        _alerts(call) if cluster["Leader"] else "Unknown, because the cluster has no leader.",
+        _alerts(call, has_failed_server=has_failed)
+        if cluster["Leader"]
+        else "Unknown, because the cluster has no leader.",
     )
     return 0
 
@@ -112,13 +115,15 @@ def _fetch(call: Call) -> Json:
     return cluster
 
 
-def _alerts(call: Call) -> str:
+def _alerts(call: Call, *, has_failed_server: bool) -> str:
     try:
         # A stale read does not wait for an election.
         query = {"namespace": "*", "stale": "true"}
         alerts = call.client.get("/v1/alerts", query, doing="listing alerts")
     except CliError as error:
         return str(error)
+    if not alerts and has_failed_server:
+        return "None yet. A failed server raises one if it does not return."
     omitted = len(alerts) - _MAX_ALERTS
     return describe(alerts[:_MAX_ALERTS]) + (
         f"\n\nRun `nomadpy alerts` for {omitted} more." if omitted > 0 else ""

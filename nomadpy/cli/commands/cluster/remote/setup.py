@@ -90,6 +90,8 @@ def create_cluster(call: Call) -> None:
         _enroll(host, prepare_host(call, host, bundle), arguments)
         context = save_context(call, host)
     client = Client(context.settings(), answer_s=60)
+    if not is_rerun:
+        _delete_join_tokens(client)
     if email:
         enable_acme(client, email)
     if is_rerun:  # Otherwise the host has just reported this.
@@ -103,6 +105,15 @@ def create_cluster(call: Call) -> None:
         "Add hosts:              nomadpy cluster add -server -client USER@HOST USER@HOST"
     )
     warn_of_overrides()
+
+
+def _delete_join_tokens(client: Client) -> None:
+    """`cluster init` on the host created a token for joining by hand, which setup over SSH neither shows nor uses."""
+    try:
+        for token in client.get("/v1/cluster/join-tokens"):
+            client.delete(f"/v1/cluster/join-token/{token['ID']}")
+    except CliError:
+        warn("Warning: could not delete an unused join token. It expires in an hour.")
 
 
 def warn_of_overrides() -> None:
