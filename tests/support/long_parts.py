@@ -34,6 +34,7 @@ PARTS = {
     "drill-power": "drill/test_*power_cuts.py drill/test_lab.py",
     "drill-setup": "drill/test_providers.py drill/test_over_ssh.py drill/test_tool_install.py",
     "drill-production": "drill/test_production*.py drill/test_runbooks.py",
+    "drill-upgrade": "drill/test_default_upgrade.py",
     "drill-other": "drill/*",
     "e2e-stacks": "e2e/test_stack_*.py e2e/test_up.py",
     "e2e-imports": "e2e/test_compose_differential.py e2e/test_import*.py e2e/test_typical_mistakes.py",

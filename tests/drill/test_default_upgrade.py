@@ -1,0 +1,179 @@
+"""The previous release sets up the default site, with a database and backups, and is upgraded under load. The steps run in order."""
+
+import contextlib
+import http.client
+import json
+import re
+import shlex
+import shutil
+import socket
+
+import pytest
+from jepsen_style.fixtures.postgres import base_image_archive
+from jepsen_style.lab.lan import GATEWAY
+
+from nomadpy.demo.client import ApiError
+from nomadpy.version import RELEASE
+from tests.drill.test_default_hosts import VISITS, add_database, errors
+from tests.support.drill.default_site import default_site
+from tests.support.drill.drill_load import Stream
+from tests.support.drill.drill_releases import PREVIOUS
+from tests.support.s3_servers import s3_server
+from tests.support.upgrade.joined_cluster import release
+from tests.support.waiting import wait
+
+pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
+
+CLI = "/usr/local/bin/nomadpy"
+SDK_SCRIPT = """
+import sys
+from nomadpy import sdk
+NAME = sys.argv[1]
+task = sdk.task("greet", ["/bin/echo", "hello from the SDK"])
+with sdk.Client() as client:
+    client.wait(client.run(sdk.job(NAME, sdk.group("greet", task), type="batch")))
+    print(*(line.message for line in client.logs(NAME)))
+"""
+
+
+@contextlib.contextmanager
+def previous_cli(site):
+    """Make `nomadpy` on the laptop the previous release."""
+    host = site.laptop.host
+    current = host.run(f"cat {CLI}")
+    host.write(CLI, current.replace("\n", f"\nPYTHONPATH={host.home}/previous ", 1))
+    try:
+        assert RELEASE not in site.nomadpy("version")
+        yield
+    finally:
+        host.write(CLI, current)
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    base_image_archive()  # Downloads must precede the private network.
+    with (
+        default_site(tmp_path_factory.mktemp("journals")) as site,
+        s3_server("minio", GATEWAY, tls=True) as s3,
+        s3_server("minio", GATEWAY) as plain_s3,
+    ):
+        home = site.laptop.host.home
+        release(PREVIOUS, home / "previous")
+        variables = s3.environment | {
+            "AWS_CA_BUNDLE": shutil.copy(s3.environment["AWS_CA_BUNDLE"], home)
+        }
+        exports = shlex.join(f"{name}={value}" for name, value in variables.items())
+        with previous_cli(site):
+            site.deploy()
+            add_database(site)
+            site.laptop.type_in(
+                f"{exports} nomadpy postgres update -backup s3://{s3.new_bucket()}/pg pg"
+            )
+            site.nomadpy("postgres backup pg")
+            back_up_uploads(site, plain_s3)
+        assert RELEASE not in " ".join(versions(site))
+        yield site
+
+
+def back_up_uploads(site, s3):
+    """The previous release cannot give restic a CA, so this bucket has no TLS."""
+    settings = {
+        "repository": f"s3:{s3.environment['AWS_ENDPOINT_URL']}/{s3.new_bucket()}",
+        "password": "drill",
+        "environment.AWS_ACCESS_KEY_ID": s3.environment["AWS_ACCESS_KEY_ID"],
+        "environment.AWS_SECRET_ACCESS_KEY": s3.environment["AWS_SECRET_ACCESS_KEY"],
+    }
+    site.nomadpy(
+        "cluster set " + shlex.join(f"volume_backups.{k}={v}" for k, v in settings.items())
+    )
+    wait(
+        lambda: not site.laptop.attempt("nomadpy volume backup create notes-uploads").returncode,
+        "the first backup",
+    )
+    site.old_backup = re.search(
+        r"(?m)^[0-9a-f]{8}", site.nomadpy("volume backup list notes-uploads")
+    )[0]
+
+
+def versions(site):
+    return [server["Version"] for server in site.get("/v1/cluster/status")["Servers"]]
+
+
+def containers(site):
+    return [host.run("docker ps -q | sort") for host in site.hosts]
+
+
+def count_visits(site, database="pg"):
+    return int(
+        site.nomadpy(f"postgres psql {database} -At -c 'SELECT count(*) FROM visits'").split()[-1]
+    )
+
+
+@contextlib.contextmanager
+def visits(site):
+    """Yield the requests that write to the database during the block, and check that none of their rows is lost."""
+
+    def send(host, _number):
+        with contextlib.closing(http.client.HTTPConnection(VISITS)) as connection:
+            with socket.create_connection((host.address, 443), 15) as plain:
+                connection.sock = site.tls.wrap_socket(plain, server_hostname=VISITS)
+            connection.request("GET", "/")
+            if (status := connection.getresponse().status) != 200:
+                raise ApiError(str(status))
+
+    before, stream = count_visits(site), Stream(send, site.running_hosts, 0.3)
+    try:
+        yield stream.requests
+        stream.wait_until_steady()
+    finally:
+        stream.stop()
+    failed = len(errors(stream.requests))
+    print(f"{VISITS}: {len(stream.requests)} requests, {failed} failed")
+    assert count_visits(site) >= before + len(stream.requests) - failed
+
+
+def use_previous_tools(site, name):
+    with previous_cli(site), site.step(f"Update with the previous CLI, {name}", outage=True):
+        for command in (
+            "status",
+            "node status",
+            "postgres status pg",
+            "volume backup create notes-uploads",
+        ):
+            site.nomadpy(command)
+        site.change_code()
+        site.laptop.type_in(site.up_command)
+    (site.project.parent / "script.py").write_text(SDK_SCRIPT)
+    python = re.search(r"exec (\S+)/nomadpy", site.laptop.host.run(f"cat {CLI}"))[1] + "/python"
+    for version, path in (("previous", "../previous"), ("current", "")):
+        output = site.laptop.type_in(
+            f"PYTHONPYCACHEPREFIX=/var/tmp/bytecode PYTHONPATH={path} {python} ../script.py {name}-{version}"
+        )
+        assert "hello from the SDK" in output
+
+
+def test_the_upgrade_fails_no_request_and_restarts_no_container(site):
+    before = containers(site)
+    with site.step("Upgrade"), visits(site) as requests:
+        site.nomadpy("cluster upgrade -yes")
+    assert not errors(requests)
+    assert all(version.startswith(RELEASE) for version in versions(site))
+    assert containers(site) == before
+
+
+def test_the_previous_cli_and_sdk_work_before_and_after_finalization(site):
+    use_previous_tools(site, "pending")
+    with site.step("Finalize"):
+        site.nomadpy("cluster finalize")
+    use_previous_tools(site, "finalized")
+
+
+def test_the_version_notes_keep_the_data_and_the_earlier_backups(site):
+    with site.step("Update the database and the stack", outage=True), visits(site):
+        site.nomadpy("postgres update -rebuild pg")
+        site.laptop.type_in(site.up_command)
+    assert not json.loads(site.nomadpy("postgres status -json pg"))["Problems"]
+    site.nomadpy("postgres backup pg")
+    site.nomadpy("postgres restore -members 1 pg copy")
+    assert count_visits(site, "copy") == count_visits(site)
+    assert site.old_backup in site.nomadpy("volume backup list notes-uploads")
