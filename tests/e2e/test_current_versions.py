@@ -8,6 +8,7 @@ import sys
 import pytest
 
 from tests.support.debian_sid import current_docker, current_programs
+from tests.support.partners import debian_program
 from tests.support.selection import TESTS
 
 __all__ = ["current_docker", "current_programs"]
@@ -61,6 +62,8 @@ def test_stack_data_is_uploaded_and_seeded_on_docker_28(current_programs):
 def test_images_are_built_with_buildx_and_uploaded_from_either_image_store(
     current_programs, containerd
 ):
+    # The nested run cannot leave this network namespace to download it.
+    debian_program("openssh-server", "sshd", "usr/sbin")
     flags = f"--feature=containerd-snapshotter={containerd}"
     run_tests(
         "tests/e2e/test_stack_images.py",
