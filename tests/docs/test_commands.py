@@ -22,7 +22,7 @@ NOT_RUN = {
     "CONTRIBUTING.md": 1,
     "README.md": 4,
     "config/README.md": 1,
-    "docs/guide/domains.md": 1,
+    "docs/guide/domains.md": 2,
     "docs/guide/hosts.md": 2,
     "docs/guide/install.md": 1,
     "docs/guide/recovery.md": 3,
