@@ -210,7 +210,7 @@ def jobs_problem(client: Client, jobs: Collection[JobKey]) -> str:
 
 
 def failed_jobs(client: Client, jobs: Collection[JobKey]) -> list[str]:
-    """Describe those of these jobs that have failed for good. `jobs_problem` does not wait for a finished batch job."""
+    """Describe those of these jobs that have failed permanently. `jobs_problem` does not wait for a finished batch job."""
     return [
         f"{job_name((job.namespace, job.id))} ({job.health.reason})"
         for job in views(JobListStub, client.get("/v1/jobs", _EVERYWHERE, doing="listing jobs"))
