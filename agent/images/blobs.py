@@ -39,7 +39,7 @@ _PARTIAL = ".part"
 class _Partial(NamedTuple):
     """The received part of a blob. It does not survive an agent restart.
 
-    hash: computed in a thread while the next chunk arrives. On a CPU without SHA instructions, both take about as long.
+    hash: computed in a thread while the next chunk arrives. That keeps it off the event loop.
     """
 
     offset: int

@@ -12,7 +12,7 @@ def undone_changes(present: Job, job: Job) -> list[str]:
         return []
     return [
         f"this file changes the database's {', '.join(changed)}; if it is from before a `nomadpy postgres` command, it "
-        f"undoes that command. `nomadpy job history -p {job.id}` shows the differences"
+        f"undoes that command. `nomadpy job history -namespace {job.namespace} -p {job.id}` shows the differences"
     ]
 
 

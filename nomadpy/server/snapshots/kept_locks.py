@@ -31,7 +31,7 @@ def _database_lines(state: Snapshot, kept: set[Lock]) -> list[str]:
         if (database_id := (job.meta or {}).get(DATABASE_META))
         and not job.stop
         and (job.namespace, "key", f"service/{database_id}/leader") not in kept
-    ][:MAX_LISTED]
+    ]
 
 
 def _kept_lines(kept: list[Lock]) -> list[str]:
