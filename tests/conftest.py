@@ -20,6 +20,7 @@ from nomadpy.demo.dockerd import DockerUnavailableError, find_or_start
 from nomadpy.demo.leftovers import remove_folder
 from nomadpy.runtime.event_loop.fair_selector import new_loop
 from nomadpy.runtime.event_loop.timeouts import repair_timeouts
+from nomadpy.runtime.gc_tuning import without_collections
 from tests.support import selection
 
 repair_timeouts()
@@ -130,6 +131,13 @@ def pytest_configure(config: pytest.Config) -> None:
         os.environ["DOCKER_HOST"] = docker.endpoint
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Collection creates millions of objects that last for the whole run, so never scan them for garbage."""
+    with without_collections():
+        return (yield)
+
+
 def pytest_unconfigure() -> None:
     _closing.close()
 
@@ -170,17 +178,14 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     """
     _left_out.update(selection.leave_out(config, items))
     # Files with the longest tests begin first, so that all processes end at about the same time.
-    long = {
-        item.path
-        for item in items
-        if item.get_closest_marker("rotating") or item.path.parent.name in ("e2e", "ui")
-    }
+    long = {item.path for item in items if item.get_closest_marker("rotating")}
+    long.update(path for path in {item.path for item in items} if path.parent.name in ("e2e", "ui"))
     long.update(selection.TESTS / name for name in selection.EXTENDED)
     items.sort(key=lambda item: item.path not in long)
     if not os.environ.get("CI"):
         return
     for item in items:
-        directory = item.path.relative_to(selection.TESTS).parts[0]
+        directory = selection.file_name(item.path).partition("/")[0]
         if directory in _REAL or item.get_closest_marker("real_time"):
             item.add_marker(pytest.mark.flaky(reruns=1))
 

@@ -2,9 +2,11 @@
 
 By default, every run takes the same fixed set. `--speed=quick` (`./run test`) and `--speed=slow` (`./run test-slow`) divide that set
 between them. With NOMADPY_TURN=N, a run instead takes random seeds and a share of the remaining tests, both chosen by N
-(`./run test-rotating`). NOMADPY_LONG=1 leaves nothing out (`./run test-long`).
+(`./run test-rotating`); adding `--speed=slow` runs the slow half of the fixed set in the same pass (`./run test-remaining`).
+NOMADPY_LONG=1 leaves nothing out (`./run test-long`).
 """
 
+import functools
 import hashlib
 import os
 from collections import Counter
@@ -102,9 +104,21 @@ def seeds(count, *, failed=()):
     return list(dict.fromkeys([*failed, *range(first, first + count)]))
 
 
+def files_of_turn():
+    """Return this turn's share of the test files, other than simulations, for a second run on another Python version."""
+    files = sorted(path for path in TESTS.rglob("test_*.py") if path.parent.name != "simulation")
+    return files[TURN % SHARES :: SHARES]
+
+
+@functools.cache
+def file_name(path):
+    """Return a test file's path below tests/. Without the cache, this takes seconds in every worker."""
+    return path.relative_to(TESTS).as_posix()
+
+
 def is_quick(item):
     """Whether a test of the fixed set is in `./run test`, as opposed to `./run test-slow`."""
-    name = item.path.relative_to(TESTS).as_posix()
+    name = file_name(item.path)
     is_slow = item.get_closest_marker("slow") or item.get_closest_marker("real_time")
     return name in QUICK or not (is_slow or name.startswith("simulation/"))
 
@@ -112,7 +126,7 @@ def is_quick(item):
 def _fixed_set_reason(item, speed):
     """Return why a run of this speed leaves out a test of the fixed set, or ""."""
     quick = is_quick(item)
-    if TURN is not None or speed == ("slow" if quick else "quick"):
+    if (TURN is not None and not speed) or speed == ("slow" if quick else "quick"):
         return "are in ./run test" if quick else "are in ./run test-slow"
     if speed == "quick" and os.geteuid() != 0 and item.get_closest_marker("needs_root"):
         return "need root, or packages that only root can install; run them with: sudo ./run test"
