@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
 import msgspec
 
 from nomadpy.api.context import Api, Handler
+from nomadpy.api.extensions import body_and_omissions
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.request import body_of, flags, query_options, write_options
+from nomadpy.api.request import flags, query_options, write_options
 from nomadpy.api.response import read_response, write_response
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer, WriteOptions
@@ -92,23 +93,27 @@ def writer(
 def upserter(
     method: Method[Any, Answer],
     body_type: type[Body],
-    build_call: Callable[[Body, WriteOptions], object],
+    build_call: Callable[[Body, WriteOptions], msgspec.Struct],
     *,
     key: str,
     mismatch: str,
     missing: str = "",
+    extensions: Mapping[str, str] | None = None,
 ) -> Handler:
     """Return a handler that creates or replaces the object in the request body.
 
     If the path names an object, the body's field `key` must name the same one, or the error is `mismatch`.
+    The call's `keep` names the `extensions` that the body omits; see `body_and_omissions`.
     """
 
     async def handle(api: Api, request: Request) -> Reply:
         name = path_name(request, missing)
-        body = await body_of(api, request, body_type)
+        body, keep = await body_and_omissions(api, request, body_type, extensions or {})
         if name and getattr(body, key) != name:
             raise InvalidRequestError(mismatch)
         call = build_call(body, write_options(api, request))
+        if keep:
+            call = msgspec.structs.replace(call, keep=keep)
         return await write_response(request, await api.caller.call(method, call))
 
     return handle

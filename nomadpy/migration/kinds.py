@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections import defaultdict
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -120,7 +121,15 @@ class Kind:
 
     def write(self, item: Item) -> None:
         """Create or replace the object in the destination."""
-        self.setting.target.put(self.place(item), item.wanted, item.query)
+        self._put(self.place(item), item.wanted, item)
+
+    def _put(self, path: str, body: Json, item: Item) -> None:
+        """With a User-Agent, the destination keeps the extension fields that an object from Nomad lacks."""
+        target, headers = self.setting.target, {"User-Agent": "nomadpy-migrate"}
+        data = json.dumps(body).encode()
+        response = target.raw("PUT", path, data=data, query=item.query, headers=headers)
+        if not 200 <= response.status < 300:
+            raise target.failed(response, "writing")
 
 
 class NodePools(Kind):
@@ -242,7 +251,7 @@ class HostVolumes(Kind):
     def write(self, item: Item) -> None:
         volume = {**item.wanted, "ID": item.present["ID"] if item.present else ""}
         verb = "create" if volume["PluginID"] else "register"
-        self.setting.target.put(f"{self.path}/{verb}", {"Volume": volume}, item.query)
+        self._put(f"{self.path}/{verb}", {"Volume": volume}, item)
 
     @cached_property
     def _old_names(self) -> dict[str, str]:

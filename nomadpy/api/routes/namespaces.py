@@ -8,12 +8,19 @@ from nomadpy.models import calls
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.rpc.methods import namespaces
 
+_EXTENSIONS = {
+    "port_configuration": "PortConfiguration",
+    "host_name_configuration": "HostNameConfiguration",
+    "shared_with": "SharedWith",
+}
+
 _upsert = upserter(
     namespaces.UPSERT,
     Namespace,
     lambda body, options: calls.NamespaceWrite(namespace=body, options=options),
     key="name",
     mismatch="Namespace name does not match request path",
+    extensions=_EXTENSIONS,
 )
 
 ROUTES = [

@@ -8,12 +8,20 @@ from nomadpy.models import calls
 from nomadpy.models.quotas.quota import QuotaSpec
 from nomadpy.rpc.methods import quotas
 
+_EXTENSIONS = {
+    "allocations": "Limits.RegionLimit.Allocations",
+    "external_services": "Limits.RegionLimit.ExternalServices",
+    "host_names": "Limits.RegionLimit.HostNames",
+    "csi_volumes_mb": "Limits.RegionLimit.Storage.CSIVolumesMB",
+}
+
 _upsert = upserter(
     quotas.UPSERT,
     QuotaSpec,
     lambda body, options: calls.QuotaWrite(quota=body, options=options),
     key="name",
     mismatch="Quota name does not match request path",
+    extensions=_EXTENSIONS,
 )
 
 ROUTES = [

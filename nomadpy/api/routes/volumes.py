@@ -5,6 +5,7 @@ from __future__ import annotations
 from nomadpy.api import bodies
 from nomadpy.api.context import Api, Handler, Route
 from nomadpy.api.errors import text_response
+from nomadpy.api.extensions import body_and_omissions
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import body_of, flags, write_options
 from nomadpy.api.response import json_response, write_response
@@ -93,12 +94,15 @@ async def delete_claim(api: Api, request: Request) -> Reply:
 async def _write_volume(
     api: Api, request: Request, method: Method[calls.HostVolumeWrite, Answer]
 ) -> Reply:
-    body = await body_of(api, request, bodies.HostVolumeRequest)
+    body, keep = await body_and_omissions(
+        api, request, bodies.HostVolumeRequest, {"backup": "Volume.Backup"}
+    )
     if body.volume is None:
         raise InvalidRequestError("missing volume definition: the body needs a Volume")
     call = calls.HostVolumeWrite(
         volume=body.volume,
         options=write_options(api, request, body_namespace=body.volume.namespace or body.namespace),
+        keep=keep,
     )
     response = await api.caller.call(method, call, timeout_s=NODE_WAIT_S)
     return await write_response(request, response)

@@ -34,6 +34,8 @@ class HostVolumeWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
 
     volume: HostVolume
     options: WriteOptions = WriteOptions()
+    keep: tuple[str, ...] = ()
+    """The extension fields that keep their stored values."""
 
 
 class NodePoolWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
@@ -44,6 +46,8 @@ class NodePoolWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
 class NamespaceWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
     namespace: Namespace
     options: WriteOptions = WriteOptions()
+    keep: tuple[str, ...] = ()
+    """The extension fields that keep their stored values."""
 
 
 class JobPolicyWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
@@ -54,6 +58,8 @@ class JobPolicyWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
 class QuotaWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
     quota: QuotaSpec
     options: WriteOptions = WriteOptions()
+    keep: tuple[str, ...] = ()
+    """The extension fields that keep their stored values."""
 
 
 class WhatIf(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -268,6 +268,8 @@ class HostVolumes:
         volume, tried = _requested_volume(request), False
         check(volume, registering=registering)
         before = self._known(volume)
+        if before and "backup" in request.keep:
+            volume = msgspec.structs.replace(volume, backup=before.backup)
         check_backup_policy(self._core.snapshot(), volume, before)
         warning = "" if before or registering else _duplicate_warning(self._core.snapshot(), volume)
         policy = volume.replication

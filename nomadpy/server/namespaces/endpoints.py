@@ -76,7 +76,7 @@ class Namespaces:
 
     async def upsert(self, _: CallContext, request: calls.NamespaceWrite) -> Answer:
         """Create or replace a namespace."""
-        namespace = request.namespace
+        namespace = await self._with_kept_fields(request)
         problems = errors_of(namespace)
         if problems:
             raise ValidationError(
@@ -103,6 +103,14 @@ class Namespaces:
             ),
             request.options,
         )
+
+    async def _with_kept_fields(self, request: calls.NamespaceWrite) -> Namespace:
+        if not request.keep:
+            return request.namespace
+        await self._queries.consistent()
+        stored = self._core.snapshot().namespace(request.namespace.name) or request.namespace
+        kept = {name: getattr(stored, name) for name in request.keep}
+        return msgspec.structs.replace(request.namespace, **kept)
 
     async def _team(self, namespace: Namespace) -> Team | None:
         """Tools that do not know the setting, such as Nomad's CLI, must not remove it by accident."""

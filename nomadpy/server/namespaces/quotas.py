@@ -136,6 +136,10 @@ class Quotas:
     async def upsert(self, _: CallContext, request: calls.QuotaWrite) -> Answer:
         """Create or replace a quota."""
         quota = request.quota
+        if request.keep:
+            await self._queries.consistent()
+            if stored := self._core.snapshot().quota(quota.name):
+                quota = _with_kept_limits(quota, stored, request.keep)
         settings = self._core.settings
         others = settings.federated_regions if self._core.log_format() >= REGIONS_FORMAT else ()
         problems = errors_of(quota, settings.region, others)
@@ -223,6 +227,23 @@ def completed(quota: QuotaSpec) -> QuotaSpec:
         limits.append(msgspec.structs.replace(unhashed, hash=_digest(unhashed)))
     plain_quota = QuotaSpec(name=quota.name, description=quota.description, limits=limits)
     return msgspec.structs.replace(plain_quota, hash=_digest(plain_quota))
+
+
+def _with_kept_limits(quota: QuotaSpec, stored: QuotaSpec, keep: tuple[str, ...]) -> QuotaSpec:
+    """Return the quota with each region's stored values of the limits in `keep`."""
+    by_region = {limit.region: limit.region_limit for limit in stored.limits or ()}
+    limits = []
+    for limit in quota.limits or ():
+        before = by_region.get(limit.region) or QuotaResources()
+        allowed = limit.region_limit or QuotaResources()
+        kept = {name: getattr(before, name) for name in keep if name != "csi_volumes_mb"}
+        if "csi_volumes_mb" in keep and before.storage and before.storage.csi_volumes_mb:
+            kept["storage"] = msgspec.structs.replace(
+                allowed.storage or QuotaStorage(), csi_volumes_mb=before.storage.csi_volumes_mb
+            )
+        allowed = msgspec.structs.replace(allowed, **kept)
+        limits.append(msgspec.structs.replace(limit, region_limit=allowed))
+    return msgspec.structs.replace(quota, limits=limits)
 
 
 def _readable(context: CallContext, snapshot: Snapshot) -> Callable[[str], bool]:
