@@ -31,6 +31,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NomadError, NotFoundError, ValidationError
 from nomadpy.server.endpoint_base import Services, evaluation_of, written
 from nomadpy.server.job_admission.admission import Admitted, admit, check_registration_enabled
+from nomadpy.server.job_admission.dropped_extensions import dropped_extension_warnings
 from nomadpy.server.job_admission.findings import NODES_NOT_CHECKED, job_findings
 from nomadpy.server.job_admission.namespace_rules import rule_errors
 from nomadpy.server.job_admission.parents import stored_parent
@@ -88,7 +89,9 @@ class JobWrites:
         )
         if self._changed_since(snapshot, job):
             return await self.register(context, request)
-        detached = detach_warnings(snapshot.job(job.namespace, job.id), job)
+        stored = snapshot.job(job.namespace, job.id)
+        detached = detach_warnings(stored, job)
+        dropped = dropped_extension_warnings(stored, request.job, job)
         return await self._put(
             job,
             request.options,
@@ -96,7 +99,7 @@ class JobWrites:
             enforce_index=request.enforce_index,
             eval_priority=request.eval_priority,
             warnings=format_warnings(
-                [*admitted.notes, *findings, *counted.lost, *unmet, *detached]
+                [*admitted.notes, *findings, *counted.lost, *unmet, *detached, *dropped]
             ),
         )
 
