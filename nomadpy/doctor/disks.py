@@ -1,4 +1,4 @@
-"""Check free disk space. Running agents repeat this for alerts, so it avoids the other checks' imports."""
+"""Check free disk space and inodes. Running agents repeat this for alerts, so it avoids the other checks' imports."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from nomadpy.doctor.findings import Finding
 _GIB = 1 << 30
 MIN_FREE_BYTES = _GIB // 4
 LOW_FREE_BYTES = 2 * _GIB
+_MAX_INODES_PERCENT = 90
 
 
 class Disk(NamedTuple):
@@ -39,6 +40,8 @@ def measure_disks(config: Config, more: Iterable[str] = ()) -> list[Disk]:
         usage = shutil.disk_usage(existing)
         limit = client.pressure.disk if client.enabled else 0
         finding = check_disk(directory, used=usage.used, free=usage.free, max_percent=limit)
+        if not finding.is_problem:
+            finding = _check_writable(directory) or finding
         by_device.setdefault(
             existing.stat().st_dev, Disk(directory, usage.used, usage.free, finding)
         )
@@ -55,3 +58,21 @@ def check_disk(directory: str, *, used: int, free: int, max_percent: float) -> F
     if free < LOW_FREE_BYTES or percent >= 90:
         return Finding("disk", "warn", message, fix)
     return Finding("disk", "ok", message)
+
+
+def _check_writable(directory: str) -> Finding | None:
+    """Return a warning if a file system with free space cannot take new files, or soon will not."""
+    try:
+        status = os.statvfs(directory)
+    except OSError:  # The agent has not created it yet.
+        return None
+    if status.f_flag & os.ST_RDONLY:
+        fix = "Check `dmesg` for disk errors, and then remount it read-write."
+        return Finding("disk", "warn", f"{directory} is on a read-only file system", fix)
+    # A file system without a fixed number of inodes reports zero.
+    percent = 100 * (status.f_files - status.f_favail) / max(status.f_files, 1)
+    if percent >= _MAX_INODES_PERCENT:
+        message = f"The file system of {directory} has used {percent:.0f}% of its inodes"
+        fix = "Find the directories with the most files with `du --inodes -x`, and delete what is not needed."
+        return Finding("disk", "warn", message, fix)
+    return None

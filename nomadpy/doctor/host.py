@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 
 from nomadpy.agent.alloc_dir.host_layout import is_noexec, noexec_fix
@@ -16,7 +15,6 @@ from nomadpy.runtime.python_versions import SUPPORTED
 MIN_FREE_BYTES = disks.MIN_FREE_BYTES
 LOW_FREE_BYTES = disks.LOW_FREE_BYTES
 check_disk = disks.check_disk
-_MAX_INODES_PERCENT = 90
 _TIME_ERROR = 5
 """What adjtimex(2) returns while no time daemon disciplines the clock."""
 
@@ -66,25 +64,4 @@ def check_clock(state: int) -> Finding:
 
 def check_disks(config: Config) -> list[Finding]:
     """Check each file system that holds the agent's data."""
-    return [
-        disk.finding if disk.finding.is_problem else _check_writable(disk.directory) or disk.finding
-        for disk in disks.measure_disks(config)
-    ]
-
-
-def _check_writable(directory: str) -> Finding | None:
-    """Return a warning if a file system with free space cannot take new files, or soon will not."""
-    try:
-        status = os.statvfs(directory)
-    except OSError:  # The agent has not created it yet.
-        return None
-    if status.f_flag & os.ST_RDONLY:
-        fix = "Check `dmesg` for disk errors, and then remount it read-write."
-        return Finding("disk", "warn", f"{directory} is on a read-only file system", fix)
-    # A file system without a fixed number of inodes reports zero.
-    percent = 100 * (status.f_files - status.f_favail) / max(status.f_files, 1)
-    if percent >= _MAX_INODES_PERCENT:
-        message = f"The file system of {directory} has used {percent:.0f}% of its inodes"
-        fix = "Find the directories with the most files with `du --inodes -x`, and delete what is not needed."
-        return Finding("disk", "warn", message, fix)
-    return None
+    return [disk.finding for disk in disks.measure_disks(config)]

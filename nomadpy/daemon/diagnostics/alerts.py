@@ -105,7 +105,8 @@ class HostChecks:
             disks=tuple(
                 HostFinding(
                     status=finding.status,
-                    message=finding.message + users.largest_on(path),
+                    message=finding.message
+                    + (users.largest_on(path) if "GiB free" in finding.message else ""),
                     fix=finding.fix,
                     path=path,
                     used_bytes=used,
