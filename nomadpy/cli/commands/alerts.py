@@ -67,6 +67,8 @@ def _alert_lines(alert: Json) -> list[str]:
     heading = (
         f"{alert['Severity'].upper()}  {alert['Kind']}  {alert['Subject']}  ({', '.join(notes)})"
     )
+    if alert["ClearTime"]:
+        return [heading, f"  Was: {alert['Cause']}", "  No action is needed unless it returns."]
     return [heading, f"  {alert['Cause']}", f"  {alert['NextStep']}"]
 
 

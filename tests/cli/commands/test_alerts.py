@@ -32,7 +32,10 @@ def test_only_firing_alerts_count(changes, code, status, monkeypatch, capsys):
         exit_code, output, _ = run(capsys, "alerts", "-check")
     assert exit_code == code
     assert output.startswith("CRITICAL  volume-full  volume/db  (namespace shop, ")
-    assert output.endswith("\n  It is full\n  Free up space.\n")
+    recovering = "\n  Was: It is full\n  No action is needed unless it returns.\n"
+    assert output.endswith(
+        recovering if "ClearTime" in changes else "\n  It is full\n  Free up space.\n"
+    )
     (finding,) = _check_alerts(lambda _: SimpleNamespace(status=200, body=json.dumps(alerts)))
     assert finding.status == status
 

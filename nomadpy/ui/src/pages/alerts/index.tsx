@@ -78,8 +78,8 @@ function AlertDetails({ alert, silenced, isBrief }: { alert: Alert; silenced: ()
       <span class="grow quiet">{alert.Namespace}</span>
       <Time ns={alert.StartTime} />
       <NewSilence alert={alert} done={silenced} />
-      <span class="full wrap">{alert.Cause}</span>
-      {!isBrief && <span class="full hint wrap"><WithCode text={alert.NextStep} /></span>}
+      <span class="full wrap">{alert.ClearTime ? `Was: ${alert.Cause}` : alert.Cause}</span>
+      {!isBrief && !alert.ClearTime && <span class="full hint wrap"><WithCode text={alert.NextStep} /></span>}
     </>
   );
 }
