@@ -26,10 +26,12 @@ DOCKER_TIMEOUT_S = 10
 
 def check_runtimes(config: Config) -> list[Finding]:
     """Run the checks of this module."""
+    docker = check_docker(config.plugins.get("docker", {}))
     return [
         check_cgroups(cgroups.detect()),
         check_oci_runtime(search_path("")),
-        check_docker(config.plugins.get("docker", {})),
+        docker,
+        *(check_nomad_agent(Path("/proc")) if docker.status == "ok" else ()),
         check_cni(config, search_path("")),
     ]
 
@@ -85,8 +87,27 @@ def check_docker(settings: Mapping[str, Any]) -> Finding:
     except (OSError, ValueError, http.client.HTTPException) as error:
         message = f"Docker at {endpoint} does not respond, {unavailable}: {error}"
         return Finding("docker", "warn", message, "Check `journalctl -u docker`.")
+    if "nvidia" in str(info.get("DefaultRuntime")):
+        message = "Docker's default runtime is NVIDIA's, so any container can use every GPU without reserving it"
+        fix = "Remove `default-runtime` from /etc/docker/daemon.json, and restart Docker."
+        return Finding("docker", "warn", message, fix)
     driver = info.get("CgroupDriver", "unknown")
     return Finding("docker", "ok", f"Docker {info.get('ServerVersion')}, {driver} cgroup driver")
+
+
+def check_nomad_agent(proc: Path) -> list[Finding]:
+    """Report a running Nomad agent. Its configuration is not read, so it may be only a server."""
+    for file in proc.glob("[0-9]*/cmdline"):
+        with contextlib.suppress(OSError):
+            program, *arguments = file.read_bytes().split(b"\0")
+            if os.path.basename(program) == b"nomad" and arguments[:1] == [b"agent"]:
+                message = (
+                    f"A Nomad agent is running (PID {file.parent.name}). By default, a Nomad client "
+                    "kills nomadpy's Docker containers as dangling"
+                )
+                fix = "Stop it, or set `gc { dangling_containers { enabled = false } }` in its Docker plugin."
+                return [Finding("docker", "warn", message, fix)]
+    return []
 
 
 def _local_info(socket_path: str) -> Any:

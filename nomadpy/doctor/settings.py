@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ipaddress import ip_address
 from pathlib import Path
 
 from cryptography import x509
@@ -13,6 +14,7 @@ from nomadpy.config.cluster_defaults import unsafe_settings
 from nomadpy.config.model import Config
 from nomadpy.doctor.findings import Finding
 from nomadpy.pki.pem import plain_pem
+from nomadpy.runtime.errors import ConfigError
 
 _DAY_S = 86_400
 EXPIRY_WARNING_S = 30 * _DAY_S
@@ -20,8 +22,12 @@ EXPIRY_WARNING_S = 30 * _DAY_S
 
 def check_settings(config: Config, *, now_s: float) -> list[Finding]:
     """Run the checks of this module."""
-    findings = check_certificates(config, now_s=now_s)
-    return findings + _check_key(config) + check_security(config)
+    return check_tls_files(config, now_s=now_s) + check_security(config)
+
+
+def check_tls_files(config: Config, *, now_s: float) -> list[Finding]:
+    """Open the certificates and the key."""
+    return check_certificates(config, now_s=now_s) + _check_key(config)
 
 
 def check_certificates(config: Config, *, now_s: float) -> list[Finding]:
@@ -67,6 +73,13 @@ def check_security(config: Config) -> list[Finding]:
             )
         )
     if config.client.enabled:
+        if resolvers := _open_resolvers(config):
+            risks.append(
+                (
+                    f"client.options.dns.addresses: anyone who reaches {resolvers} can use it as an open resolver",
+                    'client { options = { "dns.addresses" = "127.0.0.1:5353" } }',
+                )
+            )
         docker = config.plugins.get("docker", {})
         volumes = docker.get("volumes")
         podman_name = "podman" if "podman" in config.plugins else "nomad-driver-podman"
@@ -118,6 +131,21 @@ def check_security(config: Config) -> list[Finding]:
         for risk, snippet in risks
     ]
     return findings or [Finding("security", "ok", "No unsafe settings")]
+
+
+def _open_resolvers(config: Config) -> str:
+    """List the addresses at which other hosts can have any name resolved."""
+    from nomadpy.agent.dns.settings import dns_settings
+
+    try:
+        dns = dns_settings(config.client.options, ())
+    except (ValueError, ConfigError):  # The configuration check reports this.
+        return ""
+    if dns is None or dns.forward is None:
+        return ""
+    return ", ".join(
+        host for host, _ in dns.listen if not (is_loopback(host) or ip_address(host).is_link_local)
+    )
 
 
 def _check_key(config: Config) -> list[Finding]:

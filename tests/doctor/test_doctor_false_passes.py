@@ -3,7 +3,9 @@
 import json
 import os
 import socket
+import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -13,8 +15,10 @@ from nomadpy.agent.network import fingerprint
 from nomadpy.cli.commands import doctor
 from nomadpy.config.interfaces import HostNetwork
 from nomadpy.config.load import load_text
+from nomadpy.daemon.diagnostics.alerts import HostChecks, _DiskUsers
 from nomadpy.doctor import cluster, connectivity, firewall, host, network, runtimes, settings
 from nomadpy.doctor.findings import Finding
+from nomadpy.models.cluster.alerts import HostCheckRequest
 from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.pki.issuing import issue_certificate
 from tests.support.cli.faking import run
@@ -90,6 +94,9 @@ def test_free_space_does_not_pass_a_disk_that_cannot_take_a_file(
     monkeypatch.setattr(os, "statvfs", lambda _: status)
     (finding,) = host.check_disks(client_config(tmp_path))
     assert (finding.status, reason in finding.message) == ("warn" if reason else "ok", True)
+    checks = HostChecks(client_config(tmp_path), None)
+    (for_alerts,) = checks._check(HostCheckRequest(), 0, _DiskUsers({}, [])).disks
+    assert (for_alerts.status, for_alerts.message) == (finding.status, finding.message)
 
 
 @pytest.mark.parametrize("flags", [0, os.ST_NOEXEC])
@@ -177,3 +184,55 @@ def test_unintended_ports_and_an_incomplete_list_of_them_are_reported(port, fiel
 def test_an_earlier_backup_does_not_hide_a_current_problem(item, paused, status):
     overview = {"Items": [{"Kind": "state", "BackupTime": 1, **item}], "Paused": paused}
     assert [finding.status for finding in cluster.check_backup_status(overview)] == [status]
+
+
+@pytest.mark.parametrize("key", ["own", "other", "gone"])
+def test_config_validate_warns_about_tls_files_that_would_stop_the_agent(tmp_path, capsys, key):
+    now_ns = time.time_ns()
+    ca = create_ca("ours", now_ns=now_ns)
+    certificate, own = issue_certificate(*ca, "server", "global", days=90, now_ns=now_ns)
+    for name, content in {"ca": ca[0], "cert": certificate, "own": own, "other": ca[1]}.items():
+        (tmp_path / name).write_bytes(content)
+    text = f'tls {{\nrpc = true\nhttp = true\nca_file = "DIR/ca"\ncert_file = "DIR/cert"\nkey_file = "DIR/{key}"\n}}'
+    text += '\ndata_dir = "DIR"\nbind_addr = "127.0.0.1"\nserver { enabled = true }'
+    (tmp_path / "a.hcl").write_text(text.replace("DIR", str(tmp_path)))
+    status, _, error = run(capsys, "config", "validate", str(tmp_path / "a.hcl"))
+    assert (status, f"Warning: {tmp_path / key}" in error) == (0, key != "own")
+
+
+@pytest.mark.parametrize(("runtime", "status"), [("runc", "ok"), ("nvidia", "warn")])
+def test_docker_passes_only_if_containers_get_no_gpus_by_default(monkeypatch, runtime, status):
+    monkeypatch.setattr(runtimes, "_remote_info", lambda *_: {"DefaultRuntime": runtime})
+    assert runtimes.check_docker({"endpoint": "tcp://docker.invalid"}).status == status
+
+
+@pytest.mark.parametrize(
+    ("line", "is_reported"),
+    [
+        ("/usr/bin/nomad agent -config /etc", True),
+        ("nomad job run", False),
+        ("nomadpy agent", False),
+        ("", False),
+    ],
+)
+def test_a_nomad_agent_next_to_docker_is_reported(tmp_path, monkeypatch, line, is_reported):
+    (tmp_path / "42").mkdir()
+    (tmp_path / "42/cmdline").write_text(line.replace(" ", "\0"))
+    config = client_config(tmp_path)
+    monkeypatch.setattr(runtimes, "check_docker", lambda _: Finding("docker", "ok", ""))
+    monkeypatch.setattr(runtimes, "Path", lambda *p: tmp_path if p == ("/proc",) else Path(*p))
+    assert ("PID 42" in problems(runtimes.check_runtimes(config))) == is_reported
+
+
+@pytest.mark.parametrize(
+    ("options", "is_open"),
+    [
+        ('"dns.addresses" = "203.0.113.7"', True),
+        ('"dns.addresses" = "127.0.0.1:5353,169.254.1.1"', False),
+        ('"dns.addresses" = "203.0.113.7", "dns.forward" = "none"', False),
+        ('"dns.addresses" = "203.0.113.7", "dns.enabled" = "false"', False),
+    ],
+)
+def test_an_open_resolver_is_reported(tmp_path, options, is_open):
+    config = client_config(tmp_path, f"client {{ options = {{ {options} }} }}")
+    assert ("open resolver" in problems(settings.check_security(config))) == is_open
