@@ -33,11 +33,15 @@ class Backing(NamedTuple):
 
 
 class Tree(NamedTuple):
-    """A local directory or file. digest: "" if it is missing or empty. problem: why it cannot be uploaded, or ""."""
+    """A local directory or file. digest: "" if it is missing or empty. problem: why it cannot be uploaded, or "".
+
+    secret: a file whose name suggests a key or passwords, or "".
+    """
 
     digest: str = ""
     size_bytes: int = 0
     problem: str = ""
+    secret: str = ""
 
 
 class Seed(NamedTuple):

@@ -7,6 +7,7 @@ import pytest
 from nomadpy.importers.model import slug
 from nomadpy.importers.stack_storage import INCOMPLETE, Backing, Deployed, StackStorage, Tree
 from nomadpy.jobspec.host_paths import why_not_data
+from nomadpy.stacks.building.data_images import scan
 from nomadpy.stacks.deployed import mounts_of
 from tests.support.import_samples import imported
 
@@ -151,3 +152,23 @@ def test_the_digest_in_a_shortened_volume_name_is_not_a_generation():
     name = next(name for name in names if name.rpartition("--")[2].isdecimal())
     assert StackStorage(Deployed(frozenset([name]))).volume(name) == name
     assert Deployed(frozenset([name, f"{name}--2"])).generation(name) == f"{name}--2"
+
+
+@pytest.mark.parametrize(
+    ("name", "is_secret"),
+    [
+        ("privkey.pem", True),
+        ("tls.key", True),
+        (".env", True),
+        ("pubkey.pem", False),
+        ("key.js", False),
+    ],
+)
+def test_a_likely_secret_that_goes_through_the_image_store_is_reported(
+    tmp_path, monkeypatch, name, is_secret
+):
+    (tmp_path / "site").mkdir()
+    (tmp_path / "site" / name).write_text("x")
+    monkeypatch.setattr(Uploads, "scan", lambda *_: scan(str(tmp_path / "site")))
+    _, _, result = convert(["./d:/d:ro"])
+    assert any(f'"{name}" looks like a secret' in row.reason for row in result.report) == is_secret

@@ -220,6 +220,11 @@ class Bind:
         if uploader is None or not self._storage.mounts_images or not self._can_upload():
             return []
         self._storage.paths[self._key] = Backing("files", self._volume)
+        if secret := self._scan().secret:
+            self._entry.differs(
+                f'it goes through the image store, which is not encrypted, and "{secret}" looks like a '
+                "secret; move that file to the `secrets` section"
+            )
         image, size = uploader.upload(self._path), self._scan().size_bytes
         return [Mount("image", image, self._mount.target, True, file=file, size_bytes=size)]
 

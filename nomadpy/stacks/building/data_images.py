@@ -6,6 +6,7 @@ import hashlib
 import io
 import json
 import os
+import re
 import stat
 import tarfile
 import tempfile
@@ -26,6 +27,10 @@ from nomadpy.stacks.requests import create_namespace, readable
 MAX_ENTRIES = 500_000
 WHITEOUT = ".wh."
 """In an image layer, a name with this prefix deletes a file instead of creating one."""
+_SECRET_NAME = re.compile(
+    r"\.env|\.htpasswd|id_(rsa|ecdsa|ed25519)|.*\.(key|p12|pfx|jks)|.*(?<!pub)(?<!public)key\d*\.pem",
+    re.IGNORECASE,
+)
 _MAX_HASHED_BYTES = 64 << 20
 """A larger file is compared by its size and modification time."""
 _ROOT = DATA_DIRECTORY.lstrip("/")
@@ -101,7 +106,8 @@ def scan(path: str) -> Tree:
             digest.update(ascii(entry).encode())
     except OSError as error:
         return Tree(problem=f"{error.filename}: {error.strerror}")
-    return Tree(digest.hexdigest()[:20], total_bytes)
+    secrets = (name for name, _, _ in entries if _SECRET_NAME.fullmatch(os.path.basename(name)))
+    return Tree(digest.hexdigest()[:20], total_bytes, secret=next(secrets, ""))
 
 
 def write_layer(path: str, layer: IO[bytes]) -> None:
