@@ -120,7 +120,7 @@ def _unencrypted_across_nat(reads: Reads, job: Job, routes: list[Route]) -> list
 
 
 def middleware_warnings(reads: Reads, job: Job, dialects: Sequence[str]) -> list[str]:
-    """Return the named middleware and the variables that a job's routes lack."""
+    """Return the named middleware and the variables that a job's routes lack, and the passwords that they expose."""
     warnings = []
     for _, route in job_routes(job, dialects):
         for block in route.middleware:
@@ -131,6 +131,12 @@ def middleware_warnings(reads: Reads, job: Job, dialects: Sequence[str]) -> list
                 for path in paths
                 if path and reads.variable(job.namespace, path) is None
             ]
+            users = (block.basic_auth.users or []) if block.basic_auth else []
+            if any(not user.partition(":")[2].startswith("$2") for user in users):
+                warnings.append(
+                    f'anyone who can read the job sees the MD5 or SHA-1 password hashes of service "{route.service}", '
+                    "which are easy to crack; create them with `htpasswd -nB`, or store them in a variable"
+                )
     return list(dict.fromkeys(warnings))
 
 

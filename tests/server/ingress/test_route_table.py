@@ -316,3 +316,11 @@ async def test_a_route_to_host_mode_gets_a_warning_if_it_can_cross_nat():
         await world.node("n2", attributes={"unique.network.nat-address": "203.0.113.7"})
         assert "behind NAT" in (await world.register(in_host_mode))["Warnings"]
         assert "behind NAT" not in (await world.register(on_bridge))["Warnings"]
+
+
+async def test_a_weak_password_hash_in_a_job_gets_a_warning():
+    async with running() as world:
+        for hashed, warns in (("{SHA}" + "a" * 27 + "=", True), ("$2y$05$" + "a" * 53, False)):
+            middleware = [{"BasicAuth": {"Users": [f"ada:{hashed}"]}}]
+            response = await world.register(routed_job(HostNames=[HOST], Middleware=middleware))
+            assert ("easy to crack" in response["Warnings"]) == warns
