@@ -19,7 +19,9 @@ _REMOVAL = Path("/var/lib/nomadpy-removal.json")
 """Describes the agent while it is being uninstalled, when its own files no longer can."""
 
 # Arguments arrive on stdin, because they can include a token. So can stdout, which is discarded.
+# The variable stops `cluster init` from creating a join token that nobody would see. Unlike a flag, older versions accept it.
 _CLI = """import json, os, runpy, sys
+os.environ["NOMADPY_SETUP_OVER_SSH"] = "1"
 sys.stdout = open(os.devnull, "w")
 sys.argv[1:] = json.load(sys.stdin)
 runpy.run_module("nomadpy", run_name="__main__")"""

@@ -9,7 +9,8 @@ from nomadpy.models.network.overlay import PROBLEM_ATTRIBUTE
 from nomadpy.models.nodes.node import Node, is_drained, is_rebooting, is_suspect
 from nomadpy.server.alerts.growth import filling
 from nomadpy.server.alerts.problems import Condition, Facts, HostState, Problem, Results, command
-from nomadpy.state.schema import ALERTS
+from nomadpy.state.engine.table import values
+from nomadpy.state.schema import ALERTS, WEB_CERTIFICATES
 from nomadpy.state.tables import node_subnets
 
 LOST_S = 30
@@ -34,6 +35,8 @@ def lost_nodes(facts: Facts) -> Results:
             yield condition.unknown()
             continue
         next_step = f"{_CHECK_HOST} `nomadpy node status {node.id[:8]}` shows what ran there. {_replace(node.name)}"
+        if any(certificate.jobs for certificate in values(facts.state.rows(WEB_CERTIFICATES))):
+            next_step += " If your sites' DNS records list it, remove its address until it is back."
         problem = condition.found(
             "critical",
             f"The node is {'not responding' if node.status == 'ready' else node.status}",

@@ -38,7 +38,7 @@ from nomadpy.rpc.methods import (
     variables,
 )
 from nomadpy.runtime.metrics import Registry
-from nomadpy.server.alerts import growth
+from nomadpy.server.alerts import growth, host_checks
 from nomadpy.server.alerts.problems import SECOND
 from nomadpy.server.settings import SnapshotSettings
 from nomadpy.state.engine.table import values
@@ -472,3 +472,15 @@ async def test_metrics_report_alerts_nodes_and_volumes():
         }
         gauges.clear()
         assert "volume" not in registry.prometheus_text()
+
+
+@pytest.mark.parametrize("jobs", [(), ("web",)])
+async def test_a_lost_node_mentions_dns_records_if_the_cluster_serves_sites(monkeypatch, jobs):
+    monkeypatch.setattr(host_checks, "responds", lambda _: False)
+    monkeypatch.setattr(
+        host_checks, "values", lambda _: [SimpleNamespace(jobs=jobs)], raising=False
+    )
+    async with running() as world:
+        await world.node()
+        (problem,) = host_checks.lost_nodes(SimpleNamespace(state=world.state))
+    assert ("DNS records" in problem.alert.next_step) == bool(jobs)

@@ -92,7 +92,8 @@ def found(machine: Machine, *, as_service: bool, backup: Backup | None = None) -
     remove_file(machine.first_start)
     if backup is None:
         report_network(node.client(secret), None, _NETWORK_WAIT_S)
-        _print_created(node, secret, as_service=as_service)
+        if not os.environ.get("NOMADPY_SETUP_OVER_SSH"):
+            _print_created(node, secret, as_service=as_service)
         addresses = [machine.advertise, machine.public_address, *host_ip_addresses()]
         if os.geteuid() == 0 and any_public(addresses):
             offer_closed_ports(node.client(secret), addresses, may_prompt=True)

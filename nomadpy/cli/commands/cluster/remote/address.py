@@ -5,6 +5,7 @@ from __future__ import annotations
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.cluster.remote.hosts import Connections, api, confirm
 from nomadpy.cli.commands.cluster.remote.network_check import NetworkCheck
+from nomadpy.cli.commands.cluster.remote.outside import report_shared_contexts
 from nomadpy.cli.commands.cluster.remote.servers import step_down, unhealthy_servers
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.output import say
@@ -53,6 +54,8 @@ def change_host_address(call: Call) -> None:
         step_down(client, host)
         check.move(client, host, flags)
         host.remember()
+    if is_server:
+        report_shared_contexts(client)
     if advertise and node_id:
         say(
             "Running tasks keep their host ports. To move a job's, run: nomadpy job restart -reschedule JOB"

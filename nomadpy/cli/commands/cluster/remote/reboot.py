@@ -16,6 +16,7 @@ from nomadpy.cli.commands.cluster.remote.hosts import (
     lasting_problem,
     timeout_of,
 )
+from nomadpy.cli.commands.cluster.remote.outside import serves_sites
 from nomadpy.cli.commands.cluster.remote.servers import server_health, step_down
 from nomadpy.cli.commands.postgres.members import member_runner
 from nomadpy.cli.core.command import Call
@@ -111,6 +112,10 @@ class _Rollout:
                 lines += [f"    {one_line(effect)}" for effect in effects]
         if len(server_health(client)) < 3 and any(host.agent["server_id"] for host in hosts):
             lines.append("With fewer than three servers, the API is unavailable while one reboots")
+        if any(host.agent["node_id"] for host in hosts) and serves_sites(client):
+            lines.append(
+                "Without a load balancer or floating IP, visitors that DNS sends to a rebooting host see errors"
+            )
         if broken := [
             key
             for key, health in maintenance.service_health(client).items()

@@ -16,6 +16,7 @@ from nomadpy.cli.commands.cluster.remote.hosts import (
     confirm,
     lasting_problem,
 )
+from nomadpy.cli.commands.cluster.remote.outside import report_shared_contexts, serves_sites
 from nomadpy.cli.commands.cluster.remote.servers import server_health, step_down
 from nomadpy.cli.commands.cluster.remote.setup import routed_to
 from nomadpy.cli.commands.node.commands import drain
@@ -86,6 +87,8 @@ def remove_host(call: Call) -> None:
                 f"{error}\nThe host has left the cluster. To finish, run: nomadpy cluster remove {host.destination}"
             ) from error
     say(f"Removed {host.agent['name']}. Its data is still in {host.agent['data_dir']}.")
+    if server_steps:
+        report_shared_contexts(client)
 
 
 def _former_login(
@@ -168,10 +171,7 @@ def _node_plan(client: Client, node_id: str, *, leave_volumes: bool) -> list[str
 
 def _dns_warning(client: Client) -> list[str]:
     """DNS keeps sending visitors to a host that has left."""
-    try:
-        if not client.get("/v1/ingress/routes", {"namespace": "*"}):
-            return []
-    except CliError:  # An older server has no ingress.
+    if not serves_sites(client):
         return []
     return [
         "Warning: It stops serving your sites. Remove its address from your DNS records or load balancer first"

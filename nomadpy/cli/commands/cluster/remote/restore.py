@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import re
 from collections import Counter
 from pathlib import Path
 
@@ -259,9 +260,30 @@ def _print_result(journal: Journal, client: Client, hosts: list[Host]) -> None:
             "If you deleted a token or revoked a certificate after the snapshot, it works again, so repeat that now.\n"
             "If the addresses changed, give your team and CI new contexts with `nomadpy context share`."
         )
+        _report_former_contexts(context)
     setup.warn_of_overrides()
     check_complete(
         journal.parts,
         "The restore is incomplete. Fix these parts, and rerun this command to retry them:",
     )
     say("\nThe rehearsal is ready." if journal.is_rehearsal else "\nThe cluster is restored.")
+
+
+def _report_former_contexts(restored_name: str) -> None:
+    """Name the saved contexts with this cluster's CA and another address.
+
+    They are not changed, because one may reach a rehearsal, or use a DNS name that will be moved.
+    """
+    restored = contexts.get_context(restored_name)
+    certificates = _certificates(restored.ca_pem)
+    for context in contexts.list_contexts():
+        is_elsewhere = (context.address, context.ssh) != (restored.address, restored.ssh)
+        if is_elsewhere and certificates & _certificates(context.ca_pem):
+            warn(
+                f'The context "{context.name}" still points at {context.ssh or context.address}. '
+                f"If that is an old host, run: nomadpy context delete {context.name}"
+            )
+
+
+def _certificates(pem: str) -> set[str]:
+    return set(re.findall(r"BEGINCERTIFICATE-+([^-]+)", "".join(pem.split())))

@@ -26,6 +26,7 @@ from nomadpy.cli.commands.cluster.remote.hosts import (
     load_bundle,
 )
 from nomadpy.cli.commands.cluster.remote.network_check import NetworkCheck
+from nomadpy.cli.commands.cluster.remote.outside import report_shared_contexts
 from nomadpy.cli.commands.cluster.remote.servers import server_health
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import UsageError
@@ -90,8 +91,6 @@ def create_cluster(call: Call) -> None:
         _enroll(host, prepare_host(call, host, bundle), arguments)
         context = save_context(call, host)
     client = Client(context.settings(), answer_s=60)
-    if not is_rerun:
-        _delete_join_tokens(client)
     if email:
         enable_acme(client, email)
     if is_rerun:  # Otherwise the host has just reported this.
@@ -105,15 +104,6 @@ def create_cluster(call: Call) -> None:
         "Add hosts:              nomadpy cluster add -server -client USER@HOST USER@HOST"
     )
     warn_of_overrides()
-
-
-def _delete_join_tokens(client: Client) -> None:
-    """`cluster init` on the host created a token for joining by hand, which setup over SSH neither shows nor uses."""
-    try:
-        for token in client.get("/v1/cluster/join-tokens"):
-            client.delete(f"/v1/cluster/join-token/{token['ID']}")
-    except CliError:
-        warn("Warning: could not delete an unused join token. It expires in an hour.")
 
 
 def warn_of_overrides() -> None:
@@ -139,6 +129,8 @@ def add_hosts(call: Call) -> None:
             return
         addition.run()
     say(f"\nIn the cluster: {', '.join(host.agent['name'] for host in hosts)}")
+    if call.options.on("server"):
+        report_shared_contexts(client)
 
 
 def open_new_hosts(
