@@ -181,9 +181,18 @@ def wait_until_ready(client: Client, database: Database, *, backups: bool = Fals
 
 def _wait_for_checks(client: Client, name: str) -> None:
     """The job's health trails the members' reports by one interval of its checks."""
+    health = JobHealth()
     for _ in poll(12):
-        if view(JobHealth, find(client, f"/v1/job/{name}/health") or {}).state == "healthy":
+        health = view(JobHealth, find(client, f"/v1/job/{name}/health") or {})
+        if health.state == "healthy":
             return
+    reason = f": {health.reason}" if health.reason else ""
+    details = proposed(client.settings, "job status", [name])
+    client.warn(
+        one_line(
+            f'Warning: the members of database "{name}" are running, but its job is not healthy yet{reason}. See: {details}'
+        )
+    )
 
 
 def _deployment_wait(client: Client, name: str) -> str:

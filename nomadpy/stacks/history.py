@@ -78,6 +78,16 @@ class History:
         """Whether all of a release's jobs are at its versions."""
         return all(self.has_current(release, job_id) for job_id in release.jobs)
 
+    def is_reverting(self, release: Release) -> bool:
+        """Whether a service was submitted again after a current release, and that version is not stable yet."""
+        return any(
+            (job := self.latest(job_id)).type == "service"
+            and job.job_modify_index > entry.job_modify_index
+            and not job.stable
+            and any(group.update and group.update.max_parallel for group in job.task_groups or ())
+            for job_id, entry in release.jobs.items()
+        )
+
     def status(self, release: Release) -> str:
         """Return a release's status. One that nobody followed is deployed once its services are stable."""
         if release.status != SUBMITTED:

@@ -275,9 +275,12 @@ class Deployer:
             or history.status(history.releases[-1]) == DEPLOYED
         ):
             return ""
-        if history.is_current(target):
-            return f"Every service of release {target.number} is back on that release."
         settings = self._client.settings
+        if history.is_current(target):
+            if not history.is_reverting(target):
+                return f"Every service of release {target.number} is back on that release."
+            hint = proposed(settings, "stack ps", [state.name], namespace=state.namespace)
+            return f"The return to release {target.number} has not finished. To check on it, run: {hint}"
         hint = proposed(settings, "stack rollback", [state.name], namespace=state.namespace)
         return f"The failed changes are still in place.\nTo return every service to release {target.number}, run: {hint}"
 

@@ -95,6 +95,10 @@ def restore(call: Call) -> int:
     if response.status != 200:
         raise call.client.failed(response, "restoring snapshot")
     say("Snapshot Restored")
+    if sys.stderr.isatty():
+        warn(
+            f"Changes made since {contents.meta.created} are undone, so repeat any token deletions. The data in volumes is unchanged."
+        )
     if response.body:
         warn(f"Warning: {msgspec.json.decode(response.body)['Warnings']}")
     if warning:
