@@ -531,8 +531,12 @@ def _metric_labels(config: Config) -> dict[str, str]:
 
 def discard_temporary(config: Config) -> None:
     """Remove a dev agent's temporary data directory."""
-    if config.dev_mode and "data_dir" not in config.origins:
+    if _is_temporary(config):
         shutil.rmtree(config.data_dir, ignore_errors=True)
+
+
+def _is_temporary(config: Config) -> bool:
+    return config.dev_mode and "data_dir" not in config.origins
 
 
 async def serve(
@@ -596,4 +600,6 @@ def describe(node: Node) -> list[tuple[str, str]]:
         ("Region", f"{config.region} (DC: {config.datacenter})"),
         ("Server", str(config.server.enabled).lower()),
     ]
+    if _is_temporary(config):
+        rows.append(("Data", "deleted on exit; to keep it, set -data-dir"))
     return [(name, str(value)) for name, value in rows]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import os
 from urllib.parse import urlsplit
 
 from nomadpy.api_client import contexts, known_servers
@@ -121,6 +122,16 @@ def import_(call: Call) -> int:
         rename="with -name",
         known=known,
     )
+    # GitHub Actions and GitLab report whether the runner outlives the job.
+    is_reused = (
+        os.environ.get("RUNNER_ENVIRONMENT") == "self-hosted"
+        or os.environ.get("CI_SHARED_ENVIRONMENT") == "true"
+    )
+    if is_reused and not os.environ.get("NOMADPY_CONFIG_DIR"):
+        warn(
+            "Warning: later jobs on this runner can use the context's token. "
+            "Set NOMADPY_CONFIG_DIR to a directory that is deleted after the run."
+        )
     return 0
 
 

@@ -15,7 +15,7 @@ from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.id_lookup import note_hidden, say_none
-from nomadpy.cli.core.output import say
+from nomadpy.cli.core.output import say, warn
 from nomadpy.local.text_input import read_bytes, read_file
 from nomadpy.runtime.printable import one_line, printable
 
@@ -148,6 +148,8 @@ def export(call: Call) -> int:
     entries = call.client.get("/v1/kv/entries", query, doing="reading keys")
     rows = [{"key": e["Key"], "flags": e["Flags"], "value": e["Value"] or ""} for e in entries]
     say(json.dumps(rows, indent=2))
+    if rows and sys.stderr.isatty() and not sys.stdout.isatty():
+        warn("The export is not encrypted: its values are only base64-encoded.")
     return 0
 
 

@@ -9,7 +9,7 @@ from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag
-from nomadpy.cli.core.output import pairs, say, say_json, section, table
+from nomadpy.cli.core.output import pairs, say, say_json, section, table, warn
 from nomadpy.cli.files.spec_file import Field, Part, Schema, mebibytes, number, read_spec, text
 from nomadpy.local.text_input import write_new
 
@@ -55,7 +55,6 @@ description = "Limit the shared default namespace"
 limit {
   region = "global"
   region_limit {
-    cores       = 0
     cpu         = 2500 # MHz
     memory      = 1000 # MiB
     memory_max  = 1000 # MiB
@@ -79,7 +78,6 @@ EXAMPLE_JSON: Row = {
         {
             "Region": "global",
             "RegionLimit": {
-                "Cores": 0,
                 "CPU": 2500,
                 "MemoryMB": 1000,
                 "MemoryMaxMB": 1000,
@@ -107,7 +105,20 @@ def apply(call: Call) -> int:
     quota = read_spec(call.operand(), SCHEMA)
     call.client.put("/v1/quota", quota, doing="applying quota specification")
     say(f'Successfully applied quota specification "{quota.get("Name")}"!')
+    if names := _zero_limits(quota):
+        warn(f"A limit of 0 is unlimited: {', '.join(names)}. To allow none, use -1.")
     return 0
+
+
+def _zero_limits(quota: Row) -> list[str]:
+    names: list[str] = []
+    for limit in quota.get("Limits") or []:
+        allowed = limit.get("RegionLimit") or {}
+        names += [name for name, key in _RESOURCES if allowed.get(key) == 0]
+        names += [name for name, key in _STORAGE if (allowed.get("Storage") or {}).get(key) == 0]
+        devices = allowed.get("Devices") or []
+        names += [f"Device {device.get('Name')}" for device in devices if device.get("Count") == 0]
+    return list(dict.fromkeys(names))
 
 
 @command(

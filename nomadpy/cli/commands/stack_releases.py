@@ -15,6 +15,7 @@ from nomadpy.cli.progress.stacks import (
     show_plan,
     with_stack_screen,
 )
+from nomadpy.jobspec.data_mounts import data_mounts
 from nomadpy.stacks.operations.rollback import plan_rollback
 from nomadpy.stacks.operations.status import list_releases, require_history
 from nomadpy.stacks.plan import StackPlan
@@ -98,4 +99,10 @@ def _roll_back(call: Call, plan: StackPlan) -> int:
         say(
             f'\nStack "{state.name}" {verb} back to release {plan.scope.rollback_to}. Your local files are unchanged.'
         )
+        if any(
+            m.kind == "volume" and not m.read_only for job in state.specs for m in data_mounts(job)
+        ):
+            say(
+                "Its volumes keep their current data. To restore that too, see `nomadpy backup restore`."
+            )
     return status

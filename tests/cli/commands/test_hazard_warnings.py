@@ -2,19 +2,28 @@
 
 import importlib
 import json
+import sys
 from types import SimpleNamespace
+from unittest.mock import MagicMock, Mock
 
+import msgspec
 import pytest
 
+from nomadpy.api_client import contexts
 from nomadpy.api_client.client import Client, Settings
-from nomadpy.cli.commands.cluster.remote import remove
+from nomadpy.cli.commands import context_sharing, stack_releases
+from nomadpy.cli.commands.cluster import init_steps
+from nomadpy.cli.commands.cluster.remote import reboot, remove, restore, setup
 from nomadpy.cli.commands.migrate import command as migrate
 from nomadpy.cli.commands.postgres import lifecycle
 from nomadpy.cli.core.flags import Options
 from nomadpy.config.load import load
+from nomadpy.daemon.process import describe, discard_temporary
 from nomadpy.migration.copying import Outcome
 from nomadpy.models.cluster.backups import RELAY_ENDPOINT
+from nomadpy.models.jobs.job import Job
 from nomadpy.postgres.record import Database
+from nomadpy.provisioning.host import agent as host_agent
 from tests.support.cli.faking import fake_agent, run, sequence
 
 
@@ -153,3 +162,151 @@ def test_a_dev_agent_that_runs_as_root_says_who_can_use_it(uid, monkeypatch):
     daemon._warn_of_missing_safeguards(config)
     daemon.discard_temporary(config)
     assert len(messages) == (uid == 0)
+
+
+@pytest.mark.parametrize("limit", [0, -1, 5])
+def test_a_quota_of_zero_is_reported_as_unlimited(limit, stderr_of, tmp_path):
+    file = tmp_path / "q.hcl"
+    file.write_text(f'name = "q"\nlimit {{\nregion_limit {{ allocations = {limit} }}\n}}')
+    error = stderr_of({"PUT /v1/quota": {}}, "quota", "apply", str(file))
+    assert ("0 is unlimited: Allocations." in error) == (limit == 0)
+
+
+@pytest.mark.parametrize("flags", [(), ("-force",)])
+def test_removing_a_root_key_names_what_stops_working(flags, stderr_of):
+    routes = {
+        "GET /v1/operator/keyring/keys": [{"KeyID": "k"}],
+        "DELETE /v1/operator/keyring/key/k": {},
+    }
+    error = stderr_of(routes, "operator", "root", "keyring", "remove", *flags, "k")
+    assert ("Task certificates" in error, "unreadable" in error) == (True, bool(flags))
+
+
+@pytest.mark.parametrize("is_terminal", [True, False])
+def test_a_person_who_exports_keys_learns_that_they_are_readable(
+    is_terminal, stderr_of, monkeypatch
+):
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: is_terminal)
+    routes = {"GET /v1/kv/entries": [{"Key": "a", "Flags": 0, "Value": "YQ=="}]}
+    assert ("not encrypted" in stderr_of(routes, "kv", "export")) == is_terminal
+
+
+@pytest.mark.parametrize(
+    ("runner", "directory", "warns"),
+    [("self-hosted", "", True), ("self-hosted", "/run/job", False), ("github-hosted", "", False)],
+)
+def test_a_context_that_stays_on_a_runner_is_reported(
+    runner, directory, warns, monkeypatch, capsys
+):
+    monkeypatch.setenv("RUNNER_ENVIRONMENT", runner)
+    monkeypatch.setenv("NOMADPY_CONFIG_DIR", directory)
+    monkeypatch.delenv("CI_SHARED_ENVIRONMENT", raising=False)
+    for name in ("read_file", "from_settings", "verify_and_save"):
+        monkeypatch.setattr(context_sharing, name, Mock())
+    monkeypatch.setattr(context_sharing, "_decode", lambda _: (Mock(), None))
+    context_sharing.import_.function(SimpleNamespace(operand=lambda: "-", options=Options({})))
+    assert ("later jobs on this runner" in capsys.readouterr().err) == warns
+
+
+def mocked(monkeypatch, module, names, **results):
+    """Replace a module's helpers. Each of `results` returns its value."""
+    for name in names.split():
+        monkeypatch.setattr(module, name, MagicMock())
+    for name, value in results.items():
+        monkeypatch.setattr(module, name, MagicMock(return_value=value))
+
+
+@pytest.mark.parametrize("token", ["ci (deployer)", "Bootstrap Token"])
+@pytest.mark.parametrize("is_server", [True, False])
+@pytest.mark.parametrize("verb", ["add", "remove"])
+def test_a_change_of_servers_names_the_shared_contexts(verb, is_server, token, monkeypatch, capsys):
+    client = Mock(get=lambda path, **_: [{"Name": token}] if path == "/v1/acl/tokens" else [])
+    member = Mock(id="s", is_server=is_server)
+    call = Mock(options=Options({"server": is_server}), operands=["root@h1"])
+    if verb == "add":
+        mocked(
+            monkeypatch,
+            setup,
+            "Connections inventory Addition confirm",
+            api=client,
+            open_new_hosts=[],
+        )
+        setup.add_hosts(call)
+    else:
+        names = "Connections confirm _node_plan _dns_warning _evacuate _revoke"
+        host = MagicMock(ids=["s"])
+        mocked(
+            monkeypatch,
+            remove,
+            names,
+            api=client,
+            _former_login=None,
+            _connect=host,
+            _successor=None,
+            _server_plan=["step"],
+        )
+        monkeypatch.setattr(remove.inventory, "members", lambda _: [member])
+        remove.remove_host(call)
+    assert ("you shared (ci)" in capsys.readouterr().out) == (is_server and token.startswith("ci"))
+
+
+@pytest.mark.parametrize("routes", [[], [{"Host": "example.org"}]])
+def test_a_reboot_plan_mentions_visitors_if_there_are_sites(routes, monkeypatch):
+    client = Mock(get=lambda *_: routes)
+    mocked(monkeypatch, reboot, "maintenance replicated_databases server_health", api=client)
+    mocked(monkeypatch, reboot._Rollout, "_check", _node=None)
+    plan = reboot._Rollout(Mock(options=Options({}))).plan([MagicMock()])
+    assert any("visitors" in line for line in plan) == bool(routes)
+
+
+def test_a_restore_names_the_contexts_that_point_at_the_old_hosts(monkeypatch, capsys):
+    ours, other = (
+        f"-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n" for text in "AB"
+    )
+    for name, host, ca_pem in (
+        ("restored", "new", ours),
+        ("same", "new", ours),
+        ("prod", "old", other + ours),
+        ("unrelated", "elsewhere", other),
+    ):
+        contexts.save_context(contexts.Context(name, f"https://{host}.invalid", ca_pem=ca_pem))
+    journal = SimpleNamespace(parts=[], is_rehearsal=False)
+    restore._print_result(journal, Mock(**{"settings.context": "restored"}), [])
+    error = capsys.readouterr().err
+    assert (error.count("context delete"), "context delete prod" in error) == (1, True)
+
+
+@pytest.mark.parametrize("over_ssh", [True, False])
+def test_setup_over_ssh_creates_no_join_token(over_ssh, monkeypatch):
+    monkeypatch.setenv("NOMADPY_SETUP_OVER_SSH", "")
+    if over_ssh:  # Run the launcher's own statement.
+        exec("\n".join(host_agent._CLI.splitlines()[:2]).replace("sys.stdout =", "#"))
+    names = (
+        "Plan _check_has_no_other_state make_folders describe_adoption preflight _admin_secret running start "
+        "wait_for_leader _bootstrap _store_ca remove_file report_network how_it_runs host_ip_addresses"
+    )
+    node = MagicMock()
+    mocked(monkeypatch, init_steps, names, member=None, Member=node, any_public=False)
+    init_steps.found(Mock(), as_service=True)
+    assert node.client.return_value.put.called != over_ssh
+
+
+@pytest.mark.parametrize("read_only", [True, False])
+def test_a_rollback_says_that_volumes_keep_their_data(read_only, monkeypatch, capsys):
+    task = {
+        "Name": "t",
+        "VolumeMounts": [{"Volume": "v", "Destination": "/d", "ReadOnly": read_only}],
+    }
+    group = {"Tasks": [task], "Volumes": {"v": {"Name": "v", "Type": "host", "Source": "data"}}}
+    plan = Mock(**{"state.specs": [msgspec.convert({"TaskGroups": [group]}, Job)]})
+    mocked(monkeypatch, stack_releases, "show_plan Deployer", follow_stack=0, conclude=0)
+    stack_releases._roll_back(Mock(options=Options({})), plan)
+    assert ("keep their current data" in capsys.readouterr().out) != read_only
+
+
+def test_a_dev_agent_says_if_its_data_is_temporary(tmp_path):
+    for flags in ({}, {"data_dir": str(tmp_path)}):
+        config = load([], {"dev": True, **flags}, True)
+        rows = dict(describe(MagicMock(config=config)))
+        discard_temporary(config)
+        assert ("deleted on exit" in rows.get("Data", "")) != bool(flags)

@@ -8,7 +8,7 @@ from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
-from nomadpy.cli.core.output import now_ns, parse_duration, say, short, stamp, table
+from nomadpy.cli.core.output import now_ns, parse_duration, say, short, stamp, table, warn
 
 _KEYS = "/v1/operator/keyring/keys"
 
@@ -82,6 +82,12 @@ def remove(call: Call) -> int:
         f"/v1/operator/keyring/key/{escaped(matches[0])}", query, doing="removing key"
     )
     say(f"Removed root key {matches[0]}")
+    warn(
+        "Task certificates and workload identities that it signed are rejected until they are renewed. "
+        "To renew a job's now, run: nomadpy job restart -reschedule JOB"
+    )
+    if query:
+        warn("Any variables and KV values that it still encrypted are now unreadable.")
     return 0
 
 
