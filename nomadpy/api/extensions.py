@@ -23,11 +23,11 @@ async def body_and_omissions(
 
     extensions: the dotted JSON path of each field, by its Python name. A null is not an omission.
     """
-    data = (await body_bytes(api, request)).strip()
+    data = await body_bytes(api, request)
     paths = {} if _is_own_client(request) else extensions
 
     def parse() -> tuple[T, tuple[str, ...]]:
-        raw = load_json(data)
+        raw = load_json(data if data.strip() else b"")
         body = as_struct(decode(raw, kind), kind)
         return body, tuple(name for name, path in paths.items() if not _has(raw, path.split(".")))
 
