@@ -196,8 +196,8 @@ def test_config_validate_warns_about_tls_files_that_would_stop_the_agent(tmp_pat
     text = f'tls {{\nrpc = true\nhttp = true\nca_file = "DIR/ca"\ncert_file = "DIR/cert"\nkey_file = "DIR/{key}"\n}}'
     text += '\ndata_dir = "DIR"\nbind_addr = "127.0.0.1"\nserver { enabled = true }'
     (tmp_path / "a.hcl").write_text(text.replace("DIR", str(tmp_path)))
-    status, _, error = run(capsys, "config", "validate", str(tmp_path / "a.hcl"))
-    assert (status, f"Warning: {tmp_path / key}" in error) == (0, key != "own")
+    status, out, _ = run(capsys, "config", "validate", str(tmp_path / "a.hcl"))
+    assert (status, f"Warning: {tmp_path / key}" in out) == (0, key != "own")
 
 
 @pytest.mark.parametrize(("runtime", "status"), [("runc", "ok"), ("nvidia", "warn")])

@@ -8,7 +8,7 @@ import sys
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, many, number, text
-from nomadpy.cli.core.output import each_line, now_ns, say, warn
+from nomadpy.cli.core.output import each_line, now_ns, say
 from nomadpy.cli.core.unsupported import require_linux
 from nomadpy.runtime.errors import NomadError
 
@@ -123,14 +123,14 @@ def validate(call: Call) -> int:
             notes.append("Plugin blocks and referenced files can be checked only on Linux.")
     except NomadError as error:
         raise CliError(f"Configuration is invalid: {error.message}") from error
-    say("Configuration is valid!")
-    if notes:
-        say(each_line(notes))
     if config.tls.http or config.tls.rpc:
         from nomadpy.doctor.settings import check_tls_files
 
         # Only a warning, because the files may be on another host, or be installed later.
         for finding in check_tls_files(config, now_s=now_ns() / 1e9):
             if finding.status != "ok":
-                warn(each_line([f"Warning: {finding.message}. {finding.fix}"]))
+                notes.append(f"Warning: {finding.message}. {finding.fix}")
+    say("Configuration is valid!")
+    if notes:
+        say(each_line(notes))
     return 0
