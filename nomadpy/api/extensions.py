@@ -1,6 +1,6 @@
 """Find the extension fields that an update omits because its sender may not know them.
 
-A client of Nomad's API decodes an object into Nomad's types and writes it back without our fields, so the server keeps those.
+Nomad's Go SDK decodes an object into Nomad's types and writes it back without our fields, so the server keeps those.
 """
 
 from __future__ import annotations
@@ -15,6 +15,9 @@ from nomadpy.api.request import LARGE_BODY_BYTES, T, as_struct, body_bytes
 from nomadpy.jobspec.parsing.decode import decode, load_json
 from nomadpy.runtime.errors import InvalidRequestError
 
+_NOMAD_USER_AGENTS = ("Go-http-client/", "nomadpy-migrate")
+"""Nomad's Go SDK, which its CLI and Terraform provider use, and our copy of a Nomad cluster."""
+
 
 async def body_and_omissions(
     api: Api, request: Request, kind: type[T], extensions: Mapping[str, str]
@@ -24,7 +27,7 @@ async def body_and_omissions(
     extensions: the dotted JSON path of each field, by its Python name. A null is not an omission.
     """
     data = await body_bytes(api, request)
-    paths = {} if _is_own_client(request) else extensions
+    paths = extensions if has_nomads_types(request) else {}
 
     def parse() -> tuple[T, tuple[str, ...]]:
         raw = load_json(data if data.strip() else b"")
@@ -37,12 +40,9 @@ async def body_and_omissions(
         raise InvalidRequestError("the request body's JSON is nested too deeply") from cause
 
 
-def _is_own_client(request: Request) -> bool:
-    """Whether the sender is our CLI or SDK, which remove a field by omitting it.
-
-    Every release uses http.client, which sends no User-Agent. Go, curl, browsers and HTTP libraries send one.
-    """
-    return "User-Agent" not in request.headers
+def has_nomads_types(request: Request) -> bool:
+    """Whether the sender cannot express our fields. Every other client removes a field by omitting it."""
+    return request.headers.get("User-Agent", "").startswith(_NOMAD_USER_AGENTS)
 
 
 def _has(value: Any, path: list[str]) -> bool:

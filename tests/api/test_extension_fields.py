@@ -15,7 +15,7 @@ from nomadpy.models.quotas.quota import QuotaSpec
 from nomadpy.rpc.methods import host_volumes, jobs, namespaces, quotas
 from tests.server.host_volumes.test_host_volumes import MKDIR, create, volume_node, volume_request
 from tests.support.api.serving import FakeCaller, json_answer, serving
-from tests.support.server.server_world import body, job, running
+from tests.support.server.server_world import job, running
 
 GO = {"User-Agent": "Go-http-client/1.1"}
 NAMESPACE = ("port_configuration", "host_name_configuration", "shared_with")
@@ -48,10 +48,12 @@ def caller():
         ("/v1/volume/host/create", {"Volume": {"Name": "v", "Backup": None}}, ()),
     ],
 )
-async def test_only_other_clients_keep_the_fields_that_they_omit(path, document, kept):
+async def test_only_go_clients_keep_the_fields_that_they_omit(path, document, kept):
     async with serving(caller()) as api:
         assert (await api.request("PUT", path, json=document, headers=GO))[0] == 200
         assert api.caller.last.keep == kept
+        await api.request("PUT", path, json=document, headers={"User-Agent": "curl/8.14.1"})
+        assert api.caller.last.keep == ()
         client = Client(Settings(address=f"http://{api.server.addresses[0]}"))
         await asyncio.to_thread(client.put, path, document)
         client.close()
@@ -113,12 +115,34 @@ async def test_a_volume_keeps_its_backup_schedule_until_it_is_removed():
             assert world.state.host_volume("default", volume.id).backup == expected
 
 
-@pytest.mark.parametrize("is_copy", [True, False])
-async def test_a_job_that_is_written_back_without_its_extensions_gets_a_warning(is_copy):
+@pytest.mark.real_time
+async def test_only_a_go_clients_job_keeps_its_extensions():
+    async with serving(FakeCaller(**{jobs.REGISTER.name: json_answer({}, index=1)})) as api:
+        for headers, is_kept in ((GO, True), ({"User-Agent": "curl/8.14.1"}, False)):
+            await api.request("PUT", "/v1/jobs", json={"Job": job()}, headers=headers)
+            assert api.caller.last.keep_extensions == is_kept
+
+
+@pytest.mark.parametrize(
+    ("is_copy", "is_go", "is_kept"),
+    [(True, True, True), (True, False, False), (False, True, False)],
+)
+async def test_a_job_that_a_go_client_writes_back_keeps_its_extensions(is_copy, is_go, is_kept):
+    def spec(**service):
+        plain = job()
+        plain["TaskGroups"][0] |= {
+            "Networks": [{"DynamicPorts": [{"Label": "http"}]}],
+            "Services": [{"Name": "web", "Provider": "nomad", "PortLabel": "http", **service}],
+        }
+        return plain
+
     async with running() as world:
-        await world.call(jobs.REGISTER, calls.JobWrite(job=job(DependsOn=[{"Job": "db"}])))
+        extended = spec(Ingress={"HostNames": ["web.example"]}) | {"DependsOn": [{"Job": "db"}]}
+        await world.call(jobs.REGISTER, calls.JobWrite(job=extended))
         index = world.state.job("default", "web").job_modify_index
-        write = calls.JobWrite(job=job(JobModifyIndex=index * is_copy))
-        warnings = body(await world.call(jobs.REGISTER, write))["Warnings"]
-    assert ("removes the job's depends_on blocks" in warnings) == is_copy
-    assert ("job revert -namespace=default web 0" in warnings) == is_copy
+        written = spec() | {"JobModifyIndex": index * is_copy, "Priority": 60}
+        await world.call(jobs.REGISTER, calls.JobWrite(job=written, keep_extensions=is_go))
+        stored = world.state.job("default", "web")
+    assert stored.priority == 60
+    assert bool(stored.depends_on) == is_kept
+    assert bool(stored.task_groups[0].services[0].ingress) == is_kept

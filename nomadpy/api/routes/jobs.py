@@ -15,6 +15,7 @@ import msgspec
 from nomadpy.api import bodies
 from nomadpy.api.context import Api, Handler, Route, StreamRoute
 from nomadpy.api.errors import text_response
+from nomadpy.api.extensions import has_nomads_types
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import (
     as_struct,
@@ -97,6 +98,7 @@ async def register(api: Api, request: Request, path_id: str = "") -> Reply:
         preserve_resources=body.preserve_resources,
         policy_override=body.policy_override,
         eval_priority=body.eval_priority,
+        keep_extensions=has_nomads_types(request),
     )
     caller = api.in_region(call.options.region).caller
     return await write_response(request, await caller.call(jobs.REGISTER, call))

@@ -25,6 +25,8 @@ class JobWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
     policy_override: bool = False
     eval_priority: int = 0
     diff: bool = False
+    keep_extensions: bool = False
+    """Whether the sender cannot express our extensions, so that a copy of the stored job keeps them."""
 
 
 class JobDeregister(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -31,8 +31,8 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NomadError, NotFoundError, ValidationError
 from nomadpy.server.endpoint_base import Services, evaluation_of, written
 from nomadpy.server.job_admission.admission import Admitted, admit, check_registration_enabled
-from nomadpy.server.job_admission.dropped_extensions import dropped_extension_warnings
 from nomadpy.server.job_admission.findings import NODES_NOT_CHECKED, job_findings
+from nomadpy.server.job_admission.kept_extensions import with_kept_extensions
 from nomadpy.server.job_admission.namespace_rules import rule_errors
 from nomadpy.server.job_admission.parents import stored_parent
 from nomadpy.server.job_admission.preserved_fields import (
@@ -75,6 +75,11 @@ class JobWrites:
         """Create or update a job, and queue an evaluation."""
         core = self._core
         snapshot = core.snapshot()
+        if request.keep_extensions:
+            stored = snapshot.job(request.options.namespace, str(request.job.get("ID")))
+            request = msgspec.structs.replace(
+                request, job=with_kept_extensions(request.job, stored)
+            )
         admitted = await self._admit(context, request, snapshot, core.entropy.uuid)
         findings = await self._findings(context, request, snapshot)
         job = admitted.job
@@ -89,9 +94,7 @@ class JobWrites:
         )
         if self._changed_since(snapshot, job):
             return await self.register(context, request)
-        stored = snapshot.job(job.namespace, job.id)
-        detached = detach_warnings(stored, job)
-        dropped = dropped_extension_warnings(stored, request.job, job)
+        detached = detach_warnings(snapshot.job(job.namespace, job.id), job)
         return await self._put(
             job,
             request.options,
@@ -99,7 +102,7 @@ class JobWrites:
             enforce_index=request.enforce_index,
             eval_priority=request.eval_priority,
             warnings=format_warnings(
-                [*admitted.notes, *findings, *counted.lost, *unmet, *detached, *dropped]
+                [*admitted.notes, *findings, *counted.lost, *unmet, *detached]
             ),
         )
 
