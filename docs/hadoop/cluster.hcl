@@ -65,6 +65,9 @@ locals {
     "yarn.nodemanager.log-dirs"           = "/alloc/data/containers"
     "yarn.nodemanager.resource.memory-mb" = "${var.container_mb}"
     "yarn.nodemanager.vmem-check-enabled" = "false"
+
+    # Otherwise, a power cut on all workers empties the files that were written just before it.
+    "dfs.datanode.synconclose" = "true"
   })
 
   xml = { for role, settings in { master = local.master, worker = local.worker } : role => <<-EOF
@@ -126,6 +129,23 @@ job "hadoop" {
       name     = "hadoop-master"
       provider = "nomad"
       port     = "hdfs"
+    }
+
+    # The checks have their own service, because workers restart whenever hadoop-master changes.
+    service {
+      name     = "hadoop-master-health"
+      provider = "nomad"
+
+      dynamic "check" {
+        for_each = ["hdfs", "yarn"]
+        content {
+          name     = check.value
+          type     = "tcp"
+          port     = check.value
+          interval = "5s"
+          timeout  = "5s"
+        }
+      }
     }
 
     # The NameNode's own -format fails if the file system exists, so this needs a shell.
@@ -203,6 +223,11 @@ job "hadoop" {
   group "worker" {
     count = var.workers
 
+    # With the master up, a worker registers as soon as it listens, so `job run` returns when the cluster can store data.
+    depends_on {
+      group = "master"
+    }
+
     constraint {
       distinct_hosts = true
     }
@@ -217,6 +242,22 @@ job "hadoop" {
       port "ipc" {}
       port "containers" {}
       port "shuffle" {}
+    }
+
+    service {
+      name     = "hadoop-worker"
+      provider = "nomad"
+
+      dynamic "check" {
+        for_each = ["ipc", "containers"]
+        content {
+          name     = check.value
+          type     = "tcp"
+          port     = check.value
+          interval = "5s"
+          timeout  = "5s"
+        }
+      }
     }
 
     # Workers keep trying while there is no master, and restart when its address is registered.

@@ -71,6 +71,11 @@ job "hadoop-submit" {
         jvm_options = ["-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]
       }
 
+      # With dynamic users, each client would have another home directory in HDFS, where relative paths start.
+      env {
+        HADOOP_USER_NAME = "nobody"
+      }
+
       dispatch_payload {
         file = "app.jar"
       }

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from nomadpy import sdk
 from nomadpy.demo.client import until
 from tests.support.agent.exec_tasks import open_to_all
 from tests.support.real_cluster import real_cluster
@@ -34,6 +35,31 @@ client {{
   host_volume "hadoop" {{ path = "{root}/volume" }}
 }}
 """
+
+
+def example(name):
+    return sdk.load_job(FILES / name, variables={"master_node": "node-1"})
+
+
+def test_the_deployment_waits_for_every_daemon_to_listen():
+    master, worker = example("cluster.hcl").task_groups
+    checked = [
+        {check.port_label for service in group.services for check in service.checks or ()}
+        for group in (master, worker)
+    ]
+    assert checked == [{"hdfs", "yarn"}, {"ipc", "containers"}]
+    assert [dependency.group for dependency in worker.depends_on] == ["master"]
+
+
+def test_a_datanode_syncs_a_block_before_it_acknowledges_it():
+    _, worker = example("cluster.hcl").task_groups
+    (datanode,) = [task for task in worker.tasks if task.name == "datanode"]
+    files = {template.dest_path: template.embedded_tmpl for template in datanode.templates}
+    assert "<name>dfs.datanode.synconclose</name><value>true<" in files["local/conf/hdfs-site.xml"]
+
+
+def test_all_clients_share_one_home_directory():
+    assert example("submit.hcl").task_groups[0].tasks[0].env["HADOOP_USER_NAME"] == "nobody"
 
 
 @pytest.fixture
