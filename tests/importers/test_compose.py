@@ -120,6 +120,12 @@ def test_extended_file_paths_are_relative_to_its_directory() -> None:
     assert service("extends: {file: lib/base.yaml, service: b}", files=files).env() == {"A": "lib"}
 
 
+@pytest.mark.parametrize(("action", "waits"), [("rollback", False), ("pause", True)])
+def test_a_rollback_does_not_wait_for_the_progress_deadline(action: str, waits: bool) -> None:
+    update = service(f"deploy: {{update_config: {{failure_action: {action}}}}}").group().update
+    assert bool(update.progress_deadline) == waits
+
+
 def test_update_settings_and_volumes_are_imported() -> None:
     config = "{parallelism: 2, order: start-first, failure_action: rollback, monitor: 10m}"
     update = service(f"deploy: {{replicas: 4, update_config: {config}}}").group().update

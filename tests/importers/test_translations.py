@@ -104,6 +104,11 @@ def test_containers_of_an_ecs_task_share_its_resources_and_keep_their_order() ->
     assert (resources.cpu, resources.memory_mb) == (250, 512)
 
 
+def test_a_circuit_breaker_rolls_back_without_waiting_for_the_progress_deadline() -> None:
+    update = sample("ecs/fargate.json").group().update
+    assert (update.auto_revert, update.progress_deadline) == (True, 0)
+
+
 @pytest.mark.parametrize(
     ("name", "old", "new", "message"),
     [

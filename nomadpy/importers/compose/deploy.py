@@ -97,11 +97,14 @@ def update_of(config: Field) -> Update:
     action = config["failure_action"]
     if action.text() == "continue":
         action.skip("a failed update either stops or rolls back")
+    reverts = action.choice({"pause": False, "continue": False, "rollback": True}, False)
     return Update(
         parallel,
         extra=parallel * early,
         healthy_s=max(config["monitor"].seconds(), config["delay"].seconds()),
-        revert=action.choice({"pause": False, "continue": False, "rollback": True}, False),
+        revert=reverts,
+        # Swarm rolls back at the first failure. A service that stops first is down until then.
+        fail_fast=reverts,
     )
 
 

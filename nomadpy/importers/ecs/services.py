@@ -155,11 +155,8 @@ def _update(config: Field, group: Group) -> Update:
     max_count = group.count * config["maximumPercent"].integer(200, least=100) // 100
     breaker = config["deploymentCircuitBreaker"]
     extra = 0 if DISTINCT_HOSTS in group.rules else max_count - group.count
-    return Update(
-        group.count - min_healthy,
-        extra,
-        revert=breaker["enable"].flag() & breaker["rollback"].flag(),
-    )
+    reverts = breaker["enable"].flag() & breaker["rollback"].flag()
+    return Update(group.count - min_healthy, extra, revert=reverts, fail_fast=reverts)
 
 
 def _endpoints(service: Field, name: str, group: Group) -> None:

@@ -126,7 +126,7 @@ def _scaled_as(stable: Job, current: Job) -> Job:
 def is_safe_to_undo(snapshot: Snapshot, deployment: Deployment) -> bool:
     """Whether a stack's update failed before any new process started, so that it cannot have migrated any data.
 
-    A file that chooses its own `failure_action` gets a progress deadline, and keeps its choice.
+    A file whose `failure_action` is not a rollback gets a progress deadline, and keeps its choice.
     """
     stable = last_stable(snapshot, deployment)
     if (
