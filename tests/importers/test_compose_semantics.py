@@ -176,6 +176,7 @@ def test_middleware_labels_of_any_service_become_middleware_blocks():
     assert (headers.hsts.header, headers.response_headers) == ("max-age=60", {"server": ""})
     assert route.timeout == 86_400 * 10**9
     assert "certificate comes from the cluster's CA" in report(result)
+    assert "uses the cluster's ACME settings, if it has any" in report(result)
 
 
 def test_a_shared_network_is_one_group_and_an_unknown_one_is_an_error():

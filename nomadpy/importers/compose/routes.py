@@ -218,7 +218,9 @@ def _add(
         "the cluster's ingress serves the route on every node, without any settings of your own Traefik"
     )
     if any(key.endswith(".tls.certresolver") for key in labels):
-        workload.origin["labels"].differs(f"the route names a certresolver, but {NO_ACME}")
+        workload.origin["labels"].differs(
+            f"the route uses the cluster's ACME settings, if it has any, instead of the certresolver; {NO_ACME}"
+        )
     if ignored := [tag.partition("=")[0] for tag in tags if is_ignored(tag)]:
         workload.origin["labels"].differs(f"these labels have no effect: {', '.join(ignored)}")
     return True
