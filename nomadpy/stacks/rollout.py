@@ -18,9 +18,10 @@ from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import View, view, views
 from nomadpy.importers.jobs.stack import JobText
 from nomadpy.models.allocations.allocation import AllocationListStub, TaskState
-from nomadpy.models.jobs.health import DEPLOYING, FAILED, HEALTHY, JobHealth
+from nomadpy.models.jobs.health import DEGRADED, DEPLOYING, FAILED, FAILING, HEALTHY, JobHealth
 from nomadpy.models.jobs.job import Job, JobListStub
 from nomadpy.models.replies import JobRegisterResponse
+from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import EVAL_TERMINAL
 from nomadpy.runtime.clock import SystemClock
@@ -99,6 +100,21 @@ def watch_job(
             f"/v1/job/{escaped(job.id)}/{part}", query, doing=f"listing {part}"
         )
         yield views(kind, rows)
+
+
+def check_earlier_failure(client: Client, job: JobText, response: Row) -> int:
+    """Report a job that does not work, and return 1 if that is because its deployment failed.
+
+    Submitting it again unchanged starts no deployment, so there is no rollout that could fail.
+    """
+    health = _health(client, job)
+    if health is None or health.state not in (DEGRADED, FAILING, FAILED):
+        return 0
+    client.warn(_describe(job, health))
+    path = f"/v1/job/{escaped(job.id)}/deployment"
+    latest = view(Deployment, find(client, path, job.namespace) or {})
+    is_current = latest.job_spec_modify_index == response["JobModifyIndex"]
+    return int(is_current and latest.status == "failed")
 
 
 def _confirm(rollout: Rollout, registered: list[tuple[JobText, Row]]) -> int:

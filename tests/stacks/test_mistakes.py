@@ -286,6 +286,12 @@ def test_a_subpath_from_a_variable_cannot_swap_or_expose_data(app):
     assert f"{app.name}-data/live" in app.rejects()
 
 
+@pytest.mark.parametrize("command", [["stack", "deploy"], ["import", "-apply", "compose"]])
+def test_an_imported_stack_is_told_that_its_data_has_no_backup(app, command):
+    app.define(app.volumes("data"), a={"volumes": ["data:/data"]})
+    assert "No off-site backup" in app.cli(*command, "-detach", "compose.yaml")
+
+
 def test_another_project_of_the_same_name_neither_replaces_nor_removes_the_stack(app):
     app.define(web={"image": "shop:1"})
     app.up()

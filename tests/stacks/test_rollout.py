@@ -4,6 +4,7 @@ import time
 
 import pytest
 
+from nomadpy.cli.commands import importing
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import Options
 from nomadpy.cli.progress.stacks import _PrintedRollout
@@ -44,3 +45,28 @@ def test_a_task_is_up_only_if_its_node_agrees(
         response = JobRegisterResponse(eval_create_index=evaluation_index)
         assert rollout._started(_PrintedRollout(call), job, response, to_end=False) == status
         call.client.close()
+
+
+@pytest.mark.parametrize(
+    ("state", "deployment", "status"),
+    [
+        ("failing", {"Status": "failed", "JobSpecModifyIndex": 7}, 1),
+        ("degraded", {"Status": "failed", "JobSpecModifyIndex": 7}, 1),
+        ("healthy", {"Status": "failed", "JobSpecModifyIndex": 7}, 0),
+        ("failing", {"Status": "failed", "JobSpecModifyIndex": 3}, 0),
+        ("failing", {"Status": "successful", "JobSpecModifyIndex": 7}, 0),
+    ],
+)
+def test_repeating_a_failed_import_fails_until_the_job_recovers(
+    monkeypatch, capsys, state, deployment, status
+):
+    monkeypatch.setattr(importing.Follower, "evaluation", lambda *_: 0)
+    routes = {
+        "GET /v1/job/j/health": {"State": state, "Reason": "it crashed"},
+        "GET /v1/job/j/deployment": deployment,
+    }
+    with fake_agent(routes, monkeypatch):
+        call, job = Call(Options({}), []), JobText("j", "default", "", {})
+        assert importing._follow(call, job, {"EvalID": "e", "JobModifyIndex": 7}) == status
+        call.client.close()
+    assert ("it crashed" in capsys.readouterr().err) == (state != "healthy")

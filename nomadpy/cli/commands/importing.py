@@ -17,7 +17,7 @@ from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import each_line, parse_duration, say, warn
 from nomadpy.cli.files.variable_flags import variables
 from nomadpy.cli.progress.follow import Follower
-from nomadpy.cli.progress.stacks import conclude
+from nomadpy.cli.progress.stacks import conclude, show_stack_protection
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.model import slug
@@ -36,6 +36,7 @@ from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.plan import Scope, plan_stack
 from nomadpy.stacks.release import Deployer
 from nomadpy.stacks.requests import Row
+from nomadpy.stacks.rollout import check_earlier_failure
 
 STRICT = Flag("strict", "Exit with code 1 and make no changes if any field cannot be converted.")
 CLUSTER_NETWORK = Flag(
@@ -325,6 +326,8 @@ def apply(call: Call, stack: Stack, lock: DeployLock | None = None) -> int:
     for namespace in namespaces:
         hint = proposed(call.client.settings, "stack ps", [stack.name], namespace=namespace)
         say(f"To list the stack's allocations, run: {hint}")
+        if not status:
+            show_stack_protection(call, namespace, stack)
     return status
 
 
@@ -336,4 +339,8 @@ def warn_about(applied: Applied) -> None:
 def _follow(call: Call, job: JobText, response: Row) -> int:
     if deployment := deployment_after(call.client, job, response):
         return Follower.of(call).deployment(deployment)
-    return Follower.of(call).evaluation(response["EvalID"])
+    follower = Follower.of(call)
+    status = follower.evaluation(response["EvalID"])
+    if status or follower.saw_deployment:
+        return status
+    return check_earlier_failure(call.client, job, response)

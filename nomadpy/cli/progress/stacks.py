@@ -15,7 +15,7 @@ from nomadpy.cli.core.terminal import is_terminal, wants_color
 from nomadpy.cli.progress.follow import INTERRUPTED, Follower
 from nomadpy.cli.progress.stack_screen import QuietFollower, StackScreen
 from nomadpy.cli.progress.stderr_tail import stderr_tail
-from nomadpy.importers.jobs.stack import JobText
+from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.replies import JobRegisterResponse
 from nomadpy.models.scheduling.evaluation import Evaluation
@@ -102,7 +102,13 @@ def show_urls(call: Call, plan: StackPlan) -> None:
 
 def show_protection(call: Call, plan: StackPlan) -> None:
     """Print what a stack's data survives, and the commands for what is missing."""
-    subject = call.client, plan.state.namespace, plan.checked.stack
+    show_stack_protection(call, plan.state.namespace, plan.checked.stack)
+
+
+def show_stack_protection(call: Call, namespace: str, stack: Stack) -> None:
+    """Like `show_protection`, for a stack's jobs in one of its namespaces."""
+    jobs = [job for job in stack.jobs if job.namespace == namespace]
+    subject = call.client, namespace, stack._replace(jobs=jobs)
     if lines := [*database_summary(*subject), *protection_summary(*subject)]:
         say(each_line(list(dict.fromkeys(lines))))
 
