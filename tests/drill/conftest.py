@@ -26,7 +26,16 @@ _COLUMNS = (
     "PIDs kept of 2",
 )
 _STEP_COLUMNS = ("Step", "Seconds", "Writes sent", "Writes failed", "Writes verified")
-_results, _step_results, _default_results = [], [], []
+_APPLICATION_COLUMNS = (
+    "Step",
+    "Application",
+    "Commands",
+    "Writes sent",
+    "Writes failed",
+    "Longest pause (s)",
+    "Writes lost",
+)
+_results, _step_results, _default_results, _application_results = [], [], [], []
 
 
 class Site:
@@ -114,11 +123,17 @@ def empty_site(site):
     return site.build_empty()
 
 
+@pytest.fixture(scope="module")
+def record_application():
+    return _application_results.append
+
+
 def pytest_terminal_summary(terminalreporter):
     _print_table(terminalreporter, "runbook drill", _COLUMNS, _results)
     _print_table(terminalreporter, "production drill", _STEP_COLUMNS, _step_results)
     columns = (*_STEP_COLUMNS, "Hung connections")
     _print_table(terminalreporter, "default drill", columns, _default_results)
+    _print_table(terminalreporter, "other applications", _APPLICATION_COLUMNS, _application_results)
 
 
 def _print_table(terminalreporter, title, columns, results):

@@ -1,0 +1,3 @@
+ingress:
+  host: kinto.example
+storageBackend: kinto.core.storage.postgresql
