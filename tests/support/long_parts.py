@@ -35,6 +35,7 @@ PARTS = {
     "drill-setup": "drill/test_providers.py drill/test_over_ssh.py drill/test_tool_install.py",
     "drill-production": "drill/test_production*.py drill/test_runbooks.py",
     "drill-upgrade": "drill/test_default_upgrade.py",
+    "drill-apps": "drill/test_other_applications.py",
     "drill-schedulers": "drill/test_other_schedulers.py",
     "drill-other": "drill/*",
     "e2e-stacks": "e2e/test_stack_*.py e2e/test_up.py",
