@@ -26,6 +26,7 @@ from nomadpy.cli.core.id_lookup import (
 )
 from nomadpy.cli.core.output import (
     age,
+    each_line,
     pairs,
     say,
     section,
@@ -38,7 +39,7 @@ from nomadpy.cli.core.output import (
 from nomadpy.cli.files import csi_spec
 from nomadpy.cli.files.volume_spec import EXAMPLE_HCL, EXAMPLE_JSON, read_spec
 from nomadpy.local.text_input import read_file, write_new
-from nomadpy.models.nodes.host_volume import HostVolumeStub
+from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeStub
 from nomadpy.models.nodes.volume_replica import ReplicationStatus
 from nomadpy.runtime.units import duration_in_words, interval_in_words
 
@@ -319,6 +320,10 @@ def _write(call: Call, verb: str, done: str, doing: str) -> int:
     state = current["State"]
     say(f"  ✓ {title} ready\n" if state == "ready" else f"  {title} is {state}\n")
     _show(current, call.id_length, allocations=False, indent="    ")
+    # Only this command needs the stack code, which is slow to import.
+    from nomadpy.stacks.reporting.protection import volume_summary
+
+    warn(each_line(volume_summary(call.client, view(HostVolume, current))))
     return 0
 
 

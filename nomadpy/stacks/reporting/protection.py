@@ -51,6 +51,15 @@ def protection_summary(client: Client, namespace: str, stack: Stack) -> list[str
     return summarize(*storage, client.settings, SystemClock().now_ns())
 
 
+def volume_summary(client: Client, volume: HostVolume) -> list[str]:
+    """Like `protection_summary`, for a volume that was created by itself."""
+    try:
+        protection = Protection(volume, replication_status(client, volume))
+    except CliError as error:
+        return [f"Data: its copies could not be checked. {error}"]
+    return summarize([protection], [], client.settings, SystemClock().now_ns())
+
+
 def read_storage(
     client: Client, jobs: Sequence[Job], list_volumes: Callable[[], list[HostVolumeStub]]
 ) -> Storage:

@@ -149,7 +149,7 @@ def test_create_sends_the_volume_waits_for_its_node_and_shows_it(
         READ: VOLUME,
     }
     with fake_agent(routes, monkeypatch) as agent:
-        status, out, _ = run(capsys, "volume", "create", str(spec))
+        status, out, err = run(capsys, "volume", "create", str(spec))
         assert status == 0
         assert agent.requests_to(CREATE)[0][1] == {"Volume": read_spec(SPEC, name="x")}
         assert [query for query, _ in agent.requests_to(f"GET /v1/node/{NODE}")][1]["index"] == "7"
@@ -159,6 +159,8 @@ def test_create_sends_the_volume_waits_for_its_node_and_shows_it(
     assert "    Name      = data" in lines
     assert "    State     = ready" in lines
     assert f"    Host Path = /volumes/{ID}" in lines
+    assert "Data: on one host only. No off-site backup" in err
+    assert "nomadpy volume replica enable data" in err
 
 
 def test_create_succeeds_for_a_token_that_cannot_read_nodes(
