@@ -18,7 +18,14 @@ from nomadpy.models.cluster.hosts import HostSurvey
 from nomadpy.models.jobs.health import FAILED, FINISHED, HEALTHY, STOPPED, JobHealth
 from nomadpy.models.jobs.job import JobListStub, find_group
 from nomadpy.models.network.ingress import FLOATING_ATTRIBUTE
-from nomadpy.models.nodes.node import REBOOT_DRAIN_KEY, Node, NodeListStub, is_rebooting, is_suspect
+from nomadpy.models.nodes.node import (
+    REBOOT_DRAIN_KEY,
+    Node,
+    NodeListStub,
+    is_drained,
+    is_rebooting,
+    is_suspect,
+)
 from nomadpy.runtime.units import SECOND
 
 JobKey = tuple[str, str]
@@ -110,20 +117,31 @@ def should_drain(node: Node, nodes: Sequence[NodeListStub]) -> bool:
 
 @contextlib.contextmanager
 def drained(client: Client, node: Node) -> Iterator[None]:
-    """Start a drain that leaves local data and system jobs in place. However the block ends, the node is eligible again."""
+    """Start a drain that leaves local data and system jobs in place.
+
+    However the block ends, the node is eligible again, unless someone else has drained it in the meantime.
+    """
     path = f"/v1/node/{node.id}/drain"
     request = {
         "DrainSpec": {"Deadline": 0, "IgnoreSystemJobs": True},
         "Meta": {REBOOT_DRAIN_KEY: "true"},
     }
+
+    def restore() -> None:
+        now = read_node(client, node.id)
+        if now.last_drain and REBOOT_DRAIN_KEY in (now.last_drain.meta or ()):
+            client.put(path, {"MarkEligible": True}, doing="making the node eligible")
+        elif now.scheduling_eligibility != "eligible":
+            client.warn(
+                f"Warning: {node.name} stays ineligible, because someone else has drained it."
+            )
+
     try:
         client.put(path, request, doing="draining the node")
         yield
     finally:
         try:
-            SteadyReader(client, client.warn).retry(
-                lambda: client.put(path, {"MarkEligible": True}, doing="making the node eligible")
-            )
+            SteadyReader(client, client.warn).retry(restore)
         except CliError as error:
             raise CliError(
                 f"{error}\n{node.name} may still be ineligible. Run: nomadpy node drain -disable {node.id[:8]}"
@@ -134,7 +152,7 @@ def drain_problem(client: Client, node_id: str) -> str:
     """Return what a drain is waiting for, or "" once it is complete."""
     node = read_node(client, node_id)
     if node.drain_strategy is None:
-        return "" if is_rebooting(node) else "someone else canceled its drain"
+        return "" if is_drained(node) else "someone else canceled its drain"
     progress = client.get(f"/v1/node/{node_id}/drain", doing="querying the drain")
     waiting = [f"{row['Name']}: {row['Description']}" for row in progress["Allocations"] or ()]
     return "; ".join(waiting[:3]) or "it is passing on the floating IP"
