@@ -119,6 +119,17 @@ def volumes_of(client: Client, old: OldHost) -> list[HostVolumeStub]:
     return [volume for volume in views(HostVolumeStub, rows) if volume.node_id in old.ids]
 
 
+def move_problem(client: Client, old: OldHost) -> str:
+    """Describe a move that keeps one of the old host's volumes from being recovered, or return ""."""
+    for stub in volumes_of(client, old):
+        path, query = f"/v1/volume/host/{stub.id}", {"namespace": stub.namespace}
+        volume = view(HostVolume, client.get(path, query, doing="querying the volume"))
+        operation = volume.operation
+        if operation and volume.is_busy and operation.node_id and operation.kind != "recover":
+            return f"a {operation.kind} of the volume {stub.namespace}/{stub.name} is in progress"
+    return ""
+
+
 def plan_recovery(client: Client, stub: HostVolumeStub) -> Recovery:
     """Ask the servers how they would recover a volume now."""
     path, query = f"/v1/volume/host/{stub.id}", {"namespace": stub.namespace}

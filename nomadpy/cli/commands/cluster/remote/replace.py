@@ -55,6 +55,13 @@ def replace_host(call: Call) -> None:
         old = replacement.find_old_host(call.operand(), agents, members, revocations, new.ids)
         _check_new(new, old, members)
         node = _require_dead(client, connections, old, members)
+        # The servers end such a move soon after its node goes down. Until then, they plan no recovery.
+        if problem := lasting_problem(lambda: replacement.move_problem(client, old), _DOWN_S):
+            raise CliError(
+                one_line(
+                    f"Nothing was changed, because {problem}. Wait for it, or run `nomadpy volume cancel`."
+                )
+            )
         job = _Replacement(call, client, old, node)
         others = [member for member in members if member.id not in old.ids]
         inherited = _inherited_flags(node)
