@@ -9,6 +9,7 @@ import msgspec
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.api_client.views import view, views
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeStub
 from nomadpy.models.nodes.volume_replica import ReplicationPolicy, ReplicationStatus
@@ -43,7 +44,7 @@ def set_replication(client: Client, volume: Volume, policy: ReplicationPolicy) -
 
 def wait_for_copy(client: Client, volume: Volume, before: ReplicationStatus) -> ReplicationStatus:
     """Wait until a copy has succeeded since a status. Raises CliError once the servers cannot make one."""
-    while (status := replication_status(client, volume)).time <= before.time:
+    while (status := _steady_status(client, volume)).time <= before.time:
         if status.state == "off":
             raise CliError(f'Replication of volume "{volume.name}" has been turned off.')
         if status.is_stalled:
@@ -59,7 +60,7 @@ def wait_for_replicas_to_leave(client: Client, node_id: str) -> None:
     """Wait until other nodes have taken over a drained node's replicas, and warn about those that none can."""
     rows = client.get("/v1/volumes", {"type": "host", "namespace": "*"}, doing="listing volumes")
     for volume in views(HostVolumeStub, rows or []):
-        while (status := replication_status(client, volume)).node_id == node_id:
+        while (status := _steady_status(client, volume)).node_id == node_id:
             if volume.state == "unavailable" and status.is_stalled:
                 raise CliError(
                     f'Node {status.node_name} has the only available copy of volume "{volume.name}". '
@@ -84,6 +85,11 @@ def describe_policy(policy: ReplicationPolicy) -> str:
             f", and fails over to a replica up to {duration_in_words(policy.failover_max_age)} old"
         )
     return text
+
+
+def _steady_status(client: Client, volume: Volume) -> ReplicationStatus:
+    """A copy continues through elections and agent restarts, so the wait for it does too."""
+    return SteadyReader(client, client.warn).retry(lambda: replication_status(client, volume))
 
 
 def _route(volume: Volume) -> str:
