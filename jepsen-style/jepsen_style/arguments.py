@@ -12,8 +12,7 @@ from typing import NoReturn
 from jepsen_style.fixtures.registry import all_missing
 from jepsen_style.mutations import MUTATIONS
 from jepsen_style.nemesis.combined import COMBINED
-from jepsen_style.nemesis.pairs import FIRST_PAIRS, PAIRS
-from jepsen_style.nemesis.procedures import PROCEDURES
+from jepsen_style.nemesis.pairs import PAIRS, PROCEDURES
 from jepsen_style.nemesis.registry import NEMESES
 from jepsen_style.workload.registry import WORKLOADS
 
@@ -142,7 +141,7 @@ def available() -> Iterator[str]:
     for name, kind in NEMESES.items():
         if name not in PAIRS:
             yield f"  {name:22} {kind.about}{_unavailable_note(kind.needs)}"
-    pair = NEMESES[FIRST_PAIRS[0]]
+    pair = NEMESES[next(iter(PAIRS))]
     yield f"  {'pair-A-during-B':22} {pair.about}: {', '.join(PROCEDURES)}{_unavailable_note(pair.needs)}"
     yield "mutations"
     for name, description in MUTATIONS.items():

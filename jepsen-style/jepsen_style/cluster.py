@@ -334,6 +334,10 @@ class OwnCluster(LocalCluster):
             until(lambda: self._learn_node_ids(name), seconds=30, what=f"{name} to register")
         return self._node_ids[name]
 
+    def set_node_id(self, name: str, node_id: str) -> None:
+        """Record a client's node ID, which changes when its host is replaced."""
+        self._node_ids[name] = node_id
+
     def _learn_node_ids(self, name: str) -> bool:
         for node in self._nodes():
             self._node_ids[node["Name"]] = node["ID"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import math
 import tempfile
 import threading
@@ -20,7 +21,7 @@ from jepsen_style.fixtures.postgres import MMDEBSTRAP, base_image_archive
 from jepsen_style.fixtures.registry import AGENTS, fixtures_for, missing
 from jepsen_style.nemesis.base import Nemesis
 from jepsen_style.nemesis.combined import Strikes
-from jepsen_style.nemesis.pairs import FIRST_PAIRS, PAIRS
+from jepsen_style.nemesis.pairs import FIRST_PAIRS, PAIRS, in_order
 from jepsen_style.nemesis.registry import NEMESES, family_of
 from jepsen_style.undo import UndoList
 from jepsen_style.workload.on_agents import OnAgents
@@ -29,7 +30,7 @@ from nomadpy.demo.client import until
 from nomadpy.faults.checkers.cluster.fault_effects import UNVERIFIED, meets
 from nomadpy.faults.checkers.cluster.recovery import UNHEALED
 from nomadpy.faults.history import NEMESIS, OBSERVER, SCALES, Kind, Op, Recorder
-from nomadpy.faults.schedule import GRACE_S, Step, schedule
+from nomadpy.faults.schedule import GRACE_S, Step, chance, one_of_each, schedule
 from nomadpy.faults.workloads.base import Reads, Workload
 from nomadpy.faults.workloads.client import NodeClient, NotDoneError, OutcomeUnknownError
 from nomadpy.faults.workloads.workers import Pace, Workers, ready_path, remove_written
@@ -126,13 +127,19 @@ def steps_of(options: Options) -> list[Step]:
     scale = WORKLOADS[options.workload].fault_scale
     seed, limit_s = options.seed, options.time_limit_s / scale
     requests = [{n for n in options.nemeses if meets(r, n)} for r in options.requested or []]
-    requests = [request for request in requests if request.isdisjoint(FIRST_PAIRS)]
-    requests += [{name} for name in FIRST_PAIRS if name in options.nemeses]
+    has_only_pairs = PAIRS.keys() >= set(options.nemeses)
+    if not has_only_pairs:
+        requests = [request for request in requests if request.isdisjoint(FIRST_PAIRS)]
+        requests += [{name} for name in FIRST_PAIRS if name in options.nemeses]
     if options.combined:
         families = {name: family_of(name) for name in options.nemeses}
         steps = generator.overlapping(seed, families, limit_s, requests)
     else:
         steps = schedule(seed, options.nemeses, limit_s, requests)
+    if has_only_pairs:
+        order = in_order(options.nemeses, options.requested or [], chance(seed, "pairs"))
+        names = itertools.cycle(reversed(one_of_each(order[::-1], requests)))
+        steps = [msgspec.structs.replace(step, nemesis=next(names)) for step in steps]
     return [Step(s.nemesis, s.start_s * scale, s.end_s * scale, s.seed) for s in steps]
 
 

@@ -2,8 +2,9 @@
 
 import pytest
 from jepsen_style.workload.ledger import FencedLedger
+from jepsen_style.workload.stack import StackLedger
 
-from nomadpy.faults.history import History, Op
+from nomadpy.faults.history import SCALES, History, Op
 
 
 @pytest.mark.parametrize(
@@ -26,3 +27,24 @@ def test_lost_writes_and_second_primaries_are_found(primaries, stored, verdicts)
         ops.append(Op(time=2 * number, type="invoke", process=number, f=f, value=number))
         ops.append(Op(time=2 * number + 1, type=outcome, process=number, f=f, value=value))
     assert [result.valid for result in FencedLedger("").check(History(ops))] == verdicts
+
+
+@pytest.mark.parametrize(
+    ("losses", "stored", "is_valid"),
+    [
+        ([[1015, 1025]], [1, 3], True),
+        ([[1015, 1025]], [1, 2, 3], True),
+        ([], [1, 3], False),
+        ([[1015, 1025]], [3], False),
+        ([[1015, 1025]], [1], False),
+        ([[1015, 1025]], [1, 2, 2, 3], False),
+    ],
+    ids=["announced", "kept", "unannounced", "before the copy", "after the host died", "twice"],
+)
+def test_a_stack_may_lose_only_the_writes_that_a_recovery_announced(losses, stored, is_valid):
+    calls = [("write", "primary")] * 3 + [("losses", losses), ("read", stored)]
+    ops = [Op(time=1, type="info", process=SCALES, f="clock", value=1001)]
+    for number, (f, value) in enumerate(calls, 1):
+        ops.append(Op(time=10 * number, type="invoke", process=number, f=f, value=number))
+        ops.append(Op(time=10 * number + 1, type="ok", process=number, f=f, value=value))
+    assert StackLedger("").check(History(ops))[0].valid is is_valid

@@ -1,12 +1,15 @@
 """The schedule of overlapping operations, and the verdicts on their outcomes."""
 
+import contextlib
 import threading
 from unittest import mock
 
 import pytest
-from jepsen_style.fixtures.managed_cluster import ManagedCluster
+from jepsen_style.fixtures.managed_cluster import CommandError, ManagedCluster
+from jepsen_style.fixtures.ssh import Ssh
 from jepsen_style.nemesis.combined import Strikes
-from jepsen_style.nemesis.pairs import FIRST_PAIRS, PAIRS, Pair
+from jepsen_style.nemesis.host_procedures import Replace
+from jepsen_style.nemesis.pairs import FIRST_PAIRS, PAIRS, PROCEDURES, Pair
 from jepsen_style.nemesis.procedures import Backup, Move
 from jepsen_style.runner import Options, steps_of
 from jepsen_style.workload.stack import StackLedger
@@ -23,11 +26,44 @@ def scheduled(seed):
     return [step.nemesis for step in steps_of(options)]
 
 
-def test_the_seed_orders_all_pairs_after_the_first_four():
+def test_the_seed_orders_all_pairs_after_the_first_ones():
     assert scheduled(1) == scheduled(1) != scheduled(2)
-    for names in map(scheduled, range(5)):
-        assert set(names[:4]) == set(FIRST_PAIRS)
+    early = ("replica", "cluster-backup", "cluster-reboot", "replace")
+    combinations = {frozenset((a, b)) for a in early for b in PROCEDURES} - {frozenset(["replace"])}
+    for names in map(scheduled, range(3)):
+        assert tuple(names[: len(FIRST_PAIRS)]) == FIRST_PAIRS
+        assert {frozenset(PAIRS[name]) for name in names[:49]} >= combinations
         assert set(names[: len(PAIRS)]) == set(PAIRS)
+
+
+def test_pairs_that_are_requested_by_name_run_in_that_order():
+    names = ["pair-move-during-replica", "pair-deploy-during-drain", "pair-replace-during-move"]
+    options = Options(workload="stack", nemeses=names, requested=names, time_limit_s=60)
+    assert [step.nemesis for step in steps_of(options)][:3] == names
+
+
+@pytest.mark.parametrize("is_interrupted", [False, True])
+@pytest.mark.parametrize(("copied_s", "losses"), [(60.5, [(60 * 10**9, 70 * 10**9)]), (61, [])])
+def test_a_replacement_excuses_no_write_that_the_replica_had(copied_s, losses, is_interrupted):
+    output = "Recovering the volume default/ledger on agent-2. Writes made after 1970-01-01 00:01:00 UTC (1 minute ago) are lost."
+    ssh = mock.Mock(Ssh, **{"cli.return_value": output})
+    ssh.cli.side_effect = CommandError("interrupted", output) if is_interrupted else None
+    stack = mock.Mock(StackLedger, losses=[])
+    stack.replication.return_value = {"Time": int(copied_s * 10**9)}
+    cluster = mock.Mock(
+        ManagedCluster,
+        workload=stack,
+        names=["server"],
+        hosts=mock.MagicMock(),
+        fixtures={"ssh": ssh},
+    )
+    replace = Replace(cluster, mock.Mock())
+    replace.prepare()
+    replace._destroyed_ns = 70 * 10**9
+    error = "ignored a newer replica" if not losses else "interrupted" * is_interrupted
+    with pytest.raises(RuntimeError, match=error) if error else contextlib.nullcontext():
+        replace.run(mock.Mock())
+    assert stack.losses == losses
 
 
 @pytest.mark.parametrize(

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import shutil
 import threading
+from collections.abc import Iterator
 from typing import ClassVar
 
 from jepsen_style.fixtures.release import Rebuild
@@ -24,6 +26,22 @@ class Procedure(Operation):
     """The longest time that it runs before the second procedure starts."""
     changes: ClassVar[str] = ""
     """Procedures that change the same thing can undo each other's effect."""
+    needs: ClassVar[frozenset[str]] = frozenset()
+    """The fixtures that it requires, besides the workload's."""
+    destroys_host: ClassVar[bool] = False
+    """Whether the stack stays down until it has succeeded."""
+    partner: Procedure | None = None
+    """The procedure that it overlaps with."""
+
+    @property
+    def loses_host(self) -> bool:
+        """Whether its partner destroys the database's host."""
+        return self.partner is not None and self.partner.destroys_host
+
+    @property
+    def is_host_missing(self) -> bool:
+        """Whether a host that it destroyed has no replacement."""
+        return False
 
     @property
     def stack(self) -> StackLedger:
@@ -123,13 +141,22 @@ class Move(_VolumeProcedure):
 class Drain(Move):
     """Drains the database's node, with its volume."""
 
+    def prepare(self) -> None:
+        super().prepare()
+        self._node_id = self.cluster.node_id(self._node)
+
     def _perform(self, source: Entropy) -> str:
-        node_id = self.cluster.node_id(self._node)
-        self.command(source, "node", "drain", "-enable", "-yes", "-move-volumes", node_id)
-        for alloc in self.cluster.request("GET", f"/v1/node/{node_id}/allocations"):
-            if alloc["ClientStatus"] == "running":
+        self.command(source, "node", "drain", "-enable", "-yes", "-move-volumes", self._node_id)
+        for alloc in self.cluster.request("GET", "/v1/allocations", task_states="false"):
+            if (alloc["NodeID"], alloc["ClientStatus"]) == (self._node_id, "running"):
                 raise RuntimeError(f"the drain finished, but {alloc['ID']} is still running")
         return self._node
+
+    def verify(self) -> None:
+        super().verify()
+        for node in self.cluster.request("GET", "/v1/nodes"):
+            if (node["ID"], node["SchedulingEligibility"]) == (self._node_id, "eligible"):
+                raise RuntimeError(f"{self._node} was drained, but is eligible again")
 
 
 class Backup(_VolumeProcedure):
@@ -163,23 +190,37 @@ class Failover(Procedure):
         return name
 
 
-class Reboot(Procedure):
-    """Powers off the database's host. Half of the time, it stays off until the servers replace its tasks."""
+class HostProcedure(Procedure):
+    """Takes down the database's host, or the replica's if its partner destroys the database's."""
 
     def prepare(self) -> None:
-        self._node = self.stack.database_node()
+        stack = self.stack
+        self._node: str = (
+            stack.replication()["NodeName"] if self.loses_host else stack.database_node()
+        )
+
+    @contextlib.contextmanager
+    def powered_off(self, name: str) -> Iterator[None]:
+        """Kill everything on a node's host, which stays off during the block. The caller holds its lock."""
+        with self.cluster.marked_off(name):
+            PowerOffAgent(self.cluster, self.note)._inject(name)
+            # The website has its own network namespace.
+            end_processes_of(self.cluster.hosts[name].data)
+            yield
+
+
+class Reboot(HostProcedure):
+    """Powers off the database's host. Half of the time, it stays off until the servers replace its tasks."""
 
     def _perform(self, source: Entropy) -> str:
         name, host = self._node, self.cluster.hosts[self._node]
         is_long = source.choice((False, True))
         with host.lock:
-            PowerOffAgent(self.cluster, self.note)._inject(name)
-            # The website has its own network namespace.
-            end_processes_of(host.data)
-            if is_long:
-                self.wait(lambda: self.node(name)["Status"] != "ready", f"{name} to be down")
-            else:
-                threading.Event().wait(self.lead_s)
+            with self.powered_off(name):
+                if is_long:
+                    self.wait(lambda: self.node(name)["Status"] != "ready", f"{name} to be down")
+                else:
+                    threading.Event().wait(self.lead_s)
             self.start(name)
             self.wait(lambda: self.is_connected(host), f"{name} to reconnect")
         return f"{name}, marked down" if is_long else name
@@ -188,6 +229,7 @@ class Reboot(Procedure):
 class Upgrade(Procedure, UpgradeDowngrade):
     """Restarts one node at a time on the build that it is not running."""
 
+    needs = frozenset({Rebuild.need})
     _build = Rebuild
 
     def _perform(self, source: Entropy) -> str:  # noqa: ARG002
@@ -195,7 +237,9 @@ class Upgrade(Procedure, UpgradeDowngrade):
             self._await_healthy(f"before {name} is upgraded")
             with self.cluster.hosts[name].lock:
                 self._upgraded.symmetric_difference_update({name})
-                self._restart(name, "upgraded")
+                # A destroyed host's replacement starts on the new build.
+                if name not in self.cluster.blank:
+                    self._restart(name, "upgraded")
         return "every node"
 
 
@@ -230,16 +274,3 @@ class StaleRestore(Backup):
         self.command(source, "volume", "backup", "restore", VOLUME, backup_id)
         self.stack.up(self.cluster.names[0], next(self.stack.tags))
         return backup_id
-
-
-PROCEDURES: dict[str, type[Procedure]] = {
-    "deploy": Deploy,
-    "rollback": Rollback,
-    "drain": Drain,
-    "move": Move,
-    "backup": Backup,
-    "failover": Failover,
-    "reboot": Reboot,
-    "upgrade": Upgrade,
-    "rotation": Rotation,
-}

@@ -33,7 +33,7 @@ from jepsen_style.nemesis.docker import (
 from jepsen_style.nemesis.lifecycle import ChangeAddress, UpgradeDowngrade
 from jepsen_style.nemesis.membership import GrowShrink, RecoverPeers, Remove, Replace, Transfer
 from jepsen_style.nemesis.packet import PACKETS, WHERE, Packets
-from jepsen_style.nemesis.pairs import PAIRS, Pair
+from jepsen_style.nemesis.pairs import PAIRS, PROCEDURES, Pair
 from jepsen_style.nemesis.partition import GRUDGES, Partition
 from jepsen_style.nemesis.power import LyingDisks, PowerCut
 from jepsen_style.nemesis.procedures import StaleRestore
@@ -257,9 +257,10 @@ NEMESES: dict[str, Kind] = {
         name: Kind(
             partial(Pair, names=names),
             "overlap two operations on the stack workload",
-            MANAGED | {"rebuild"} if "upgrade" in names else MANAGED,
+            MANAGED.union(*(PROCEDURES[procedure].needs for procedure in names)),
             alone=True,
-            excludes=RELEASE,
+            # These two add or replace a network namespace.
+            excludes=RELEASE | {"wire"} if {"cluster-backup", "replace"} & {*names} else RELEASE,
         )
         for name, names in PAIRS.items()
     },

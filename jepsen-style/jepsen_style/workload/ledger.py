@@ -99,8 +99,11 @@ class PostgresLedger(OnAgents):
         writes = history.calls("write")
         reads = [call for call in history.calls("read") if call.outcome == "ok"]
         unreadable = Result(checker="ledger", valid=False, summary="the database did not recover")
-        stored = check_ledger(writes, reads[-1].done.value) if reads else unreadable
+        stored = self._check_stored(history, reads[-1].done.value) if reads else unreadable
         return [stored, check_one_writer(writes)]
+
+    def _check_stored(self, history: History, stored: list[int]) -> Result:
+        return check_ledger(history.calls("write"), stored)
 
     def _run_sql(self, sql: str, first: str = "") -> str:
         names = sorted(self.cluster.agent_names, key=lambda name: name != first)

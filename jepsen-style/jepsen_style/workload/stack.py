@@ -5,19 +5,23 @@ from __future__ import annotations
 import contextlib
 import http.client
 import itertools
-from typing import Any, ClassVar
+from collections import Counter
+from pathlib import Path
+from typing import Any, ClassVar, NamedTuple
 
 import msgspec
 
 from jepsen_style.fixtures.backups import Backups
+from jepsen_style.fixtures.bucket import Bucket
 from jepsen_style.fixtures.managed_cluster import TIMEOUT_S, ManagedCa, ManagedCluster
 from jepsen_style.fixtures.postgres import postgres_programs
 from jepsen_style.workload.leaks import Leaks
 from jepsen_style.workload.ledger import _START, PostgresLedger
 from nomadpy.demo.client import until
 from nomadpy.faults.checkers.cluster.leaks import Remains, check_leaks
+from nomadpy.faults.checkers.ledger import check_ledger
 from nomadpy.faults.checkers.result import Result
-from nomadpy.faults.history import History
+from nomadpy.faults.history import SCALES, Call, History
 from nomadpy.faults.task_processes import live_tasks
 from nomadpy.faults.workloads.base import CANARY, Outcome, Reads, Request
 from nomadpy.faults.workloads.client import NodeClient, OutcomeUnknownError
@@ -93,6 +97,13 @@ _WEB_TASK = """config {
       }"""
 
 
+class AnnouncedLoss(NamedTuple):
+    """The time that a recovery announced it would go back to, and the time that the host died, in Unix nanoseconds."""
+
+    since_ns: int
+    until_ns: int
+
+
 class _VolumeLeaks(Leaks):
     """Also deletes the host volumes, and counts their directories."""
 
@@ -104,6 +115,8 @@ class _VolumeLeaks(Leaks):
             for name in self.cluster.agent_names
             for pattern in ("host_volumes/[!.]*", "host_volumes/.*/*")
             for path in sorted(self.cluster.hosts[name].data.glob(pattern))
+            # This file outlives the replicas, so that the node still rejects a delayed transfer.
+            if not path.match(".replicas/index.json")
         ]
 
     def track(self, allocs: list[dict[str, Any]]) -> None:
@@ -134,6 +147,8 @@ class StackLedger(PostgresLedger):
     def __init__(self, prefix: str, reads: Reads = "default") -> None:
         super().__init__(prefix, reads)
         self.tags = itertools.count(1)
+        self.losses: list[AnnouncedLoss] = []
+        self._turns = Counter[str]()
         self._leaks = _VolumeLeaks(prefix)
         self._is_measured = False
 
@@ -157,6 +172,16 @@ class StackLedger(PostgresLedger):
         self.cluster.cli(client.name, "volume", "create", "volume.hcl")
         self.up(client.name, next(self.tags))
 
+    def set_up(self) -> None:
+        super().set_up()
+        if isinstance(bucket := self.cluster.fixtures.get(Bucket.need), Bucket):
+            bucket.enable(self.cluster.names[0])
+
+    def alternate(self, variant: str) -> bool:
+        """Return True on the first call for a procedure's variant, and on every other call after that."""
+        self._turns[variant] += 1
+        return self._turns[variant] % 2 == 1
+
     def up(self, server: str, tag: int) -> None:
         """Deploy a release. Raises RuntimeError."""
         self.cluster.cli(server, "up", f"-name={STACK}", f"-var=tag={tag}")
@@ -165,6 +190,11 @@ class StackLedger(PostgresLedger):
         """Return the servers' record of the database's volume."""
         (row,) = self.cluster.request("GET", "/v1/volumes", type="host")
         return dict(self.cluster.request("GET", f"/v1/volume/host/{row['ID']}"))
+
+    def replication(self) -> dict[str, Any]:
+        """Return the status of the volume's replica."""
+        path = f"/v1/volume/host/{self.volume()['ID']}/replication"
+        return dict(self.cluster.request("GET", path))
 
     def database_node(self) -> str:
         """Return the name of the node with the volume."""
@@ -177,10 +207,19 @@ class StackLedger(PostgresLedger):
             for key in _COUNTS
         }
 
-    def await_settled(self) -> None:
-        """Wait until exactly the submitted jobs serve, and nothing is in progress. Raises RuntimeError."""
+    def await_settled(self, *, deletes_copies: bool = False) -> None:
+        """Wait until exactly the submitted jobs serve, and nothing is in progress. Raises RuntimeError.
+
+        deletes_copies: delete the copies that nodes report as set aside, which otherwise count as leaks.
+        """
+
+        def is_settled() -> bool:
+            for copy in self.cluster.request("GET", "/v1/volumes/copies") if deletes_copies else ():
+                self.cluster.request("DELETE", f"/v1/volumes/copy/{copy['ID']}")
+            return not self._problem()
+
         try:
-            until(lambda: not self._problem(), seconds=TIMEOUT_S, what="the stack", every_s=2)
+            until(is_settled, seconds=TIMEOUT_S, what="the stack", every_s=2)
         except TimeoutError:
             if problem := self._problem():
                 raise RuntimeError(f"after {TIMEOUT_S:g} s, {problem}") from None
@@ -189,8 +228,14 @@ class StackLedger(PostgresLedger):
         volume = self.volume()
         if volume["State"] != "ready" or (volume.get("Operation") or {}).get("Step"):
             return f"the volume is {volume['State']}: {volume.get('Operation')}"
-        if (directories := self._leaks.volume_directories()) != [volume["HostPath"]]:
-            return f"the volume is in {volume['HostPath']}, but the nodes have {directories}"
+        expected, replica = [volume["HostPath"]], self.replication()
+        if replica["State"] == "current":
+            data = self.cluster.hosts[replica["NodeName"]].data
+            expected.append(str(Path(data, "host_volumes/.replicas", volume["ID"])))
+        elif replica["State"] != "off":
+            return f"the replica is {replica['State']}: {replica['Problem']}"
+        if set(directories := self._leaks.volume_directories()) != set(expected):
+            return f"the volume is in {expected}, but the nodes have {directories}"
         for key in _COUNTS:
             health = self.cluster.request("GET", f"/v1/job/{self.job_id(key)}/health")
             if health["State"] != "healthy":
@@ -217,15 +262,45 @@ class StackLedger(PostgresLedger):
     def perform(self, client: NodeClient, request: Request) -> Outcome:
         if request.f in ("measure", "drain"):
             return self._leaks.perform(client, request)
+        if request.f == "losses":
+            return Outcome(type="ok", value=[list(loss) for loss in self.losses])
         return super().perform(client, request)
 
     def finals(self) -> list[Request]:
         # The leak check deletes the database, so the ledger is read only once.
         cleanup = self._leaks.finals()
-        return [*super().finals(), *cleanup] if cleanup else []
+        losses = [Request(f="losses")] if self.losses else []
+        return [*losses, *super().finals(), *cleanup] if cleanup else []
 
     def check(self, history: History) -> list[Result]:
         return [*super().check(history), check_leaks(history, deployed=len(_COUNTS))]
+
+    def _check_stored(self, history: History, stored: list[int]) -> Result:
+        """A write may be missing only if it overlaps the time that a recovery announced as lost."""
+        clocks = [op.value - op.time for op in history.events(SCALES) if op.f == "clock"]
+        windows = [
+            (since_ns - clocks[0], until_ns - clocks[0])
+            for call in history.calls("losses")
+            for since_ns, until_ns in call.done.value or ()
+        ]
+        present, writes = set(stored), history.calls("write")
+
+        def is_excused(call: Call) -> bool:
+            is_lost = call.outcome == "ok" and call.invoke.value not in present
+            return is_lost and any(
+                since_ns <= call.end_ns and call.start_ns <= until_ns
+                for since_ns, until_ns in windows
+            )
+
+        required = [call for call in writes if not is_excused(call)]
+        result = check_ledger(required, stored)
+        if not (excused := len(writes) - len(required)):
+            return result
+        return msgspec.structs.replace(
+            result,
+            summary=f"{result.summary}, not counting {excused} that `cluster replace` announced as lost",
+            facts={**result.facts, "announced_lost": excused},
+        )
 
 
 def _page(instance: dict[str, Any]) -> str:
