@@ -305,6 +305,7 @@ class Agent:
             Path(config.data_dir) / "restore-test",
             self._backups.open_repository,
             lambda alloc_id: self.sync.runners.get(alloc_id),
+            self._backups.await_settings,
         )
         self.images.backups = partial(self._backups.for_images, self.images.blobs)
 

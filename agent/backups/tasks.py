@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import msgspec
@@ -39,6 +39,7 @@ class PolicyTasks:
         scratch: Path,
         repository: Callable[[Path, str, str], Repository],
         runner: Callable[[str], AllocRunner | None],
+        await_settings: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         """repository: by cache directory, repository name and volume name. runner: by allocation ID."""
         self._caller = caller
@@ -46,6 +47,7 @@ class PolicyTasks:
         self._scratch = scratch
         self._repository = repository
         self._runner = runner
+        self._await_settings = await_settings
         self._tasks: dict[str, tuple[str, asyncio.Task[TaskResult]]] = {}
         self._grants: dict[str, tuple[float, RelayGrant]] = {}
         self._group = asyncio.TaskGroup()
@@ -125,6 +127,8 @@ class PolicyTasks:
             async with asyncio.timeout(TASK_TIMEOUT_S):
                 if request.alloc_id:
                     return await databases.run_in_member(self._runner(request.alloc_id), request)
+                if self._await_settings:
+                    await self._await_settings()
                 name = request.namespace + ".images" * (request.kind == "images")
                 repository = self._repository(self._scratch / "cache", name, request.name)
                 return await scratch_restore.run_test(repository, request, self._scratch)

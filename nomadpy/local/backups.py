@@ -183,7 +183,8 @@ def wait(client: Client, *, backups: bool, tests: bool) -> BackupOverview:
             return current
         # On a short schedule, there may be no moment at which nothing is due.
         for item in current.items:
-            if not item.backup_pending and (item.kind != "state" or not saving):
+            # An error such as a restarting node can pass, and the backup is then pending again.
+            if not (item.backup_pending or item.error) and (item.kind != "state" or not saving):
                 done.add(("backup", item.key))
             if item.test.time >= current.policy.test_time:
                 done.add(("test", item.key))

@@ -44,6 +44,7 @@ log = logs.get(__name__)
 REPLY_WAIT_S = 20.0
 CONCURRENCY = 2
 SEARCH_S = 60.0
+SETTINGS_WAIT_S = 20.0
 _T = TypeVar("_T")
 
 
@@ -80,6 +81,12 @@ class BackupTasks:
     def configure(self, block: VolumeBackupsBlock) -> None:
         """Use other settings for the tasks that start from now on."""
         self._block = block
+
+    async def await_settings(self) -> None:
+        """A restarted agent gets requests before it has fetched the cluster's settings again, so wait briefly for those."""
+        if not self._block.repository:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._ready.wait(), SETTINGS_WAIT_S)
 
     def serve(self, registry: Registry) -> None:
         """Register the RPC handlers."""
@@ -125,6 +132,7 @@ class BackupTasks:
 
     async def backups(self, _context: object, request: VolumeBackupsRequest) -> VolumeBackupsReply:
         """ClientHostVolume.Backups. Raises BackupError and NotFoundError."""
+        await self.await_settings()
         record = VolumeRecord(id=request.volume_id, name=request.name, namespace=request.namespace)
         repository = self._repository(record if record.name else self._volumes.available(record.id))
         backups = await repository.backups()
