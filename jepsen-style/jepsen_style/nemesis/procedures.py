@@ -124,6 +124,7 @@ class _VolumeProcedure(Procedure):
 class Move(_VolumeProcedure):
     """Moves the database's volume."""
 
+    lead_s = 2.0
     changes = "node"
 
     def prepare(self) -> None:
@@ -140,6 +141,8 @@ class Move(_VolumeProcedure):
 
 class Drain(Move):
     """Drains the database's node, with its volume."""
+
+    lead_s = 6.0
 
     def prepare(self) -> None:
         super().prepare()

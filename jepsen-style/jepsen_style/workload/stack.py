@@ -53,7 +53,8 @@ job "{job_id}" {{
   }}
 }}
 """
-_DB_GROUP = f"""disconnect {{ stop_on_client_after = "2m" }}
+# A recovered database waits for this lease to expire, so it sets the length of each `replace`.
+_DB_GROUP = f"""disconnect {{ stop_on_client_after = "45s" }}
     volume "data" {{
       type        = "host"
       source      = "{VOLUME}"
