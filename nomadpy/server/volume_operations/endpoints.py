@@ -60,6 +60,7 @@ class VolumeOperationEndpoints:
 
     async def list_backups(self, context: CallContext, request: calls.Read) -> Answer:
         """List the backups of all volumes with this one's name. For a lost volume, another node reads the repository."""
+        await self._volumes.catch_up(request)
         snapshot, volume = self._core.snapshot(), self._volumes.find(request)
         readers = [
             node.id
@@ -121,10 +122,12 @@ class VolumeOperationEndpoints:
 
     async def plan_move(self, _: CallContext, request: calls.Read) -> Answer:
         """Report what `move` would do."""
+        await self._volumes.catch_up(request)
         return written(self._planner.move(request).summary, self._core.snapshot().index)
 
     async def plan_restore(self, _: CallContext, request: calls.Read) -> Answer:
         """Report what `restore` would do with the `replica` flag."""
+        await self._volumes.catch_up(request)
         return written((await self._planner.restore(request)).summary, self._core.snapshot().index)
 
     async def plan_recovery(self, context: CallContext, request: calls.Read) -> Answer:

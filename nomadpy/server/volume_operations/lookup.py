@@ -25,6 +25,12 @@ class VolumeLookup:
     def __init__(self, services: Services) -> None:
         self._core = services.core
         self._router = services.router
+        self._queries = services.queries
+
+    async def catch_up(self, request: calls.Read) -> None:
+        """Any server answers a read, so it must first have the caller's earlier writes. Raises NoLeaderError."""
+        if not request.options.allow_stale:
+            await self._queries.consistent()
 
     def find(self, request: calls.Read | calls.Write | ReplicationWrite) -> HostVolume:
         """Return the requested volume."""

@@ -38,6 +38,7 @@ class ReplicationEndpoints:
 
     async def get(self, _: CallContext, request: calls.Read) -> Answer:
         """Return the status. With the `generations` flag, also query the replica's node."""
+        await self._volumes.catch_up(request)
         volume = self._volumes.find(request)
         status = self._status(volume)
         if status.node_id and truth(request.flags, "generations"):
