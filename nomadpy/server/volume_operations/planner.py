@@ -11,7 +11,7 @@ from nomadpy.models import calls
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import VolumePlan
 from nomadpy.rpc.dispatch import CallContext
-from nomadpy.runtime.errors import InvalidRequestError, NomadError, NotFoundError
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NomadError, NotFoundError
 from nomadpy.scheduler.placement.feasibility import failed_constraint
 from nomadpy.server.endpoint_base import Services
 from nomadpy.server.host_volumes.databases import database_of
@@ -94,10 +94,18 @@ class Planner:
             raise NotFoundError(
                 f"the volume's replica is on node {node.name}; to use it, omit the node, and move the volume afterward"
             )
-        stored = [
-            (member, await act_on_replica(self._router, node.id, identity_of(member), "list"))
-            for member in members
-        ]
+        try:
+            stored = [
+                (member, await act_on_replica(self._router, node.id, identity_of(member), "list"))
+                for member in members
+            ]
+        except NotFoundError as error:
+            # The node may only be restarting, and an older backup would lose more writes.
+            raise ConflictError(
+                f"node {node.name}, which stores the replica, is not responding ({error.message}). "
+                "Try again once it is back or marked down",
+                status=503,
+            ) from error
         prefix = request.flags.get("replica", "")[:64]
         return relocation_plans.plan_promotion(
             snapshot, stored, node, prefix, self._core.clock.now_ns()
