@@ -11,7 +11,7 @@ from typing import Any
 from jepsen_style.fixtures.bucket import Bucket
 from jepsen_style.fixtures.managed_cluster import CommandError
 from jepsen_style.fixtures.ssh import Ssh
-from jepsen_style.nemesis.procedures import Drain, HostProcedure, Move, Procedure
+from jepsen_style.nemesis.procedures import Drain, HostProcedure, Move, Procedure, WrongEffectError
 from jepsen_style.workload.stack import VOLUME, AnnouncedLoss
 from nomadpy.agent.drivers import shutdown
 from nomadpy.models.nodes.node import NOT_RESPONDING
@@ -211,6 +211,6 @@ class Replace(_OverSsh):
         )
         # Otherwise the product could excuse any loss by announcing it.
         if since_ns + SECOND <= self._copied_ns and "has a replica from" not in announced[0]:
-            raise RuntimeError(f"the recovery ignored a newer replica: {announced[0]}")
+            raise WrongEffectError(f"the recovery ignored a newer replica: {announced[0]}")
         self.stack.losses.append(AnnouncedLoss(since_ns, self._destroyed_ns))
         return f"up to {(self._destroyed_ns - since_ns) / SECOND:.0f} s of writes lost"

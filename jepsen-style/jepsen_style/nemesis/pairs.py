@@ -23,6 +23,7 @@ from jepsen_style.nemesis.procedures import (
     Rollback,
     Rotation,
     Upgrade,
+    WrongEffectError,
 )
 from nomadpy.runtime.entropy import Entropy, SeededEntropy
 
@@ -181,7 +182,8 @@ class Pair(Procedure):
                 self._outcomes.append(f"{name} finished ({runs[index].result()})")
                 finished.append(self._procedures[index])
             except (RuntimeError, TimeoutError) as error:
-                if is_clear_rejection(str(error), self._names[1 - index]):
+                is_wrong = isinstance(error, WrongEffectError)
+                if not is_wrong and is_clear_rejection(str(error), self._names[1 - index]):
                     self._outcomes.append(f"{name} was rejected ({error})")
                 else:
                     self._outcomes.append(f"{name} failed")

@@ -19,6 +19,10 @@ from nomadpy.demo.leftovers import end_processes_of
 from nomadpy.runtime.entropy import Entropy
 
 
+class WrongEffectError(RuntimeError):
+    """A command did something that it must never do, so no other procedure excuses it."""
+
+
 class Procedure(Operation):
     """An operation on the stack that can overlap with another. Its methods raise RuntimeError or TimeoutError."""
 
