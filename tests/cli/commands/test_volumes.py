@@ -174,7 +174,8 @@ def test_create_succeeds_for_a_token_that_cannot_read_nodes(
     }
     with fake_agent(routes, monkeypatch):
         status, _, err = run(capsys, "volume", "create", "-")
-    assert (status, err) == (0, "")
+    assert status == 0
+    assert err.startswith("Data: ")
 
 
 @pytest.mark.parametrize(
