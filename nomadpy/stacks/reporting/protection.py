@@ -52,7 +52,7 @@ def protection_summary(client: Client, namespace: str, stack: Stack) -> list[str
 
 
 def volume_summary(client: Client, volume: HostVolume) -> list[str]:
-    """Like `protection_summary`, for a volume that was created by itself."""
+    """Like `protection_summary`, for one volume outside a stack."""
     try:
         protection = Protection(volume, replication_status(client, volume))
     except CliError as error:
