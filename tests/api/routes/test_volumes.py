@@ -44,28 +44,14 @@ VOLUME = HostVolume(
 @pytest.mark.parametrize(
     ("method", "path", "body", "name", "call"),
     [
-        (
-            "PUT",
-            "/v1/volume/host/create",
-            BODY,
-            "Create",
-            HostVolumeWrite(volume=VOLUME, keep=("backup",)),
-        ),
-        (
-            "POST",
-            "/v1/volume/host/create",
-            BODY,
-            "Create",
-            HostVolumeWrite(volume=VOLUME, keep=("backup",)),
-        ),
+        ("PUT", "/v1/volume/host/create", BODY, "Create", HostVolumeWrite(volume=VOLUME)),
+        ("POST", "/v1/volume/host/create", BODY, "Create", HostVolumeWrite(volume=VOLUME)),
         (
             "PUT",
             "/v1/volume/host/register?namespace=prod",
             BODY,
             "Register",
-            HostVolumeWrite(
-                volume=VOLUME, keep=("backup",), options=WriteOptions(namespace="prod")
-            ),
+            HostVolumeWrite(volume=VOLUME, options=WriteOptions(namespace="prod")),
         ),
         ("DELETE", f"/v1/volume/host/{ID}", None, "Delete", Write(id=ID)),
         (
