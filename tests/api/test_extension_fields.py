@@ -116,10 +116,13 @@ async def test_a_volume_keeps_its_backup_schedule_until_it_is_removed():
 
 
 @pytest.mark.real_time
-async def test_only_a_go_clients_job_keeps_its_extensions():
-    async with serving(FakeCaller(**{jobs.REGISTER.name: json_answer({}, index=1)})) as api:
+@pytest.mark.parametrize(
+    ("method", "path"), [(jobs.REGISTER, "/v1/jobs"), (jobs.PLAN, "/v1/job/web/plan")]
+)
+async def test_only_a_go_clients_job_keeps_its_extensions(method, path):
+    async with serving(FakeCaller(**{method.name: json_answer({}, index=1)})) as api:
         for headers, is_kept in ((GO, True), ({"User-Agent": "curl/8.14.1"}, False)):
-            await api.request("PUT", "/v1/jobs", json={"Job": job()}, headers=headers)
+            await api.request("PUT", path, json={"Job": job()}, headers=headers)
             assert api.caller.last.keep_extensions == is_kept
 
 
@@ -141,7 +144,10 @@ async def test_a_job_that_a_go_client_writes_back_keeps_its_extensions(is_copy, 
         await world.call(jobs.REGISTER, calls.JobWrite(job=extended))
         index = world.state.job("default", "web").job_modify_index
         written = spec() | {"JobModifyIndex": index * is_copy, "Priority": 60}
-        await world.call(jobs.REGISTER, calls.JobWrite(job=written, keep_extensions=is_go))
+        request = calls.JobWrite(job=written, keep_extensions=is_go, diff=True)
+        plan = await world.call(jobs.PLAN, request)
+        assert (b"web.example" in bytes(plan.body)) != is_kept
+        await world.call(jobs.REGISTER, request)
         stored = world.state.job("default", "web")
     assert stored.priority == 60
     assert bool(stored.depends_on) == is_kept

@@ -186,6 +186,7 @@ async def _plan(api: Api, request: Request, job_id: str) -> Reply:
         preserve_resources=body.preserve_resources,
         policy_override=body.policy_override,
         diff=body.diff,
+        keep_extensions=has_nomads_types(request),
     )
     caller = api.in_region(call.options.region).caller
     return await write_response(request, await caller.call(jobs.PLAN, call))

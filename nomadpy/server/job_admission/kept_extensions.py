@@ -7,7 +7,8 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.models.jobs.job import Job
+from nomadpy.models.calls.jobs import JobWrite
+from nomadpy.state.engine.snapshot import Snapshot
 
 _Fields = Mapping[str, "_Fields | None"]
 """JSON keys: None for an extension, or the fields below one of Nomad's own blocks."""
@@ -32,14 +33,17 @@ _JOB: _Fields = {
 }
 
 
-def with_kept_extensions(submitted: dict[str, Any], stored: Job | None) -> dict[str, Any]:
-    """Return the submitted job with the extensions that it omits, if it is a copy of some version of the stored one.
+def with_kept_extensions(request: JobWrite, snapshot: Snapshot) -> JobWrite:
+    """Return the request with the extensions that its job omits, if that job is a copy of some version of the stored one.
 
     Only a copy has a job's index, so deleting a block from a job file still removes it.
     """
-    if stored is None or not submitted.get("JobModifyIndex"):
-        return submitted
-    return dict(_merged(submitted, msgspec.to_builtins(stored), _JOB))
+    if not (request.keep_extensions and request.job.get("JobModifyIndex")):
+        return request
+    stored = snapshot.job(request.options.namespace, str(request.job.get("ID")))
+    return msgspec.structs.replace(
+        request, job=_merged(request.job, msgspec.to_builtins(stored), _JOB)
+    )
 
 
 def _merged(submitted: Any, stored: Any, fields: _Fields) -> Any:

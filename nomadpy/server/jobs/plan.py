@@ -26,6 +26,7 @@ from nomadpy.scheduler.schedule import schedule
 from nomadpy.server.endpoint_base import Services, written
 from nomadpy.server.job_admission.admission import admit
 from nomadpy.server.job_admission.findings import job_findings
+from nomadpy.server.job_admission.kept_extensions import with_kept_extensions
 from nomadpy.server.job_admission.preserved_fields import SCALED_COUNTS, with_preserved_fields
 from nomadpy.server.scheduling import new_evaluations
 from nomadpy.state.engine.snapshot import Snapshot
@@ -59,6 +60,7 @@ class JobPlan:
         self, context: CallContext, request: JobWrite, snapshot: Snapshot
     ) -> tuple[Job, list[str]]:
         core = self._core
+        request = with_kept_extensions(request, snapshot)
         admitted = admit(
             request.job,
             core.settings,

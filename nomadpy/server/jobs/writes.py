@@ -75,11 +75,7 @@ class JobWrites:
         """Create or update a job, and queue an evaluation."""
         core = self._core
         snapshot = core.snapshot()
-        if request.keep_extensions:
-            stored = snapshot.job(request.options.namespace, str(request.job.get("ID")))
-            request = msgspec.structs.replace(
-                request, job=with_kept_extensions(request.job, stored)
-            )
+        request = with_kept_extensions(request, snapshot)
         admitted = await self._admit(context, request, snapshot, core.entropy.uuid)
         findings = await self._findings(context, request, snapshot)
         job = admitted.job
