@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from nomadpy.api_client.client import Client
+from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.api_client.views import view, views
@@ -16,7 +16,7 @@ from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.cluster.alerts import MAX_GRACE_S, RESTART, SETTLE_S
 from nomadpy.models.cluster.hosts import HostSurvey
 from nomadpy.models.jobs.health import FAILED, FINISHED, HEALTHY, STOPPED, JobHealth
-from nomadpy.models.jobs.job import JobListStub, find_group
+from nomadpy.models.jobs.job import Job, JobListStub, find_group
 from nomadpy.models.network.ingress import FLOATING_ATTRIBUTE
 from nomadpy.models.nodes.node import (
     REBOOT_DRAIN_KEY,
@@ -30,6 +30,7 @@ from nomadpy.runtime.units import SECOND
 
 JobKey = tuple[str, str]
 _EVERYWHERE = {"namespace": "*"}
+_DOWN = "Down until the host is back"
 
 
 def survey(client: Client) -> HostSurvey:
@@ -158,16 +159,61 @@ def drain_problem(client: Client, node_id: str) -> str:
     return "; ".join(waiting[:3]) or "it is passing on the floating IP"
 
 
-def interruptions(allocs: Sequence[Allocation], *, drains: bool) -> list[str]:
-    """Describe what rebooting the node with these allocations does to their jobs. Pure."""
+def interruptions(
+    allocs: Sequence[Allocation],
+    *,
+    drains: bool,
+    needs: Mapping[JobKey, Collection[JobKey]] | None = None,
+) -> list[str]:
+    """Describe what rebooting the node with these allocations does to their jobs. Pure.
+
+    needs: the result of `service_dependencies`.
+    """
     groups: dict[tuple[str, str, str], list[Allocation]] = {}
     for alloc in allocs:
         groups.setdefault((alloc.namespace, alloc.job_id, alloc.task_group), []).append(alloc)
-    effects: dict[str, set[str]] = {}
+    effects: dict[str, set[JobKey]] = {}
     for (namespace, job_id, _), local in groups.items():
         if effect := _effect(local, drains=drains):
-            effects.setdefault(effect, set()).add(job_name((namespace, job_id)))
-    return [f"{effect}: {', '.join(sorted(jobs))}" for effect, jobs in sorted(effects.items())]
+            effects.setdefault(effect, set()).add((namespace, job_id))
+    down = effects.get(_DOWN, set())
+    if dependents := _dependents(down, needs or {}):
+        effects["May fail while a dependency is down"] = dependents
+    return [
+        f"{effect}: {', '.join(sorted(map(job_name, jobs)))}"
+        for effect, jobs in sorted(effects.items())
+    ]
+
+
+def service_dependencies(client: Client) -> dict[JobKey, set[JobKey]]:
+    """Return the jobs that each running job names in `depends_on`, except for those that only have to complete."""
+    needs = {}
+    for namespace, job_id in service_health(client):
+        try:
+            document = client.get(
+                f"/v1/job/{escaped(job_id)}", {"namespace": namespace}, doing="reading a job"
+            )
+        except ApiError as error:
+            if error.code != 404:
+                raise
+            continue
+        job = view(Job, document)
+        blocks = [job.depends_on, *(group.depends_on for group in job.task_groups or ())]
+        needs[namespace, job_id] = {
+            (dependency.namespace or namespace, dependency.job or job_id)
+            for block in blocks
+            for dependency in block or ()
+            if dependency.condition != "complete"
+        }
+    return needs
+
+
+def _dependents(down: set[JobKey], needs: Mapping[JobKey, Collection[JobKey]]) -> set[JobKey]:
+    """Return the other jobs that need one of these, directly or indirectly."""
+    affected = set(down)
+    while added := {job for job in needs.keys() - affected if not affected.isdisjoint(needs[job])}:
+        affected |= added
+    return affected - down
 
 
 def _effect(local: Sequence[Allocation], *, drains: bool) -> str:
@@ -187,7 +233,7 @@ def _effect(local: Sequence[Allocation], *, drains: bool) -> str:
         )
     if group.count > len(local):
         return "Served by its other instances"
-    return "Down until the host is back"
+    return _DOWN
 
 
 def node_problem(before: Node, now: Node) -> str:

@@ -7,12 +7,13 @@ import subprocess
 
 import pytest
 
+from nomadpy.api_client import command_lock
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.roles import ensure_policy
 from nomadpy.importers.jobs.volumes import VolumeSet
+from nomadpy.provisioning.maintenance import service_dependencies
 from nomadpy.sdk.testing import dev_agent
-from nomadpy.stacks import lock as locking
 from nomadpy.stacks.building import local_docker
 from nomadpy.stacks.deployed import read_stack
 from nomadpy.stacks.lock import DeployLock, lock_path
@@ -338,7 +339,7 @@ def test_an_expired_lock_is_regained_unless_someone_else_has_had_it(api, monkeyp
         path = f"/v1/var/{lock_path('asleep')}"
         api.put(path, {"Lock": api.get(path)["Lock"]}, {"lock-release": True})
 
-    monkeypatch.setattr(locking, "_RENEW_S", 3600)
+    monkeypatch.setattr(command_lock, "_RENEW_S", 3600)
     with DeployLock(api) as lock:
         lock.acquire("default", "asleep")
         expire()
@@ -401,3 +402,11 @@ def test_two_instances_never_start_on_one_database_without_consent(app, deploy):
     assert "-allow-data-loss" in error
     app.up("-allow-data-loss")
     assert "unchanged" in app.up()
+
+
+def test_a_reboot_plan_knows_which_services_need_the_database(app, api):
+    app.define(web={"depends_on": ["db"]}, db={})
+    app.up()
+    web, database = (("default", f"{app.name}-{name}") for name in ("web", "db"))
+    needs = service_dependencies(api)
+    assert (needs[web], needs[database]) == ({database}, set())

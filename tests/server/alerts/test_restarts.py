@@ -81,6 +81,15 @@ async def test_a_reboots_drain_leaves_local_data_and_its_host_is_expected_back(r
         assert interruptions(node.wanted(), drains=False) == [
             "Down until the host is back: cache, db, web"
         ]
+        needs = {
+            ("team", "site"): {("default", "web")},
+            ("default", "web"): {("default", "db")},
+            ("team", "blog"): {("team", "db")},
+        }
+        assert (
+            interruptions(node.wanted(), drains=True, needs=needs)[-1]
+            == "May fail while a dependency is down: team/site, web"
+        )
         other = await world.node("n1")
         drain = calls.NodeDrainWrite(
             node_id=node.id, spec=DrainSpec(), meta={REBOOT_DRAIN_KEY: "true"}

@@ -89,13 +89,13 @@ def test_an_upgrade_rolls_back_a_host_that_is_worse_than_before(
     assert host.call.call_args.args[0] == ("roll_back" if damage else "confirm")
 
 
-def reboot_outcome(host, monkeypatch, cluster):
+def reboot_outcome(host, monkeypatch, cluster, lock=None):
     monkeypatch.setattr(reboot, "api", lambda _: cluster)
     monkeypatch.setattr(reboot, "timeout_of", lambda *_: 60)
     rollout = reboot._Rollout(Mock(**{"options.on.return_value": False}))
     rollout._obstacle, rollout._evacuate = Mock(return_value=""), Mock()
     rollout._restart = cluster.restart
-    return outcome(host, lambda: rollout.reboot(host))
+    return outcome(host, lambda: rollout.reboot(host, lock or Mock()))
 
 
 @pytest.mark.parametrize(
@@ -121,6 +121,14 @@ def test_a_reboot_names_a_batch_job_that_it_leaves_failed(host, monkeypatch, cap
     is_failed = state == "failed"
     assert (reboot_outcome(host, monkeypatch, cluster) == "Healthy") != is_failed
     assert ("web (exit code 1)" in capsys.readouterr().err) == is_failed
+
+
+def test_a_host_is_not_rebooted_if_the_lock_was_lost_during_its_drain(host, monkeypatch):
+    cluster = Cluster()
+    cluster.restart = Mock()
+    lock = Mock(**{"confirm.side_effect": [None, CliError("lost")]})
+    assert reboot_outcome(host, monkeypatch, cluster, lock) == "lost"
+    cluster.restart.assert_not_called()
 
 
 def test_a_new_server_is_not_in_the_cluster_until_it_votes(host):

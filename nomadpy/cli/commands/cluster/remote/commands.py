@@ -19,6 +19,9 @@ _WHEELS = text(
     "path",
 )
 _DRY_RUN = Flag("dry-run", "Show the plan without changing anything.")
+_IGNORE_LOCK = Flag(
+    "ignore-lock", "Do not wait for another `cluster reboot` or `cluster upgrade` to finish."
+)
 _USER = text(
     "ssh-user",
     "The user for hosts that were not set up from this machine. Defaults to root.",
@@ -105,6 +108,7 @@ token.""",
             "to", "Go back to this version, which must still be installed on the hosts.", "version"
         ),
         text("timeout", "How long each host has to become healthy. Defaults to 3m.", "duration"),
+        _IGNORE_LOCK,
         _DRY_RUN,
         _USER,
         _WHEELS,
@@ -158,6 +162,7 @@ is sent unless a host exceeds the timeout. Requires a management token.""",
         Flag("if-needed", "Reboot only the hosts whose installed updates require it."),
         text("timeout", "How long to wait for each step. Defaults to 10m.", "duration"),
         Flag("force", "After the timeout, reboot a host even if the cluster cannot spare it."),
+        _IGNORE_LOCK,
         _DRY_RUN,
         _USER,
         *_SSH,

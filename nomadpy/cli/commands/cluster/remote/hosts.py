@@ -14,6 +14,7 @@ from pathlib import PurePosixPath
 from typing import Any, TypeVar
 
 from nomadpy.api_client.client import Client
+from nomadpy.api_client.command_lock import CommandLock
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import UsageError
@@ -28,6 +29,7 @@ from nomadpy.provisioning.ssh import Session, host_source, parse_destination
 Json = dict[str, Any]
 T = TypeVar("T")
 
+MAINTENANCE_LOCK = "nomadpy/host-maintenance/lock"
 _CONCURRENCY = 8
 _POLL_S = 1.0
 _output_lock = threading.Lock()
@@ -228,6 +230,15 @@ def load_bundle(call: Call) -> Bundle:
 def api(call: Call) -> Client:
     """Return a client that does not wait long for an agent that is restarting."""
     return Client(call.client.settings, answer_s=60, listener=call.client.listener)
+
+
+@contextmanager
+def maintenance_lock(call: Call, client: Client) -> Iterator[CommandLock]:
+    """Wait until no other command restarts hosts. Two could each see a healthy cluster, and stop a server at once."""
+    with CommandLock(client) as lock:
+        if not (call.options.on("dry-run") or call.options.on("ignore-lock")):
+            lock.hold("default", MAINTENANCE_LOCK, "host maintenance")
+        yield lock
 
 
 def confirm(call: Call, plan: Sequence[str], *, required: bool = False) -> bool:

@@ -7,6 +7,7 @@ import shlex
 import time
 from collections.abc import Callable, Sequence
 
+from nomadpy.api_client.command_lock import CommandLock
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.cluster.remote.hosts import (
     Connections,
@@ -14,6 +15,7 @@ from nomadpy.cli.commands.cluster.remote.hosts import (
     api,
     confirm,
     lasting_problem,
+    maintenance_lock,
     timeout_of,
 )
 from nomadpy.cli.commands.cluster.remote.outside import serves_sites
@@ -43,6 +45,11 @@ def reboot_hosts(call: Call) -> None:
     if call.options.on("if-needed") and (call.options.on("update") or call.operands):
         raise UsageError("-if-needed selects the hosts itself, and cannot be combined with -update")
     rollout = _Rollout(call)
+    with maintenance_lock(call, rollout.client) as lock:
+        _reboot_selected(call, rollout, lock)
+
+
+def _reboot_selected(call: Call, rollout: _Rollout, lock: CommandLock) -> None:
     survey, names = maintenance.survey(rollout.client), call.operands
     if call.options.on("if-needed"):
         if survey.unchecked:
@@ -64,7 +71,7 @@ def reboot_hosts(call: Call) -> None:
             return
         for done, host in enumerate(hosts):
             try:
-                rollout.reboot(host)
+                rollout.reboot(host, lock)
             except (CliError, KeyboardInterrupt):
                 rest = shlex.join(host.agent["name"] for host in hosts[done:])
                 warn(
@@ -96,6 +103,7 @@ class _Rollout:
         """Raises CliError for a host that cannot be rebooted."""
         client = self.client
         nodes, databases = maintenance.list_nodes(client), replicated_databases(client)
+        needs = maintenance.service_dependencies(client)
         lines = [f"{'Update and reboot' if self._update else 'Reboot'} one host at a time:"]
         for host in hosts:
             self._check(host)
@@ -103,7 +111,7 @@ class _Rollout:
             if node := self._node(host):
                 allocs = maintenance.live_allocations(client, node.id)
                 effects = maintenance.interruptions(
-                    allocs, drains=maintenance.should_drain(node, nodes)
+                    allocs, drains=maintenance.should_drain(node, nodes), needs=needs
                 )
                 if primaries := [
                     db.database.name for db in databases if db.has_primary_on(node.id)
@@ -127,8 +135,9 @@ class _Rollout:
             )
         return lines
 
-    def reboot(self, host: Host) -> None:
+    def reboot(self, host: Host, lock: CommandLock) -> None:
         client, name = self.client, host.agent["name"]
+        lock.confirm()
         host.remember()
         self._wait(host, "was not rebooted", lambda: self._obstacle(host), can_force=True)
         node, boot = self._node(host), host.call("check_boot")
@@ -147,6 +156,7 @@ class _Rollout:
                     host.call("upgrade_packages")
                 # Another host may have failed in the meantime.
                 self._wait(host, "was not rebooted", lambda: self._obstacle(host), can_force=True)
+                lock.confirm()
                 maintenance.announce_restart(client, name, self._timeout_s)
                 step_down(client, host)
                 self._restart(host, boot)

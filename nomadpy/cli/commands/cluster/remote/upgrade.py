@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from pathlib import PurePosixPath
 
 from nomadpy.api_client.client import Client
+from nomadpy.api_client.command_lock import CommandLock
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.cluster.remote.hosts import (
     Connections,
@@ -19,6 +20,7 @@ from nomadpy.cli.commands.cluster.remote.hosts import (
     in_parallel,
     lasting_problem,
     load_bundle,
+    maintenance_lock,
     timeout_of,
 )
 from nomadpy.cli.commands.cluster.remote.servers import server_health, step_down, unhealthy_servers
@@ -42,17 +44,17 @@ def upgrade_hosts(call: Call) -> None:
     if "to" in call.options.given and (not call.options.text("to") or call.options.text("wheels")):
         raise UsageError("-to requires a version, and cannot be combined with -wheels")
     client = api(call)
-    members = inventory.members(client)
     bundle = None if call.options.text("to") else load_bundle(call)
     version = bundle.version if bundle else call.options.text("to")
-    with Connections(call) as connections:
+    with maintenance_lock(call, client) as lock, Connections(call) as connections:
+        members = inventory.members(client)
         hosts = connections.open_all(call.operands, members)
         rollout = _Rollout(client, members, bundle, version, timeout_s)
         if pending := rollout.ordered([host for host in hosts if not rollout.is_done(host)]):
             if not confirm(call, rollout.plan(pending)):
                 return
             _save_snapshot(call)
-            rollout.run(pending)
+            rollout.run(pending, lock)
     say(
         f"{', '.join(host.agent['name'] for host in hosts)}: {'now' if pending else 'already'} on {version}"
     )
@@ -126,7 +128,7 @@ class _Rollout:
             lines.append("With fewer than three servers, the API is unavailable while one restarts")
         return lines
 
-    def run(self, hosts: Sequence[Host]) -> None:
+    def run(self, hosts: Sequence[Host], lock: CommandLock) -> None:
         log_format = inventory.cluster_status(self._client)["Upgrade"]["LogFormat"]
         try:
             environments = in_parallel(lambda host: self._prepare(host, log_format), hosts)
@@ -136,6 +138,7 @@ class _Rollout:
         while pending:
             host = self.ordered(list(pending))[0]  # Leadership can move at any time.
             try:
+                lock.confirm()
                 self._switch(host, pending.pop(host))
             except CliError as error:
                 done = len(hosts) - len(pending) - 1

@@ -1,0 +1,42 @@
+"""Commands that restart hosts take turns, on a real agent."""
+
+import contextlib
+import functools
+from unittest.mock import Mock
+
+import pytest
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.command_lock import CommandLock
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.commands.cluster.remote import hosts, upgrade
+from nomadpy.sdk.testing import dev_agent
+from tests.support.cli.faking import run
+
+pytestmark = pytest.mark.real_time
+CONNECTED = "The command reached the hosts."
+
+
+@pytest.fixture(scope="module")
+def api():
+    with dev_agent() as agent, contextlib.closing(Client(agent.settings)) as client:
+        yield client
+
+
+@pytest.mark.parametrize("command", ["reboot", "upgrade"])
+def test_a_second_command_touches_no_host_until_the_first_has_finished(
+    api, command, monkeypatch, capsys
+):
+    def error(*flags):
+        return run(capsys, "cluster", command, f"-address={api.settings.address}", *flags)[2]
+
+    monkeypatch.setattr(hosts, "CommandLock", functools.partial(CommandLock, timeout_s=0))
+    monkeypatch.setattr(hosts.Connections, "open_all", Mock(side_effect=CliError(CONNECTED)))
+    monkeypatch.setattr(upgrade, "load_bundle", Mock())
+    with CommandLock(api, origin="ann@laptop") as first:
+        first.hold("default", hosts.MAINTENANCE_LOCK, "host maintenance")
+        assert "Host maintenance is locked by ann@laptop" in error()
+        assert CONNECTED in error("-dry-run")
+        assert CONNECTED in error("-ignore-lock")
+    assert CONNECTED in error()
+    assert not api.get("/v1/vars")
