@@ -132,6 +132,7 @@ class _Inspector:
     ) -> None:
         self._trial = trial
         self._replaced: dict[tuple[int, int, str], bool] = {}
+        self._released: dict[str, list[Allocation]] = {}
         self._job = job
         self._snapshot = snapshot
         self._cluster = cluster
@@ -148,8 +149,7 @@ class _Inspector:
             # For an update that is waiting for placement, allocations of older versions free up their capacity.
             for alloc in allocs:
                 if alloc not in current:
-                    self._cluster.remove(alloc)
-                    self._cluster.give_way(alloc)
+                    self._release(alloc)
         index = _next_index(allocs) if per_alloc(group) else 0
         placer = GroupPlacer(
             self._cluster, self._job, group, self._config, self._entropy, index=index
@@ -214,6 +214,22 @@ class _Inspector:
             left_out=max(0, len(ordered) - shown),
             allocs=[self._placed(alloc) for alloc in allocs] or None,
         )
+
+    def _release(self, alloc: Allocation) -> None:
+        """Free what an allocation holds, even on a node that accepts no placements now."""
+        self._cluster.remove(alloc)
+        self._cluster.give_way(alloc)
+        if self._cluster.get(alloc.node_id) is None:
+            self._released.setdefault(alloc.node_id, []).append(alloc)
+
+    def _state(self, node: Node) -> NodeState | None:
+        state = self._cluster.get(node.id)
+        if state is None and (row := self._row(node)) is not None:
+            state = NodeState(-1, row, self._table)
+            for alloc in self._released.get(node.id, ()):
+                state.leave(alloc, usage(alloc))
+                state.give_way(alloc, usage(alloc))
+        return state
 
     def _halted(self, group: TaskGroup) -> str:
         """Return why nothing in the group is being placed even though nodes may have capacity, or ""."""
@@ -283,10 +299,7 @@ class _Inspector:
 
     def _verdict(self, node: Node, placer: GroupPlacer, wanted: Requirements) -> NodeVerdict:
         obstacles = [*self._eligibility_obstacles(node), *_needs(node, wanted)]
-        row = self._row(node)
-        state = self._cluster.get(node.id) or (
-            NodeState(-1, row, self._table) if row is not None else None
-        )
+        state = self._state(node)
         score, scores = 0.0, None
         if state is not None:
             lacks_devices = any(obstacle.kind == _DEVICE for obstacle in obstacles)

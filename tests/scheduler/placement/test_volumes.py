@@ -11,7 +11,13 @@ from hypothesis import strategies as st
 
 from nomadpy.models.jobs.job import EphemeralDisk, Job, VolumeRequest
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeCapability
-from nomadpy.models.nodes.node import HostVolumeInfo, Node
+from nomadpy.models.nodes.node import (
+    REBOOT_DRAIN_KEY,
+    DrainMetadata,
+    HostVolumeInfo,
+    Node,
+    NodeEvent,
+)
 from nomadpy.models.nodes.volume_backup import VolumeOperation
 from nomadpy.models.scheduling.explanation import GroupExplanation
 from nomadpy.models.scheduling.what_if import RebalanceRequest
@@ -109,6 +115,24 @@ def test_missing_volume_suggests_similar_names() -> None:
     assert suggestion == (
         'no node has host volume "data"; available: data1 (n1, n2), logs (n2). Did you mean "data1"?'
     )
+
+
+@pytest.mark.parametrize(
+    ("meta", "cause"), [({}, "not eligible"), ({REBOOT_DRAIN_KEY: "true"}, "rebooting")]
+)
+def test_an_update_on_a_drained_node_does_not_blame_its_own_allocation(meta, cause):
+    world = world_of("n1")
+    world.deploy(user(access_mode=ALL[2]))
+    world.change_node(
+        "n1",
+        scheduling_eligibility="ineligible",
+        last_drain=DrainMetadata(status="complete", meta=meta),
+        events=[NodeEvent(subsystem="Drain")],
+    )
+    update = world.register(user(access_mode=ALL[2], ephemeral_disk=EphemeralDisk(size_mb=400)))
+    world.run(update)
+    (suggestion,) = explained(world, update).suggestions
+    assert suggestion.startswith(f"n1 could run the group but is {cause};")
 
 
 # -- access modes ----------------------------------------------------------------------------------
