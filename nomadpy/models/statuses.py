@@ -21,3 +21,6 @@ AUTO_REVERTED = " - rolling back to job version "
 """Part of a failed deployment's description if its job was reverted."""
 NOT_PLACED = 2
 """The result of following a job that is waiting for capacity. 0 is success, and 1 is failure."""
+
+REBOOTING = "rebooting"
+"""The state that a placement's explanation reports for a node that `cluster reboot` has taken out of service."""

@@ -66,7 +66,6 @@ _REJECTIONS = (
         r"connection refused|may be restarting|An election is in progress",
     ),
     (_HOST_OUTAGES, r"[Tt]he volume's node is down|no usable volume|[Nn]ode agent-\d+ is down"),
-    (_HOST_OUTAGES, r"could run the group but is (rebooting|down)"),
     ((*_HOST_OUTAGES, "failover", "upgrade"), r"The backup is waiting: |No path to node"),
     (("reboot", "cluster-reboot"), r"The SSH connection to \S+ failed"),
     (("reboot", "cluster-reboot"), r"no node that is up has a replica"),

@@ -119,9 +119,9 @@ class Follower:
         last = self._wait_for_evaluation(identity)
         self._stop_early_after = last.get("CreateIndex") if stop_early else None
         if last.get("FailedTGAllocs"):
-            from nomadpy.cli.progress.volume_wait import await_volumes
+            from nomadpy.cli.progress.placement_wait import await_placement
 
-            if later := await_volumes(self._reader, last, self._report_once):
+            if later := await_placement(self._reader, last, self._report_once):
                 identity, last = later, self._wait_for_evaluation(later)
         failed_groups = last.get("FailedTGAllocs")
         self._headline(

@@ -17,7 +17,7 @@ from nomadpy.models.allocations.exclusive_resources import ports_of
 from nomadpy.models.allocations.terminal_status import stopping, terminal
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.nodes.host_volume import index_of
-from nomadpy.models.nodes.node import DEFAULT_POOL, Node
+from nomadpy.models.nodes.node import DEFAULT_POOL, Node, is_rebooting
 from nomadpy.models.nodes.volume_names import find_volume
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.explanation import (
@@ -27,6 +27,7 @@ from nomadpy.models.scheduling.explanation import (
     Obstacle,
     PlacedAlloc,
 )
+from nomadpy.models.statuses import REBOOTING
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.capacity import devices as node_devices
 from nomadpy.scheduler.capacity.errors import GrantError
@@ -309,7 +310,9 @@ class _Inspector:
                 # Do not also report missing devices as being in use.
                 if not (lacks_devices and obstacle.kind == "devices")
             ]
-        if state is not None and all(obstacle.kind != _VOLUME for obstacle in obstacles):
+        # A rebooting node's volumes are unavailable only until it is back.
+        is_away = node.status != "ready" and is_rebooting(node)
+        if state is not None and not is_away and all(o.kind != _VOLUME for o in obstacles):
             volume_problem = placer.volumes.why(state)
             if volume_problem:
                 obstacles.append(Obstacle(kind=_VOLUME, text=volume_problem))
@@ -346,6 +349,8 @@ class _Inspector:
         reason = not_ready(node)
         if reason:
             actual = node.status if node.status != "ready" else reason.removeprefix("node is ")
+            if is_rebooting(node):
+                actual, reason = REBOOTING, "node is rebooting"
             obstacles.append(
                 Obstacle(kind="not ready", asked="ready", has=actual, text=f"the {reason}")
             )
@@ -565,4 +570,6 @@ def _verdict_sort_key(verdict: NodeVerdict) -> tuple[bool, int, float, str]:
     for obstacle in verdict.obstacles or ():
         if obstacle.asked.isdigit() and obstacle.has.isdigit() and int(obstacle.asked):
             short += 1 - int(obstacle.has) / int(obstacle.asked)
+        elif obstacle.has == REBOOTING:  # This obstacle goes away by itself.
+            short -= 1
     return (not verdict.fits, len(verdict.obstacles or ()), short - verdict.score, verdict.node_id)

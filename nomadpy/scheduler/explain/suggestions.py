@@ -9,8 +9,9 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from nomadpy.models.jobs.job import Job, TaskGroup
-from nomadpy.models.nodes.node import ALL_POOL, Node, is_rebooting
+from nomadpy.models.nodes.node import ALL_POOL, Node
 from nomadpy.models.scheduling.explanation import NodeVerdict
+from nomadpy.models.statuses import REBOOTING
 from nomadpy.scheduler.operators import holds
 from nomadpy.scheduler.placement.feasibility import Requirements, has_driver, resolve
 from nomadpy.scheduler.placement.node_table import NodeRow
@@ -407,16 +408,14 @@ def _eligibility(facts: Facts) -> list[str]:
         if verdict.obstacles and all(o.kind == "not ready" for o in verdict.obstacles)
     ]
     by_state: dict[str, list[str]] = {}
-    rebooting = {node.id for node in facts.nodes if is_rebooting(node)}
     for verdict in ineligible:
-        state = "rebooting" if verdict.node_id in rebooting else (verdict.obstacles or [])[0].has
-        by_state.setdefault(state, []).append(verdict.node_name)
+        by_state.setdefault((verdict.obstacles or [])[0].has, []).append(verdict.node_name)
     suggestions: list[str] = []
     for state, names in sorted(by_state.items()):
         help_ = {
             "not eligible": "; to enable scheduling: nomadpy node eligibility -enable NODE",
             "draining": "; to cancel the drain: nomadpy node drain -disable NODE",
-            "rebooting": "; wait for `nomadpy cluster reboot` to finish",
+            REBOOTING: "; wait for `nomadpy cluster reboot` to finish",
         }.get(state, "")
         suggestions.append(
             f"{_listed(names)} could run the group but {_is_or_are(names)} {state}{help_}"

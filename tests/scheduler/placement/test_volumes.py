@@ -135,6 +135,21 @@ def test_an_update_on_a_drained_node_does_not_blame_its_own_allocation(meta, cau
     assert suggestion.startswith(f"n1 could run the group but is {cause};")
 
 
+def test_a_rebooting_node_that_is_down_is_the_nearest_match_for_its_volume():
+    world = world_of("n1", state="unavailable")
+    world.add_nodes(holder("n0"))
+    drain = DrainMetadata(status="complete", meta={REBOOT_DRAIN_KEY: "true"})
+    world.change_node(
+        "n1",
+        status="down",
+        scheduling_eligibility="ineligible",
+        last_drain=drain,
+        events=[NodeEvent(subsystem="Drain")],
+    )
+    nearest = explained(world, world.register(user())).nearest
+    assert [obstacle.has for obstacle in nearest.obstacles] == ["rebooting"]
+
+
 # -- access modes ----------------------------------------------------------------------------------
 
 

@@ -1,4 +1,6 @@
-"""Monitoring a job that is submitted while its volume is away."""
+"""Monitoring a job that is submitted while its volume or node is away."""
+
+from contextlib import closing
 
 import pytest
 
@@ -18,6 +20,22 @@ PLACED = {
 }
 METRICS = {"NodesEvaluated": 2, "ConstraintFiltered": {MISSING: 2}}
 FAILED = {**PLACED, "ID": "first", "ModifyIndex": 8, "FailedTGAllocs": {"g": METRICS}}
+
+
+def follow(routes, monkeypatch):
+    for row in (FAILED | {"BlockedEval": "later"}, PLACED):
+        routes[f"GET /v1/evaluation/{row['ID']}"] = row
+        routes[f"GET /v1/evaluation/{row['ID']}/allocations"] = []
+    with (
+        fake_agent(routes, monkeypatch) as agent,
+        closing(Client(Settings(address=agent.address))) as client,
+    ):
+        return Follower(client).evaluation("first")
+
+
+def explanation(*obstacles):
+    nearest = {"NodeName": "h2", "Obstacles": [{"Has": state} for state in obstacles]}
+    return {"Groups": [{"Missing": int(bool(obstacles)), "Nearest": nearest, "Suggestions": None}]}
 
 
 def volume(kind, step, end_time=0):
@@ -46,11 +64,26 @@ def test_a_placement_waits_only_for_a_volume_that_is_coming_back(
         "GET /v1/volumes": [{"ID": "other", "Name": "other"}, {"ID": "v", "Name": "data"}],
         "GET /v1/volume/host/v": sequence(*states),
     }
-    for row in (FAILED, PLACED):
-        routes[f"GET /v1/evaluation/{row['ID']}"] = row
-        routes[f"GET /v1/evaluation/{row['ID']}/allocations"] = []
-    with fake_agent(routes, monkeypatch) as agent:
-        client = Client(Settings(address=agent.address))
-        assert Follower(client).evaluation("first") == status
-        client.close()
+    assert follow(routes, monkeypatch) == status
     assert capsys.readouterr().out.count('Waiting for volume "data"') == waits
+
+
+@pytest.mark.parametrize(
+    ("explanations", "status", "waits"),
+    [
+        ([explanation("rebooting")] * 3 + [explanation()], 0, 1),
+        ([explanation()], 0, 0),
+        ([explanation("rebooting")], NOT_PLACED, 1),
+        ([explanation("rebooting", "128")], NOT_PLACED, 0),
+        ([explanation("not eligible")], NOT_PLACED, 0),
+    ],
+)
+def test_a_placement_waits_only_for_a_node_that_is_coming_back(
+    capsys, monkeypatch, explanations, status, waits
+):
+    routes = {
+        "GET /v1/job/db/evaluations": [PLACED],
+        "GET /v1/job/db/explain": sequence(*explanations),
+    }
+    assert follow(routes, monkeypatch) == status
+    assert capsys.readouterr().out.count("Waiting for h2, which is rebooting") == waits
