@@ -2,13 +2,32 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import threading
 from pathlib import Path
 
+_ABANDONED_S = 600
+
 
 def replace_file(path: Path, content: bytes, mode: int, *, fsync: bool = True) -> None:
     """Replace a file atomically, and with `fsync`, durably. Raises OSError."""
+    _write(path, content, mode, fsync=fsync)
+    with contextlib.suppress(OSError):  # The write succeeded, and the next one tries again.
+        _remove_abandoned(path)
+
+
+def _remove_abandoned(path: Path) -> None:
+    """Delete the temporary files of writers that crashed, which can hold keys. A recent one may still be in use."""
+    prefix = f".{path.name}."
+    for name in os.listdir(path.parent):
+        if name.startswith(prefix) and name.endswith(".new") and name[len(prefix) : -4].isdecimal():
+            leftover = path.with_name(name)
+            if path.lstat().st_mtime - leftover.lstat().st_mtime > _ABANDONED_S:
+                leftover.unlink()
+
+
+def _write(path: Path, content: bytes, mode: int, *, fsync: bool) -> None:
     temporary = path.with_name(f".{path.name}.{threading.get_native_id()}.new")
     try:
         # Exclusive creation never follows a link that the directory's owner has put there.
@@ -31,7 +50,8 @@ def replace_file(path: Path, content: bytes, mode: int, *, fsync: bool = True) -
 def ensure_file(path: Path, content: bytes, mode: int, *, fsync: bool = True) -> None:
     """Replace a file unless it has this content. That it exists proves nothing after a power cut. Raises OSError."""
     if not path.exists() or path.read_bytes() != content:
-        replace_file(path, content, mode, fsync=fsync)
+        # Callers fill whole directories, so listing one for each file would take quadratic time.
+        _write(path, content, mode, fsync=fsync)
 
 
 def remove_file(path: Path) -> None:

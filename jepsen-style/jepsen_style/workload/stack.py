@@ -117,7 +117,8 @@ class _VolumeLeaks(Leaks):
             for pattern in ("host_volumes/[!.]*", "host_volumes/.*/*")
             for path in sorted(self.cluster.hosts[name].data.glob(pattern))
             # This file outlives the replicas, so that the node still rejects a delayed transfer.
-            if not path.match(".replicas/index.json")
+            # A crash can leave its temporary file, which a later write deletes.
+            if not path.match(".replicas/*index.json*")
         ]
 
     def track(self, allocs: list[dict[str, Any]]) -> None:
