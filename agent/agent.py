@@ -40,7 +40,7 @@ from nomadpy.agent.node.registration import Fingerprint, Registration, load_iden
 from nomadpy.agent.orphans.sweep import OrphanSweep
 from nomadpy.agent.orphans.volume_guard import wait_for_stale_writers
 from nomadpy.agent.proxy.listen_addresses import peer_attribute
-from nomadpy.agent.rpc_registry import AfterRestore
+from nomadpy.agent.rpc_registry import AfterRestore, UntilStop
 from nomadpy.agent.runner.alloc_runner import AllocRunner
 from nomadpy.agent.runner.context import RunnerContext
 from nomadpy.agent.runner.observers import TaskObserver
@@ -154,6 +154,7 @@ class Agent:
         self._drivers = drivers
         self._host_stats = host_stats
         self._on_reply = extensions.on_reply
+        self._is_stopping = False
         self.loaded = asyncio.Event()
         self._attributes_by_source: dict[str, dict[str, str]] = {}
         # A development agent's state is thrown away with it.
@@ -502,9 +503,10 @@ class Agent:
         # Before the agent has restored its state, every volume looks absent and unused.
         restored = AfterRestore(registry, self.sync.restored, RESTORE_WAIT_S)
         self.volumes.serve(restored)
-        self._backups.serve(restored)
-        self._replication.serve(restored)
-        self.backup_policy.serve(restored)
+        running = UntilStop(restored, lambda: self._is_stopping)
+        self._backups.serve(running)
+        self._replication.serve(running)
+        self.backup_policy.serve(running)
         registry.register(csi.CONTROLLER, self.csi.call_controller)
         registry.register(csi.UNMOUNT, self.csi.mounts.release)
         registry.register(csi.EXPAND, self.csi.mounts.expand)
@@ -562,6 +564,10 @@ class Agent:
                 group.create_task(self.services.run(), name="services")
                 if self._consul is not None:
                     group.create_task(self._consul.run(), name="consul")
+                try:
+                    await asyncio.Event().wait()
+                finally:
+                    self._is_stopping = True  # This precedes the cancellation of the group's tasks.
         finally:
             await self._close()
 

@@ -1,4 +1,4 @@
-"""Register a node's RPC handlers, and hold back the calls that need its restored state."""
+"""Register a node's RPC handlers, and guard the calls that arrive while the agent starts or stops."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import ParamSpec, Protocol, TypeVar
 
 from nomadpy.rpc.dispatch import Handler, StreamHandler
 from nomadpy.rpc.method import Method, Q, R, StreamMethod
-from nomadpy.runtime.errors import DefiniteError
+from nomadpy.runtime.errors import ConnectionLostError, DefiniteError
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -58,3 +58,39 @@ class AfterRestore:
             return await handler(*args, **kwargs)
 
         return wrapper
+
+
+class UntilStop:
+    """A Registry for calls that start or poll background work, which the agent cancels when it stops.
+
+    The outcome of such a call then says nothing about the work, so the caller is told to try again.
+    """
+
+    def __init__(self, registry: Registry, is_stopping: Callable[[], bool]) -> None:
+        self._registry = registry
+        self._is_stopping = is_stopping
+
+    def register(self, method: Method[Q, R], handler: Handler[Q, R]) -> None:
+        """See Registry."""
+        self._registry.register(method, self._guarded(handler))
+
+    def register_stream(self, method: StreamMethod[Q], handler: StreamHandler[Q]) -> None:
+        """See Registry."""
+        self._registry.register_stream(method, self._guarded(handler))
+
+    def _guarded(self, handler: Callable[P, Awaitable[T]]) -> Callable[P, Awaitable[T]]:
+        async def wrapper(*args: P.args, **kwargs: P.kwargs) -> T:
+            self._check()
+            try:
+                reply = await handler(*args, **kwargs)
+            except Exception:
+                self._check()
+                raise
+            self._check()
+            return reply
+
+        return wrapper
+
+    def _check(self) -> None:
+        if self._is_stopping():
+            raise ConnectionLostError("the client is shutting down: try again")

@@ -66,7 +66,10 @@ _REJECTIONS = (
         r"connection refused|may be restarting|An election is in progress",
     ),
     (_HOST_OUTAGES, r"[Tt]he volume's node is down|no usable volume|[Nn]ode agent-\d+ is down"),
-    ((*_HOST_OUTAGES, "failover", "upgrade"), r"The backup is waiting: |No path to node"),
+    (
+        (*_HOST_OUTAGES, "failover", "upgrade"),
+        r"The backup is waiting: |No path to node|client is shutting down",
+    ),
     (("reboot", "cluster-reboot"), r"The SSH connection to \S+ failed"),
     (("reboot", "cluster-reboot"), r"no node that is up has a replica"),
     (("replace",), r"has left the cluster|No node\(s\) with prefix"),

@@ -14,11 +14,13 @@ from nomadpy.agent.drivers.raw_exec import RawExecDriver, RawExecPolicy
 from nomadpy.agent.state.local_state import SQLiteState
 from nomadpy.models import calls
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.calls.volume_replicas import ReplicaRequest, ReplicatedVolume
 from nomadpy.models.jobs.job import VolumeRequest
 from nomadpy.models.jobs.task_blocks import VolumeMount
 from nomadpy.models.nodes.node import HostVolumeInfo
 from nomadpy.rpc.methods import client
 from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.errors import ConnectionLostError
 from tests.agent.test_endpoints import SERVER_CONTEXT, Node
 from tests.support.agent.agent_world import RunningAgent, World, allocation, host_alloc_id, task
 
@@ -182,6 +184,29 @@ async def test_a_volume_of_a_running_task_is_not_deleted(tmp_path: Path) -> None
         await world.servers.until(lambda: world.servers.status(alloc.id) == "complete")
         await agent.volumes.delete(None, delete())
         assert not Path(volume.path).exists()
+
+
+@pytest.mark.real_time
+async def test_a_replica_action_that_an_agent_restart_interrupts_can_be_retried(
+    tmp_path, monkeypatch
+):
+    async def slow_work(*_):
+        started.set()
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr("nomadpy.agent.volumes.replicas.target.Target._work", slow_work)
+    world, started = World(), asyncio.Event()
+    volume = ReplicatedVolume(id=VOLUME_ID, namespace="default", name="data")
+    request = ReplicaRequest(node_id="n", volume=volume, action="delete")
+    async with world.running(host_volumes_dir=str(tmp_path)) as agent:
+        await world.servers.until(lambda: world.servers.registrations, within_s=30)
+        dispatch = Node(agent).dispatcher.dispatch_local
+        interrupted = asyncio.create_task(dispatch(client.REPLICA, request, SERVER_CONTEXT))
+        await started.wait()
+    with pytest.raises(ConnectionLostError, match="shutting down"):
+        await interrupted
+    with pytest.raises(ConnectionLostError, match="shutting down"):
+        await dispatch(client.REPLICA, request, SERVER_CONTEXT)
 
 
 def _reported_volumes(world: World) -> dict[str, HostVolumeInfo]:
