@@ -41,6 +41,7 @@ _LOG_ERROR = b"Error grabbing logs: "
 # By scheme: the port without TLS and with it.
 _DEFAULT_PORTS = {"tcp": (2375, 2376), "http": (80, 443), "https": (443, 443)}
 _FRAME_HEADER = 8
+_INSPECT_RETRIES_S = (0.05, 0.25)
 _STAMP = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d+))?(Z|[+-]\d\d:\d\d)")
 
 
@@ -157,7 +158,16 @@ class DockerEngine:
     async def inspect(self, container: str, *, size: bool = False) -> dict[str, Any]:
         """Inspect a container by ID or name. size: also measure its files. Raises EngineError 404."""
         params = {"size": "1"} if size else None
-        return await self._json("GET", f"/containers/{quote(container)}/json", params)
+        path = f"/containers/{quote(container)}/json"
+        # Podman returns 500 if the container exits during the request. A task that has run must not count as a failed start.
+        for delay_s in _INSPECT_RETRIES_S:
+            try:
+                return await self._json("GET", path, params)
+            except EngineError as error:
+                if not error.recoverable:
+                    raise
+            await asyncio.sleep(delay_s)
+        return await self._json("GET", path, params)
 
     async def archive(self, container: str, path: str, most_bytes: int) -> bytes:
         """Return a container's file as a tar archive, truncated at most_bytes. Raises EngineError 404."""

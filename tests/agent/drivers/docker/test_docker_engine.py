@@ -116,3 +116,24 @@ async def test_a_failed_negotiation_is_not_mistaken_for_a_missing_container():
         with pytest.raises(EngineUnreachableError, match="API version negotiation: no route"):
             await engine.inspect("web")
         await engine.close()
+
+
+@pytest.mark.real_time
+async def test_an_inspection_is_retried_after_a_server_error_but_not_for_a_missing_container():
+    # Podman 4.3 sent the first response for a container that had just exited.
+    replies = [
+        (500, {"message": "read /proc/19068/cgroup: no such process"}),
+        (200, {"Id": "c"}),
+        (404, {"message": "no such container"}),
+    ]
+
+    async def handle(request):
+        status, body = replies.pop(0) if request.path.endswith("/json") else (200, {})
+        return web.json_response(body, status=status)
+
+    async with RawTestServer(handle) as server:
+        engine = DockerEngine(f"tcp://127.0.0.1:{server.port}")
+        assert await engine.inspect("c") == {"Id": "c"}
+        with pytest.raises(EngineError, match="no such container"):
+            await engine.inspect("c")
+        await engine.close()
