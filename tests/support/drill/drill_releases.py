@@ -4,6 +4,7 @@ The wheel declares no dependencies, so that `pip install` needs no index. Hosts 
 """
 
 import compileall
+import importlib.util
 import py_compile
 import shutil
 import subprocess
@@ -84,6 +85,9 @@ class Release:
 
 
 def _link_dependencies(site):
+    # The runbooks use pip, which an environment that uv created does not have.
+    if importlib.util.find_spec("pip") is None:
+        subprocess.run([sys.executable, "-m", "ensurepip"], check=True)
     # Hosts cannot write bytecode there. Without it, an agent takes several times longer to start.
     subprocess.run([sys.executable, "-E", "-c", _IMPORTS], check=True)
     for path in SITE_PACKAGES.iterdir():
