@@ -11,6 +11,7 @@ from nomadpy.demo.client import until
 
 _ROOT = Path("/sys/fs/cgroup")
 _CONTROLLERS = frozenset({"cpu", "cpuset", "io", "memory", "pids"})
+_FREEZE_ATTEMPT_S = 5
 
 
 class Mount(NamedTuple):
@@ -65,13 +66,14 @@ class HostCgroup:
     def freeze(self) -> None:
         """Suspend every process, and return once none runs."""
         if freezer := self._find("freezer.state"):
-            freezer.write_text("FROZEN")
-            state, frozen = freezer, "FROZEN"
+            until(lambda: _try_freeze_v1(freezer), seconds=60, what=f"{freezer.parent} to freeze")
         else:
             (directory,) = self._directories
             (directory / "cgroup.freeze").write_text("1")
-            state, frozen = directory / "cgroup.events", "frozen 1"
-        until(lambda: frozen in state.read_text(), seconds=60, what=f"{state.parent} to freeze")
+            events = directory / "cgroup.events"
+            until(
+                lambda: "frozen 1" in events.read_text(), seconds=60, what=f"{directory} to freeze"
+            )
 
     def thaw(self) -> None:
         if freezer := self._find("freezer.state"):
@@ -85,3 +87,18 @@ class HostCgroup:
 
     def _find(self, name: str) -> Path | None:
         return next((d / name for d in self._directories if (d / name).exists()), None)
+
+
+def _try_freeze_v1(state: Path) -> bool:
+    """cgroup v1 can stay in FREEZING until the request is repeated or, if a thread waits for a frozen one, until a thaw."""
+
+    def is_frozen() -> bool:
+        state.write_text("FROZEN")
+        return "FROZEN" in state.read_text()
+
+    try:
+        until(is_frozen, seconds=_FREEZE_ATTEMPT_S, what="the freezer")
+    except TimeoutError:
+        state.write_text("THAWED")
+        return False
+    return True
