@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nomadpy.api_client.command_lock import BusyError, CommandLock
+from nomadpy.api_client.monitoring.command_lock import BusyError, CommandLock
 from nomadpy.stacks.record import record_path
 
 

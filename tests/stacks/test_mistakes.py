@@ -7,9 +7,9 @@ import subprocess
 
 import pytest
 
-from nomadpy.api_client import command_lock
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.monitoring import command_lock
 from nomadpy.api_client.roles import ensure_policy
 from nomadpy.importers.jobs.volumes import VolumeSet
 from nomadpy.provisioning.maintenance import service_dependencies

@@ -1,1 +1,1 @@
-"""Follow submitted work, and explain its failures."""
+"""Follow submitted work, explain its failures, and wait for the work of other commands."""

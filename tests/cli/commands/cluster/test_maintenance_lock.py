@@ -7,8 +7,8 @@ from unittest.mock import Mock
 import pytest
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.command_lock import CommandLock
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.monitoring.command_lock import CommandLock
 from nomadpy.cli.commands.cluster.remote import hosts, upgrade
 from nomadpy.sdk.testing import dev_agent
 from tests.support.cli.faking import run

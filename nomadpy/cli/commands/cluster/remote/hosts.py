@@ -14,8 +14,8 @@ from pathlib import PurePosixPath
 from typing import Any, TypeVar
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.command_lock import CommandLock
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.monitoring.command_lock import CommandLock
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.core.output import agreed, parse_duration, say, warn
@@ -29,7 +29,7 @@ from nomadpy.provisioning.ssh import Session, host_source, parse_destination
 Json = dict[str, Any]
 T = TypeVar("T")
 
-MAINTENANCE_LOCK = "nomadpy/host-maintenance/lock"
+MAINTENANCE_LOCK = "nomadpy-host-maintenance/lock"
 _CONCURRENCY = 8
 _POLL_S = 1.0
 _output_lock = threading.Lock()

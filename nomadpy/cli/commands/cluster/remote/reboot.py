@@ -7,8 +7,8 @@ import shlex
 import time
 from collections.abc import Callable, Sequence
 
-from nomadpy.api_client.command_lock import CommandLock
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.monitoring.command_lock import CommandLock
 from nomadpy.cli.commands.cluster.remote.hosts import (
     Connections,
     Host,

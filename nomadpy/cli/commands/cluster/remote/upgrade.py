@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from pathlib import PurePosixPath
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.command_lock import CommandLock
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.monitoring.command_lock import CommandLock
 from nomadpy.cli.commands.cluster.remote.hosts import (
     Connections,
     Host,
