@@ -237,6 +237,8 @@ def maintenance_lock(call: Call, client: Client) -> Iterator[CommandLock]:
     """Wait until no other command restarts hosts. Two could each see a healthy cluster, and stop a server at once."""
     with CommandLock(client) as lock:
         if not (call.options.on("dry-run") or call.options.on("ignore-lock")):
+            # The lock retries through outages, so report an unavailable cluster or a weak token first.
+            inventory.cluster_status(client)
             lock.hold("default", MAINTENANCE_LOCK, "host maintenance")
         yield lock
 
