@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from typing import ParamSpec, Protocol, TypeVar
 
@@ -26,26 +27,36 @@ class Registry(Protocol):
         ...
 
 
-class AfterRestore:
+class _GuardedRegistry(ABC):
+    """A Registry that wraps each handler before it passes it on."""
+
+    def __init__(self, registry: Registry) -> None:
+        self._registry = registry
+
+    def register(self, method: Method[Q, R], handler: Handler[Q, R]) -> None:
+        """See Registry."""
+        self._registry.register(method, self._guarded(handler))
+
+    def register_stream(self, method: StreamMethod[Q], handler: StreamHandler[Q]) -> None:
+        """See Registry."""
+        self._registry.register_stream(method, self._guarded(handler))
+
+    @abstractmethod
+    def _guarded(self, handler: Callable[P, Awaitable[T]]) -> Callable[P, Awaitable[T]]: ...
+
+
+class AfterRestore(_GuardedRegistry):
     """A Registry whose handlers wait for `restored`, and fail with status 503 after `timeout_s`.
 
     A restarted agent listens before it has loaded its state, while servers may still see it as ready.
     """
 
     def __init__(self, registry: Registry, restored: asyncio.Event, timeout_s: float) -> None:
-        self._registry = registry
+        super().__init__(registry)
         self._restored = restored
         self._timeout_s = timeout_s
 
-    def register(self, method: Method[Q, R], handler: Handler[Q, R]) -> None:
-        """See Registry."""
-        self._registry.register(method, self._delayed(handler))
-
-    def register_stream(self, method: StreamMethod[Q], handler: StreamHandler[Q]) -> None:
-        """See Registry."""
-        self._registry.register_stream(method, self._delayed(handler))
-
-    def _delayed(self, handler: Callable[P, Awaitable[T]]) -> Callable[P, Awaitable[T]]:
+    def _guarded(self, handler: Callable[P, Awaitable[T]]) -> Callable[P, Awaitable[T]]:
         async def wrapper(*args: P.args, **kwargs: P.kwargs) -> T:
             try:
                 async with asyncio.timeout(self._timeout_s):
@@ -60,23 +71,15 @@ class AfterRestore:
         return wrapper
 
 
-class UntilStop:
+class UntilStop(_GuardedRegistry):
     """A Registry for calls that start or poll background work, which the agent cancels when it stops.
 
     The outcome of such a call then says nothing about the work, so the caller is told to try again.
     """
 
     def __init__(self, registry: Registry, is_stopping: Callable[[], bool]) -> None:
-        self._registry = registry
+        super().__init__(registry)
         self._is_stopping = is_stopping
-
-    def register(self, method: Method[Q, R], handler: Handler[Q, R]) -> None:
-        """See Registry."""
-        self._registry.register(method, self._guarded(handler))
-
-    def register_stream(self, method: StreamMethod[Q], handler: StreamHandler[Q]) -> None:
-        """See Registry."""
-        self._registry.register_stream(method, self._guarded(handler))
 
     def _guarded(self, handler: Callable[P, Awaitable[T]]) -> Callable[P, Awaitable[T]]:
         async def wrapper(*args: P.args, **kwargs: P.kwargs) -> T:

@@ -570,6 +570,6 @@ def _verdict_sort_key(verdict: NodeVerdict) -> tuple[bool, int, float, str]:
     for obstacle in verdict.obstacles or ():
         if obstacle.asked.isdigit() and obstacle.has.isdigit() and int(obstacle.asked):
             short += 1 - int(obstacle.has) / int(obstacle.asked)
-        elif obstacle.has == REBOOTING:  # This obstacle goes away by itself.
+        elif obstacle.has == REBOOTING:  # This obstacle is temporary.
             short -= 1
     return (not verdict.fits, len(verdict.obstacles or ()), short - verdict.score, verdict.node_id)

@@ -1,4 +1,4 @@
-"""Commands that restart hosts take turns, on a real agent."""
+"""Commands that restart hosts run one at a time, on a real agent."""
 
 import contextlib
 import functools

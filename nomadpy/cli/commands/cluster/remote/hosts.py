@@ -234,10 +234,10 @@ def api(call: Call) -> Client:
 
 @contextmanager
 def maintenance_lock(call: Call, client: Client) -> Iterator[CommandLock]:
-    """Wait until no other command restarts hosts. Two could each see a healthy cluster, and stop a server at once."""
+    """Wait until no other command restarts hosts. Concurrent commands could each stop a server, and lose quorum."""
     with CommandLock(client) as lock:
         if not (call.options.on("dry-run") or call.options.on("ignore-lock")):
-            # The lock retries through outages, so report an unavailable cluster or a weak token first.
+            # The lock retries through outages, so report an unavailable cluster or missing permissions first.
             inventory.cluster_status(client)
             lock.hold("default", MAINTENANCE_LOCK, "host maintenance")
         yield lock
