@@ -10,7 +10,7 @@ from nomadpy.cli.commands.cluster.remote import hosts, replace
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import Options
 from nomadpy.config.load import load
-from nomadpy.models.nodes.node import Node
+from nomadpy.models.nodes.node import REBOOT_DRAIN_KEY, DrainMetadata, Node, NodeEvent
 from nomadpy.provisioning.host import serve
 from nomadpy.provisioning.replacement import OldHost
 
@@ -18,7 +18,7 @@ NODE = Node(datacenter="east", node_pool="gpu", node_class="large", meta={"rack.
 
 
 def replace_until_revoked(
-    monkeypatch, config_dir, agent, get=lambda *_, **__: [], error="interrupted"
+    monkeypatch, config_dir, agent, get=lambda *_, **__: [], error="interrupted", node=NODE
 ):
     """Interrupt the command once the old node's record would be gone. Return the plan."""
     new = Mock(ids=[], agent=agent, destination="root@new")
@@ -29,7 +29,7 @@ def replace_until_revoked(
         "api": client,
         "Connections": MagicMock(),
         "open_new_hosts": [new],
-        "_require_dead": NODE,
+        "_require_dead": node,
         "replicated_databases": [],
         "maintenance.survey": Mock(),
         "inventory.members": [],
@@ -91,3 +91,15 @@ def test_a_volume_that_was_moving_when_its_host_died_is_not_given_up(
     error = "interrupted" if ends else "Nothing was changed, because a move of the volume"
     plan = replace_until_revoked(monkeypatch, tmp_path, {}, get, error)
     assert ("Recover the volume default/db now" in plan) == ends
+
+
+@pytest.mark.parametrize("meta", [{}, {REBOOT_DRAIN_KEY: "true"}])
+def test_the_plan_warns_if_the_old_host_may_only_be_rebooting(monkeypatch, tmp_path, meta):
+    drain = DrainMetadata(status="complete", meta=meta)
+    node = Node(
+        scheduling_eligibility="ineligible",
+        last_drain=drain,
+        events=(NodeEvent(subsystem="Drain"),),
+    )
+    plan = replace_until_revoked(monkeypatch, tmp_path, {}, node=node)
+    assert ("may still be starting" in plan) == bool(meta)

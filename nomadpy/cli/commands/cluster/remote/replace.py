@@ -30,7 +30,7 @@ from nomadpy.cli.core.flags import Options
 from nomadpy.cli.core.output import agreed, say, warn
 from nomadpy.models.cluster.trust import RevocationStub
 from nomadpy.models.nodes.host_volume import HostVolumeStub
-from nomadpy.models.nodes.node import Node, is_suspect
+from nomadpy.models.nodes.node import Node, is_rebooting, is_suspect
 from nomadpy.postgres import operations
 from nomadpy.postgres.hosts import replicated_databases
 from nomadpy.provisioning import inventory, maintenance, replacement
@@ -130,6 +130,10 @@ class _Replacement:
         """Raises CliError if data would be abandoned without -leave-volumes."""
         old, node = self._old, self._node
         steps, abandoned = [], []
+        if node and is_rebooting(node):
+            steps.append(
+                "Warning: `cluster reboot` took it out of service, so it may still be starting, with all of its data"
+            )
         for volume in self._volumes():
             recovery = replacement.plan_recovery(self._client, volume)
             if recovery.has_no_copy:
