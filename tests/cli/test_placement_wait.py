@@ -1,10 +1,13 @@
 """Monitoring a job that is submitted while its volume or node is away."""
 
+import itertools
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
 from nomadpy.api_client.client import Client, Settings
+from nomadpy.cli.progress import placement_wait
 from nomadpy.cli.progress.follow import NOT_PLACED, Follower
 from nomadpy.scheduler.placement.volumes import MISSING
 from tests.support.cli.faking import fake_agent, sequence
@@ -71,7 +74,7 @@ def test_a_placement_waits_only_for_a_volume_that_is_coming_back(
 @pytest.mark.parametrize(
     ("explanations", "status", "waits"),
     [
-        ([explanation("rebooting")] * 3 + [explanation()], 0, 1),
+        ([explanation("rebooting")] * 400 + [explanation()], 0, 1),
         ([explanation()], 0, 0),
         ([explanation("rebooting")], NOT_PLACED, 1),
         ([explanation("rebooting", "128")], NOT_PLACED, 0),
@@ -81,6 +84,7 @@ def test_a_placement_waits_only_for_a_volume_that_is_coming_back(
 def test_a_placement_waits_only_for_a_node_that_is_coming_back(
     capsys, monkeypatch, explanations, status, waits
 ):
+    monkeypatch.setattr(placement_wait, "SystemClock", Mock(monotonic=itertools.count().__next__))
     routes = {
         "GET /v1/job/db/evaluations": [PLACED],
         "GET /v1/job/db/explain": sequence(*explanations),

@@ -9,14 +9,15 @@ from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.models.statuses import REBOOTING
+from nomadpy.runtime.clock import SystemClock
 
 Row = dict[str, Any]
 _MISSING = "missing compatible host volumes"
 _OPERATIONS = {"move": "moved", "restore": "restored", "recover": "recovered"}
 _PLACEMENT_POLLS = 15
 _RACE_POLLS = 2
-_REBOOT_POLLS = 300
-"""About ten minutes. A killed `cluster reboot` leaves its node out of service."""
+_REBOOT_S = 600
+"""The wait needs a limit, because a killed `cluster reboot` leaves its node out of service."""
 
 
 def await_placement(reader: SteadyReader, failed: Row, report: Callable[[str], None]) -> str:
@@ -59,16 +60,17 @@ class _Wait:
     def for_reboots(self) -> int:
         if not self._failed.get("BlockedEval"):
             return 0
-        index = 0
-        for poll in range(_REBOOT_POLLS):
+        index, has_waited, deadline_s = 0, False, SystemClock.monotonic() + _REBOOT_S
+        while SystemClock.monotonic() < deadline_s:
             groups = self._read(f"{self._job_path}/explain", nodes="0")[0].get("Groups") or ()
             stuck = [
                 group for group in groups if group.get("Missing") and not group.get("FittingNodes")
             ]
             if not stuck:  # A node can also return between the failure and the first poll.
-                return _PLACEMENT_POLLS if poll else _RACE_POLLS
+                return _PLACEMENT_POLLS if has_waited else _RACE_POLLS
             if not all(map(_needs_rebooting_node, stuck)):
                 break
+            has_waited = True
             self._report(f"Waiting for {stuck[0]['Nearest']['NodeName']}, which is rebooting")
             index = self._read(f"{self._job_path}/evaluations", index)[1]
         return 0
