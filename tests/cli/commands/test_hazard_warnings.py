@@ -233,7 +233,7 @@ def test_a_change_of_servers_names_the_shared_contexts(verb, is_server, token, m
         )
         setup.add_hosts(call)
     else:
-        names = "Connections confirm _node_plan _dns_warning _evacuate _revoke"
+        names = "Connections confirm maintenance_lock _node_plan _dns_warning _evacuate _revoke"
         host = MagicMock(ids=["s"])
         mocked(
             monkeypatch,

@@ -1,15 +1,15 @@
-"""Commands that restart hosts run one at a time, on a real agent."""
+"""Commands that restart or remove hosts run one at a time, on a real agent."""
 
 import contextlib
 import functools
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.command_lock import CommandLock
-from nomadpy.cli.commands.cluster.remote import hosts, upgrade
+from nomadpy.cli.commands.cluster.remote import hosts, remove, upgrade
 from nomadpy.sdk.testing import dev_agent
 from tests.support.cli.faking import run
 
@@ -23,12 +23,13 @@ def api():
         yield client
 
 
-@pytest.mark.parametrize("command", ["reboot", "upgrade"])
+@pytest.mark.parametrize("command", ["reboot", "upgrade", "address -advertise=192.0.2.1 h1"])
 def test_a_second_command_touches_no_host_until_the_first_has_finished(
     api, command, monkeypatch, capsys
 ):
     def error(*flags):
-        return run(capsys, "cluster", command, f"-address={api.settings.address}", *flags)[2]
+        verb, *rest = command.split()
+        return run(capsys, "cluster", verb, f"-address={api.settings.address}", *flags, *rest)[2]
 
     monkeypatch.setattr(hosts, "CommandLock", functools.partial(CommandLock, timeout_s=0))
     monkeypatch.setattr(hosts.Connections, "open_all", Mock(side_effect=CliError(CONNECTED)))
@@ -37,6 +38,23 @@ def test_a_second_command_touches_no_host_until_the_first_has_finished(
         first.hold("default", hosts.MAINTENANCE_LOCK, "host maintenance")
         assert "Host maintenance is locked by ann@laptop" in error()
         assert CONNECTED in error("-dry-run")
+        assert CONNECTED in error("-ignore-lock")
+    assert CONNECTED in error()
+    assert not api.get("/v1/vars")
+
+
+def test_a_removal_drains_no_host_during_other_maintenance(api, monkeypatch, capsys):
+    def error(*flags):
+        address = f"-address={api.settings.address}"
+        return run(capsys, "cluster", "remove", "-yes", address, *flags, "h1")[2]
+
+    host = MagicMock(ids=[api.get("/v1/nodes")[0]["ID"]])
+    monkeypatch.setattr(hosts, "CommandLock", functools.partial(CommandLock, timeout_s=0))
+    monkeypatch.setattr(hosts.Connections, "open_named", Mock(return_value=host))
+    monkeypatch.setattr(remove, "_evacuate", Mock(side_effect=CliError(CONNECTED)))
+    with CommandLock(api, origin="ann@laptop") as first:
+        first.hold("default", hosts.MAINTENANCE_LOCK, "host maintenance")
+        assert "Host maintenance is locked by ann@laptop" in error()
         assert CONNECTED in error("-ignore-lock")
     assert CONNECTED in error()
     assert not api.get("/v1/vars")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.commands.cluster.remote.hosts import Connections, api, confirm
+from nomadpy.cli.commands.cluster.remote.hosts import Connections, api, confirm, maintenance_lock
 from nomadpy.cli.commands.cluster.remote.network_check import NetworkCheck
 from nomadpy.cli.commands.cluster.remote.outside import report_shared_contexts
 from nomadpy.cli.commands.cluster.remote.servers import step_down, unhealthy_servers
@@ -15,13 +15,14 @@ from nomadpy.provisioning import inventory
 def change_host_address(call: Call) -> None:
     """Change the addresses of the named host."""
     client, check, options = api(call), NetworkCheck(call), call.options
-    members, advertise = inventory.members(client), options.text("advertise")
+    advertise = options.text("advertise")
     flags = [
         f"-{name}={options.text(name)}"
         for name in ("advertise", "public-address")
         if options.text(name)
     ]
-    with Connections(call) as connections:
+    with maintenance_lock(call, client) as lock, Connections(call) as connections:
+        members = inventory.members(client)
         (host,) = connections.open_all(call.operands, members)
         name, is_server, node_id = (
             host.agent["name"],
@@ -51,6 +52,7 @@ def change_host_address(call: Call) -> None:
         ]
         if not confirm(call, plan):
             return
+        lock.confirm()
         step_down(client, host)
         check.move(client, host, flags)
         host.remember()

@@ -20,7 +20,7 @@ _WHEELS = text(
 )
 _DRY_RUN = Flag("dry-run", "Show the plan without changing anything.")
 _IGNORE_LOCK = Flag(
-    "ignore-lock", "Do not wait for another `cluster reboot` or `cluster upgrade` to finish."
+    "ignore-lock", "Do not wait for another command that is restarting or removing a host."
 )
 _USER = text(
     "ssh-user",
@@ -37,7 +37,7 @@ CHECK_FLAGS = (
     Flag("open-firewall", "Add the ufw or firewalld rules that the hosts lack, without prompting."),
     Flag("ignore-checks", "Continue even if the checks of the hosts and their network fail."),
 )
-ADDRESS_FLAGS = (*CHECK_FLAGS, _DRY_RUN, _USER, *_SSH)
+ADDRESS_FLAGS = (*CHECK_FLAGS, _IGNORE_LOCK, _DRY_RUN, _USER, *_SSH)
 INIT_FLAGS = (
     text(
         "context", "With -ssh, the name of the context to save. Defaults to the node name.", "name"
@@ -135,6 +135,7 @@ that is gone, use `nomadpy cluster replace`. Requires a management token.""",
     examples=("nomadpy cluster remove root@203.0.113.12",),
     flags=(
         Flag("leave-volumes", "Leave its volumes on its disk, where jobs can no longer use them."),
+        _IGNORE_LOCK,
         _DRY_RUN,
         _USER,
         *_SSH,

@@ -234,7 +234,7 @@ def api(call: Call) -> Client:
 
 @contextmanager
 def maintenance_lock(call: Call, client: Client) -> Iterator[CommandLock]:
-    """Wait until no other command restarts hosts. Concurrent commands could each stop a server, and lose quorum."""
+    """Wait until no other command stops agents. Concurrent commands could each stop a server, and lose quorum."""
     with CommandLock(client) as lock:
         if not (call.options.on("dry-run") or call.options.on("ignore-lock")):
             # The lock retries through outages, so report an unavailable cluster or missing permissions first.

@@ -15,6 +15,7 @@ from nomadpy.cli.commands.cluster.remote.hosts import (
     api,
     confirm,
     lasting_problem,
+    maintenance_lock,
 )
 from nomadpy.cli.commands.cluster.remote.outside import report_shared_contexts, serves_sites
 from nomadpy.cli.commands.cluster.remote.servers import server_health, step_down
@@ -76,10 +77,13 @@ def remove_host(call: Call) -> None:
         if successor:
             move_context(client.settings.context, successor)
             client = api(Call(call.options, []))
-        if node_id:
-            _evacuate(call, client, node_id)
         if roles:
-            _revoke(client, host, roles)
+            # The lock is taken only now, so that it is not held through the server that is leaving.
+            with maintenance_lock(call, client) as lock:
+                if node_id:
+                    _evacuate(call, client, node_id)
+                lock.confirm()
+                _revoke(client, host, roles)
         try:
             host.call("uninstall", agent=host.agent)
         except CliError as error:
