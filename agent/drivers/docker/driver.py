@@ -67,6 +67,7 @@ from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
 from nomadpy.agent.drivers.docker.seeding import Seeder
 from nomadpy.agent.drivers.docker.subpaths import with_subpaths
 from nomadpy.agent.drivers.docker.user import give_secrets
+from nomadpy.agent.drivers.docker.volume_options import flush_volume_options
 from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.drivers.isolation.cpu_control import CpuControl
 from nomadpy.agent.drivers.session import Put, merge
@@ -334,6 +335,7 @@ class DockerDriver:
             await self._track(self._find(task.id), await launch())
 
         try:
+            await flush_volume_options(self._engine, container, body)
             if follows:
                 await asyncio.to_thread(LogFollower.begin, _prefix(task), _position_path(task))
             await self._give_secrets(container, task)

@@ -128,6 +128,18 @@ class DockerEngine:
             if error.answer_status != 404:
                 raise
 
+    async def create_volume(self, body: dict[str, Any]) -> dict[str, Any]:
+        """Create a volume and return its description."""
+        return await self._json("POST", "/volumes/create", body=body)
+
+    async def remove_volume(self, name: str) -> None:
+        """Remove a volume, if it exists. Raises EngineError 409 if a container uses it."""
+        try:
+            await self._json("DELETE", f"/volumes/{quote(name)}")
+        except EngineError as error:
+            if error.answer_status != 404:
+                raise
+
     async def containers_of(self, image: str) -> list[dict[str, Any]]:
         """List the containers created from an image ID, including stopped ones."""
         filters = json.dumps({"ancestor": [image]})

@@ -20,6 +20,7 @@ from nomadpy.agent.drivers.base import DriverError, TaskConfig
 from nomadpy.agent.drivers.docker.container_config.labels import container_labels
 from nomadpy.agent.drivers.docker.container_config.mounts import volume_target
 from nomadpy.agent.drivers.docker.engine import DockerEngine
+from nomadpy.agent.drivers.docker.volume_options import bind_volume
 from nomadpy.runtime import libc
 from nomadpy.runtime.atomic_file import replace_file, sync_path
 
@@ -99,18 +100,18 @@ async def copy_from_image(
     engine: DockerEngine, task: TaskConfig, image: str, path: str, directory: str
 ) -> None:
     """Copy the image's files at `path` into an empty host directory, durably. Raises DriverError and OSError."""
-    bind = {"Name": "local", "Options": {"type": "none", "o": "bind", "device": directory}}
-    mount = {"Type": "volume", "Target": path, "VolumeOptions": {"DriverConfig": bind}}
-    request = {
-        "Image": image,
-        "Entrypoint": ["/never-started"],
-        "Labels": container_labels(task, []),
-        "HostConfig": {"NetworkMode": "none", "Mounts": [mount]},
-    }
+    labels = container_labels(task, [])
     # Opened first, because the copy can change the directory's owner.
     descriptor = await asyncio.to_thread(os.open, directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        await engine.remove(await engine.create("", request, timeout_s=_COPY_TIMEOUT_S))
+        async with bind_volume(engine, directory, labels) as mount:
+            request = {
+                "Image": image,
+                "Entrypoint": ["/never-started"],
+                "Labels": labels,
+                "HostConfig": {"NetworkMode": "none", "Mounts": [{**mount, "Target": path}]},
+            }
+            await engine.remove(await engine.create("", request, timeout_s=_COPY_TIMEOUT_S))
         flush = os.fsync if await asyncio.to_thread(_is_empty, descriptor) else libc.syncfs
         await asyncio.to_thread(flush, descriptor)
     finally:

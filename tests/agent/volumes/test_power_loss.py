@@ -1,6 +1,7 @@
 """New, seeded and restored volumes survive a power loss that drops every unsynced write."""
 
 import fcntl
+import json
 import os
 import struct
 import subprocess
@@ -8,12 +9,14 @@ import subprocess
 import msgspec
 import pytest
 
-from nomadpy.agent.drivers.base import TaskVolume
+from nomadpy.agent.drivers.base import DriverError, TaskVolume
+from nomadpy.agent.drivers.docker.engine import DockerEngine
+from nomadpy.agent.drivers.docker.policy import VolumesPolicy
 from nomadpy.agent.volumes import host_volume_plugins
 from nomadpy.agent.volumes.backups import replace_files
 from tests.support.agent import replica_nodes
 from tests.support.agent.container_tasks import make_driver, make_task
-from tests.support.docker_daemon import docker_host, private_docker
+from tests.support.docker_daemon import PrivateDocker, docker_host, import_image, private_docker
 
 __all__ = ["docker_host", "private_docker"]
 
@@ -92,6 +95,65 @@ async def test_a_seeded_volume_has_the_images_files(disk, docker_host, tmp_path)
     await driver.close()
     disk.cut_power()
     assert (volume / "passwd").read_text().startswith("root:x:0:0::/:/bin/sh")
+
+
+@pytest.fixture
+def docker_on_disk(disk):
+    """A daemon that keeps its own volumes on the disk."""
+    docker = PrivateDocker()
+    try:
+        (docker.root / "data").mkdir()
+        (docker.root / "data/volumes").symlink_to(disk.path)
+        docker.start()
+        import_image(docker.socket)
+        yield docker
+    finally:
+        docker.remove()
+
+
+@pytest.mark.parametrize("source", ["seed_volumes", "mount"])
+async def test_a_docker_volume_keeps_the_options_without_which_docker_does_not_start(
+    disk, docker_on_disk, tmp_path, monkeypatch, source
+):
+    stored = []
+
+    async def cut_power(*_):
+        monkeypatch.undo()
+        disk.cut_power()
+        stored.extend(path.read_text() for path in disk.path.glob("*/opts.json"))
+        raise DriverError("the power failed")
+
+    volume = tmp_path / "volume"
+    volume.mkdir()
+    if source == "seed_volumes":
+        config = {"seed_volumes": ["/etc"]}
+        monkeypatch.setattr(DockerEngine, "remove", cut_power)
+    else:
+        bind = {"name": "local", "options": {"type": "none", "o": "bind", "device": str(volume)}}
+        config = {
+            "mount": [{"type": "volume", "target": "/x", "volume_options": {"driver_config": bind}}]
+        }
+        monkeypatch.setattr(DockerEngine, "start", cut_power)
+    driver = make_driver(docker_on_disk.endpoint, volumes=VolumesPolicy(enabled=True))
+    mount = TaskVolume(name="v", path=str(volume), target="/etc")
+    with pytest.raises(DriverError, match="the power failed"):
+        await driver.start(make_task(tmp_path, "true", volumes=[mount], more=config))
+    await driver.close()
+    assert [json.loads(options)["MountType"] for options in stored] == ["none"]
+
+
+async def test_seeding_leaves_no_docker_volume(private_docker, tmp_path):
+    volumes = private_docker.root / "data/volumes"
+    before = set(volumes.iterdir())
+    (tmp_path / "volume").mkdir()
+    mount = TaskVolume(name="v", path=str(tmp_path / "volume"), target="/etc")
+    driver = make_driver(private_docker.endpoint)
+    await driver.start(
+        make_task(tmp_path, "true", volumes=[mount], more={"seed_volumes": ["/etc"]})
+    )
+    await driver.close()
+    assert (tmp_path / "volume/passwd").exists()
+    assert set(volumes.iterdir()) == before
 
 
 async def test_a_replica_that_was_reported_survives(disk, tmp_path):
