@@ -2,6 +2,7 @@
 
 import contextlib
 import http.client
+import re
 import signal
 import socket
 import time
@@ -55,7 +56,10 @@ def wait_for_standbys(site):
 
 def calls_by_name(host, since):
     logs = host.path("/var/lib/nomadpy/alloc").glob("*/alloc/logs/caller.stdout.0")
-    rows = [line.split() for log in logs for line in log.read_text().split("\n")[:-1]]
+    # A power cut can leave zeros or part of a line at the end of a log.
+    rows = [
+        row for log in logs for row in re.findall(r"(?m)^(\d{10}\.?\d*) (\d+)\n", log.read_text())
+    ]
     return [(float(started), code == "0") for started, code in rows if float(started) > since]
 
 
