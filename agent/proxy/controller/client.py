@@ -20,6 +20,8 @@ log = logs.get(__name__)
 
 ANSWER_S = 10.0
 START_S = 20.0
+_LOAD_S = 120.0
+"""How long the process may take to import its code. On an overloaded host, a retry would take just as long."""
 LOG = "proxy.log"
 """The tail of a crashed process's output."""
 _SCRIPT = os.path.join(os.path.dirname(os.path.abspath(control.__file__)), "process.py")
@@ -95,7 +97,7 @@ class ProxyClient:
                     env={"PATH": os.defpath},
                     cwd="/",
                     start_new_session=True,
-                    timeout=START_S,
+                    timeout=_LOAD_S,
                     check=True,
                 )
         except (OSError, subprocess.SubprocessError) as error:
