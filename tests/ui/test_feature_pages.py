@@ -432,7 +432,7 @@ def test_a_volume_is_backed_up_restored_and_recovered(stage, page, cluster):
     page.goto(stage.at("/storage/volumes"))
     page.get_by_role("row", name="client-2").get_by_role("link", name="data").click()
     click(page, "Back up now")
-    see(page, "manual")
+    see(page.get_by_role("table"), "manual")
     check_appearance(page, "volume")
     file.write_text("damaged")
     click(page, "Restore backup")
