@@ -303,7 +303,7 @@ def failed_image_backup(site):
         site.nomadpy(f"image push {name}")
 
     push("first")
-    wait(lambda: "default.images/snapshots/" in str(site.s3.keys("backups")), "an image backup")
+    wait(lambda: any(image["BackupTime"] for image in site.get("/v1/images")), "an image backup")
     with lost_repository_keys(site, "default.images"):
         push("second")
         yield
