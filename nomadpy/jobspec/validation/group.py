@@ -73,7 +73,7 @@ def group_warnings(group: TaskGroup) -> list[str]:
     notes: list[str] = []
     update = group.update
     if update is not None:
-        if update.max_parallel > group.count > 0:
+        if update.max_parallel > group.count > 1:
             notes.append(
                 f"Update max parallel count is greater than task group count ({update.max_parallel} > {group.count}). "
                 "A destructive change would result in the simultaneous replacement of all allocations."

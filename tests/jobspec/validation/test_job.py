@@ -195,3 +195,12 @@ def test_validation_never_crashes(value: Any) -> None:
 def test_a_stagger_that_a_deployment_will_not_wait_for_produces_a_warning(kind, stagger_s, warns):
     job = complete(small_job() | {"Type": kind, "Update": {"Stagger": stagger_s * 10**9}})
     assert any("stagger has no effect" in warning for warning in warnings(job)) is warns
+
+
+@pytest.mark.parametrize(
+    ("kind", "count", "warns"), [("system", 1, False), ("service", 1, False), ("service", 2, True)]
+)
+def test_max_parallel_is_compared_only_with_a_count_above_one(kind, count, warns):
+    """These are the results of Nomad 1.11.3. A system job's count is per node."""
+    job = complete(small_job(group={"Count": count}) | {"Type": kind, "Update": {"MaxParallel": 3}})
+    assert any("max parallel count" in warning for warning in warnings(job)) is warns
