@@ -69,7 +69,7 @@ def check_sdk_manual(environment: Path, directory: Path) -> None:
     pins = [f"{name}=={version(name)}" for name in ("pytest", "distributed")]
     run(uv(), "pip", "install", "-q", "--python", python, *pins, cwd=directory)
     blocks = blocks_of(CHECKOUT / "docs/how-to/python-sdk.md")
-    files = {file_name(block): block.text for block in blocks if block.language == "python"}
+    files = {file_name(block): block.text for block in blocks if file_name(block)}
     for name, text in {**files, "mistakes.py": SDK_MISTAKES}.items():
         (directory / name).write_text(text)
     flags = ("--strict", "--untyped-calls-exclude=distributed", f"--python-executable={python}")
@@ -77,7 +77,7 @@ def check_sdk_manual(environment: Path, directory: Path) -> None:
     steps = [
         step for block in blocks if block.language == "console" for step in steps_of_block(block)
     ]
-    assert len(steps) == len(files) > 0
+    assert len(steps) == sum(block.language == "python" for block in blocks) > 0
     with dev_agent() as client:
         for step in steps:
             output = run(
