@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from tests.support.debian_sid import current_docker, current_programs
-from tests.support.partners import debian_program
+from tests.support.partners import debian_program, partner
 from tests.support.selection import TESTS
 
 __all__ = ["current_docker", "current_programs"]
@@ -79,6 +79,7 @@ def test_csi_plugins_work_in_privileged_containers(current_programs):
 
 def test_the_ingress_passes_its_tests_on_haproxy_3_2(current_programs):
     check_version("haproxy", (3, 2))
+    partner("traefik", "traefik=3")  # The nested run cannot download it.
     run_tests("tests/agent/ingress")
 
 
