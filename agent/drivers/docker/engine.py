@@ -122,11 +122,7 @@ class DockerEngine:
 
     async def remove_image(self, name: str) -> None:
         """Remove a tag, and the image if that was its last tag. Raises EngineError 409 if a container uses it."""
-        try:
-            await self._json("DELETE", f"/images/{quote(name, safe='/:@')}")
-        except EngineError as error:
-            if error.answer_status != 404:
-                raise
+        await self._delete_if_exists(f"/images/{quote(name, safe='/:@')}")
 
     async def create_volume(self, body: dict[str, Any]) -> dict[str, Any]:
         """Create a volume and return its description."""
@@ -134,11 +130,7 @@ class DockerEngine:
 
     async def remove_volume(self, name: str) -> None:
         """Remove a volume, if it exists. Raises EngineError 409 if a container uses it."""
-        try:
-            await self._json("DELETE", f"/volumes/{quote(name)}")
-        except EngineError as error:
-            if error.answer_status != 404:
-                raise
+        await self._delete_if_exists(f"/volumes/{quote(name)}")
 
     async def containers_of(self, image: str) -> list[dict[str, Any]]:
         """List the containers created from an image ID, including stopped ones."""
@@ -352,6 +344,13 @@ class DockerEngine:
         return connection
 
     # -- internals ---------------------------------------------------------------------------------
+
+    async def _delete_if_exists(self, path: str) -> None:
+        try:
+            await self._json("DELETE", path)
+        except EngineError as error:
+            if error.answer_status != 404:
+                raise
 
     async def _list(self, path: str, params: Mapping[str, str]) -> list[dict[str, Any]]:
         async with self._request("GET", path, params) as response:

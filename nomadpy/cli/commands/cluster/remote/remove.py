@@ -78,7 +78,7 @@ def remove_host(call: Call) -> None:
             move_context(client.settings.context, successor)
             client = api(Call(call.options, []))
         if roles:
-            # The lock is taken only now, so that it is not held through the server that is leaving.
+            # Lock after the context has moved, because the departing server cannot release the lock.
             with maintenance_lock(call, client) as lock:
                 if node_id:
                     _evacuate(call, client, node_id)
