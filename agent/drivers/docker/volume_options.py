@@ -55,6 +55,13 @@ async def flush_volume_options(engine: DockerEngine, container: str, body: dict[
 
 
 def _flush(mount_point: str) -> None:
-    # Podman has no such file, and only root on the daemon's host can open Docker's.
-    with contextlib.suppress(FileNotFoundError, PermissionError):
-        sync_path(Path(mount_point).parent / "opts.json")
+    path = Path(mount_point).parent / "opts.json"
+    try:
+        sync_path(path)
+    except FileNotFoundError:
+        pass  # Podman has no such file, and a remote daemon's is on another host.
+    except PermissionError:
+        log.warning(
+            "only root can sync a volume's options; Docker 20.10 may not start after a power failure in the next minute",
+            path=str(path),
+        )
