@@ -58,3 +58,32 @@ def test_a_removal_drains_no_host_during_other_maintenance(api, monkeypatch, cap
         assert CONNECTED in error("-ignore-lock")
     assert CONNECTED in error()
     assert not api.get("/v1/vars")
+
+
+@pytest.mark.parametrize("has_changed", [False, True])
+def test_a_removal_asks_again_if_its_plan_changed_before_it_got_the_lock(
+    api, has_changed, monkeypatch, capsys
+):
+    """Two administrators may each remove one of the last two clients."""
+    (node,) = api.get("/v1/nodes")
+    others, get = [node | {"ID": "other", "Name": "other"}], Client.get
+
+    def with_another_node(client, path, *args, **options):
+        return [node, *others] if path == "/v1/nodes" else get(client, path, *args, **options)
+
+    def agree_while_another_node_exists(_question):
+        answer = bool(others)
+        if has_changed:
+            others.clear()
+        return answer
+
+    prompt = Mock(side_effect=agree_while_another_node_exists)
+    monkeypatch.setattr(Client, "get", with_another_node)
+    monkeypatch.setattr(hosts, "agreed", prompt)
+    monkeypatch.setattr(hosts.Connections, "open_named", lambda *_: MagicMock(ids=[node["ID"]]))
+    monkeypatch.setattr(remove, "_evacuate", Mock(side_effect=CliError(CONNECTED)))
+    _, out, err = run(capsys, "cluster", "remove", f"-address={api.settings.address}", "h1")
+    assert prompt.call_count == (2 if has_changed else 1)
+    assert ("its jobs will stop" in out) == has_changed
+    assert ("Canceled" if has_changed else CONNECTED) in err
+    assert not api.get("/v1/vars")

@@ -56,11 +56,8 @@ def remove_host(call: Call) -> None:
                 f"{host.destination} does not run an agent of this cluster as nomadpy.service. Nothing was changed."
             )
         node_id = next((member.id for member in roles if not member.is_server), "")
-        server_steps = _server_plan(client, host) if any(m.is_server for m in roles) else []
-        leave_volumes = call.options.on("leave-volumes")
-        plan = _node_plan(client, node_id, leave_volumes=leave_volumes) if node_id else []
-        plan += _dns_warning(client) if node_id else []
-        plan += server_steps
+        departure = _departure_plan(call, client, host, roles)
+        plan = list(departure)
         successor = _successor(client, connections, host, members) if roles else None
         if successor:
             plan.insert(
@@ -70,8 +67,7 @@ def remove_host(call: Call) -> None:
             *(["Revoke its certificate permanently"] if roles else []),
             f"Uninstall nomadpy, keeping the configuration, {host.agent['data_dir']} and distribution packages",
         ]
-        title = f"{host.destination} ({host.agent['name']})"
-        if not confirm(call, [title, *(f"  {step}" for step in plan)], required=True):
+        if not _confirm(call, host, plan):
             return
         host.remember()  # Once it is revoked, the cluster no longer has its address.
         if successor:
@@ -80,6 +76,9 @@ def remove_host(call: Call) -> None:
         if roles:
             # Lock after the context has moved, because the departing server cannot release the lock.
             with maintenance_lock(call, client) as lock:
+                if (current := _departure_plan(call, client, host, roles)) != departure:
+                    say("The cluster has changed since this plan was made.")
+                    _confirm(call, host, current)
                 if node_id:
                     _evacuate(call, client, node_id)
                 lock.confirm()
@@ -91,8 +90,13 @@ def remove_host(call: Call) -> None:
                 f"{error}\nThe host has left the cluster. To finish, run: nomadpy cluster remove {host.destination}"
             ) from error
     say(f"Removed {host.agent['name']}. Its data is still in {host.agent['data_dir']}.")
-    if server_steps:
+    if any(member.is_server for member in roles):
         report_shared_contexts(client)
+
+
+def _confirm(call: Call, host: Host, steps: Sequence[str]) -> bool:
+    title = f"{host.destination} ({host.agent['name']})"
+    return confirm(call, [title, *(f"  {step}" for step in steps)], required=True)
 
 
 def _former_login(
@@ -125,6 +129,16 @@ def _connect(connections: Connections, name: str, members: Sequence[Member]) -> 
         raise
 
 
+def _departure_plan(call: Call, client: Client, host: Host, roles: Sequence[Member]) -> list[str]:
+    """Return the steps that depend on the other hosts. Raises CliError if quorum or data would be lost."""
+    server_steps = _server_plan(client, host) if any(m.is_server for m in roles) else []
+    node = next((member for member in roles if not member.is_server), None)
+    if node is None:
+        return server_steps
+    node_steps = _node_plan(client, node.id, leave_volumes=call.options.on("leave-volumes"))
+    return [*node_steps, *_dns_warning(client), *server_steps]
+
+
 def _server_plan(client: Client, host: Host) -> list[str]:
     voters = [s for s in server_health(client) if s["Voter"] and s["ID"] not in host.ids]
     healthy, quorum = sum(server["Healthy"] for server in voters), len(voters) // 2 + 1
@@ -145,7 +159,8 @@ def _server_plan(client: Client, host: Host) -> list[str]:
 
 def _node_plan(client: Client, node_id: str, *, leave_volumes: bool) -> list[str]:
     nodes = {node["ID"]: node for node in client.get("/v1/nodes", doing="listing nodes")}
-    node = nodes.pop(node_id)
+    if (node := nodes.pop(node_id, None)) is None:
+        raise CliError("The host's node has just left the cluster. To finish, rerun this command.")
     has_target = any(
         other["Status"] == "ready" and other["SchedulingEligibility"] == "eligible"
         for other in nodes.values()
