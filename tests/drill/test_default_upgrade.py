@@ -86,6 +86,7 @@ def back_up_uploads(site, s3):
     site.nomadpy(
         "cluster set " + shlex.join(f"volume_backups.{k}={v}" for k, v in settings.items())
     )
+    site.backed_up = set(site.client.ledger)
     wait(
         lambda: not site.laptop.attempt("nomadpy volume backup create notes-uploads").returncode,
         "the first backup",
@@ -177,3 +178,16 @@ def test_the_version_notes_keep_the_data_and_the_earlier_backups(site):
     site.nomadpy("postgres restore -members 1 pg copy")
     assert count_visits(site, "copy") == count_visits(site)
     assert site.old_backup in site.nomadpy("volume backup list notes-uploads")
+
+
+def test_a_volume_backup_from_the_previous_release_is_restored(site):
+    site.client.stop()
+    newest = max(site.client.stored("uploads"))
+    site.nomadpy("job stop notes-web")
+    wait(lambda: not site.hosts_of("web"), "the volume's writer to stop")
+    site.nomadpy(f"volume backup restore notes-uploads {site.old_backup}")
+    site.laptop.type_in(site.up_command)
+    restored = set(wait(lambda: site.client.stored("uploads"), "the restored uploads"))
+    assert site.backed_up
+    assert site.backed_up <= restored
+    assert newest not in restored
