@@ -4,6 +4,7 @@ NOMADPY_CUT_SEED selects the delays. Each cut is timed from a milestone, so that
 """
 
 import contextlib
+import functools
 import hashlib
 import os
 import random
@@ -78,6 +79,12 @@ class Cutter:
 
         before = listing()
         return lambda: listing() - before
+
+    def created_in_rollout(self, directory):
+        """Like `created`, but ignore what appears while `up` is still fetching images."""
+        is_registered = self.printed('Registered job "notes-web"')
+        new_entries = functools.cache(lambda: self.created(directory))
+        return lambda: is_registered() and new_entries()()
 
     def add_layers(self):
         """Give the application new layers with many files, and their checksums."""
@@ -167,8 +174,8 @@ def test_updates_and_image_transfers_survive_power_cuts(tmp_path):
         layer = ("an image load", cutter.created, (f"{docker}/layerdb/sha256", "?" * 64), 0.3)
         image = ("an image load", cutter.created, (f"{docker}/imagedb/content/sha256",), 0.05)
         rollout = ("up", cutter.printed, ("Registered job",), 3)
-        container = ("up", cutter.created, ("/var/lib/docker/containers",), 0.5)
-        started = ("up", cutter.logged, ("task started",), 2)
+        container = ("up", cutter.created_in_rollout, ("/var/lib/docker/containers",), 0.5)
+        started = ("up", cutter.logged, ("task=web attempt=1",), 2)
         for cuts in (
             (upload, upload, layer),
             (upload, image),
@@ -183,7 +190,9 @@ def test_updates_and_image_transfers_survive_power_cuts(tmp_path):
                 for phase, milestone, arguments, within_s in cuts:
                     cutter.cut(phase, site.up_command, milestone(*arguments), within_s)
                     wait(site._has_every_host, "the host to return")
-                # The jobs were registered before the last cut, so the update finishes without a command.
+                # `up` loads the image before it changes a job. After any later cut, the update finishes without a command.
+                if cuts[-1] in (layer, image):
+                    site.laptop.type_in(site.up_command)
                 wait(cutter.has_intact_layers, "the new release, with intact files")
         site.laptop.type_in(site.up_command)
         assert identity(site) == before
