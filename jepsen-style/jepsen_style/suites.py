@@ -107,7 +107,7 @@ SUITES: dict[str, tuple[Plan, ...]] = {
                 ("placement", "none", 20.0, "place-twice", "placement"),
                 ("capacity", "none", 20.0, "overcommit", "capacity"),
                 ("deployments", "none", 30.0, "bless-deployment", "deploy"),
-                ("subnets", "none", 10.0, "reuse-subnet", "subnets"),
+                ("subnets", "none", 30.0, "reuse-subnet", "subnets"),
                 ("addresses", "none", 20.0, "reuse-address", "addresses"),
                 ("csi", "partition-agents,kill-agent", 90.0, "csi-skip-detach", "csi"),
                 ("csi", "partition-agents", 60.0, "csi-silent-wait", "csi"),

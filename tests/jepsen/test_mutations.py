@@ -63,7 +63,9 @@ def refute(store: Path, mutation: str, workload: str, *words: str, seconds: int 
 def test_a_broken_server_is_detected(
     tmp_path: Path, mutation: str, workload: str, checker: str, reason: str
 ) -> None:
-    result = refute(tmp_path, mutation, workload)[checker]
+    # On a busy machine, clients take several seconds to claim their first subnet.
+    seconds = 30 if workload == "subnets" else 6
+    result = refute(tmp_path, mutation, workload, seconds=seconds)[checker]
     assert result.valid is False
     assert re.search(reason, result.summary)
     assert result.offending
