@@ -145,20 +145,26 @@ def test_a_loop_that_waits_for_its_sockets_is_not_described_as_work() -> None:
 
 
 def test_only_busy_threads_are_reported() -> None:
-    busy, finished = threading.Event(), threading.Event()
+    finished = threading.Event()
 
     def hold_gil() -> None:
-        busy.set()
         while not finished.is_set():
             keep_busy(0.001)
 
     threads = [threading.Thread(target=work) for work in (hold_gil, finished.wait)]
     for thread in threads:
         thread.start()
-    busy.wait()
-    description = watchdog.beside(watchdog.other_frames(), 0)
-    finished.set()
-    for thread in threads:
-        thread.join()
+
+    def sample():
+        frames = watchdog.other_frames()
+        return watchdog.beside({thread.ident: frames[thread.ident] for thread in threads}, 0)
+
+    try:
+        # A sample can catch the busy thread inside `threading`, where it looks idle.
+        description = until(sample, seconds=30, what="a sample of the busy thread")
+    finally:
+        finished.set()
+        for thread in threads:
+            thread.join()
     assert "hold_gil" in description
     assert " wait" not in description
