@@ -225,9 +225,11 @@ class Registrar:
         record, now_s = check.record, self._clock.monotonic()
         status = _STATUSES.get(record.status, "critical")
         last_status, last_s = instance.sent.get(check.spec.id, ("", 0.0))
-        # Checks start over as pending when this agent restarts, and Consul keeps the last result.
-        if record.status == "pending" or (
-            status == last_status and now_s < last_s + check.spec.interval_s
+        # Checks start over when this agent restarts, and Consul keeps the last result.
+        if (
+            check.is_resuming
+            or record.status == "pending"
+            or (status == last_status and now_s < last_s + check.spec.interval_s)
         ):
             return
         workload = self._workload(instance)

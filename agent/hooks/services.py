@@ -16,6 +16,8 @@ from nomadpy.runtime.clock import Clock
 
 SETTLE_S = 0.5
 """How long restored tasks have to report that they are running before their services count as missing."""
+_SETTLE_STEPS = 60
+"""How many such periods a task that is known to be running can take, on a busy host."""
 LEAVE_S = 5.0
 """How long a stop waits for the servers to acknowledge a deregistration."""
 PROXIES_S = 0.5
@@ -105,8 +107,10 @@ class AllocServicesHook(AllocHook):
     async def run(self, subject: HookedAlloc, state: HookState) -> None:  # noqa: ARG002
         """See Hook."""
         services = self._services.of(subject.alloc)
-        if subject.resumed:
+        for _ in range(_SETTLE_STEPS if subject.resumed else 0):
             await asyncio.sleep(SETTLE_S)
+            if not services.awaits_tasks:
+                break
         while True:
             upcoming = subject.updates.upcoming
             services.alloc_runs(subject)

@@ -73,6 +73,8 @@ class AllocServices:
         self._blocks: dict[str, tuple[Service, str]] = {}
         self._checks: dict[str, Check] = {}
         self._missing: list[str] = []
+        self._created_s = clock.monotonic()
+        self._beginning: set[str] = set()
         self._stopping: set[str] = set()
         # Tasks that are being restarted, and whether their group services were deregistered for that.
         self._restarting: dict[str, bool] = {}
@@ -85,6 +87,11 @@ class AllocServices:
     def reported(self) -> bool:
         """Whether the services have been reported, so that a missing one has really stopped."""
         return self._subject is not None
+
+    @property
+    def awaits_tasks(self) -> bool:
+        """Whether a running task has yet to provide the environment that its services need."""
+        return bool(self._beginning)
 
     @property
     def proxied(self) -> bool:
@@ -100,11 +107,12 @@ class AllocServices:
 
     def alloc_runs(self, subject: HookedAlloc) -> None:
         """The allocation was prepared, or its definition changed."""
-        self._subject = subject
-        self._refresh()
+        is_first, self._subject = self._subject is None, subject
+        self._refresh(is_resuming=is_first and subject.resumed)
 
     def task_begins(self, name: str) -> None:
         """A task has started; `task_runs` follows."""
+        self._beginning.add(name)
         self._stopping.discard(name)
         for check in self._checks.values():
             if name in self._covered(check.spec.task):
@@ -113,6 +121,7 @@ class AllocServices:
     def task_runs(self, task: HookedTask, environment: TaskEnvironment) -> bool:
         """Record a running task's definition. Returns False if it is about to stop."""
         name = task.task.name
+        self._beginning.discard(name)
         if self.leaving or name in self._stopping:
             return False
         if name not in self._tasks:
@@ -130,6 +139,8 @@ class AllocServices:
         deregister: also remove them until it exits. A restart by a template must not, because templates that list the service
         would then restart their own tasks without end.
         """
+        if name in self._tasks:
+            self._reports.release(self._alloc.id)
         self._restarting[name] = deregister
         if deregister:
             self._deregistered.add(name)
@@ -144,6 +155,7 @@ class AllocServices:
 
     def task_leaves(self, name: str) -> None:
         """A task is about to stop or has exited."""
+        self._beginning.discard(name)
         self._stopping.add(name)
         if self._tasks.pop(name, None) is not None:
             self._has_restarted = True
@@ -223,7 +235,7 @@ class AllocServices:
         checks = service.checks or [gate for gate, _ in gate_checks(service)]
         return [check.name for check in checks if check.on_update != "ignore"]
 
-    def _refresh(self) -> None:
+    def _refresh(self, *, is_resuming: bool = False) -> None:
         subject = self._subject
         if subject is None:
             return
@@ -274,7 +286,7 @@ class AllocServices:
             rows[row.id] = (row, [spec.id for spec in specs])
             self._blocks[row.id] = (service, owner)
         self._rows = rows
-        self._check(subject, desired)
+        self._check(subject, desired, is_resuming=is_resuming)
         self._report()
 
     def _running(self, subject: HookedAlloc, owner: str, service: Service) -> Running | None:
@@ -374,7 +386,11 @@ class AllocServices:
         return place_of(task, self._host_ip())
 
     def _check(
-        self, subject: HookedAlloc, desired: dict[str, tuple[CheckSpec, Place, str]]
+        self,
+        subject: HookedAlloc,
+        desired: dict[str, tuple[CheckSpec, Place, str]],
+        *,
+        is_resuming: bool,
     ) -> None:
         for identity, check in list(self._checks.items()):
             if identity not in desired or desired[identity][0] != check.spec:
@@ -401,7 +417,9 @@ class AllocServices:
             if identity not in self._checks
         }
         self._checks.update(new)
-        self._all.start(new.values(), spread=subject.resumed and not self._has_restarted)
+        for check in new.values() if is_resuming else ():
+            check.is_resuming = check.has_target() and check.started_s() < self._created_s
+        self._all.start(new.values(), spread=is_resuming and not self._has_restarted)
 
     def _changed(self) -> None:
         """Handle a status change or a persistent failure, which is reported once because it can stall a deployment."""
@@ -447,7 +465,8 @@ class AllocServices:
             if self._restarting and self._awaits_restart(*self._blocks[row.id]):
                 statuses.append("pending")
             reported.append(with_checks(with_status(row, statuses), states))
-        self._reports.put(self._alloc.id, reported)
+        is_resuming = any(check.is_resuming for check in self._checks.values())
+        self._reports.put(self._alloc.id, reported, is_resuming=is_resuming)
         if self._subject is not None:
             if self._mirror is not None:
                 self._mirror.put(self._subject, list(self._mirrored()))

@@ -40,6 +40,8 @@ log = logs.get(__name__)
 MAX_AT_ONCE = 500
 SOON_S = 0.5
 """A new task's checks first run within this time."""
+_RESUME_S = 10.0
+"""After an agent restart, an allocation's checks first run within this time, or within the shortest of their intervals."""
 STARTING_S = 5.0
 """A new service may not be listening yet, so failures are reported only once a check is this old."""
 EARLY_S = 5.0
@@ -103,6 +105,8 @@ class Check:
         self.wanted = True
         self.failure_lasts = False
         self.has_passed = False
+        self.is_resuming = False
+        """Whether its task outlived an agent, and this agent has yet to run it. Its status then says nothing about the task."""
         self.regular_run_s = began_s
         """When the next run at its interval is due."""
 
@@ -117,6 +121,12 @@ class Check:
         self.has_passed = False
         self.exhausted = self.diagnosis = ""
         self.record = msgspec.structs.replace(self.record, bad=0)
+
+    def end_resuming(self) -> None:
+        """Let its status be reported from now on."""
+        if self.is_resuming:
+            self.is_resuming = False
+            self.changed()
 
     def described(self) -> str:
         """Describe the check and its latest result for display."""
@@ -220,10 +230,12 @@ class Checks:
         return self._may_connect(check.place, spec.address, spec.port)
 
     def start(self, checks: Iterable[Check], *, spread: bool) -> None:
-        """Schedule these checks until they are removed. spread: stagger them over their interval, as after an agent restart."""
-        now = self._clock.monotonic()
+        """Schedule these checks until they are removed. spread: stagger them more widely, as after an agent restart."""
+        now, checks = self._clock.monotonic(), list(checks)
+        # Their first results are reported together, so none may be much later than the others.
+        spread_s = min([_RESUME_S, *(check.spec.interval_s for check in checks)])
         for check in checks:
-            window_s = check.spec.interval_s if spread else min(SOON_S, check.spec.interval_s)
+            window_s = spread_s if spread else min(SOON_S, check.spec.interval_s)
             check.regular_run_s = now + self._entropy.uniform(0.0, window_s)
             self._schedule(
                 check, now if _is_network_check(check) and not spread else check.regular_run_s
@@ -267,6 +279,7 @@ class Checks:
         started_s = self._clock.monotonic()
         delay_s, period_s = check.spec.initial_delay_s, check.spec.start_period_s
         if delay_s and started_s < (first_run_s := check.started_s() + delay_s):
+            check.end_resuming()
             self._schedule(check, first_run_s)
             return
         if started_s < check.regular_run_s and not check.may_respond():
@@ -298,6 +311,7 @@ class Checks:
                 )
             else:
                 self._record_outcome(check, outcome)
+            check.end_resuming()
             pause = check.spec.interval_s * self._entropy.uniform(1 - JITTER, 1 + JITTER)
             tick_s = _tick_s(check.spec.interval_s, len(self._due))
             check.regular_run_s = round((started_s + pause) / tick_s) * tick_s
@@ -363,6 +377,11 @@ class Checks:
         # period.
         counted_s = max(age_s, check.spec.start_period_s)
         check.record = after(check.spec, before, outcome, now_s=self._now_s(), age_s=counted_s)
+        if check.is_resuming and outcome.status == "success":
+            # An established task does not have to earn its traffic a second time.
+            needed_s = check.spec.definition.success_before_passing * check.spec.interval_s
+            if self._clock.monotonic() - check.started_s() >= needed_s:
+                check.record = msgspec.structs.replace(check.record, status="success")
         check.has_passed |= outcome.status == "success"
         if not check.has_target():
             check.record = msgspec.structs.replace(check.record, bad=0)

@@ -138,21 +138,32 @@ class ServiceReports:
         self._restoring = True
         self._held: dict[str, list[str]] = {}
 
-    def put(self, alloc_id: str, rows: list[ReportedService]) -> None:
+    def put(self, alloc_id: str, rows: list[ReportedService], *, is_resuming: bool = False) -> None:
         """Replace an allocation's registrations.
 
         Checks start over as pending when the agent restarts. Reporting that would take healthy instances out of every
         proxy, so the servers keep the previous status until the checks of a restored allocation have a result.
+
+        is_resuming: some have yet to run. Even a failure waits for them, because it is reported with all the other
+        services, and it can be normal: a database's primary always fails the check of its replica service.
         """
         ids = [row.id for row in rows]
         statuses = {row.status for row in rows}
         held = self._held.pop(alloc_id, None)
         restored = self._restoring and alloc_id not in self._desired
         self._note_settled()
-        if (restored or held == ids) and "pending" in statuses and "failure" not in statuses:
+        is_undecided = is_resuming or ("pending" in statuses and "failure" not in statuses)
+        if (restored or held == ids) and is_undecided:
             self._held[alloc_id] = ids
         elif held is not None or self._desired.get(alloc_id, []) != rows:
             self._desired[alloc_id] = rows
+            self._unreported.add(alloc_id)
+            self._changes.beat()
+
+    def release(self, alloc_id: str) -> None:
+        """Report an allocation's next registrations even if they are pending, because one of its tasks is stopping."""
+        if self._held.pop(alloc_id, None) is not None:
+            self._desired[alloc_id] = []
             self._unreported.add(alloc_id)
             self._changes.beat()
 

@@ -51,3 +51,21 @@ async def test_a_restored_service_is_not_reported_as_pending(result):
         await reports.until_known("restored")
         running.cancel()
     assert servers.received == [{"new": ["pending"]}, {"restored": result}]
+
+
+async def test_a_task_that_stops_before_its_first_check_loses_its_traffic():
+    servers, registered = Servers(), asyncio.Event()
+    registered.set()
+    reports = ServiceReports(
+        servers,
+        lambda: NodeProof(node_id="n", secret_id="s"),
+        SeededEntropy("reports"),
+        registered=registered,
+        settled=lambda: False,
+    )
+    reports.put("restored", rows("pending"), is_resuming=True)
+    reports.release("restored")
+    reports.put("restored", rows("pending"), is_resuming=True)
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(reports.run(), 1)
+    assert servers.received == [{"restored": ["pending"]}]
