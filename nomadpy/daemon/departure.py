@@ -30,8 +30,11 @@ _STOP_LIMIT_US = 15 * 60 * 10**6
 
 
 async def depart(node: Node, notifier: systemd.Notifier) -> None:
-    """Prepare for the agent's exit. This does nothing unless the whole host is shutting down."""
-    if not (kind := await asyncio.to_thread(systemd.host_shutdown)):
+    """Prepare for the agent's exit. Unless the whole host is shutting down, this only announces a restart."""
+    jobs = await asyncio.to_thread(systemd.queued_jobs)
+    if not (kind := systemd.shutdown_kind(jobs)):
+        if node.agent is not None and systemd.is_restarting(jobs, systemd.own_service()):
+            await _attempt("announcement", _report(node, is_back=False, keeps_tasks=True))
         return
     log.info("the host is shutting down; handing over its work", kind=kind)
     notifier.send(f"EXTEND_TIMEOUT_USEC={_STOP_LIMIT_US}")
@@ -68,7 +71,7 @@ async def stop_tasks(agent: Agent) -> None:
 
 
 async def report_return(node: Node) -> None:
-    """End the grace period of an announced reboot, so that a later failure is reported on time."""
+    """End the grace period of an announced restart, so that a later failure is reported on time."""
     if node.agent is not None:
         await node.agent.registration.registered.wait()
     while True:
@@ -83,13 +86,17 @@ async def report_return(node: Node) -> None:
             return
 
 
-async def _report(node: Node, *, is_back: bool) -> None:
+async def _report(node: Node, *, is_back: bool, keeps_tasks: bool = False) -> None:
     if node.server is not None:
-        report = RebootReport(server_name=node.config.name, is_back=is_back)
+        report = RebootReport(
+            server_name=node.config.name, is_back=is_back, keeps_tasks=keeps_tasks
+        )
         await node.server.server.call(SERVER_REBOOT, report, timeout_s=_STEP_S)
     elif node.agent is not None:
         node_id, secret = node.agent.credentials()
-        report = RebootReport(node_id=node_id, secret_id=secret, is_back=is_back)
+        report = RebootReport(
+            node_id=node_id, secret_id=secret, is_back=is_back, keeps_tasks=keeps_tasks
+        )
         await node.agent.caller.call(NODE_REBOOT, report, timeout_s=_STEP_S)
 
 

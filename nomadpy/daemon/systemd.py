@@ -75,19 +75,22 @@ def own_service() -> str:
     return unit if is_main and unit.endswith(".service") else ""
 
 
-def host_shutdown() -> str:
-    """Return "reboot" or "poweroff" if the host is shutting down, or else "". Blocking."""
+def queued_jobs() -> str:
+    """Return the output of `systemctl list-jobs`, which shows why the agent is being stopped. Blocking."""
     try:
-        return shutdown_kind(
-            programs.run(("systemctl", "list-jobs", "--no-legend", "--full"), 10).stdout
-        )
+        return programs.run(("systemctl", "list-jobs", "--no-legend", "--full"), 10).stdout
     except OSError as error:
         log.warning("cannot tell whether the host is shutting down", error=str(error))
         return ""
 
 
+def is_restarting(jobs: str, service: str) -> bool:
+    """Whether the queued jobs start the service again after it stops."""
+    return service in re.findall(r"(\S+)\s+restart\b", jobs)
+
+
 def shutdown_kind(jobs: str) -> str:
-    """Interpret the output of `systemctl list-jobs`."""
+    """Return "reboot" or "poweroff" if the queued jobs shut down the host, or else ""."""
     starting = set(re.findall(r"(\S+)\.target\s+start\b", jobs))
     if starting & {"reboot", "kexec", "soft-reboot"}:
         return "reboot"

@@ -13,7 +13,7 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.handover import has_local_data
 from nomadpy.models.allocations.interruptions import FAIL, RECOVER, policy_of
 from nomadpy.models.allocations.terminal_status import terminal
-from nomadpy.models.cluster.alerts import MAX_GRACE_S, RESTART, SETTLE_S
+from nomadpy.models.cluster.alerts import AGENT_RESTART, MAX_GRACE_S, RESTART, SETTLE_S
 from nomadpy.models.cluster.hosts import HostSurvey
 from nomadpy.models.jobs.health import FAILED, FINISHED, HEALTHY, STOPPED, JobHealth
 from nomadpy.models.jobs.job import Job, JobListStub, find_group
@@ -45,19 +45,25 @@ def survey(client: Client) -> HostSurvey:
         ) from error
 
 
-def announce_restart(client: Client, name: str, grace_s: float) -> None:
-    """Hold back the alerts that a host's absence causes, from now on for `grace_s`. Raises CliError."""
+def announce_restart(
+    client: Client, name: str, grace_s: float, *, keeps_tasks: bool = False
+) -> bool:
+    """Hold back the alerts that a host's absence causes, from now on for `grace_s`. Raises CliError.
+
+    keeps_tasks: only the agent restarts, so rescheduling waits too. Returns whether the leader supports announcements.
+    """
     request = {
         "Subject": f"host/{name}",
         "Duration": int(min(grace_s, MAX_GRACE_S) * SECOND),
         "Comment": "Planned restart",
     }
     path, doing = "/v1/alerts/silences", "announcing the restart"
+    comment = AGENT_RESTART if keeps_tasks else request["Comment"]
     try:
-        client.put(path, request | {"Kind": RESTART}, _EVERYWHERE, doing=doing)
+        client.put(path, request | {"Kind": RESTART, "Comment": comment}, _EVERYWHERE, doing=doing)
     except ApiError as error:
         if error.code in (404, 501) or "requires log format" in error.body:
-            return  # The cluster is older than alerts.
+            return False  # The cluster is older than alerts.
         if error.code != 400:
             raise
         # An older leader has only ordinary silences, and the operator's own must not be replaced.
@@ -67,17 +73,25 @@ def announce_restart(client: Client, name: str, grace_s: float) -> None:
             for row in client.get(path, _EVERYWHERE, doing=doing)
         ):
             client.put(path, request, _EVERYWHERE, doing=doing)
+        return False
+    return True
 
 
 @contextlib.contextmanager
-def announced_restart(client: Client, name: str, grace_s: float) -> Iterator[None]:
-    """Announce a restart, and end its grace period shortly after the block. Alerting never blocks the restart."""
+def announced_restart(
+    client: Client, name: str, grace_s: float, *, keeps_tasks: bool = False
+) -> Iterator[bool]:
+    """Announce a restart, and end its grace period shortly after the block. Alerting never blocks the restart.
+
+    Yields whether the leader recorded the announcement.
+    """
+    is_recorded = False
     try:
-        announce_restart(client, name, grace_s)
+        is_recorded = announce_restart(client, name, grace_s, keeps_tasks=keeps_tasks)
     except CliError as error:
         client.warn(f"Warning: restarting {name} may raise an alert. {error}")
     try:
-        yield
+        yield is_recorded
     finally:
         with contextlib.suppress(CliError):  # It also expires on its own.
             announce_restart(client, name, SETTLE_S)

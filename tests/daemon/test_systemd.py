@@ -89,3 +89,14 @@ def test_tasks_stop_after_the_agent_and_before_docker_and_their_slice_outlasts_b
 )
 def test_only_a_shutdown_of_the_host_is_a_departure(jobs, kind):
     assert systemd.shutdown_kind(jobs) == kind
+
+
+@pytest.mark.parametrize(
+    ("jobs", "expected"),
+    [
+        ("412 nomadpy.service restart running", True),
+        ("412 nomadpy.service stop    running\n413 my-nomadpy.service restart waiting", False),
+    ],
+)
+def test_a_restart_of_the_agent_is_distinguished_from_a_stop(jobs, expected):
+    assert systemd.is_restarting(jobs, "nomadpy.service") == expected

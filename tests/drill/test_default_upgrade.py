@@ -180,6 +180,19 @@ def test_the_version_notes_keep_the_data_and_the_earlier_backups(site):
     assert site.old_backup in site.nomadpy("volume backup list notes-uploads")
 
 
+def test_slow_agent_restarts_fail_no_request_and_restart_no_container(site):
+    before, drop_in = containers(site), "/run/systemd/system/nomadpy.service.d/slow.conf"
+    with site.step("Restart each agent slowly"), visits(site) as requests:
+        for host in site.hosts:
+            host.run(f"mkdir -p $(dirname {drop_in})")
+            host.write(drop_in, "[Service]\nExecStartPre=/bin/sleep 35\n")
+            host.run("systemctl daemon-reload && systemctl restart nomadpy")
+            host.run(f"rm {drop_in} && systemctl daemon-reload")
+            site.wait_for_cluster()
+    assert containers(site) == before
+    assert not errors(requests)
+
+
 def test_a_volume_backup_from_the_previous_release_is_restored(site):
     site.client.stop()
     newest = max(site.client.stored("uploads"))

@@ -45,6 +45,10 @@ OUTAGE = "cluster-outage"
 """The kind of the message that follows a loss of quorum. It is never a current alert."""
 RESTART = "restart"
 """The kind of a silence that announces a host's restart."""
+AGENT_RESTART = "The agent is restarting, and its tasks keep running"
+"""The comment of such a silence if the host stays up. It is stored and compared, so it must not change."""
+AGENT_RESTART_GRACE_S = 120
+"""The longest that such a silence delays marking a node down."""
 REBOOT_GRACE_S = 600
 MAX_GRACE_S = 3600
 SETTLE_S = 60
@@ -176,12 +180,13 @@ class SilenceWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class RebootReport(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """A client's or a server's report that its host is about to reboot, or is back."""
+    """A client's or a server's report that its host is about to reboot, or is back. keeps_tasks: only the agent restarts."""
 
     node_id: str = ""
     secret_id: str = ""
     server_name: str = ""
     is_back: bool = False
+    keeps_tasks: bool = False
 
 
 class HostCheckRequest(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -1,4 +1,4 @@
-"""Hosts.*: record the reboots that agents announce, and compare the hosts' reports."""
+"""Hosts.*: record the restarts that agents announce, and compare the hosts' reports."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ from msgspec.structs import replace
 from nomadpy.fsm.commands import AlertSilenceSet
 from nomadpy.models import calls
 from nomadpy.models.cluster.alerts import (
+    AGENT_RESTART,
+    AGENT_RESTART_GRACE_S,
     ALERTS_FORMAT,
     REBOOT_GRACE_S,
     RESTART,
@@ -58,31 +60,37 @@ class HostEndpoints:
     async def node_reboot(self, _: CallContext, report: RebootReport) -> calls.IndexReply:
         """Start or shorten the calling client's grace period."""
         node = known_node(self._core.snapshot(), report.node_id, report.secret_id)
-        return await self._record(node.id, node.name, is_back=report.is_back)
+        return await self._record(node.id, node.name, report)
 
     async def server_reboot(self, _: CallContext, report: RebootReport) -> calls.IndexReply:
         """Start or shorten a server's grace period."""
-        return await self._record(report.server_name, report.server_name, is_back=report.is_back)
+        return await self._record(report.server_name, report.server_name, report)
 
-    async def _record(self, owner: str, name: str, *, is_back: bool) -> calls.IndexReply:
+    async def _record(self, owner: str, name: str, report: RebootReport) -> calls.IndexReply:
         """A period is never extended, so a host that keeps rebooting raises an alert."""
         state, now_ns = self._core.snapshot(), self._core.clock.now_ns()
         key = (ALL_NAMESPACES, digest(RESTART, owner)[:8])
         stored, silence = state.rows(ALERT_SILENCES).get(key), None
-        if stored and stored.end_time > now_ns:
-            if is_back:
-                silence = replace(stored, end_time=min(stored.end_time, now_ns + SETTLE_S * SECOND))
-        elif not is_back and state.log_format() >= ALERTS_FORMAT:
+        if stored and stored.end_time <= now_ns:
+            stored = None
+        kept_tasks = stored is not None and stored.comment == AGENT_RESTART
+        # A reboot supersedes an agent restart.
+        is_new = stored is None or (kept_tasks and not report.keeps_tasks)
+        if stored and report.is_back:
+            settle_s = 0 if kept_tasks else SETTLE_S
+            silence = replace(stored, end_time=min(stored.end_time, now_ns + settle_s * SECOND))
+        elif is_new and not report.is_back and state.log_format() >= ALERTS_FORMAT:
             # Leave room for the operators' own silences.
             if len(restarting_hosts(state, now_ns)) >= MAX_SILENCES // 2:
                 raise ConflictError("too many hosts are restarting at the same time")
+            grace_s = AGENT_RESTART_GRACE_S if report.keeps_tasks else REBOOT_GRACE_S
             silence = AlertSilence(
                 id=key[1],
                 namespace=ALL_NAMESPACES,
                 subject=f"host/{name}",
                 kind=RESTART,
-                comment="The host announced a reboot",
-                end_time=now_ns + REBOOT_GRACE_S * SECOND,
+                comment=AGENT_RESTART if report.keeps_tasks else "The host announced a reboot",
+                end_time=now_ns + grace_s * SECOND,
             )
         if silence:
             await self._core.propose(AlertSilenceSet(key=key, silence=silence))

@@ -16,6 +16,7 @@ from nomadpy.runtime.entropy import Entropy
 from nomadpy.server.settings import ServerSettings
 
 Expired = Callable[[list[str]], Awaitable[None]]
+_POSTPONE_S = 2.0
 EXPIRED_AT_ONCE = 100
 OUTDATED_AT_ONCE = 500
 """Each heartbeat leaves a stale deadline in the heap, so there can be a long run of them."""
@@ -33,12 +34,14 @@ class Heartbeats:
         self._entropy = entropy
         self._deadline: dict[str, float] = {}
         self._inherited: set[str] = set()
+        self._postponed_since: dict[str, float] = {}
         self._heap: list[tuple[float, str]] = []
         self._changed = asyncio.Event()
 
     def restore(self, node_ids: list[str]) -> None:
         """Start with these nodes alive for the failover TTL."""
         self._deadline.clear()
+        self._postponed_since.clear()
         self._heap.clear()
         self._inherited = set(node_ids)
         for node_id in node_ids:
@@ -47,10 +50,19 @@ class Heartbeats:
     def reset(self, node_id: str) -> float:
         """Record a heartbeat, and return the node's TTL in seconds."""
         self._inherited.discard(node_id)
+        self._postponed_since.pop(node_id, None)
         base = self._shortest_ttl_s(node_id)
         ttl = base + self._entropy.uniform(0.0, base)
         self._set(node_id, ttl + self._settings.heartbeat_grace_s)
         return ttl
+
+    def postpone(self, node_id: str, limit_s: float) -> bool:
+        """Report an expired node again shortly. Returns False once it has had `limit_s` of this without a heartbeat."""
+        now = self._clock.monotonic()
+        if now - self._postponed_since.setdefault(node_id, now) >= limit_s:
+            return False
+        self._set(node_id, _POSTPONE_S)
+        return True
 
     def end_failover_ttl(self, node_id: str, silent_s: float) -> None:
         """Expire a node that has sent no heartbeat since the election, once a normal TTL would have."""
@@ -66,6 +78,7 @@ class Heartbeats:
     def forget(self, node_id: str) -> None:
         """Remove a down or deleted node's timer, until its next heartbeat."""
         self._deadline.pop(node_id, None)
+        self._postponed_since.pop(node_id, None)
 
     def is_alive(self, node_id: str) -> bool:
         """Whether the node's TTL is unexpired."""

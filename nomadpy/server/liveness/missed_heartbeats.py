@@ -11,6 +11,7 @@ import asyncio
 import msgspec
 
 from nomadpy.fsm.commands import NodeStatus
+from nomadpy.models.cluster.alerts import AGENT_RESTART_GRACE_S
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.jobs.job import find_group
 from nomadpy.models.nodes.node import NodeEvent, is_drained
@@ -23,6 +24,7 @@ from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.liveness.eviction_throttle import interval_for, is_slow
 from nomadpy.server.liveness.heartbeats import Heartbeats
+from nomadpy.server.liveness.restarts import restarting_hosts
 from nomadpy.server.scheduling import new_evaluations
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
@@ -77,6 +79,7 @@ class SilentNodes(Duty):
     @counted
     async def _expired(self, node_ids: list[str]) -> None:
         """Handle missed heartbeats: mark the nodes now, or queue them if there are many."""
+        node_ids = self._postpone_restarting(node_ids)
         # A drained node has no work to move, and shutting it down is no sign of an outage.
         snapshot = self._core.snapshot()
         retired = {node_id for node_id in node_ids if _is_retired(snapshot, node_id)}
@@ -116,6 +119,18 @@ class SilentNodes(Duty):
             self._tasks.create_task(self._mark_slowly(interval_s), name="silent-nodes")
         self._queue.update(dict.fromkeys(node_ids, now))
         self._update_gauge()
+
+    def _postpone_restarting(self, node_ids: list[str]) -> list[str]:
+        """Give more time to agents that announced a restart, because their tasks are running. Returns the other nodes."""
+        snapshot = self._core.snapshot()
+        names = restarting_hosts(snapshot, self._core.clock.now_ns(), agent_only=True)
+        overdue = []
+        for node_id in node_ids:
+            node = snapshot.node(node_id)
+            is_expected = node is not None and node.name in names
+            if not (is_expected and self.heartbeats.postpone(node_id, AGENT_RESTART_GRACE_S)):
+                overdue.append(node_id)
+        return overdue
 
     async def _mark_slowly(self, interval_s: float) -> None:
         """Mark one queued node per interval until the queue is empty."""

@@ -6,19 +6,20 @@ without acting on it, and a restart can be announced in the middle of an upgrade
 
 from __future__ import annotations
 
-from nomadpy.models.cluster.alerts import RESTART
+from nomadpy.models.cluster.alerts import AGENT_RESTART, RESTART
 from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.state.engine.table import select
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import ALERT_SILENCES
 
 
-def restarting_hosts(state: Reads, now_ns: int) -> frozenset[str]:
-    """Return the names of the hosts whose grace period has not ended."""
+def restarting_hosts(state: Reads, now_ns: int, *, agent_only: bool = False) -> frozenset[str]:
+    """Return the names of the hosts whose grace period has not ended. agent_only: omit those whose tasks stop."""
     return frozenset(
         silence.subject.removeprefix("host/")
         for silence in select(state.rows(ALERT_SILENCES), "namespace", ALL_NAMESPACES)
         if silence.kind == RESTART and silence.end_time > now_ns
+        if not agent_only or silence.comment == AGENT_RESTART
     )
 
 

@@ -186,7 +186,12 @@ class _Rollout:
         if problem := lasting_problem(lambda: unhealthy_servers(client, host.ids), timeout_s):
             raise CliError(f"Did not restart {host.destination}: {problem}.")
         # The grace period leaves time for a rollback.
-        with announced_restart(client, host.agent["name"], 2 * timeout_s):
+        name = host.agent["name"]
+        with announced_restart(client, name, 2 * timeout_s, keeps_tasks=True) as is_recorded:
+            if host.agent["node_id"] and not is_recorded:
+                host.report(
+                    "The current leader cannot wait for this restart. If it takes over 10 seconds, tasks may be rescheduled"
+                )
             self._restart(host, environment)
 
     def _restart(self, host: Host, environment: str) -> None:
