@@ -35,6 +35,7 @@ class CatalogProbes:
 
     async def probes(self, _: CallContext, request: calls.ProxyTableRequest) -> NodeProbes:
         """Respond when the node's checks differ from those with the request's mark."""
+        await self._queries.caught_up()
         name = known_node(self._core.snapshot(), request.node_id, request.secret_id).name.lower()
 
         def read(snapshot: Snapshot) -> Found:

@@ -55,6 +55,7 @@ class NetworkPolicies:
 
     async def endpoints(self, _: CallContext, request: EndpointsRequest) -> EndpointChanges:
         """Block until the endpoints that a node needs have changed."""
+        await self._queries.caught_up()
         known_node(self._core.snapshot(), request.node_id, request.secret_id)
         since = request.since
 

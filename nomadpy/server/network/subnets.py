@@ -104,6 +104,7 @@ class NodeSubnets:
         self, _: CallContext, request: calls.NetworkChangesRequest
     ) -> calls.NetworkChanges:
         """Block until something changed after the node's index, and return only that."""
+        await self._queries.caught_up()
         known_node(self._core.snapshot(), request.node_id, request.secret_id)
 
         def read(snapshot: Snapshot) -> Found:

@@ -4,11 +4,12 @@ import asyncio
 
 import pytest
 
-from nomadpy.models.calls import ProxyTableRequest
+from nomadpy.models.calls import NetworkChangesRequest, ProxyTableRequest
+from nomadpy.models.calls.network_policy import EndpointsRequest
 from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.network.certificates import BundlesRequest
 from nomadpy.raft import core
-from nomadpy.rpc.methods import jobs, proxies, web_certificates
+from nomadpy.rpc.methods import catalog, jobs, network_policy, overlay, proxies, web_certificates
 from nomadpy.runtime.errors import NoLeaderError
 from tests.support.server.server_world import job, running
 
@@ -20,6 +21,9 @@ from tests.support.server.server_world import job, running
         (proxies.NAMES, ProxyTableRequest),
         (proxies.CONSUL_NAMES, ProxyTableRequest),
         (web_certificates.BUNDLES, BundlesRequest),
+        (catalog.NODE_PROBES, ProxyTableRequest),
+        (network_policy.ENDPOINTS, EndpointsRequest),
+        (overlay.CHANGES, NetworkChangesRequest),
     ],
 )
 async def test_nodes_get_no_table_until_the_server_has_caught_up_once(method, request_type):
@@ -43,7 +47,7 @@ async def test_nodes_get_no_table_until_the_server_has_caught_up_once(method, re
         await world.call(method, request, at=first.process)
         await second.crash(power=False)
         await asyncio.sleep(10)
-        assert (await world.call(method, request, at=first.process)).mark
+        assert isinstance(await world.call(method, request, at=first.process), method.reply)
 
 
 async def test_a_stale_read_waits_for_the_replay(monkeypatch):
