@@ -243,14 +243,20 @@ def maintenance_lock(call: Call, client: Client) -> Iterator[CommandLock]:
         yield lock
 
 
-def confirm(call: Call, plan: Sequence[str], *, required: bool = False) -> bool:
+def confirm(
+    call: Call,
+    plan: Sequence[str],
+    *,
+    required: bool = False,
+    if_canceled: str = "Nothing was changed",
+) -> bool:
     """Print a plan, and return False for a dry run. Without a terminal, only a `required` confirmation needs -yes."""
     say("\n".join(["Plan:", *(f"  {line}" for line in plan), ""]))
     if call.options.on("dry-run"):
         return False
     must_prompt = not call.options.on("yes") and (required or sys.stdin.isatty())
     if must_prompt and not agreed("Continue?"):
-        raise CliError("Canceled. Nothing was changed. To skip this prompt, pass -yes.")
+        raise CliError(f"Canceled. {if_canceled}. To skip this prompt, pass -yes.")
     return True
 
 

@@ -73,6 +73,7 @@ def remove_host(call: Call) -> None:
         if successor:
             move_context(client.settings.context, successor)
             client = api(Call(call.options, []))
+            say(f'The context "{client.settings.context}" now points at {successor.destination}.')
         if roles:
             # Lock after the context has moved, because the departing server cannot release the lock.
             with maintenance_lock(call, client) as lock:
@@ -96,7 +97,8 @@ def remove_host(call: Call) -> None:
 
 def _confirm(call: Call, host: Host, steps: Sequence[str]) -> bool:
     title = f"{host.destination} ({host.agent['name']})"
-    return confirm(call, [title, *(f"  {step}" for step in steps)], required=True)
+    plan = [title, *(f"  {step}" for step in steps)]
+    return confirm(call, plan, required=True, if_canceled="The host was not removed")
 
 
 def _former_login(
@@ -149,7 +151,7 @@ def _server_plan(client: Client, host: Host) -> list[str]:
             else "it is the only voter"
         )
         raise CliError(
-            f"Removing {host.agent['name']} would leave the cluster without a quorum: {reason}. Nothing was changed.\n"
+            f"Removing {host.agent['name']} would leave the cluster without a quorum: {reason}. The host was not removed.\n"
             "Start the other servers, or add one with `nomadpy cluster add -server`."
         )
     return [
