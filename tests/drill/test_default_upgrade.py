@@ -14,7 +14,7 @@ from jepsen_style.lab.lan import GATEWAY
 
 from nomadpy.demo.client import ApiError
 from nomadpy.version import RELEASE
-from tests.drill.test_default_hosts import VISITS, add_database, errors
+from tests.drill.test_default_hosts import VISITS, add_database, errors, lock_holder
 from tests.support.drill.default_site import default_site
 from tests.support.drill.drill_load import Stream
 from tests.support.drill.drill_releases import PREVIOUS
@@ -180,15 +180,25 @@ def test_the_version_notes_keep_the_data_and_the_earlier_backups(site):
     assert site.old_backup in site.nomadpy("volume backup list notes-uploads")
 
 
-def test_slow_agent_restarts_fail_no_request_and_restart_no_container(site):
-    before, drop_in = containers(site), "/run/systemd/system/nomadpy.service.d/slow.conf"
-    with site.step("Restart each agent slowly"), visits(site) as requests:
+def restart_agent(site, host, delay_s=0):
+    drop_in = "/run/systemd/system/nomadpy.service.d/delay.conf"
+    host.run(f"mkdir -p $(dirname {drop_in})")
+    host.write(drop_in, f"[Service]\nExecStartPre=/bin/sleep {delay_s}\n")
+    host.run("systemctl daemon-reload && systemctl restart nomadpy")
+    host.run(f"rm {drop_in} && systemctl daemon-reload")
+    site.wait_for_cluster()
+    wait(lambda: not site.get("/v1/alerts/silences?namespace=*"), "the grace period to end")
+
+
+def test_agent_restarts_fail_no_request_and_restart_no_container(site):
+    primary = lock_holder(site, json.loads(site.nomadpy("postgres status -json pg"))["ID"])
+    assert primary
+    before = containers(site)
+    with site.step("Restart each agent"), visits(site) as requests:
         for host in site.hosts:
-            host.run(f"mkdir -p $(dirname {drop_in})")
-            host.write(drop_in, "[Service]\nExecStartPre=/bin/sleep 35\n")
-            host.run("systemctl daemon-reload && systemctl restart nomadpy")
-            host.run(f"rm {drop_in} && systemctl daemon-reload")
-            site.wait_for_cluster()
+            # Heartbeats expire within 30 seconds. So does the primary's lock, which would cause a failover.
+            for delay_s in [0] * 5 if host is primary else [35]:
+                restart_agent(site, host, delay_s)
     assert containers(site) == before
     assert not errors(requests)
 
