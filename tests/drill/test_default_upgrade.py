@@ -186,7 +186,7 @@ def restart_agent(site, host, delay_s=0):
     host.write(drop_in, f"[Service]\nExecStartPre=/bin/sleep {delay_s}\n")
     host.run("systemctl daemon-reload && systemctl restart nomadpy")
     host.run(f"rm {drop_in} && systemctl daemon-reload")
-    site.wait_for_cluster()
+    site.wait_until_working()
     wait(lambda: not site.get("/v1/alerts/silences?namespace=*"), "the grace period to end")
 
 
