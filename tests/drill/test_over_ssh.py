@@ -66,7 +66,9 @@ capability {
   attachment_mode = "file-system"
 }"""
 FAULTS = """
-import os, sys
+import os, sys, time
+if "agent" in sys.argv and os.path.exists("/etc/slow"):
+    time.sleep(35)  # Heartbeats expire within 30 seconds.
 if "agent" in sys.argv and os.path.exists("/etc/incompatible"):
     sys.exit("this version cannot run here")
 if "agent" in sys.argv and os.path.exists("/etc/mislabeled"):
@@ -300,9 +302,11 @@ def test_a_host_rolls_back_on_its_own_and_the_upgrade_stops(site):
 
 def test_an_interrupted_upgrade_resumes_with_the_leader_last_and_no_failed_request(site):
     leader = site.in_upgrade_order()[-1]
+    leader.run("touch /etc/slow")
     with site.under_load():
         site.interrupted("cluster upgrade", "Restarting", site.kill_cli, fails=True)
         output = site.nomadpy("cluster upgrade")
+    leader.run("rm /etc/slow")
     (restarted,) = re.findall(r"@([\d.]+)\S* Restarting", output)
     assert restarted == leader.address
     assert set(site.versions().values()) == {NEXT}
@@ -321,6 +325,7 @@ def test_a_removed_host_hands_over_its_volume_and_can_be_added_again(site):
     alpha.run("chmod -x /opt/nomadpy/current/bin/nomadpy")
     output = site.nomadpy("cluster remove -yes alpha", fails=True)
     assert "Point the context" in output
+    assert 'The context "alpha" now points at' in output
     alpha.run("chmod +x /opt/nomadpy/current/bin/nomadpy")
     site.nomadpy(re.search(r"To finish, run: nomadpy (.*)", output)[1] + " -yes")
     assert (

@@ -185,8 +185,10 @@ class _Rollout:
         # Restarting a server while another is unhealthy could cost the quorum.
         if problem := lasting_problem(lambda: unhealthy_servers(client, host.ids), timeout_s):
             raise CliError(f"Did not restart {host.destination}: {problem}.")
-        # The grace period leaves time for a rollback.
+        # Step down first, because the next leader is already upgraded and supports the announcement.
+        step_down(client, host)
         name = host.agent["name"]
+        # The grace period leaves time for a rollback.
         with announced_restart(client, name, 2 * timeout_s, keeps_tasks=True) as is_recorded:
             if host.agent["node_id"] and not is_recorded:
                 host.report(
@@ -196,7 +198,6 @@ class _Rollout:
 
     def _restart(self, host: Host, environment: str) -> None:
         timeout_s = self._timeout_s
-        step_down(self._client, host)
         drivers, before = self._healthy_drivers(host), self._allocations(host)
         version = host.facts["versions"].get(environment, self._version)
         host.call("activate", environment=environment, agent=host.agent, timeout_s=timeout_s)
