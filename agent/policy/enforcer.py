@@ -218,6 +218,9 @@ class PolicyEnforcer:
                 await asyncio.sleep(backoff.next_s())
 
     async def _follow_servers(self) -> None:
+        # The saved rules are enforced before the agent has loaded its identity.
+        while not self._proof().node_id:  # noqa: ASYNC110
+            await asyncio.sleep(PAUSE_S)
         backoff, is_current = Backoff(self._entropy), False
         while True:
             while not self._state.ports:

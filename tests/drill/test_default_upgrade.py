@@ -201,6 +201,7 @@ def test_agent_restarts_fail_no_request_and_restart_no_container(site):
                 restart_agent(site, host, delay_s)
     assert containers(site) == before
     assert not errors(requests)
+    assert 'network policy: error="node not found"' not in primary.journal()
 
 
 def test_a_volume_backup_from_the_previous_release_is_restored(site):
