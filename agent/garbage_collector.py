@@ -9,6 +9,7 @@ migrating disk is kept until its replacement has started, unless an operator col
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Sequence
 
 import msgspec
@@ -21,6 +22,8 @@ from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)
+
+_CLEANUP_WAIT_S = 10.0
 
 
 class GarbageLimits(msgspec.Struct, frozen=True, kw_only=True):
@@ -123,7 +126,13 @@ class GarbageCollector:
 
     async def collect_one(self, alloc_id: str) -> bool:
         """Remove one terminal allocation. Returns False if it is still active."""
-        if not self._sync.runner(alloc_id).is_terminal:
+        runner = self._sync.runner(alloc_id)
+        if all(state.state == "dead" for state in runner.states().values()):
+            # The servers can show it as complete while its cleanup is still running.
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_CLEANUP_WAIT_S):
+                    await runner.finished.wait()
+        if not runner.is_terminal:
             return False
         await self._sync.remove(alloc_id)
         return True
