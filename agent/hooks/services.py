@@ -17,7 +17,7 @@ from nomadpy.runtime.clock import Clock
 SETTLE_S = 0.5
 """How long restored tasks have to report that they are running before their services count as missing."""
 _SETTLE_STEPS = 60
-"""How many such periods a task that is known to be running can take, on a busy host."""
+"""The maximum number of SETTLE_S waits for a running task that is slow to report."""
 LEAVE_S = 5.0
 """How long a stop waits for the servers to acknowledge a deregistration."""
 PROXIES_S = 0.5

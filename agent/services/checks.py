@@ -378,7 +378,7 @@ class Checks:
         counted_s = max(age_s, check.spec.start_period_s)
         check.record = after(check.spec, before, outcome, now_s=self._now_s(), age_s=counted_s)
         if check.is_resuming and outcome.status == "success":
-            # An established task does not have to earn its traffic a second time.
+            # An agent restart must not make a long-running task meet success_before_passing again.
             needed_s = check.spec.definition.success_before_passing * check.spec.interval_s
             if self._clock.monotonic() - check.started_s() >= needed_s:
                 check.record = msgspec.structs.replace(check.record, status="success")

@@ -4,8 +4,10 @@ import asyncio
 
 import pytest
 
+from nomadpy.models.calls import Write
 from nomadpy.models.cluster.alerts import AGENT_RESTART, RESTART, RebootReport
 from nomadpy.rpc.methods.alerts import NODE_REBOOT
+from nomadpy.rpc.methods.nodes import DECLARE_LOST
 from tests.server.liveness.test_detector import site
 from tests.support.server.alert_world import silence
 
@@ -46,4 +48,14 @@ async def test_a_host_that_dies_during_an_upgrade_does_not_get_the_whole_timeout
         await asyncio.sleep(120)
         assert host.stored.status == "ready"
         await asyncio.sleep(35)
+        assert host.stored.status == "down"
+
+
+async def test_an_operator_can_declare_a_restarting_node_lost():
+    async with site() as (world, (host, *_)):
+        await report(host, keeps_tasks=True)
+        host.isolate()
+        await asyncio.sleep(40)
+        assert host.stored.status == "ready"
+        await world.call(DECLARE_LOST, Write(id=host.node.id))
         assert host.stored.status == "down"
