@@ -1,10 +1,10 @@
-"""The faults that agents can inject into themselves, and the status of active ones."""
+"""The faults that can be injected into nodes and services, and their status."""
 
 from __future__ import annotations
 
 from typing import Literal, NamedTuple
 
-from nomadpy.models.base import Wire
+from nomadpy.models.base import Duration, Wire
 
 LONGEST_S = 300.0
 KILL_TASK = "kill-task"
@@ -33,9 +33,30 @@ KINDS = {
     "cpu-pressure": Kind("cpu", "2"),
 }
 
+SERVICE_KINDS = {
+    "kill": Kind("task"),
+    "freeze": Kind("task"),
+    "slow": Kind("network", "200ms"),
+    "loss": Kind("network", "30%"),
+    "cut": Kind("network"),
+    "reset": Kind("network"),
+    "dns": Kind("network"),
+}
+
+
+class FaultEffect(Wire, frozen=True, kw_only=True):
+    """What a fault was measured to do, such as 41 "packets dropped". A Count of 0 means that it tested nothing."""
+
+    count: int = 0
+    unit: str = ""
+
+    def __str__(self) -> str:
+        noun, _, rest = self.unit.partition(" ")
+        return f"{self.count} {noun.removesuffix('s') if self.count == 1 else noun} {rest}"
+
 
 class NodeFault(Wire, frozen=True, kw_only=True):
-    """An active fault. `amount` is as requested, and `duration` and `remaining` are in nanoseconds."""
+    """A fault on a node. `amount` is as requested, and `duration` and `remaining` are in nanoseconds."""
 
     id: str = ""
     node: str = ""
@@ -43,6 +64,8 @@ class NodeFault(Wire, frozen=True, kw_only=True):
     amount: str = ""
     duration: int = 0
     remaining: int = 0
+    ended: bool = False
+    effect: FaultEffect | None = None
 
 
 class FaultList(Wire, frozen=True, kw_only=True):
@@ -50,3 +73,41 @@ class FaultList(Wire, frozen=True, kw_only=True):
 
     faults: list[NodeFault]
     servers: dict[str, str]
+
+
+class ServiceFaultSpec(Wire, frozen=True, kw_only=True):
+    """A fault to inject into a job.
+
+    Replica, an index or an allocation ID, limits it to one replica. Caller, a job ID, limits it to that job's link to Job.
+    """
+
+    fault: str = ""
+    job: str = ""
+    amount: str = ""
+    replica: str = ""
+    caller: str = ""
+    duration: Duration = 0
+
+    @property
+    def injected_job(self) -> str:
+        """The job whose allocations get the fault. Behind a proxy, only the caller can tell which connections are its own."""
+        return self.caller or self.job
+
+    @property
+    def target(self) -> str:
+        """The target as commands spell it."""
+        caller = f"{self.caller}/" if self.caller else ""
+        return caller + self.job + (f"#{self.replica}" if self.replica else "")
+
+
+class ServiceFault(ServiceFaultSpec, frozen=True, kw_only=True):
+    """A fault on a job. Times are Unix nanoseconds. Errors explains where it was not in effect for its whole duration."""
+
+    id: str = ""
+    namespace: str = ""
+    start_time: int = 0
+    end_time: int = 0
+    ended: bool = False
+    allocations: tuple[str, ...] = ()
+    effect: FaultEffect = FaultEffect()
+    errors: tuple[str, ...] = ()

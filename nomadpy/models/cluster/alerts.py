@@ -45,6 +45,8 @@ OUTAGE = "cluster-outage"
 """The kind of the message that follows a loss of quorum. It is never a current alert."""
 RESTART = "restart"
 """The kind of a silence that announces a host's restart."""
+FAULT = "fault"
+"""The kind of a silence that announces the failures that a test causes on a host or in a job."""
 AGENT_RESTART = "The agent is restarting, and its tasks keep running"
 """The comment of such a silence if the host stays up. It is stored and compared, so it must not change."""
 AGENT_RESTART_GRACE_S = 120
