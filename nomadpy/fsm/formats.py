@@ -20,7 +20,7 @@ from nomadpy.fsm.commands import Command
 from nomadpy.runtime.errors import LogFormatError
 
 LOWEST = 1
-HIGHEST = 12
+HIGHEST = 13
 
 FIRST_TAGS = {
     1: 1,
@@ -35,6 +35,7 @@ FIRST_TAGS = {
     10: 83,
     11: 110,
     12: 119,
+    13: 123,
 }
 """Tags are assigned in order, so a command belongs to the newest format whose first tag is not above its own."""
 
