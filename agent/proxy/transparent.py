@@ -34,6 +34,11 @@ def virtual_addresses(services: Iterable[ProxiedService], namespace: str) -> dic
     return addresses
 
 
+def preferred_address(name: str) -> str:
+    """Return the address that a service has unless it collides with another."""
+    return str(ipaddress.IPv4Address(_FIRST + zlib.crc32(name.encode()) % _SIZE))
+
+
 def original_address(client: socket.socket) -> str:
     """Return the address that a redirected connection was meant for, or "" if the kernel does not know."""
     try:

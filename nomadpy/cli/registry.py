@@ -255,7 +255,9 @@ COMMANDS: dict[str, Entry] = {
         "operator.commands", "capacity", "Show cluster capacity and utilization"
     ),
     "operator debug": Entry("operator.debug", "debug", "Collect a debug archive"),
-    "operator fault": Entry("operator.fault", "fault", "Inject a temporary fault on a node"),
+    "operator fault": Entry(
+        "operator.fault", "fault", "Inject a temporary fault into a service or node"
+    ),
     "operator fault list": Entry("operator.fault", "list_faults", "List active faults"),
     "operator fault stop": Entry("operator.fault", "stop", "Stop an active fault"),
     "operator gossip keyring generate": Entry(

@@ -586,10 +586,11 @@ class Chaos(ConfigBlock, frozen=True, kw_only=True):
     """Lets authorized callers inject faults into this agent.
 
     `targets` lists the allowed targets: node names, and jobs as job/NAME, or job/NAME@NAMESPACE
-    outside `default`.
+    outside `default`. If `enabled` is not set, the cluster setting chaos.node_faults decides, and
+    empty `targets` allow everything.
     """
 
-    enabled: bool = False
+    enabled: bool | None = None
     targets: list[str] = []
 
 

@@ -55,6 +55,7 @@ from nomadpy.daemon.setup.observability import span_exporter
 from nomadpy.daemon.setup.serf_port import open_serf_port
 from nomadpy.daemon.setup.transit_keys import renew_token
 from nomadpy.faults.control.handlers import SelfFaults
+from nomadpy.faults.control.service_handlers import ServiceFaults
 from nomadpy.faults.control.skewed_clock import SkewedClock
 from nomadpy.faults.injector.socket_marks import bind_source
 from nomadpy.pki.tls import https_server_context, renew_https
@@ -111,7 +112,7 @@ class Node:
             role=role,
             region=config.region,
             federated=config.other_regions,
-            prepare=self._bind_source if config.chaos.enabled else None,
+            prepare=None if config.chaos.enabled is False else self._bind_source,
         )
         self._listen = {service: host.listen(service) for service in SERVICES}
         require_ipv6_for(self._listen["http"])
@@ -277,12 +278,16 @@ class Node:
             self._server_addresses,
             self._clock,
             self._entropy,
+            self._api_caller(),
         )
         faults.remove_leftovers()
         if self.server is not None:
             faults.serve_server(self.server.server)
         if agent is not None:
             faults.serve_node(self._agent_calls)
+            self._service_faults = ServiceFaults(
+                config.data_dir, lambda: agent.sync.runners, self._agent_calls
+            )
 
     def _server_addresses(self) -> list[str]:
         if self.server is not None:
@@ -403,6 +408,7 @@ class Node:
                     tasks.create_task(collect_steadily(self._clock), name="python-gc")
                 if self.agent is not None:
                     tasks.create_task(self.agent.run(), name="agent")
+                    tasks.create_task(self._service_faults.run(), name="service-faults")
                 if self.agent is not None and self._task_logs is not None:
                     restored = self.agent.sync.restored
                     tasks.create_task(self._task_logs.run(restored), name="task-logs")

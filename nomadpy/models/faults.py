@@ -2,12 +2,22 @@
 
 from __future__ import annotations
 
-from typing import Literal, NamedTuple
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from nomadpy.models.base import Duration, Wire
 
+if TYPE_CHECKING:
+    from nomadpy.models.allocations.allocation import Allocation
+
 LONGEST_S = 300.0
 KILL_TASK = "kill-task"
+NODE_FAULTS_SETTING = "chaos.node_faults"
+SERVICE_FAULTS_FORMAT = 13
+SERVICE_START_S = 12.0
+"""The timeout for a node to start or undo a service fault."""
+
+FaultKey = tuple[str, str]
+"""A namespace and an ID."""
 
 Family = Literal["process", "task", "network", "disk", "clock", "memory", "cpu"]
 
@@ -17,30 +27,32 @@ class Kind(NamedTuple):
 
     family: Family
     example: str = ""
+    unit: str = ""
+    """What its FaultEffect counts."""
 
 
 KINDS = {
-    "kill-agent": Kind("process"),
-    "pause-agent": Kind("process"),
-    "restart-agent": Kind("process"),
-    KILL_TASK: Kind("task"),
-    "packet-slow": Kind("network", "200ms"),
-    "packet-loss": Kind("network", "30%"),
-    "partition": Kind("network"),
-    "disk-full": Kind("disk"),
-    "clock-skew": Kind("clock", "-30s"),
-    "memory-pressure": Kind("memory", "512MiB"),
-    "cpu-pressure": Kind("cpu", "2"),
+    "kill-agent": Kind("process", unit="agents killed"),
+    "pause-agent": Kind("process", unit="agents paused"),
+    "restart-agent": Kind("process", unit="agents stopped"),
+    KILL_TASK: Kind("task", unit="allocations killed"),
+    "packet-slow": Kind("network", "200ms", unit="packets delayed"),
+    "packet-loss": Kind("network", "30%", unit="packets dropped"),
+    "partition": Kind("network", unit="packets dropped"),
+    "disk-full": Kind("disk", unit="bytes filled"),
+    "clock-skew": Kind("clock", "-30s", unit="readings skewed"),
+    "memory-pressure": Kind("memory", "512MiB", unit="bytes allocated"),
+    "cpu-pressure": Kind("cpu", "2", unit="milliseconds of CPU time used"),
 }
 
 SERVICE_KINDS = {
-    "kill": Kind("task"),
-    "freeze": Kind("task"),
-    "slow": Kind("network", "200ms"),
-    "loss": Kind("network", "30%"),
-    "cut": Kind("network"),
-    "reset": Kind("network"),
-    "dns": Kind("network"),
+    "kill": Kind("task", unit="tasks killed"),
+    "freeze": Kind("task", unit="tasks frozen"),
+    "slow": Kind("network", "200ms", unit="packets delayed"),
+    "loss": Kind("network", "30%", unit="packets dropped"),
+    "cut": Kind("network", unit="packets dropped"),
+    "reset": Kind("network", unit="resets sent"),
+    "dns": Kind("network", unit="lookups rejected"),
 }
 
 
@@ -111,3 +123,29 @@ class ServiceFault(ServiceFaultSpec, frozen=True, kw_only=True):
     allocations: tuple[str, ...] = ()
     effect: FaultEffect = FaultEffect()
     errors: tuple[str, ...] = ()
+
+
+class StoredFault(Wire, frozen=True, kw_only=True):
+    """A service fault in the state.
+
+    replica: the allocation name, which replacements inherit, and for a system job the node ID. "" matches any.
+    node_ids: the nodes that may have been told to inject it.
+    """
+
+    status: ServiceFault = ServiceFault()
+    replica: tuple[str, str] = ("", "")
+    node_ids: tuple[str, ...] = ()
+
+    @property
+    def key(self) -> FaultKey:
+        """The row's key."""
+        return self.status.namespace, self.status.id
+
+    def covers(self, alloc: Allocation) -> bool:
+        """Whether the fault is injected into an allocation."""
+        name, node_id = self.replica
+        return (
+            (alloc.namespace, alloc.job_id) == (self.status.namespace, self.status.injected_job)
+            and name in ("", alloc.name)
+            and node_id in ("", alloc.node_id)
+        )

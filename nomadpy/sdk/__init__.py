@@ -25,7 +25,14 @@ from nomadpy.runtime.errors import (
 from nomadpy.sdk._async_client import AsyncClient
 from nomadpy.sdk._client import Client
 from nomadpy.sdk._constructors import file, group, job, service, task, template, update
-from nomadpy.sdk._errors import JobFailedError, LockLostError, NomadWarning, WaitTimeoutError
+from nomadpy.sdk._errors import (
+    IneffectiveFaultError,
+    JobFailedError,
+    LockLostError,
+    NomadWarning,
+    WaitTimeoutError,
+)
+from nomadpy.sdk._faults import Fault
 from nomadpy.sdk._job_files import load_job, validate
 from nomadpy.sdk._lock import Lock
 from nomadpy.sdk._results import KeyEdit, LogLine, Output, Plan, StackDeployment, Submission
@@ -38,7 +45,9 @@ __all__ = [
     "DefiniteError",
     "Event",
     "EventsGoneError",
+    "Fault",
     "IndefiniteError",
+    "IneffectiveFaultError",
     "Job",
     "JobFailedError",
     "JobHealth",

@@ -147,3 +147,4 @@ class AsyncClient(BaseClient):
     edit_variable = _context_manager(Client.edit_variable)
     edit_key = _context_manager(Client.edit_key)
     lock = _context_manager(Client.lock)
+    fault = _context_manager(Client.fault)

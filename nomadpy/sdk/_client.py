@@ -16,15 +16,16 @@ from nomadpy.models import replies
 from nomadpy.models.access.variable import Variable, VariableMetadata
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.event import Event
+from nomadpy.models.faults import ServiceFaultSpec
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import Job, JobListStub
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.nodes.node import NodeListStub
 from nomadpy.runtime.errors import ConflictError, NotFoundError, ValidationError
-from nomadpy.sdk import _lock, _storage, _streams, _task_output, _waiting
+from nomadpy.sdk import _faults, _lock, _storage, _streams, _task_output, _waiting
 from nomadpy.sdk._cancellation import Deadline
-from nomadpy.sdk._constructors import Strings, string_list
+from nomadpy.sdk._constructors import Strings, nanoseconds, string_list
 from nomadpy.sdk._errors import JobFailedError, warn
 from nomadpy.sdk._job_files import flag_value, validate
 from nomadpy.sdk._results import KeyEdit, LogLine, Output, Plan, StackDeployment, Submission
@@ -450,6 +451,30 @@ class Client(BaseClient):
         Raises ConflictError if it is not free within `timeout`, and LockLostError after a block that lost it.
         """
         return _lock.hold(self._transport, path, ttl, timeout)
+
+    def fault(
+        self,
+        kind: Literal["kill", "freeze", "slow", "loss", "cut", "reset", "dns"],
+        job_id: str,
+        *,
+        amount: str = "",
+        replica: int | str | None = None,
+        caller: str = "",
+        limit: timedelta = timedelta(minutes=1),
+    ) -> contextlib.AbstractContextManager[_faults.Fault]:
+        """Inject a fault into a job, one replica, or the job `caller`'s link to it during the block.
+
+        The nodes undo it after `limit` even if this process dies. Raises IneffectiveFaultError after a block that it did not affect.
+        """
+        spec = ServiceFaultSpec(
+            fault=kind,
+            job=job_id,
+            amount=amount,
+            replica="" if replica is None else str(replica),
+            caller=caller,
+            duration=nanoseconds(limit, "limit"),
+        )
+        return _faults.hold(self._transport, spec)
 
     def request(
         self,

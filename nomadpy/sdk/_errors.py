@@ -28,6 +28,12 @@ class LockLostError(NomadError):
     code = "lock-lost"
 
 
+class IneffectiveFaultError(NomadError):
+    """A fault had no effect or did not last, so the block proves nothing about the service."""
+
+    code = "ineffective-fault"
+
+
 class NomadWarning(UserWarning):
     """A problem that did not stop the operation, such as a job setting that has no effect."""
 

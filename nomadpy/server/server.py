@@ -66,6 +66,8 @@ from nomadpy.server.evaluations.endpoints import Evals
 from nomadpy.server.evaluations.eval_delete import EvalDeletion
 from nomadpy.server.events.endpoints import Events
 from nomadpy.server.events.stream import EventStream
+from nomadpy.server.faults.endpoints import FaultEndpoints
+from nomadpy.server.faults.keeper import FaultKeeper
 from nomadpy.server.fencing.keeper import LeaseKeeper
 from nomadpy.server.forward import ConnectedNodes, NodeLink, Router
 from nomadpy.server.frameworks.endpoints import Frameworks
@@ -326,7 +328,9 @@ class Server:
         self.notifier = Notifier(services, self.alerts.is_working)
         self.backups = BackupKeeper(services, images.backup_errors)
         BackupEndpoints(services, self.backups)
-        for duty in (images, self.backups, self.alerts, self.notifier):
+        faults = FaultKeeper(services)
+        FaultEndpoints(services, faults)
+        for duty in (images, self.backups, self.alerts, self.notifier, faults):
             self.duties.add(duty)
         AlertEndpoints(services, self.notifier)
         HostEndpoints(services, self.alerts.poller)

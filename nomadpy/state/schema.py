@@ -44,6 +44,7 @@ from nomadpy.models.consul.sessions import LockDelay, Session
 from nomadpy.models.csi.attachment import Attachment, AttachmentKey
 from nomadpy.models.csi.plugin import plugin_blocks
 from nomadpy.models.csi.volume import StoredVolume
+from nomadpy.models.faults import FaultKey, StoredFault
 from nomadpy.models.frameworks.framework import (
     Framework,
     FrameworkKey,
@@ -635,6 +636,15 @@ ALERT_SILENCES: TableSpec[ScopedName, AlertSilence] = TableSpec(
     key_type=ScopedName,
     row_type=AlertSilence,
     indexes={"namespace": lambda row: row.namespace},
+)
+SERVICE_FAULTS: TableSpec[FaultKey, StoredFault] = TableSpec(
+    "service_faults",
+    key_type=FaultKey,
+    row_type=StoredFault,
+    indexes={
+        "namespace": lambda row: row.status.namespace,
+        "active": lambda row: not row.status.ended or None,
+    },
 )
 BACKUP_RECORDS: TableSpec[ItemKey, BackupRecord] = TableSpec(
     "backup_records", key_type=ItemKey, row_type=BackupRecord

@@ -77,6 +77,8 @@ async def test_every_method_of_a_node_is_served() -> None:
             "Client.Log",
             "Client.Profile",
             "Client.Usage",
+            "ClientFaults.Apply",
+            "ClientFaults.Check",
             # These are registered in nomadpy/daemon/setup/client_setup.py.
             "ClientIngress.Challenge",
             "ClientLogs.Search",

@@ -12,10 +12,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nomadpy.cli.commands.node.faults import FORMS, Wanted, parse_fault
+from nomadpy.config.fault_amounts import parse_amount
 from nomadpy.config.load import load_text
 from nomadpy.faults.control.active_faults import MAX_FAULTS, SILENT_S, ActiveFaults
 from nomadpy.faults.control.handlers import refusal
-from nomadpy.faults.control.magnitudes import parse_amount
 from nomadpy.faults.injector.iptables_rules import link_of
 from nomadpy.faults.injector.packet_queue import packet_number
 from nomadpy.faults.injector.process import EFFECTS

@@ -25,6 +25,7 @@ _FORCE = Flag("force", "Change the repository or password that existing backups 
     "and cannot be read back. The keys are:\n\n"
     "  acme.accept_terms, acme.email, acme.directory, acme.ca_pem\n"
     "  acme.eab_key_id, acme.eab_hmac_key\n"
+    "  chaos.node_faults\n"
     "  network.dynamic_ports_allow, network.trusted_sources\n"
     "  volume_backups.repository, volume_backups.password, volume_backups.ca_pem\n"
     "  volume_backups.environment.NAME, for storage credentials",

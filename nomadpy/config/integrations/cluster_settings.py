@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
+from nomadpy.models.faults import NODE_FAULTS_SETTING
 from nomadpy.models.network import perimeter
 
 MAX_VALUE_BYTES = 16 << 10
@@ -48,6 +49,7 @@ SETTINGS = {
     ),
     "acme.eab_key_id": Setting(),
     "acme.eab_hmac_key": Setting(r"[\w+/-]+=*", "base64 text", is_secret=True),
+    NODE_FAULTS_SETTING: Setting("true|false", "true or false"),
     perimeter.DYNAMIC_PORTS_SETTING: Setting(
         f"all|none|{_NETWORKS}", f"all, none, or {_NETWORKS_EXPECTED}"
     ),

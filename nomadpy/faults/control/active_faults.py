@@ -7,6 +7,8 @@ quorum. A restarted server rebuilds it from the next reports.
 from __future__ import annotations
 
 import asyncio
+import collections
+import contextlib
 import dataclasses
 from typing import TYPE_CHECKING
 
@@ -18,7 +20,7 @@ from nomadpy.models.faults import FaultList, NodeFault
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import faults
 from nomadpy.runtime import logs
-from nomadpy.runtime.errors import DeadlineError, InvalidRequestError, NotFoundError
+from nomadpy.runtime.errors import DeadlineError, InvalidRequestError, NomadError, NotFoundError
 
 if TYPE_CHECKING:
     from nomadpy.server.server import Server
@@ -45,6 +47,7 @@ class ActiveFaults:
 
     def __init__(self) -> None:
         self._entries: dict[str, _Entry] = {}
+        self._finished: collections.deque[NodeFault] = collections.deque(maxlen=MAX_FAULTS)
 
     def hear(self, report: FaultReport) -> bool:
         """Record a report and return whether the fault should stop. Raises InvalidRequestError if a limit is exceeded."""
@@ -55,8 +58,14 @@ class ActiveFaults:
             if len(self._entries) >= MAX_FAULTS:
                 raise InvalidRequestError(f"a server can track at most {MAX_FAULTS} faults")
         entry = self._entries.setdefault(report.fault.id, _Entry(report.fault))
-        entry.fault, entry.heard_at = report.fault, asyncio.get_running_loop().time()
+        entry.heard_at = asyncio.get_running_loop().time()
+        if entry.ended.is_set():
+            return entry.stop
+        # The agent reports the end of a process that was killed, and does not know its effect.
+        effect = report.fault.effect or entry.fault.effect
+        entry.fault = msgspec.structs.replace(report.fault, ended=report.ended, effect=effect)
         if report.ended:
+            self._finished.append(entry.fault)
             entry.ended.set()
         return entry.stop
 
@@ -65,6 +74,13 @@ class ActiveFaults:
         self._drop_silent()
         active = [entry.fault for entry in self._entries.values() if not entry.ended.is_set()]
         return sorted(active, key=lambda fault: (fault.node, fault.fault))
+
+    def status(self, fault_id: str) -> NodeFault:
+        """Return an active or recent fault. Raises NotFoundError."""
+        for fault in (*self._finished, *self.running()):
+            if fault.id == fault_id:
+                return fault
+        raise NotFoundError(f"no server has a report of fault {fault_id[:40]!r}")
 
     async def stop(self, fault_id: str) -> NodeFault:
         """Return when the node has undone the fault. Raises NotFoundError and DeadlineError."""
@@ -93,10 +109,28 @@ class ActiveFaults:
 
 def serve_board(server: Server) -> None:
     """Create a server's fault list and register its RPC methods."""
+    from nomadpy.server.faults.endpoints import shorten_announcement
+
     board = ActiveFaults()
 
     async def report(_: CallContext, request: FaultReport) -> FaultReportReply:
-        return FaultReportReply(stop=board.hear(request))
+        should_stop = board.hear(request)
+        if request.ended and server.core.raft.is_leader:
+            await shorten_announcement(server.core, request.fault)
+        return FaultReportReply(stop=should_stop)
+
+    async def status(_: CallContext, request: Read) -> Answer:
+        if request.flags.get("local") is None:
+            with contextlib.suppress(NotFoundError):
+                return Answer(body=msgspec.json.encode(board.status(request.id)))
+            # This server may have been the fault's target.
+            forwarded = msgspec.structs.replace(request, flags={"local": "true"})
+            for member in server.members.all():
+                with contextlib.suppress(NomadError):
+                    return await server.router.call_at(
+                        member.hello.rpc, faults.READ, forwarded, timeout_s=1.0
+                    )
+        return Answer(body=msgspec.json.encode(board.status(request.id)))
 
     async def listing(_: CallContext, __: Read) -> Answer:
         servers = {m.hello.name: m.hello.http for m in server.members.all() if m.status == "alive"}
@@ -107,4 +141,5 @@ def serve_board(server: Server) -> None:
 
     server.router.register(faults.REPORT, report)
     server.router.register(faults.LIST, listing)
+    server.router.register(faults.READ, status)
     server.router.register(faults.STOP, stop)

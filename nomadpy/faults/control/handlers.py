@@ -12,31 +12,41 @@ from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 
+from nomadpy.config.fault_amounts import check_duration, parse_amount
 from nomadpy.config.interfaces import host_network
 from nomadpy.config.model import Config
 from nomadpy.faults.control.active_faults import serve_board
 from nomadpy.faults.control.launch import launch, remove_abandoned_rules
-from nomadpy.faults.control.magnitudes import parse_amount
 from nomadpy.faults.control.preflight import obstacle, this_agent
 from nomadpy.faults.control.skewed_clock import SkewedClock
 from nomadpy.faults.injector.instructions import BEGIN_S, Contact, Link, Order, lock_path
 from nomadpy.faults.injector.iptables_rules import link_of
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.calls import FaultStart
+from nomadpy.models.calls import FaultStart, Read
+from nomadpy.models.calls.diagnostics import NodeFaultNotice, NodeFaultPolicy
 from nomadpy.models.envelope import DEFAULT_NAMESPACE, Answer
-from nomadpy.models.faults import KILL_TASK, KINDS, LONGEST_S, NodeFault
+from nomadpy.models.faults import KILL_TASK, KINDS, NODE_FAULTS_SETTING, FaultEffect, NodeFault
+from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.dispatch import CallContext, Dispatcher
 from nomadpy.rpc.methods import faults
 from nomadpy.rpc.tls_network import split_address
 from nomadpy.runtime import logs
 from nomadpy.runtime.entropy import Entropy
-from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, PermissionDeniedError
+from nomadpy.runtime.errors import (
+    InvalidRequestError,
+    NomadError,
+    NotFoundError,
+    PermissionDeniedError,
+    UnsupportedError,
+)
 from nomadpy.server.server_routing import routed_to_server
 
 if TYPE_CHECKING:
     from nomadpy.server.server import Server
 
 log = logs.get(__name__)
+
+_SERVER_TIMEOUT_S = 3.0
 
 
 class Runner(Protocol):
@@ -59,9 +69,17 @@ def job_target(job: str, namespace: str) -> str:
     return f"job/{job}" + ("" if namespace in ("", DEFAULT_NAMESPACE) else f"@{namespace}")
 
 
-def refusal(config: Config, node: str, request: FaultStart) -> str:
-    """Why a fault is not allowed here, or "". Pure."""
-    if not config.chaos.enabled:
+def refusal(config: Config, node: str, request: FaultStart, *, cluster_allows: bool = False) -> str:
+    """Why a fault is not allowed here, or "". The host's configuration overrides the cluster's setting. Pure."""
+    if config.chaos.enabled is None:
+        if not cluster_allows:
+            return (
+                f"fault injection is disabled on {node}; run `nomadpy cluster set {NODE_FAULTS_SETTING}=true`, "
+                "or set chaos { enabled = true } in its configuration"
+            )
+        if not config.chaos.targets:
+            return ""
+    elif not config.chaos.enabled:
         return (
             f"fault injection is disabled on {node}; set chaos {{ enabled = true }} in its "
             "configuration"
@@ -82,6 +100,7 @@ class SelfFaults:
         servers: Callable[[], list[str]],
         clock: SkewedClock,
         entropy: Entropy,
+        caller: Caller | None = None,
     ) -> None:
         """runners: this node's allocation runners. servers: the RPC addresses of all servers."""
         self._config = config
@@ -91,6 +110,7 @@ class SelfFaults:
         self._servers = servers
         self._clock = clock
         self._entropy = entropy
+        self._caller = caller
 
     def serve_node(self, dispatcher: Dispatcher) -> None:
         """Register the handlers for this process's client."""
@@ -110,20 +130,24 @@ class SelfFaults:
                 remove_abandoned_rules(self._data_dir, self._link())
 
     async def _check(self, _: CallContext, request: FaultStart) -> Answer:
-        fault = self._allowed(request)
+        fault = await self._allowed(request)
         if request.fault != KILL_TASK:
             self._order(fault)
         return Answer(body=msgspec.json.encode(fault))
 
     async def _begin(self, _: CallContext, request: FaultStart) -> Answer:
-        fault = self._allowed(request)
+        fault = await self._allowed(request)
         if request.fault == KILL_TASK:
             await self._kill_task(request)
+            effect = FaultEffect(count=1, unit=KINDS[KILL_TASK].unit)
+            fault = msgspec.structs.replace(fault, ended=True, effect=effect)
         else:
             fault = msgspec.structs.replace(
                 fault, id=self._entropy.uuid(), remaining=fault.duration
             )
-            await asyncio.to_thread(launch, self._order(fault), self._clock)
+            order = self._order(fault)
+            await self._announce(fault, request.token)
+            await asyncio.to_thread(launch, order, self._clock)
         log.warning(
             "fault requested",
             fault=fault.fault,
@@ -133,32 +157,58 @@ class SelfFaults:
         )
         return Answer(body=msgspec.json.encode(fault))
 
-    def _allowed(self, request: FaultStart) -> NodeFault:
+    async def _allowed(self, request: FaultStart) -> NodeFault:
         if request.fault not in KINDS:
             raise InvalidRequestError(
                 f'unknown fault "{request.fault[:80]}": use one of {", ".join(KINDS)}'
             )
-        if reason := refusal(self._config, self._node, request):
+        cluster_allows = self._config.chaos.enabled is None and (await self._policy()).is_enabled
+        if reason := refusal(self._config, self._node, request, cluster_allows=cluster_allows):
             raise PermissionDeniedError(f"Permission denied: {reason}")
         parse_amount(request.fault, request.amount)
         return NodeFault(
             node=self._node, fault=request.fault, amount=request.amount, duration=request.duration
         )
 
+    async def _policy(self) -> NodeFaultPolicy:
+        if self._caller is not None:
+            # Servers of earlier releases have no such setting.
+            with contextlib.suppress(UnsupportedError):
+                return await self._caller.call(
+                    faults.NODE_POLICY, Read(), timeout_s=_SERVER_TIMEOUT_S
+                )
+        return NodeFaultPolicy()
+
+    async def _announce(self, fault: NodeFault, token: str) -> None:
+        """Hold back alerts and volume failover. Without a leader, the fault starts only if no data is at stake."""
+        if self._caller is None:
+            return
+        notice = NodeFaultNotice(fault=fault, token=token)
+        try:
+            await self._caller.call(faults.ANNOUNCE, notice, timeout_s=_SERVER_TIMEOUT_S)
+        except NomadError as error:
+            if (await self._policy()).has_failover:
+                raise InvalidRequestError(
+                    f"{fault.fault} could trigger a volume failover, because the servers did not record it "
+                    f"({error.message}); try again when the cluster has a leader"
+                ) from error
+            log.warning("failed to announce a fault, so it may raise alerts", error=error.message)
+
     async def _kill_task(self, request: FaultStart) -> None:
+        from nomadpy.agent.runner.task_runner import TaskNotRunningError
+
         target = request.job, request.namespace or DEFAULT_NAMESPACE
-        for _, runner in sorted(self._runners().items()):
+        # Random IDs shuffle the replicas.
+        for runner in sorted(self._runners().values(), key=lambda _: self._entropy.uuid()):
             if (runner.alloc.job_id, runner.alloc.namespace) == target and not runner.is_terminal:
-                await runner.signal("SIGKILL")
-                return
+                with contextlib.suppress(TaskNotRunningError):
+                    await runner.signal("SIGKILL")
+                    return
         raise NotFoundError(f"no allocation of {request.job} is running on {self._node}")
 
     def _order(self, fault: NodeFault) -> Order:
         """Raises InvalidRequestError if this node cannot inject the fault."""
-        if not 1 <= fault.duration / 1e9 <= LONGEST_S:
-            raise InvalidRequestError(
-                f"the fault duration must be between 1 and {LONGEST_S:g} seconds"
-            )
+        check_duration(fault.duration)
         config, tls = self._config, self._config.tls
         files = [tls.ca_file, tls.cert_file, tls.key_file] if tls.rpc else []
         order = Order(

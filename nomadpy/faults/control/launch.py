@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import selectors
 import subprocess
 import sys
 import threading
@@ -13,9 +14,9 @@ from typing import IO
 import msgspec
 
 from nomadpy.faults.control.skewed_clock import SkewedClock
-from nomadpy.faults.injector.instructions import BEGUN, Link, Order
+from nomadpy.faults.injector.instructions import BEGUN, Link, Order, lock_path
 from nomadpy.faults.injector.iptables_rules import Rules
-from nomadpy.faults.injector.reporter import Reporter
+from nomadpy.faults.injector.reporter import EVERY_S, Reporter
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConfigError, InvalidRequestError
 
@@ -37,6 +38,7 @@ def launch(order: Order, clock: SkewedClock) -> None:
         )
         raise InvalidRequestError(f"{message}: {reason}")
     if order.fault.fault == "clock-skew":
+        clock.skewed_readings = 0
         clock.offset_ns = int(order.amount * 1e9)
     # Use a daemon thread, so that the agent can exit while the fault is active.
     threading.Thread(
@@ -77,6 +79,8 @@ def _follow(
     order: Order, process: subprocess.Popen[bytes], status_pipe: IO[bytes], clock: SkewedClock
 ) -> None:
     with status_pipe:
+        if order.fault.fault == "clock-skew":
+            _publish_readings(order, status_pipe, clock)
         status_pipe.read()
     if order.fault.fault == "clock-skew":
         clock.offset_ns = 0
@@ -86,6 +90,19 @@ def _follow(
         # A process that was killed, for example by the OOM killer, could not report its exit.
         with contextlib.suppress(ConfigError):
             asyncio.run(Reporter(order.fault, order.contact, lambda: None).report_end())
+
+
+def _publish_readings(order: Order, status_pipe: IO[bytes], clock: SkewedClock) -> None:
+    """Pass the effect to the fault's process until it ends. A full disk leaves the effect at 0."""
+    path = lock_path(order.data_dir, "clock")
+    with (
+        contextlib.suppress(OSError),
+        path.open("r+b") as file,
+        selectors.DefaultSelector() as selector,
+    ):
+        selector.register(status_pipe, selectors.EVENT_READ)
+        while not selector.select(EVERY_S):
+            os.pwrite(file.fileno(), clock.skewed_readings.to_bytes(8), 0)
 
 
 def _await_exit(order: Order, process: subprocess.Popen[bytes]) -> int:

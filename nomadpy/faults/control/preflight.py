@@ -37,7 +37,7 @@ def obstacle(config: Config, order: Order) -> str:
         return f"{kind} would leave {node} stopped: {reason}"
     if family in ("network", "disk", "memory") and not psutil.LINUX:
         return f"{kind} requires Linux on {node}"
-    if family == "network" and not _may_change_network():
+    if family == "network" and not may_change_network():
         return f"{kind} requires the agent on {node} to run as root or have CAP_NET_ADMIN"
     if family == "network" and not program_for(order.link):
         return f"{kind} requires iptables; install it on {node}"
@@ -65,6 +65,9 @@ def _why_not_started_again(config: Config) -> str:
     return ""
 
 
-def _may_change_network() -> bool:
+def may_change_network() -> bool:
+    """Whether this process has CAP_NET_ADMIN."""
+    if not psutil.LINUX:
+        return False
     match = re.search(rb"^CapEff:\s*(\w+)", Path("/proc/self/status").read_bytes(), re.MULTILINE)
     return match is not None and bool(int(match[1], 16) & _CAP_NET_ADMIN)

@@ -11,7 +11,10 @@ class SkewedClock(SystemClock):
     """
 
     offset_ns = 0
+    skewed_readings = 0
 
     def now_ns(self) -> int:
         """Wall clock, Unix nanoseconds UTC."""
+        if self.offset_ns:
+            self.skewed_readings += 1
         return SystemClock.now_ns() + self.offset_ns

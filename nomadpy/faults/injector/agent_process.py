@@ -1,4 +1,4 @@
-"""Pause or kill the agent's process, and restart it.
+"""Pause, skew or kill the agent's process, and restart it.
 
 The agent is restarted with its original command line, unless the data directory's lock shows that something else already did
 so.
@@ -13,7 +13,7 @@ import os
 import signal
 from collections.abc import AsyncIterator
 
-from nomadpy.faults.injector.instructions import Order
+from nomadpy.faults.injector.instructions import Measure, Order, lock_path
 
 END_S = 60.0
 """The agent's grace period between SIGTERM and SIGKILL, and the time allowed for a supervisor to restart it."""
@@ -21,17 +21,17 @@ LOOK_EVERY_S = 0.1
 
 
 @contextlib.asynccontextmanager
-async def paused(order: Order) -> AsyncIterator[None]:
+async def paused(order: Order) -> AsyncIterator[Measure]:
     """Pause the agent."""
     _signal(order, signal.SIGSTOP)
     try:
-        yield
+        yield lambda: int(_is_stopped(order))
     finally:
         _signal(order, signal.SIGCONT)
 
 
 @contextlib.asynccontextmanager
-async def ended(order: Order) -> AsyncIterator[None]:
+async def ended(order: Order) -> AsyncIterator[Measure]:
     """Kill the agent, or stop it gracefully for a restart. `start_again` undoes this."""
     if order.fault.fault == "restart-agent":
         _signal(order, signal.SIGTERM)
@@ -39,7 +39,15 @@ async def ended(order: Order) -> AsyncIterator[None]:
     if is_alive(order):
         _signal(order, signal.SIGKILL)
         await _await_lock(order, free=True)
-    yield
+    # A supervisor may restart the agent at once, and a process releases its locks before it has fully exited.
+    yield lambda: int(_is_free(order) or not is_alive(order))
+
+
+@contextlib.asynccontextmanager
+async def skewed(order: Order) -> AsyncIterator[Measure]:
+    """The agent skews its own clock while this process holds the fault, and counts its readings in the lock file."""
+    with lock_path(order.data_dir, "clock").open("w+b") as file:
+        yield lambda: int.from_bytes(os.pread(file.fileno(), 8, 0))
 
 
 async def start_again(order: Order) -> None:
@@ -58,6 +66,14 @@ async def start_again(order: Order) -> None:
 def is_alive(order: Order) -> bool:
     """Whether the agent that started this process is still running. Its PID may have been reused."""
     return os.getppid() == order.agent.pid
+
+
+def _is_stopped(order: Order) -> bool:
+    import psutil
+
+    with contextlib.suppress(psutil.Error):
+        return bool(psutil.Process(order.agent.pid).status() == psutil.STATUS_STOPPED)
+    return False
 
 
 def _signal(order: Order, number: signal.Signals) -> None:

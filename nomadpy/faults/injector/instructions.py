@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+from collections.abc import Callable
 from pathlib import Path
 from typing import IO
 
@@ -16,6 +17,9 @@ ANSWERED_S = 0.5
 """Time for the agent to send its response before the fault affects its process, network or disk."""
 BEGUN = b"begun\n"
 """The status line for a fault that has started. Any other line is an error message."""
+
+Measure = Callable[[], int]
+"""Returns a fault's effect so far, in the unit of its kind."""
 
 
 class AgentProcess(msgspec.Struct, frozen=True, kw_only=True):

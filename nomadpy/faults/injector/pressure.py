@@ -13,7 +13,7 @@ import threading
 from collections.abc import AsyncIterator
 from pathlib import Path
 
-from nomadpy.faults.injector.instructions import ANSWERED_S, Order
+from nomadpy.faults.injector.instructions import ANSWERED_S, Measure, Order
 
 REFILL_EVERY_S = 0.1
 LARGEST_PIECE = 1 << 30
@@ -23,13 +23,13 @@ MEMORY_PIECE = 64 << 20
 
 
 @contextlib.asynccontextmanager
-async def full_disk(order: Order) -> AsyncIterator[None]:
+async def full_disk(order: Order) -> AsyncIterator[Measure]:
     """Fill the data directory's file system with an unnamed file, including any space that is freed during the fault."""
     with tempfile.TemporaryFile(dir=order.data_dir) as file:
         await _fill_disk(file.fileno())
         async with asyncio.TaskGroup() as tasks:
             refilling = tasks.create_task(_keep_full(file.fileno()), name="refill")
-            yield
+            yield lambda: os.fstat(file.fileno()).st_size
             refilling.cancel()
 
 
@@ -71,7 +71,7 @@ def _grow(descriptor: int, size: int) -> bool:
 
 
 @contextlib.asynccontextmanager
-async def taken_memory(order: Order) -> AsyncIterator[None]:
+async def taken_memory(order: Order) -> AsyncIterator[Measure]:
     """Keep the requested memory resident. The OOM killer targets this process first."""
     await asyncio.to_thread(Path("/proc/self/oom_score_adj").write_text, "1000")
     size, flags = int(order.amount), mmap.MAP_PRIVATE | mmap.MAP_POPULATE
@@ -79,11 +79,11 @@ async def taken_memory(order: Order) -> AsyncIterator[None]:
         for offset in range(0, size, MEMORY_PIECE):
             pieces.enter_context(mmap.mmap(-1, min(MEMORY_PIECE, size - offset), flags))
             await asyncio.sleep(0)
-        yield
+        yield lambda: size
 
 
 @contextlib.asynccontextmanager
-async def busy_cores(order: Order) -> AsyncIterator[None]:
+async def busy_cores(order: Order) -> AsyncIterator[Measure]:
     """Keep the requested number of threads busy."""
     stopping, block = threading.Event(), bytes(4 << 20)
 
@@ -92,9 +92,10 @@ async def busy_cores(order: Order) -> AsyncIterator[None]:
             # Hashing releases the GIL, so each thread can use a core.
             hashlib.sha512(block)
 
+    before_s = os.times().user
     try:
         for _ in range(int(order.amount)):
             threading.Thread(target=compute, name="pressure", daemon=True).start()
-        yield
+        yield lambda: round((os.times().user - before_s) * 1000)
     finally:
         stopping.set()

@@ -17,7 +17,14 @@ from typing import IO
 import msgspec
 
 from nomadpy.faults.injector import agent_process, network, pressure
-from nomadpy.faults.injector.instructions import ANSWERED_S, BEGIN_S, BEGUN, Order, try_lock
+from nomadpy.faults.injector.instructions import (
+    ANSWERED_S,
+    BEGIN_S,
+    BEGUN,
+    Measure,
+    Order,
+    try_lock,
+)
 from nomadpy.faults.injector.reporter import Reporter
 from nomadpy.models.faults import KINDS
 from nomadpy.runtime.clock import SystemClock
@@ -28,7 +35,7 @@ PREDECESSOR_S = 2.0
 """How long to wait for the previous fault of the same family to end, so that faults can run back to back."""
 LOOK_EVERY_S = 0.1
 
-Effect = Callable[[Order], contextlib.AbstractAsyncContextManager[object]]
+Effect = Callable[[Order], contextlib.AbstractAsyncContextManager[Measure]]
 EFFECTS: dict[str, Effect] = {
     "kill-agent": agent_process.ended,
     "restart-agent": agent_process.ended,
@@ -39,8 +46,7 @@ EFFECTS: dict[str, Effect] = {
     "disk-full": pressure.full_disk,
     "memory-pressure": pressure.taken_memory,
     "cpu-pressure": pressure.busy_cores,
-    # The agent skews its own clock while this process holds the fault.
-    "clock-skew": contextlib.nullcontext,
+    "clock-skew": agent_process.skewed,
 }
 END_THE_AGENT = ("kill-agent", "restart-agent", "disk-full")
 """A server exits when it cannot write its log."""
@@ -78,16 +84,18 @@ class FaultProcess:
         loop = asyncio.get_running_loop()
         async with contextlib.AsyncExitStack() as undo:
             try:
-                await self._begin(undo)
+                measure = await self._begin(undo)
             except OSError as error:
                 self._report_failure(error)
                 return
             reporter.ends_at = loop.time() + self._order.fault.duration / 1e9
+            reporter.record(measure())
             while loop.time() < reporter.ends_at and self._should_continue():
                 with contextlib.suppress(TimeoutError):
                     await asyncio.wait_for(self._finished.wait(), LOOK_EVERY_S)
+                reporter.record(measure())
 
-    async def _begin(self, undo: contextlib.AsyncExitStack) -> None:
+    async def _begin(self, undo: contextlib.AsyncExitStack) -> Measure:
         left_s = self._order.begin_by - SystemClock().monotonic()
         if left_s <= 0:
             raise TimeoutError
@@ -95,13 +103,14 @@ class FaultProcess:
         if self._family == "process":
             self._write_status(BEGUN)
             await asyncio.sleep(ANSWERED_S)
-            await undo.enter_async_context(effect)
+            measure = await undo.enter_async_context(effect)
         else:
             async with asyncio.timeout(left_s):
-                await undo.enter_async_context(effect)
+                measure = await undo.enter_async_context(effect)
             self._write_status(BEGUN)
             if self._family in ("network", "disk"):
                 await asyncio.sleep(ANSWERED_S)
+        return measure
 
     def _should_continue(self) -> bool:
         if self._finished.is_set() or self._kind == "restart-agent":

@@ -16,7 +16,7 @@ import msgspec
 from nomadpy.faults.injector.instructions import Contact
 from nomadpy.faults.injector.socket_marks import spare
 from nomadpy.models.calls import FaultReport
-from nomadpy.models.faults import NodeFault
+from nomadpy.models.faults import KINDS, FaultEffect, NodeFault
 from nomadpy.pki.tls import load_material
 from nomadpy.rpc.methods import faults
 from nomadpy.rpc.pool import Pool
@@ -40,6 +40,13 @@ class Reporter:
         self._fault = fault
         self._stop = stop
         self.ends_at = math.inf
+
+    def record(self, count: int) -> None:
+        """Report the highest measurement of the fault's effect from now on."""
+        fault = self._fault
+        if fault.effect is None or count > fault.effect.count:
+            effect = FaultEffect(count=count, unit=KINDS[fault.fault].unit)
+            self._fault = msgspec.structs.replace(fault, effect=effect)
 
     @contextlib.asynccontextmanager
     async def reporting(self) -> AsyncIterator[None]:

@@ -10,7 +10,7 @@ from nomadpy.faults.injector.iptables_rules import SPARED_MARK, is_loopback
 
 def bind_source(own_host: str, connection: socket.socket, peer_host: str) -> None:
     """Connect from the node's own loopback address. The kernel would choose 127.0.0.1 for all nodes of a machine."""
-    if is_loopback(own_host) and is_loopback(peer_host):
+    if own_host != "127.0.0.1" and is_loopback(own_host) and is_loopback(peer_host):
         connection.bind((own_host, 0))
 
 

@@ -154,6 +154,7 @@ Command = (
     | VolumeReplicationSet
     | VolumeReplicasWrite
     | BackupRecordsUpdate
+    | ServiceFaultSet
 )
 
 

@@ -8,6 +8,7 @@ from nomadpy.models.cluster.backups import BackupRecord, ItemKey
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.cluster.regions import RegionServer, RowKey, SharedRows
 from nomadpy.models.cluster.settings import StoredSetting
+from nomadpy.models.faults import StoredFault
 
 
 class SchedulerConfigSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=20):
@@ -95,3 +96,9 @@ class BackupRecordsUpdate(msgspec.Struct, frozen=True, kw_only=True, omit_defaul
     """Store the results of backups and test restores. None deletes a record."""
 
     changes: list[tuple[ItemKey, BackupRecord | None]]
+
+
+class ServiceFaultSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=123):
+    """Add or update a fault on a service. Adding one deletes the namespace's old faults."""
+
+    row: StoredFault

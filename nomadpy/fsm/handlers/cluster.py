@@ -5,7 +5,7 @@ from __future__ import annotations
 from nomadpy.fsm import commands
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.schema import BACKUP_RECORDS
-from nomadpy.state.tables import alerts, joining, operator, regions, trust
+from nomadpy.state.tables import alerts, joining, operator, regions, service_faults, trust
 
 
 def apply_scheduler_config_set(tx: Transaction, c: commands.SchedulerConfigSet) -> object:
@@ -104,6 +104,10 @@ def apply_alert_channel_set(tx: Transaction, c: commands.AlertChannelSet) -> Non
 
 def apply_alert_silence_set(tx: Transaction, c: commands.AlertSilenceSet) -> None:
     alerts.set_silence(tx, c.key, c.silence)
+
+
+def apply_service_fault_set(tx: Transaction, c: commands.ServiceFaultSet) -> None:
+    service_faults.store(tx, c.row)
 
 
 def apply_backup_records_update(tx: Transaction, c: commands.BackupRecordsUpdate) -> None:

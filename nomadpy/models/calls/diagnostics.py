@@ -62,6 +62,20 @@ class FaultReportReply(Call, frozen=True, kw_only=True, omit_defaults=True):
     stop: bool = False
 
 
+class NodeFaultNotice(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Announces a fault that a node is about to inject, with the token of whoever requested it."""
+
+    fault: NodeFault = NodeFault()
+    token: str = ""
+
+
+class NodeFaultPolicy(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Whether the cluster allows node faults, and whether any of its volumes fails over automatically."""
+
+    is_enabled: bool = False
+    has_failover: bool = False
+
+
 class MonitorRead(Call, frozen=True, kw_only=True, omit_defaults=True):
     """Follows the log of a client (`node_id`) or a server (`server_id`: an ID, a name or "leader")."""
 

@@ -1,10 +1,17 @@
-"""Inject, list and stop temporary faults on servers and clients."""
+"""Inject, list and stop temporary faults on servers, clients and services."""
 
 from __future__ import annotations
 
 from nomadpy.models import calls
+from nomadpy.models.calls.diagnostics import NodeFaultNotice, NodeFaultPolicy
+from nomadpy.models.calls.service_faults import (
+    ServiceFaultOrder,
+    ServiceFaultProgress,
+    ServiceFaultWrite,
+)
 from nomadpy.models.envelope import Answer
-from nomadpy.rpc.method import AGENTS, Method, on_node, read
+from nomadpy.rpc.authorization import in_listed_namespaces
+from nomadpy.rpc.method import AGENTS, SERVERS, Method, on_node, read, write
 
 FAULT = Method(
     name="Agent.Fault",
@@ -26,6 +33,7 @@ CHECK = Method(
 NODE_CHECK = on_node("Client.FaultCheck", calls.FaultStart, "operator:inject-faults")
 
 LIST = read("Agent.FaultList", "operator:read", "operator:inject-faults", where="any")
+READ = read("Agent.FaultRead", "operator:read", "operator:inject-faults", where="any")
 STOP = Method(
     name="Agent.FaultStop",
     request=calls.FaultStop,
@@ -39,4 +47,36 @@ REPORT = Method(
     reply=calls.FaultReportReply,
     where="any",
     roles=AGENTS,
+)
+NODE_POLICY = Method(
+    name="Faults.NodePolicy", request=calls.Read, reply=NodeFaultPolicy, where="any", roles=AGENTS
+)
+ANNOUNCE = write("Faults.Announce", NodeFaultNotice, "operator:inject-faults")
+
+# This capability already lets its holder stop, kill and suspend the same tasks.
+START_SERVICE = write("Faults.Start", ServiceFaultWrite, "namespace:alloc-lifecycle", slow=True)
+CHECK_SERVICE = write("Faults.Check", ServiceFaultWrite, "namespace:alloc-lifecycle", slow=True)
+STOP_SERVICE = write("Faults.Stop", calls.Write, "namespace:alloc-lifecycle", slow=True)
+READ_SERVICE = Method(
+    name="Faults.Read",
+    request=calls.Read,
+    reply=Answer,
+    where="leader",
+    needs=("namespace:read-job",),
+    slow=True,
+)
+LIST_SERVICES = read("Faults.List", "namespace:read-job", authorize=in_listed_namespaces)
+APPLY = Method(
+    name="ClientFaults.Apply",
+    request=ServiceFaultOrder,
+    reply=ServiceFaultProgress,
+    where="node",
+    roles=SERVERS,
+)
+CHECK_ON_NODE = Method(
+    name="ClientFaults.Check",
+    request=ServiceFaultOrder,
+    reply=ServiceFaultProgress,
+    where="node",
+    roles=SERVERS,
 )

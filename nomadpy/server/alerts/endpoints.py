@@ -11,6 +11,7 @@ from nomadpy.fsm.formats import needs_finalization
 from nomadpy.models import calls
 from nomadpy.models.cluster.alerts import (
     ALERTS_FORMAT,
+    FAULT,
     KINDS,
     MAX_GRACE_S,
     OUTAGE,
@@ -156,6 +157,12 @@ class AlertEndpoints:
             if not is_one_host or spec.duration > MAX_GRACE_S * SECOND:
                 raise InvalidRequestError(
                     "a restart applies to one host, such as host/db1, for at most 1h"
+                )
+        elif spec.kind == FAULT:
+            is_one_job = spec.subject.startswith("job/") and "*" not in spec.subject + namespace
+            if not is_one_job or spec.duration > MAX_GRACE_S * SECOND:
+                raise InvalidRequestError(
+                    "expected failures apply to one job in one namespace, such as job/web, for at most 1h"
                 )
         elif spec.kind not in ("", OUTAGE, *KINDS):
             raise InvalidRequestError(f"the kind must be one of {', '.join(sorted(KINDS))}")

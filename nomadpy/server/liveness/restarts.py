@@ -1,12 +1,13 @@
 """Announced restarts: the periods in which a host is expected to be away. Pure.
 
 An announcement is stored as a silence of the kind "restart". No alert has that kind, so servers of earlier releases keep it
-without acting on it, and a restart can be announced in the middle of an upgrade.
+without acting on it, and a restart can be announced in the middle of an upgrade. A fault on a node is announced in the same
+way, with the kind "fault".
 """
 
 from __future__ import annotations
 
-from nomadpy.models.cluster.alerts import AGENT_RESTART, RESTART
+from nomadpy.models.cluster.alerts import AGENT_RESTART, FAULT, RESTART
 from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.state.engine.table import select
 from nomadpy.state.reads import Reads
@@ -18,7 +19,7 @@ def restarting_hosts(state: Reads, now_ns: int, *, agent_only: bool = False) -> 
     return frozenset(
         silence.subject.removeprefix("host/")
         for silence in select(state.rows(ALERT_SILENCES), "namespace", ALL_NAMESPACES)
-        if silence.kind == RESTART and silence.end_time > now_ns
+        if silence.kind in (RESTART, FAULT) and silence.end_time > now_ns
         if not agent_only or silence.comment == AGENT_RESTART
     )
 

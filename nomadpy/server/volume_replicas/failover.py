@@ -10,6 +10,7 @@ from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.units import SECOND, duration_in_words
+from nomadpy.server.faults.expected import announced_jobs, faulted_hosts
 from nomadpy.server.fencing.rules import fence_of
 from nomadpy.server.liveness.restarts import is_restarting
 from nomadpy.server.volume_operations.progress import CANCELED
@@ -90,8 +91,8 @@ def _hindrance(snapshot: Snapshot, volume: HostVolume, now_ns: int) -> str:
     if restore_mode.is_isolated(snapshot):
         return "the cluster is being restored"
     node, last = snapshot.node(volume.node_id), volume.operation
-    if node is not None and is_restarting(snapshot, node.name, now_ns):
-        return f"node {node.name} has announced a restart"
+    if reason := _expected_absence(snapshot, volume, now_ns):
+        return reason
     if last is not None and last.kind == "recover" and last.error:
         is_same_outage = node is None or last.end_time // SECOND >= node.status_updated_at
         if last.error.startswith(CANCELED) and is_same_outage:
@@ -99,6 +100,23 @@ def _hindrance(snapshot: Snapshot, volume: HostVolume, now_ns: int) -> str:
         if now_ns - last.end_time < _RETRY_AFTER:
             return f"the last recovery failed: {last.error}"
     return writer_risk(snapshot, volume)
+
+
+def _expected_absence(snapshot: Snapshot, volume: HostVolume, now_ns: int) -> str:
+    if (node := snapshot.node(volume.node_id)) is None:
+        return ""
+    if node.name in faulted_hosts(snapshot, now_ns):
+        return f"a fault was injected into node {node.name}"
+    if is_restarting(snapshot, node.name, now_ns):
+        return f"node {node.name} has announced a restart"
+    for namespace, job_id in sorted(announced_jobs(snapshot, now_ns)):
+        job = snapshot.job(namespace, job_id) if namespace == volume.namespace else None
+        for group in (job.task_groups if job else None) or ():
+            sources = {request.source for request in (group.volumes or {}).values()}
+            # The name of a per-allocation volume ends in its index.
+            if sources & {volume.name, volume.name.partition("[")[0]}:
+                return f'a resilience test of job "{job_id}" is running'
+    return ""
 
 
 def _is_marked(alloc: Allocation) -> bool:

@@ -13,7 +13,7 @@ from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, Validatio
 from nomadpy.state import schema
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables import alerts, images, web_certificates
+from nomadpy.state.tables import alerts, images, service_faults, web_certificates
 
 
 def upsert(tx: Transaction, namespaces: Iterable[Namespace]) -> None:
@@ -52,6 +52,7 @@ def _delete_contents(tx: Transaction, name: str) -> None:
     """Delete the rows that a later namespace with the same name must not inherit."""
     web_certificates.delete_namespace(tx, name)
     alerts.delete_namespace(tx, name)
+    service_faults.delete_namespace(tx, name)
     images.delete_namespace(tx, name)
 
 

@@ -291,6 +291,7 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (sample_command(c.KVApply), ""),
     (sample_command(c.KVReseal), ""),
     (sample_command(c.ClusterSettingsWrite), ""),
+    (sample_command(c.ServiceFaultSet), ""),
     (sample_command(c.BackupRecordsUpdate), ""),
     (sample_command(c.AlertsUpdate), "AlertUpdated: Alert/a1"),
     (sample_command(c.AlertChannelSet), ""),

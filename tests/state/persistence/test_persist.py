@@ -49,6 +49,7 @@ from nomadpy.fsm.commands import (
     Replicate,
     RootKeyUpsert,
     SchedulerConfigSet,
+    ServiceFaultSet,
     ServiceReport,
     SessionCreate,
     SessionInvalidate,
@@ -161,7 +162,7 @@ def full() -> Snapshot:
     m.run(WebCertificatesWrite(rows=[certificate]))
     image = Image(namespace="default", name="web", blobs=(Blob(digest="sha256:c", size=1),))
     m.run(ImagePush(image=image, limit_bytes=1))
-    for kind in (LeaseSet, VolumeReplicasWrite, BackupRecordsUpdate):
+    for kind in (LeaseSet, VolumeReplicasWrite, BackupRecordsUpdate, ServiceFaultSet):
         m.run(next(command for command in COMMANDS if isinstance(command, kind)))
     m.run(CSIVolumeSet(volume=StoredVolume(namespace="default", id="db", external_id="vol-1")))
     m.run(

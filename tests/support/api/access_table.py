@@ -323,6 +323,12 @@ ROWS = [
     Row("PUT POST", "/v1/agent/fault/check", "operator:inject-faults", 400, body={"Fault": "x"}),
     Row("GET", "/v1/agent/faults", "operator:read|operator:inject-faults"),
     Row("DELETE", "/v1/agent/faults/none", "operator:inject-faults", 404),
+    Row("GET", "/v1/agent/faults/none", "operator:read|operator:inject-faults", 404),
+    Row("GET", "/v1/faults", "namespace:read-job"),
+    Row("PUT POST", "/v1/faults", "namespace:alloc-lifecycle", 400, body={"Fault": "x"}),
+    Row("PUT POST", "/v1/faults/check", "namespace:alloc-lifecycle", 400, body={"Fault": "x"}),
+    Row("GET", "/v1/fault/none", "namespace:read-job", 404),
+    Row("DELETE", "/v1/fault/none", "namespace:alloc-lifecycle", 404),
     Row("GET", "/debug/pprof/", OPEN, 404),
     Row("GET", "/debug/pprof/cmdline", OPEN, 404),
     # -- evaluations and deployments

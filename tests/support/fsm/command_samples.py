@@ -48,6 +48,7 @@ from nomadpy.models.consul.kv import SealedOperation
 from nomadpy.models.consul.sessions import Session
 from nomadpy.models.csi.attachment import Attachment, Claim
 from nomadpy.models.csi.volume import CSIVolumeCapability, StoredVolume
+from nomadpy.models.faults import ServiceFault, StoredFault
 from nomadpy.models.frameworks.framework import (
     Framework,
     FrameworkRole,
@@ -741,6 +742,12 @@ COMMANDS: list[c.Command] = [
             ),
             (("volume", "default", "v1"), None),
         ]
+    ),
+    c.ServiceFaultSet(
+        row=StoredFault(
+            status=ServiceFault(id="f1", namespace="default", fault="cut", job="web"),
+            node_ids=("n1",),
+        )
     ),
 ]
 

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from nomadpy.api_client.client import Client, Query, Settings, escaped
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.runtime.entropy import SystemEntropy
 
 ANSWER_S = 20.0
 """Longer than a server waits for a node to start or stop a fault."""
@@ -70,6 +71,11 @@ class FaultApi:
         """Return the active faults and the servers."""
         return self._try_agents(lambda c: c.get("/v1/agent/faults", doing="listing faults"))
 
+    def status(self, fault_id: str) -> Any:
+        """Return an active or recent fault."""
+        path = f"/v1/agent/faults/{escaped(fault_id)}"
+        return self._try_agents(lambda c: c.get(path, doing="reading the fault"))
+
     def stop(self, fault_id: str) -> Any:
         """Stop a fault and wait until it is reverted."""
         path = f"/v1/agent/faults/{escaped(fault_id)}"
@@ -108,7 +114,7 @@ def _target_query(client: Client, fault: Wanted) -> Query:
 
 def _node_of_job(client: Client, job: str) -> str:
     allocs = client.get(f"/v1/job/{escaped(job)}/allocations", doing="listing allocations")
-    running = [(a["Name"], a["NodeID"]) for a in allocs or [] if a["ClientStatus"] == "running"]
+    running = [a["NodeID"] for a in allocs or [] if a["ClientStatus"] == "running"]
     if not running:
         raise CliError(f"Job {job} has no running allocations")
-    return str(min(running)[1])
+    return str(min(running, key=lambda _: SystemEntropy().uuid()))

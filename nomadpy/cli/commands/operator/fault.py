@@ -1,4 +1,4 @@
-"""The `operator fault` commands, which inject, list, and stop temporary faults on nodes."""
+"""The `operator fault` commands, which inject, list, and stop temporary faults on services and nodes."""
 
 from __future__ import annotations
 
@@ -6,16 +6,20 @@ import contextlib
 import os
 import signal
 import threading
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.commands.node.faults import FORMS, FaultApi, parse_fault
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
-from nomadpy.cli.core.output import duration, parse_duration, say, table
+from nomadpy.cli.core.output import duration, parse_duration, say, table, warn
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import one_line
 
+if TYPE_CHECKING:
+    from nomadpy.models.faults import ServiceFaultSpec
+
+_SERVICE_FORMS = "kill=JOB, freeze=JOB, slow=200ms:JOB, loss=30%:JOB, cut=JOB, reset=JOB or dns=JOB"
 LENGTH = "NOMADPY_FAULT_S"
 """The environment variable that `nomadpy chaos` uses to pass the fault duration, in seconds."""
 LOOK_EVERY_S = 0.2
@@ -29,22 +33,25 @@ _STOPS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 @command(
     "operator fault [options] <fault>",
-    "Inject a temporary fault on a node. The node reverts the fault when its timer expires.\n\n"
-    f"The fault is one of {FORMS}. NODE can be `leader`.\n\n"
-    "The chaos block in the node's configuration must allow the fault, and your token needs the "
-    "inject-faults capability.",
+    "Inject a temporary fault into a service or node. The node reverts the fault when its timer expires.\n\n"
+    f"A service fault is one of {_SERVICE_FORMS}. Use JOB#INDEX for one replica, or CALLER/JOB for "
+    "one job's link to it. Your token needs the alloc-lifecycle capability.\n\n"
+    f"A node fault is one of {FORMS}. NODE can be `leader`. The cluster setting chaos.node_faults "
+    "or the node's chaos block must allow it, and your token needs the inject-faults capability.",
     flags=(
         text("for", "The fault's duration, from 1s to 5m. Defaults to 5s.", "duration"),
-        Flag("wait", "Wait for the fault to end. Pressing Ctrl-C stops the fault."),
+        Flag(
+            "wait",
+            "Wait for the fault to end, and print its effect. Pressing Ctrl-C stops the fault.",
+        ),
         many("fallback", "Another agent to try if the one at -address does not respond.", "addr"),
     ),
     operands=(1, 1),
 )
 def fault(call: Call) -> int:
-    """Inject a temporary fault on a node."""
-    fault = parse_fault(call.operand())
-    if fault is None:
-        raise UsageError(f'Unknown fault "{call.operand()}". Use {FORMS}')
+    """Inject a temporary fault into a service or node."""
+    from nomadpy.api_client import faults
+
     words = call.options.text("for") or f"{os.environ.get(LENGTH, '5')}s"
     duration_ns = parse_duration(words)
     if duration_ns is None or duration_ns <= 0:
@@ -53,19 +60,97 @@ def fault(call: Call) -> int:
     if call.options.on("wait"):
         for number in _STOPS:
             signal.signal(number, lambda received, _: signals.append(received))
+    if spec := faults.parse(call.operand(), duration_ns):
+        return _inject_into_service(call, spec, signals)
+    fault = parse_fault(call.operand())
+    if fault is None:
+        raise UsageError(
+            f'Unknown fault "{call.operand()}". Use {FORMS}. For a service, use {_SERVICE_FORMS}'
+        )
     settings, fallbacks = call.client.settings, call.options.many("fallback")
     requested_at = SystemClock().monotonic()
     injected = FaultApi(settings, fallbacks).begin(fault, duration_ns)
     # A fault can take effect before the node responds, so `nomadpy chaos` measures from the request.
     say(_describe(injected) + (f", asked at {requested_at:.6f}" if LENGTH in os.environ else ""))
     if call.options.on("wait"):
-        _await_end(FaultApi(settings, fallbacks, LOOK_S), injected, duration_ns / 1e9, signals)
+        api = FaultApi(settings, fallbacks, LOOK_S)
+        _await_end(api, injected, duration_ns / 1e9, signals)
+        say(f"Effect: {_effect_of(api, injected)}")
         if LENGTH in os.environ:
             # Python removes its signal handlers during exit. `nomadpy chaos` would treat death by signal as a fault
             # that is still active.
             for number in _STOPS:
                 signal.signal(number, signal.SIG_IGN)
     return 0
+
+
+def _inject_into_service(call: Call, spec: ServiceFaultSpec, signals: list[int]) -> int:
+    from nomadpy.api_client import faults
+
+    status, pause = faults.start(call.client, spec), threading.Event()
+    say(one_line(f"{status.target}: {status.fault}"))
+    if call.options.on("wait"):
+        while not status.ended:
+            pause.wait(LOOK_EVERY_S)
+            status = (faults.stop if signals else faults.status)(call.client, status.id)
+        say(f"Effect: {status.effect}")
+    if status.errors:
+        raise CliError(f"The fault was interrupted: {'; '.join(status.errors)}")
+    return 0
+
+
+def _effect_of(api: FaultApi, injected: Any) -> str:
+    """Agents of earlier releases do not measure it, and a lone server cannot record its own death."""
+    from nomadpy.models.faults import FaultEffect
+
+    if injected.get("ID"):
+        with contextlib.suppress(CliError):
+            injected = api.status(injected["ID"])
+    effect = injected.get("Effect")
+    return str(FaultEffect(count=effect["Count"], unit=effect["Unit"])) if effect else "unknown"
+
+
+def _active_faults(call: Call) -> list[Any]:
+    """Return the node faults and the namespace's service faults. A token may be allowed to read only one of the two."""
+    active, denial = [], None
+    try:
+        active = FaultApi(call.client.settings).listed()["Faults"]
+    except ApiError as error:
+        if error.code != 403:
+            raise
+        denial = error
+    try:
+        # A node fault may have broken quorum.
+        query = {"stale": ""} if active else None
+        services = call.client.get("/v1/faults", query, doing="listing faults")
+    except ApiError as error:
+        if denial:
+            raise
+        if error.code not in (403, 404):
+            warn(f"Service faults are not included. {error}")
+        return active
+    now_ns = SystemClock().now_ns()
+    for entry in services:
+        remaining = max(0, min(entry["EndTime"] - now_ns, entry["Duration"]))
+        active.append({**entry, "Node": "", "Remaining": remaining})
+    return active
+
+
+def _stop(call: Call, entry: Any) -> Any:
+    if entry["Node"]:
+        return FaultApi(call.client.settings).stop(entry["ID"])
+    query = {"namespace": entry["Namespace"]}
+    return call.client.delete(f"/v1/fault/{entry['ID']}", query, doing="stopping the fault")
+
+
+def _target_of(entry: Any) -> str:
+    from nomadpy.models.faults import ServiceFaultSpec
+
+    if entry.get("Node"):
+        return str(entry["Node"])
+    return ServiceFaultSpec(
+        job=entry["Job"], caller=entry["Caller"], replica=entry["Replica"]
+    ).target
 
 
 def _await_end(api: FaultApi, injected: Any, for_s: float, signals: list[int]) -> None:
@@ -96,30 +181,30 @@ def _await_end(api: FaultApi, injected: Any, for_s: float, signals: list[int]) -
 
 @command(
     "operator fault list [options]",
-    "List active faults.",
+    "List the active faults on nodes, and on the namespace's services.",
     flags=(JSON, VERBOSE),
 )
 def list_faults(call: Call) -> int:
     """List active faults."""
-    active = FaultApi(call.client.settings).listed()["Faults"]
+    active = _active_faults(call)
     if not call.formatted(active):
         rows = [
             [
                 f["ID"][: call.id_length],
-                f["Node"],
+                _target_of(f),
                 f["Fault"],
                 f["Amount"] or "-",
                 duration(f["Remaining"]),
             ]
             for f in active
         ]
-        say(table("ID|Node|Fault|Amount|Ends in", rows) if rows else "No active faults")
+        say(table("ID|Target|Fault|Amount|Ends in", rows) if rows else "No active faults")
     return 0
 
 
 @command(
     "operator fault stop [options] [<fault-id>]",
-    "Stop an active fault early, by ID or ID prefix. Your token needs the inject-faults capability.",
+    "Stop an active fault early, by ID or ID prefix. Your token needs the capability that starts it.",
     flags=(Flag("all", "Stop all active faults."),),
     operands=(0, 1),
 )
@@ -128,8 +213,7 @@ def stop(call: Call) -> int:
     prefix = call.operand()
     if bool(prefix) == call.options.on("all"):
         raise UsageError("Specify either a fault ID or -all")
-    api = FaultApi(call.client.settings)
-    matches = [entry for entry in api.listed()["Faults"] if entry["ID"].startswith(prefix)]
+    matches = [entry for entry in _active_faults(call) if entry["ID"].startswith(prefix)]
     if prefix and len(matches) != 1:
         raise CliError(
             f'{len(matches)} active faults match the ID prefix "{prefix}". To list faults, run: '
@@ -138,7 +222,7 @@ def stop(call: Call) -> int:
     failures = []
     for entry in matches:
         try:
-            say(f"{_describe(api.stop(entry['ID']))} was stopped")
+            say(f"{_describe(_stop(call, entry))} was stopped")
         except CliError as error:
             failures.append(str(error))
     if failures:
@@ -149,4 +233,4 @@ def stop(call: Call) -> int:
 
 
 def _describe(entry: Any) -> str:
-    return one_line(f"{entry['Node']}: {entry['Fault']}")
+    return one_line(f"{_target_of(entry)}: {entry['Fault']}")

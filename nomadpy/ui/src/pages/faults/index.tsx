@@ -1,6 +1,6 @@
 /** The list of active injected faults, each with a stop button. */
 import { Zap } from "lucide-preact";
-import { path, remove } from "../../api/client.ts";
+import { remove } from "../../api/client.ts";
 import { Action } from "../../components/dialog.tsx";
 import { Head } from "../../components/page.tsx";
 import { Empty, Loaded } from "../../components/states.tsx";
@@ -8,12 +8,12 @@ import { Table } from "../../components/table.tsx";
 import { duration } from "../../format.ts";
 import { type Fault, useFaults } from "./running.ts";
 
-const named = (fault: Fault): string => `${fault.Fault} on ${fault.Node}`;
+const named = (fault: Fault): string => `${fault.Fault} on ${fault.target}`;
 
 export default function Faults() {
   const live = useFaults(1000);
   const stop = async (fault: Fault) => {
-    await remove(path`/v1/agent/faults/${fault.ID}`);
+    await remove(fault.url);
     live.reload();
     return `Stopped ${named(fault)}.`;
   };
@@ -21,14 +21,15 @@ export default function Faults() {
     <>
       <Head title="Faults" />
       <Loaded live={live}>
-        {({ Faults: faults }) =>
+        {(faults) =>
           faults.length ? (
             <Table
               what="fault"
               rows={faults}
               rowKey={(fault) => fault.ID}
               columns={[
-                { title: "Node", cell: (fault) => <b>{fault.Node}</b>, sort: (fault) => fault.Node },
+                { title: "Target", cell: (fault) => <b>{fault.target}</b>, sort: (fault) => fault.target },
+                { title: "Scope", cell: (fault) => fault.scope, sort: (fault) => fault.scope, minor: true },
                 { title: "Fault", cell: (fault) => `${fault.Fault} ${fault.Amount}`, sort: (fault) => fault.Fault },
                 { title: "Duration", cell: (fault) => duration(fault.Duration / 1e9), right: true, minor: true },
                 { title: "Ends in", cell: (fault) => duration(fault.Remaining / 1e9), sort: (fault) => fault.Remaining, right: true, minor: true },
@@ -37,7 +38,7 @@ export default function Faults() {
             />
           ) : (
             <Empty icon={Zap} certain title="No active faults">
-              <code>nomadpy chaos</code> injects temporary faults into nodes and measures how your service handles them.
+              <code>nomadpy chaos</code> injects temporary faults into services and nodes, and measures how your application handles them.
             </Empty>
           )
         }

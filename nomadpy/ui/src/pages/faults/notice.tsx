@@ -5,7 +5,7 @@ import { BASE } from "../../router.ts";
 import { useFaults } from "./running.ts";
 
 export function FaultNotice() {
-  const count = useFaults(5000).data?.Faults.length;
+  const count = useFaults(5000).data?.length;
   if (!count) return null;
   return (
     <p class="notice">

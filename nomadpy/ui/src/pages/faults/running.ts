@@ -1,19 +1,60 @@
 /** The active faults. They produce no events, so the list is polled. */
+import { path, withQuery } from "../../api/client.ts";
 import { type Live, useLive } from "../../api/live.ts";
 import { useEvery } from "../../api/every.ts";
 
-export interface Fault {
+interface Common {
   ID: string;
-  Node: string;
   Fault: string;
   Amount: string;
   /** Nanoseconds. */
   Duration: number;
+}
+
+interface NodeFault extends Common {
+  Node: string;
   Remaining: number;
 }
 
-export function useFaults(everyMs: number): Live<{ Faults: Fault[] }> {
-  const live = useLive<{ Faults: Fault[] }>("/v1/agent/faults", []);
-  useEvery(live, everyMs);
-  return live;
+interface ServiceFault extends Common {
+  Namespace: string;
+  Job: string;
+  Caller: string;
+  Replica: string;
+  EndTime: number;
+}
+
+export interface Fault extends Common {
+  Remaining: number;
+  target: string;
+  scope: string;
+  url: string;
+}
+
+const onNode = (fault: NodeFault): Fault => ({ ...fault, target: fault.Node, scope: "Node", url: path`/v1/agent/faults/${fault.ID}` });
+
+const onService = (fault: ServiceFault): Fault => ({
+  ...fault,
+  Remaining: Math.max(0, Math.min(fault.Duration, fault.EndTime - Date.now() * 1e6)),
+  target: `${fault.Caller && `${fault.Caller} → `}${fault.Job}${fault.Replica && ` (replica ${fault.Replica})`}`,
+  scope: `Namespace ${fault.Namespace}`,
+  url: withQuery(path`/v1/fault/${fault.ID}`, { namespace: fault.Namespace }),
+});
+
+/** A team's token sees its own service faults, but no node faults. Both lists work without a leader. */
+export function useFaults(everyMs: number): Live<Fault[]> {
+  const nodes = useLive<{ Faults: NodeFault[] }>("/v1/agent/faults", []);
+  const services = useLive<ServiceFault[]>("/v1/faults?namespace=*&stale", []);
+  useEvery(nodes, everyMs);
+  useEvery(services, everyMs);
+  const faults = [...(nodes.data?.Faults ?? []).map(onNode), ...(services.data ?? []).map(onService)];
+  const shown = nodes.error?.status === 403 ? services : nodes;
+  return {
+    ...shown,
+    data: shown.data && (services.data || services.error) ? faults : undefined,
+    reload: () => {
+      nodes.reload();
+      services.reload();
+    },
+  };
 }

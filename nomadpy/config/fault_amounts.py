@@ -1,4 +1,4 @@
-"""Parse the magnitude of a fault. Pure."""
+"""Parse the magnitude of a fault, and check its duration. Pure."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from nomadpy.config.byte_sizes import parse_size
 from nomadpy.hcl.durations import parse_duration
-from nomadpy.models.faults import KINDS
+from nomadpy.models.faults import KINDS, LONGEST_S, SERVICE_KINDS
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.runtime.units import SECOND
 
@@ -39,6 +39,7 @@ _SCALES = {
     "memory-pressure": _Scale(parse_size, 1 << 20, 1 << 40, "a size from 1MiB to 1TiB"),
     "cpu-pressure": _Scale(int, 1, 256, "a thread count from 1 to 256"),
 }
+_SCALES |= {"slow": _SCALES["packet-slow"], "loss": _SCALES["packet-loss"]}
 
 
 def parse_amount(fault: str, text: str) -> float:
@@ -54,5 +55,11 @@ def parse_amount(fault: str, text: str) -> float:
             if amount and scale.least <= amount <= scale.most:
                 return amount
     raise InvalidRequestError(
-        f"{fault} requires {scale.words}, such as {KINDS[fault].example}; got {excerpt!r}"
+        f"{fault} requires {scale.words}, such as {(KINDS | SERVICE_KINDS)[fault].example}; got {excerpt!r}"
     )
+
+
+def check_duration(duration_ns: int) -> None:
+    """Raise InvalidRequestError unless a fault may last this long."""
+    if not SECOND <= duration_ns <= LONGEST_S * SECOND:
+        raise InvalidRequestError(f"the fault duration must be between 1 and {LONGEST_S:g} seconds")

@@ -1,0 +1,149 @@
+"""Keep one service fault in effect on this node's allocations as they start, restart and stop."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from nomadpy.faults.control.service_processes import TIMEOUT_S, TargetProcess
+from nomadpy.faults.control.service_targets import Target, targets_of, traffic_of
+from nomadpy.models.calls.service_faults import ServiceFaultOrder, ServiceFaultProgress
+from nomadpy.models.faults import SERVICE_START_S
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import InvalidRequestError, NomadError
+
+if TYPE_CHECKING:
+    from nomadpy.agent.runner.alloc_runner import AllocRunner
+    from nomadpy.agent.runner.task_runner import TaskRunner
+
+log = logs.get(__name__)
+
+MAX_TARGETS = 16
+"""Each needs a process on the host."""
+_INTERVAL_S = 0.1
+
+
+class LocalFault:
+    """One fault. `errors` can be added to."""
+
+    def __init__(
+        self, order: ServiceFaultOrder, runners: Callable[[], Mapping[str, AllocRunner]]
+    ) -> None:
+        self._order, self._fault, self._runners = order, order.stored.status, runners
+        self._now_s = asyncio.get_running_loop().time
+        self._ends_at = self._now_s() + order.remaining_s
+        self._processes: list[tuple[Target, TargetProcess]] = []
+        self._current: dict[Target, TargetProcess] = {}
+        self._killed: list[str] = []
+        self._begun, self._ended = asyncio.Event(), asyncio.Event()
+        self.errors: set[str] = set()
+
+    async def check(self) -> ServiceFaultProgress:
+        """Report what would prevent the fault."""
+        await self._targets()
+        return self._progress()
+
+    async def update(self, order: ServiceFaultOrder) -> ServiceFaultProgress:
+        """Return once the order is carried out. The timer is never extended, so a late order cannot revive the fault."""
+        self._order = order
+        self._ends_at = min(self._ends_at, self._now_s() + order.remaining_s)
+        await (self._begun if order.remaining_s else self._ended).wait()
+        return self._progress()
+
+    async def run(self, directory: Path, leases: Path) -> None:
+        """Inject the fault, and undo it when the timer expires."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                if self._fault.fault != "kill":
+                    await self._hold(tasks, directory, leases)
+                elif self._order.remaining_s:
+                    for runner in self._allocations():
+                        for task in runner.tasks.values():
+                            tasks.create_task(self._kill(runner, task), name="fault-kill")
+        except Exception:
+            # A bug in a test tool must not take down the agent.
+            log.exception("fault failed", id=self._fault.id)
+            self.errors.add("the fault failed; see the agent's log")
+        finally:
+            self._begun.set()
+            self._ended.set()
+
+    async def _hold(self, tasks: asyncio.TaskGroup, directory: Path, leases: Path) -> None:
+        while (remaining_s := self._ends_at - self._now_s()) > 0:
+            targets = await self._targets()
+            for target in sorted(self._current.keys() - targets.keys()):
+                self._current.pop(target).release()
+            for target, runner in targets.items():
+                if target not in self._current:
+                    record = directory / f"{self._fault.id}.{len(self._processes)}"
+                    process = TargetProcess(self._fault, target, record, leases)
+                    self._current[target] = process
+                    self._processes.append((target, process))
+                    tasks.create_task(process.run(remaining_s + SERVICE_START_S), name="fault")
+                    self._announce(runner)
+                if self._fault.fault != "freeze":
+                    self._current[target].select(traffic_of(self._order, runner.alloc))
+            if all(process.settled.is_set() for process in self._current.values()):
+                self._begun.set()
+            await asyncio.sleep(min(_INTERVAL_S, remaining_s))
+        for process in self._current.values():
+            process.release()
+
+    async def _targets(self) -> dict[Target, AllocRunner]:
+        targets: dict[Target, AllocRunner] = {}
+        # A container's namespace has a path for each of its processes, so keep the first one that was found.
+        known = {(target.alloc_id, target.inode): target for target in self._current}
+        for runner in self._allocations():
+            try:
+                for target in await targets_of(self._fault.fault, runner):
+                    targets[known.get((target.alloc_id, target.inode), target)] = runner
+            except InvalidRequestError as error:
+                self.errors.add(error.message)
+        if len(targets) > MAX_TARGETS:
+            self.errors.add(
+                f"a fault is limited to {MAX_TARGETS} tasks or networks on one node; choose one replica"
+            )
+        return dict(list(targets.items())[:MAX_TARGETS])
+
+    async def _kill(self, runner: AllocRunner, task: TaskRunner) -> None:
+        if not task.is_running:
+            return
+        started_at = task.state.started_at
+        try:
+            await task.signal("SIGKILL")
+        except NomadError as error:
+            self.errors.add(f'failed to kill task "{task.name}": {error.message}')
+            return
+        for _ in range(int(TIMEOUT_S / _INTERVAL_S)):
+            if not task.is_running or task.state.started_at != started_at:
+                self._killed.append(runner.alloc.id)
+                return
+            await asyncio.sleep(_INTERVAL_S)
+        self.errors.add(f'task "{task.name}" did not exit within {TIMEOUT_S:g}s of SIGKILL')
+
+    def _announce(self, runner: AllocRunner) -> None:
+        """Tell whoever troubleshoots the allocation, once."""
+        if sum(target.alloc_id == runner.alloc.id for target, _ in self._processes) == 1:
+            for task in runner.tasks.values():
+                task.hooked.say(
+                    f"Injecting {self._fault.fault} into {self._fault.target}", kind="Fault"
+                )
+
+    def _allocations(self) -> list[AllocRunner]:
+        runners, covers = self._runners().values(), self._order.stored.covers
+        return [runner for runner in runners if covers(runner.alloc) and not runner.is_terminal]
+
+    def _progress(self) -> ServiceFaultProgress:
+        started = {target.alloc_id for target, process in self._processes if process.has_started}
+        failures = {
+            f"allocation {target.alloc_id[:8]}: {process.error}"
+            for target, process in self._processes
+            if process.error
+        }
+        return ServiceFaultProgress(
+            allocations=tuple(sorted(started.union(self._killed))),
+            count=len(self._killed) + sum(process.count for _, process in self._processes),
+            errors=tuple(sorted(self.errors | failures)),
+        )
