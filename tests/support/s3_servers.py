@@ -82,9 +82,9 @@ def _minio():
 
 
 @contextlib.contextmanager
-def s3_server(kind="moto", host="127.0.0.1", *, tls=False):
+def s3_server(kind="moto", host="127.0.0.1", *, tls=False, port=0):
     """tls: for MinIO only."""
-    port = free_port()
+    port = port or free_port()
     with tempfile.TemporaryDirectory(prefix="nomadpy-s3-") as home:
         command = [sys.executable, "-m", "moto.server", "-H", host, "-p", str(port)]
         if kind == "minio":

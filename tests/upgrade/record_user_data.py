@@ -62,12 +62,17 @@ def site(directory, software=CHECKOUT):
         yield host, lambda *words, **variables: host.run(*words, **laptop, **variables)
 
 
-def record(directory, software):
+def create_project(directory):
     project = directory / "notes"
     (project / "conf").mkdir(parents=True)
     (project / "compose.yaml").write_text(COMPOSE)
     (project / "Dockerfile").write_text("FROM scratch\nCOPY Dockerfile /\n")
     (project / ".env").write_text("DB_PASSWORD=recorded\n")
+    return project
+
+
+def record(directory, software):
+    project = create_project(directory)
     (directory / "repository").mkdir()
     (directory / "password").write_text("recorded\n")
     with site(directory, software) as (host, cli):

@@ -33,12 +33,12 @@ REWRITTEN_FIELDS = {"ModifyIndex", "ModifyTime"}
 # Blocked evaluations are retried on this machine's nodes, and deployments report the result.
 REEVALUATED_FIELDS = {"SnapshotIndex", "ClassEligibility", "FailedTGAllocs", "WaitsFor"}
 
-LATEST = Path(__file__).parent / "recorded/2b10440.tar.xz"
+LATEST = Path(__file__).parent / "recorded/f042360.tar.xz"
 THIRD_RELEASE = Path(__file__).parent / "recorded/d3f5f84.tar.xz"
 # These have `full/`, with a row in every table.
 WITH_EVERY_TABLE = [
     Path(__file__).parent / f"recorded/{commit}.tar.xz"
-    for commit in ("2b10440", "2f6839c", "221f390")
+    for commit in ("f042360", "2b10440", "2f6839c", "221f390")
 ]
 
 pytestmark = pytest.mark.real_time

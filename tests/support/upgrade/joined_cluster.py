@@ -60,6 +60,9 @@ class Host:
         """Run `cluster init` or `cluster join`."""
         flags = ("-data-dir", self.data_dir, "-bind", self.address, "-node", self.name)
         self.run("cluster", *words, *flags, "-no-service", "-raw-exec", **variables)
+        self.load_token()
+
+    def load_token(self) -> None:
         if (admin := self.config_dir / "admin.env").exists():
             self.token = admin.read_text().split("NOMAD_TOKEN=")[1].strip()
 
@@ -99,6 +102,9 @@ class Host:
     def restart(self, software: Path) -> None:
         self.stop()
         self.software = software
+        self.start()
+
+    def start(self) -> None:
         launch = self._launch("agent", "-config", self.config_dir)
         launch["args"] = ["setsid", "-f", *launch["args"]]
         with (self.data_dir / "agent.log").open("ab") as log:
