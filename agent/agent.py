@@ -31,6 +31,7 @@ from nomadpy.agent.hooks.disk_limit import FULL_PERCENT, DiskLimitHook
 from nomadpy.agent.hooks.order import HookOrder, standard_hooks
 from nomadpy.agent.hooks.services import NodeServices
 from nomadpy.agent.images.node import NodeImages
+from nomadpy.agent.images.releases import ReleaseImages
 from nomadpy.agent.node.capacity import with_compute_for
 from nomadpy.agent.node.container_files import ContainerFiles
 from nomadpy.agent.node.events import NodeEvents
@@ -500,6 +501,7 @@ class Agent:
         """Register this node's RPC handlers."""
         self._endpoints.register(registry)
         self.images.serve(registry)
+        ReleaseImages(self.images, self._drivers.get("docker")).serve(registry)
         # Before the agent has restored its state, every volume looks absent and unused.
         restored = AfterRestore(registry, self.sync.restored, RESTORE_WAIT_S)
         self.volumes.serve(restored)

@@ -6,12 +6,14 @@ after an agent restart, `recover(handle)` must be enough to wait for, signal and
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from typing import Any, Protocol, runtime_checkable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
+from typing import IO, Any, Protocol, runtime_checkable
 
 import msgspec
 
-from nomadpy.models.calls.images import RegistryLogin
+from nomadpy.models.calls.images import NodeTagRequest, RegistryLogin
+from nomadpy.models.image_pins import TagResult
 from nomadpy.models.images import LoadPlan
 from nomadpy.models.jobs.resources import AllocatedTaskResources, PortMapping
 from nomadpy.models.nodes.stats import ResourceUsage, TaskResourceUsage
@@ -103,7 +105,7 @@ class TaskConfig(msgspec.Struct, frozen=True, kw_only=True):
     name_server: the DNS server for a container outside that namespace, unless its config names one.
     network_namespace: path of the namespace to start in (see JoinsNetworks). hostname: the hostname in that
     network. For both, "" lets the driver choose. kill_timeout_s, kill_signal: used at host shutdown; `stop` takes
-    its own.
+    its own. pinned_image: the `REPOSITORY@DIGEST` to run in place of the config's `image`, or "".
     """
 
     id: str
@@ -134,6 +136,7 @@ class TaskConfig(msgspec.Struct, frozen=True, kw_only=True):
     log_disabled: bool = False
     kill_timeout_s: float = 5.0
     kill_signal: str = ""
+    pinned_image: str = ""
 
 
 class TaskHandle(msgspec.Struct, frozen=True, kw_only=True):
@@ -354,6 +357,41 @@ class ProvidesImages(Protocol):
 
     async def registry_login(self, image: str) -> RegistryLogin:
         """The login that the task's namespace has for an image's registry."""
+        ...
+
+
+class ReleaseEngine(Protocol):
+    """A container engine's work on images outside of tasks. Methods raise DriverError."""
+
+    async def resolve(self, request: NodeTagRequest, preparing: Preparing) -> TagResult:
+        """Return what a tag names at its registry, or in the containers of the request's allocations."""
+        ...
+
+    def fetched(
+        self, namespace: str, reference: str, preparing: Preparing
+    ) -> AbstractAsyncContextManager[tuple[str, int]]:
+        """Fetch a pinned or cluster image if it is missing, and keep it during the block. Yields its ID and size."""
+        ...
+
+    async def save(self, image: str, file: IO[bytes], limit_bytes: int) -> None:
+        """Write an image in the format of `docker save`."""
+        ...
+
+
+NeededImagesQuery = Callable[[], Awaitable[list[tuple[str, str]]]]
+"""Returns the namespace and reference of each image that must not be garbage collected. Raises NomadError."""
+
+
+@runtime_checkable
+class ServesReleases(Protocol):
+    """A driver that runs the pinned images of stacks."""
+
+    def release_engine(self) -> ReleaseEngine:
+        """Return the engine."""
+        ...
+
+    def keep_images(self, needed: NeededImagesQuery) -> None:
+        """Consult `needed` before removing an unused image."""
         ...
 
 

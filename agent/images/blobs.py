@@ -31,6 +31,8 @@ log = logs.get(__name__)
 READ_BYTES = 256 * 1024
 RESERVED_BYTES = 512 << 20
 """Disk space that blobs leave free."""
+SPARE_BYTES = (1 << 30, 10 << 30)
+"""Copies that nobody is waiting for leave a fifth of the disk free, within these bounds."""
 GRACE_S = 120.0
 """How long a blob that no server asked for is kept after its last use, such as during a copy."""
 _PARTIAL = ".part"
@@ -65,6 +67,23 @@ class BlobStore:
                 return blob.size
         partial = self._partials.get(_partial_path(path, blob))
         return partial.offset if partial else 0
+
+    def postpone_removal(self, namespace: str, blobs: Iterable[Blob]) -> None:
+        """Protect the blobs of an image that the servers do not know yet."""
+        for blob in blobs:
+            self._touch(namespace, blob)
+
+    async def require_spare(self, needed_bytes: int) -> int:
+        """Return how much an optional copy may write. Raises ConflictError if that is less than it needs."""
+        directory = self.root if self.root.is_dir() else self.root.parent
+        disk, (least, most) = await asyncio.to_thread(shutil.disk_usage, directory), SPARE_BYTES
+        reserved_bytes = min(max(disk.total // 5, least), most)
+        if disk.free - reserved_bytes < needed_bytes:
+            raise ConflictError(
+                f"a copy would leave less than {reserved_bytes >> 20} MiB of free disk space",
+                status=507,
+            )
+        return disk.free - reserved_bytes
 
     async def append(self, namespace: str, blob: Blob, offset: int, data: bytes) -> int:
         """Store `data` if it starts where the stored part ends, and return the new end.

@@ -9,7 +9,7 @@ import asyncio
 import json
 import re
 import weakref
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -113,7 +113,7 @@ class NodeImages:
 
     async def write(self, _: CallContext, request: BlobRequest) -> BlobProgress:
         """Store an uploaded chunk."""
-        end = await self._append(request.namespace, request.blob, request.offset, request.payload)
+        end = await self.append(request.namespace, request.blob, request.offset, request.payload)
         return BlobProgress(offset=end)
 
     async def read(self, _: CallContext, request: BlobRequest, stream: Stream) -> None:
@@ -129,9 +129,13 @@ class NodeImages:
         now_s = self._clock.monotonic()
         self._avoided = {peer: end_s for peer, end_s in self._avoided.items() if end_s > now_s}
         # Listing the absent blobs also protects the others from collection.
-        for blob in [
-            candidate for candidate in dict.fromkeys(image.blobs) if not self._has(image, candidate)
-        ]:
+        absent = [blob for blob in dict.fromkeys(image.blobs) if not self._has(image, blob)]
+        if absent and image.origin and not sources.restore:
+            try:
+                await self.blobs.require_spare(sum(blob.size for blob in absent))
+            except ConflictError as error:
+                return SyncResult(missing=[blob.digest for blob in absent], problem=error.message)
+        for blob in absent:
             for peer in sources.peers.get(blob.digest, ()):
                 if (peer, "") in self._avoided or (peer, blob.digest) in self._avoided:
                     problem = f"a recent transfer from node {peer[:8]} failed"
@@ -174,6 +178,16 @@ class NodeImages:
         except UnsupportedError:
             return RegistryLogin()
 
+    async def needed(self) -> list[tuple[str, str]]:
+        """See NeededImagesQuery."""
+        try:
+            reply = await self._caller.call(
+                images.NEEDED, self._request(), timeout_s=CALL_TIMEOUT_S
+            )
+        except UnsupportedError:
+            return []
+        return reply.images
+
     async def archive(
         self, alloc_id: str, reference: str, tag: str, plan: LoadPlan | None = None
     ) -> AsyncIterator[bytes]:
@@ -181,14 +195,23 @@ class NodeImages:
 
         Raises NotFoundError if the namespace has no such image. Other errors may be temporary.
         """
+        request = self._request(alloc_id, reference)
+        return await self.archive_from(
+            lambda: self._caller.call(images.LOCATE, request, timeout_s=CALL_TIMEOUT_S), tag, plan
+        )
+
+    async def archive_from(
+        self, locate: Callable[[], Awaitable[ImageSources]], tag: str, plan: LoadPlan | None
+    ) -> AsyncIterator[bytes]:
+        """Like `archive`, for the image that `locate` returns."""
         while True:
-            request = self._request(alloc_id, reference)
-            sources = await self._caller.call(images.LOCATE, request, timeout_s=CALL_TIMEOUT_S)
+            sources = await locate()
             result = await self.sync(msgspec.structs.replace(sources, restore=True))
             if result.missing:
-                raise ConflictError(
-                    f"{result.problem}; if its nodes are lost, push the image again"
+                advice = (
+                    "" if sources.image.origin else "; if its nodes are lost, push the image again"
                 )
+                raise ConflictError(result.problem + advice)
             if not result.busy:
                 return load_archive(self.blobs, sources.image, tag, plan or LoadPlan())
 
@@ -206,7 +229,8 @@ class NodeImages:
     def _has(self, image: Image, blob: Blob) -> bool:
         return self.blobs.offset(image.namespace, blob) == blob.size
 
-    async def _append(self, namespace: str, blob: Blob, offset: int, data: bytes) -> int:
+    async def append(self, namespace: str, blob: Blob, offset: int, data: bytes) -> int:
+        """Like `BlobStore.append`, and start collecting blobs."""
         self._written.set()
         return await self.blobs.append(namespace, blob, offset, data)
 
@@ -224,7 +248,7 @@ class NodeImages:
             ):
                 while (data := await stream.receive()) is not None:
                     stall.reschedule(None)
-                    end = await self._append(namespace, blob, offset, data)
+                    end = await self.append(namespace, blob, offset, data)
                     offset += len(data)
                     if end != offset or end == blob.size or self._clock.monotonic() >= deadline_s:
                         return

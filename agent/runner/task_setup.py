@@ -43,6 +43,7 @@ from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.calls import Read
 from nomadpy.models.calls.images import RegistryLogin
 from nomadpy.models.envelope import Answer, QueryOptions
+from nomadpy.models.image_pins import pin_of
 from nomadpy.models.images import LoadPlan
 from nomadpy.models.jobs.task import Task
 from nomadpy.rpc.method import Method
@@ -283,7 +284,7 @@ class TaskSetup:
         if isinstance(driver, HasOwnFiles):
             for key in driver.host_keys & config.keys():
                 config[key] = environment.resolve_on_host((task.config or {})[key])
-        log_config = task.log_config
+        log_config, pin = task.log_config, pin_of(task)
         return TaskConfig(
             id=f"{alloc.id}/{task.name}",
             alloc_id=alloc.id,
@@ -312,6 +313,7 @@ class TaskSetup:
             log_disabled=log_config.disabled if log_config else False,
             kill_timeout_s=self._context.kill_timeout_ns(task, alloc.job) / 1_000_000_000,
             kill_signal=task.kill_signal,
+            pinned_image=pin.reference if pin else "",
         )
 
 

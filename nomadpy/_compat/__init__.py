@@ -48,6 +48,7 @@ FORMER = {
         "jobspec.dependencies": "dependency_faults=dependency_errors cycle_fault=cycle_error"
     },
     "jobspec.multiregion": {"jobspec.multiregion": "multiregion_faults=multiregion_errors"},
+    "local.image_archive": {"agent.images.saved": "MAX_MEMBERS decompressed measure"},
     "raft.node": {"raft.main_loop": "exit_process"},
     "rpc.methods": {"rpc.method": "Method"},
     "scheduler.dependencies": {"scheduler.dependencies": "Standing=DependencyStatus"},

@@ -384,6 +384,9 @@ COMMANDS: dict[str, Entry] = {
     "stack env unset": Entry("stack_env", "unset", "Remove stored Compose variables"),
     "stack exec": Entry("stack_services", "exec_", "Run a command in a running service"),
     "stack history": Entry("stack_releases", "history", "List a stack's releases"),
+    "stack outdated": Entry(
+        "stack_releases", "outdated", "List the services whose image tag has moved"
+    ),
     "stack logs": Entry("stack_services", "logs", "Show the logs of a stack's services"),
     "stack ls": Entry("stack", "list_", "List stacks"),
     "stack ps": Entry("stack", "ps", "List a stack's allocations"),

@@ -196,6 +196,7 @@ class Container:
     stop_signal: str = ""
     stop_wait_s: float | None = None
     actions: dict[str, list[str]] = field(default_factory=dict)
+    meta: dict[str, str] = field(default_factory=dict)
 
     def reveal(self, secret: Secret) -> str:
         """Return a placeholder that resolves to the secret when the task starts."""

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, Protocol
 
 from nomadpy.importers.service_inputs import Checkout, ProjectIdentity
+from nomadpy.models.image_pins import ImagePin
 
 INCOMPLETE = "incomplete"
 """The origin of a volume whose seeding has not finished. Such a volume is never mounted."""
@@ -155,6 +156,10 @@ class StackStorage:
     """The variables that only the running release has."""
     unsupported: dict[str, list[str]] = field(default_factory=dict)
     """The options that each task's new mounts would lose."""
+    pins: Mapping[str, ImagePin] = field(default_factory=dict)
+    """An input: the digests to run, by task."""
+    pin_max_ages_s: dict[str, float] = field(default_factory=dict)
+    """For each task whose `pull_policy` asks for it, how old its pin can be before its tag is resolved again."""
 
     def volume(self, name: str, seed: Seed | None = None, *, replace: bool = False) -> str:
         """Return the generation to mount. A new one is filled from `seed`."""

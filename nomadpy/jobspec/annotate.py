@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from nomadpy.models.image_pins import PIN_KEY, changes_image, decode_pin
 from nomadpy.models.jobs.diff import FieldDiff, JobDiff, TaskDiff, TaskGroupDiff
 from nomadpy.models.scheduling.plan_annotations import DesiredUpdates, PlanAnnotations
 
@@ -68,6 +69,12 @@ def _task(task: TaskDiff, group_type: str) -> TaskDiff:
 
 
 def _replaces(task: TaskDiff) -> bool:
-    return any(
-        field.type != "None" and field.name not in _IN_PLACE_FIELDS for field in task.fields or []
-    ) or any(child.name not in _IN_PLACE_OBJECTS for child in task.objects or [])
+    return any(map(_field_replaces, task.fields or [])) or any(
+        child.name not in _IN_PLACE_OBJECTS for child in task.objects or []
+    )
+
+
+def _field_replaces(field: FieldDiff) -> bool:
+    if field.name == f"Meta[{PIN_KEY}]":
+        return changes_image(decode_pin(field.old), decode_pin(field.new))
+    return field.type != "None" and field.name not in _IN_PLACE_FIELDS

@@ -58,12 +58,14 @@ class ImageBuilder:
         build_host: str = "",
         pulled: Collection[str] = (),
         before_upload: Callable[[], object] = lambda: None,
+        pull: bool = False,
     ) -> None:
         """attached: Docker inherits stdout and stderr, unless the listener is a `Meter`. Otherwise, only a failed build's error has its output.
 
         Builds that overlap report their output line by line instead of inheriting it.
 
-        build_host: see `Docker`. pulled: images that the nodes are known to pull successfully.
+        build_host: see `Docker`. pulled: images that the nodes are known to pull successfully. pull: update the private
+        images that only the user can pull.
         """
         self._client, self._namespace, self._attached = client, namespace, attached
         self._docker, self._pulled, self._before_upload = builder(build_host), pulled, before_upload
@@ -71,7 +73,7 @@ class ImageBuilder:
         self._builds: dict[tuple[object, ...], LocalImage] = {}
         self._uploaded: dict[str, str] = {}
         self._claims, self._upload_lock = BlobClaims(), threading.Lock()
-        self._is_concurrent = False
+        self._is_concurrent, self._pull = False, pull
         self.architectures: dict[str, list[str]] = {}
         """By tag, the CPUs of the nodes that may run an image, or none to allow any. The default is the default node pool's."""
         self.inspected: dict[str, LocalImage] = {}
@@ -190,11 +192,14 @@ class ImageBuilder:
         words = ["-username", "USER", parsed.registry]
         hint = proposed(self._client.settings, "registry login", words, namespace=self._namespace)
         advice = f"To let the nodes pull it themselves, run: {hint}"
-        if image is None or not self._can_run(source, image):
+        if image is None or self._pull or not self._can_run(source, image):
             self._client.report(one_line(f"Pulling {tag}"), "image", tag)
+            foreign = None if image and self._can_run(source, image) else image
             try:
-                image = image_origins.pull(docker, tag, architecture, image)
+                image = image_origins.pull(docker, tag, architecture, foreign)
             except CliError as error:
+                if image and not foreign:
+                    raise
                 # The nodes may have credentials of their own.
                 self._client.warn(each_line([f"{tag} needs a login, and {error}", advice]))
                 return tag

@@ -14,15 +14,15 @@ from functools import cached_property
 from pathlib import Path
 from typing import IO
 
-from nomadpy.api_client.errors import CliError
-from nomadpy.local.docker_cli import Docker, LocalImage
-from nomadpy.local.image_archive import (
+from nomadpy.agent.images.saved import (
     UNREADABLE,
     ImageArchive,
     decompressed,
     measure,
-    read_archive,
 )
+from nomadpy.api_client.errors import CliError
+from nomadpy.local.docker_cli import Docker, LocalImage
+from nomadpy.local.image_archive import read_archive
 from nomadpy.models.images import DIGEST, MAX_CONFIG_BYTES, MAX_IMAGE_BYTES, Blob
 
 MIN_SKIPPED_BYTES = 16 << 20

@@ -9,7 +9,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.local import registries
 from nomadpy.local.docker_cli import Docker, LocalImage
 from nomadpy.local.layer_receiver import REPOSITORY
-from nomadpy.models.registries import DOCKER_HUB, parse_image
+from nomadpy.models.registries import DOCKER_HUB, is_loopback, parse_image
 
 
 def is_only_local(
@@ -28,7 +28,7 @@ def is_only_local(
     is_official = name.registry == DOCKER_HUB and name.repository.startswith("library/")
     if is_official or not registries.has_docker_login(name.registry):
         return True
-    flags = ["--insecure"] if registries.is_loopback(name.registry) else []
+    flags = ["--insecure"] if is_loopback(name.registry) else []
     with contextlib.suppress(CliError):
         docker.run(
             "manifest", "inspect", *flags, "--", f"{name.registry}/{name.repository}@{image.id}"

@@ -16,12 +16,13 @@ from typing import NamedTuple
 
 import msgspec
 
+from nomadpy.agent.images.saved import ImageArchive
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.api_client.progress import meter_of
 from nomadpy.local.docker_cli import Docker, LocalImage
-from nomadpy.local.image_archive import ImageArchive, read_archive
+from nomadpy.local.image_archive import read_archive
 from nomadpy.local.image_export import ImageExport, config_digest, equivalent_config
 from nomadpy.local.parallel import Cancellation
 from nomadpy.models.images import (

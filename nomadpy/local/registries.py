@@ -6,24 +6,26 @@ import base64
 import http.client
 import json
 import os
-import re
 import urllib.error
 import urllib.request
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlencode, urlsplit
+from urllib.parse import urlsplit
 
-from nomadpy.models.registries import DOCKER_HUB, ImageName, registry_host
+from nomadpy.models.registries import (
+    DOCKER_HUB,
+    HUB_HOST,
+    MANIFEST_TYPES,
+    ImageName,
+    is_loopback,
+    registry_host,
+    token_url,
+)
 
 TIMEOUT_S = 5.0
 DENIED = (401, 403)
 UNREACHABLE = 0
 _MAX_TOKEN_BYTES = 1 << 20
-_LOOPBACK = re.compile(r"(localhost|127(\.\d+){3})(:\d+)?")
-_MANIFESTS = (
-    "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, "
-    "application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json"
-)
 
 
 def has_docker_login(registry: str) -> bool:
@@ -48,26 +50,19 @@ def login_status(registry: str, username: str, password: str) -> int:
     return _status("GET", registry, "", f"Basic {basic}")
 
 
-def is_loopback(registry: str) -> bool:
-    """Docker allows plain HTTP for these registries."""
-    return _LOOPBACK.fullmatch(registry) is not None
-
-
 def _status(method: str, registry: str, path: str, login: str) -> int:
-    host = "registry-1.docker.io" if registry == DOCKER_HUB else registry
+    host = HUB_HOST if registry == DOCKER_HUB else registry
     url = f"{'http' if is_loopback(host) else 'https'}://{host}/v2/{path}"
     try:
         status, challenge, _ = _request(method, url, "")
         if status != 401:
             return status
         if challenge.lower().startswith("bearer"):
-            fields = dict(re.findall(r'(realm|service|scope)="([^"]*)"', challenge))
-            realm = urlsplit(fields.pop("realm"))
+            realm = urlsplit(token_url(challenge))
             is_local = realm.scheme == "http" and is_loopback(host) and is_loopback(realm.netloc)
             if realm.scheme != "https" and not is_local:
                 return UNREACHABLE
-            query = "&".join(filter(None, (realm.query, urlencode(fields))))
-            status, _, body = _request("GET", realm._replace(query=query).geturl(), login)
+            status, _, body = _request("GET", realm.geturl(), login)
             if status != 200:
                 return status
             granted = json.loads(body)
@@ -93,7 +88,7 @@ class _Redirects(urllib.request.HTTPRedirectHandler):
 
 def _request(method: str, url: str, authorization: str) -> tuple[int, str, bytes]:
     """Return the status, the authentication challenge and the body."""
-    headers = {"Accept": _MANIFESTS if method == "HEAD" else "*/*", "User-Agent": "nomadpy"}
+    headers = {"Accept": MANIFEST_TYPES if method == "HEAD" else "*/*", "User-Agent": "nomadpy"}
     request = urllib.request.Request(url, headers=headers, method=method)  # noqa: S310 - the caller checks the scheme
     if authorization:
         request.add_unredirected_header("Authorization", authorization)

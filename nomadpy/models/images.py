@@ -69,7 +69,8 @@ class Image(Wire, frozen=True, kw_only=True):
     nodes: those with a verified copy. upload_node: the one that is receiving an upload, or "". complete: an upload has
     finished. unused_since: Unix nanoseconds, or 0 while a job version refers to the image. backup_time: Unix nanoseconds;
     it is unset until the first backup, which keeps the encoding of earlier log formats. platform: `OS/ARCHITECTURE`
-    from the configuration, if the first upload recorded it.
+    from the configuration, if the first upload recorded it. origin: `REPOSITORY@DIGEST` if this is the cluster's copy of a
+    registry image. The platform of a copy is that of the node that pulled it.
     """
 
     namespace: str
@@ -84,6 +85,12 @@ class Image(Wire, frozen=True, kw_only=True):
     modify_index: int = 0
     backup_time: int | msgspec.UnsetType = msgspec.UNSET
     platform: str | msgspec.UnsetType = msgspec.UNSET
+    origin: str | msgspec.UnsetType = msgspec.UNSET
+
+    @property
+    def size(self) -> int:
+        """The bytes that it takes in the store."""
+        return sum(blob.size for blob in set(self.blobs))
 
     @property
     def digest(self) -> str:
@@ -117,6 +124,7 @@ class ImageStub(Wire, frozen=True, kw_only=True):
     expiry_time: int
     backup_time: int = 0
     platform: str = ""
+    origin: str = ""
 
 
 class ImageQuery(Wire, frozen=True, kw_only=True):

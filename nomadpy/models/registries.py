@@ -4,12 +4,23 @@ from __future__ import annotations
 
 import re
 from typing import NamedTuple
+from urllib.parse import urlencode, urlsplit
 
 DOCKER_HUB = "docker.io"
+HUB_HOST = "registry-1.docker.io"
 LOGINS = "nomad/registries/"
 """The prefix of the variables that hold logins. Nodes read them on behalf of tasks, which cannot."""
 
-_HUB_ALIASES = ("index.docker.io", "registry-1.docker.io")
+MANIFEST_TYPES = (
+    "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, "
+    "application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json"
+)
+
+_HUB_ALIASES = ("index.docker.io", HUB_HOST)
+_LOOPBACK = re.compile(r"(localhost|127(\.\d+){3})(:\d+)?")
+_IPV6_HOST = re.compile(r"\[[0-9a-f:]{2,39}\](:[0-9]{1,5})?")
+_REPOSITORY = re.compile(r"[a-z0-9][a-z0-9._-]*(/[a-z0-9][a-z0-9._-]*)*")
+_VERSION = re.compile(r"\w[\w.-]{0,127}|sha256:[0-9a-f]{64}", re.ASCII)
 _HOST = re.compile(r"[a-z0-9][a-z0-9.-]{0,100}(:[0-9]{1,5})?")
 _REJECTED = re.compile(
     r"no basic auth credentials|\bunauthorized(:|$)|authentication required|pull access denied|(^|: )denied(:|$)"
@@ -39,6 +50,28 @@ def parse_image(image: str) -> ImageName:
     if registry == DOCKER_HUB and "/" not in repository:
         repository = f"library/{repository}"
     return ImageName(registry, repository, digest or tag or "latest")
+
+
+def is_valid_image(name: ImageName) -> bool:
+    """Whether each part of a name is safe to put in a URL."""
+    is_host = _HOST.fullmatch(name.registry) or _IPV6_HOST.fullmatch(name.registry)
+    return bool(
+        is_host and _REPOSITORY.fullmatch(name.repository) and _VERSION.fullmatch(name.version)
+    )
+
+
+def is_loopback(registry: str) -> bool:
+    """Docker allows plain HTTP for these registries."""
+    return _LOOPBACK.fullmatch(registry) is not None
+
+
+def token_url(challenge: str, scope: str = "") -> str:
+    """Return where to request the token for a Bearer challenge. scope: applies if it names none. Raises ValueError."""
+    fields = dict(re.findall(r'(realm|service|scope)="([^"]*)"', challenge))
+    if scope:
+        fields.setdefault("scope", scope)
+    realm = urlsplit(fields.pop("realm", ""))
+    return realm._replace(query="&".join(filter(None, (realm.query, urlencode(fields))))).geturl()
 
 
 def registry_host(address: str) -> str:

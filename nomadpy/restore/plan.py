@@ -16,6 +16,7 @@ from nomadpy.fsm import formats
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.cluster.backups import RecoveryFile
 from nomadpy.models.gotime import to_ns
+from nomadpy.models.image_pins import pins_of
 from nomadpy.models.images import images_of
 from nomadpy.models.nodes.host_volume import PENDING
 from nomadpy.pki.certificate_authority import create_ca
@@ -129,8 +130,10 @@ def parts_of(state: Snapshot, saved_ns: int) -> Iterator[Part]:
             )
     jobs = rewrite.live_jobs(state)
     used = {(job.namespace, reference) for job in jobs for reference in images_of(job)}
+    pinned = {(job.namespace, pin.reference) for job in jobs for _, pin in pins_of(job)}
     for image in values(state.rows(schema.IMAGES)):
-        if (image.namespace, image.reference) in used:
+        is_saved_copy = image.backup_time and (image.namespace, image.origin) in pinned
+        if is_saved_copy or (image.namespace, image.reference) in used:
             yield Part(
                 "image", image.namespace, image.name, image.digest, time_ns=image.backup_time or 0
             )

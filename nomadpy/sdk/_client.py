@@ -205,6 +205,7 @@ class Client(BaseClient):
         keep_missing: bool = False,
         clear_missing: bool = False,
         ignore_mount_options: bool = False,
+        pull: bool = False,
         progress: Listener | None = None,
     ) -> StackPlan:
         """Return what `nomadpy up` would change. This builds and uploads images, but changes no job or volume."""
@@ -227,6 +228,7 @@ class Client(BaseClient):
                 keep_missing=keep_missing,
                 clear_missing=clear_missing,
                 ignore_mount_options=ignore_mount_options,
+                pull=pull,
             )
             return plan_project(client, sources)
 

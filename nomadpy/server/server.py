@@ -77,8 +77,10 @@ from nomadpy.server.health.webhook import HealthWebhook
 from nomadpy.server.host_volumes.endpoints import HostVolumes
 from nomadpy.server.identity.authenticate import Authenticator
 from nomadpy.server.identity.node_identities import NodeIdentities
+from nomadpy.server.images.copier import ImageCopier
 from nomadpy.server.images.endpoints import Images
 from nomadpy.server.images.keeper import ImageKeeper
+from nomadpy.server.images.pins import ImagePins
 from nomadpy.server.ingress.endpoints import IngressRoutes
 from nomadpy.server.ingress.route_table import wanted_certificates
 from nomadpy.server.job_logs.endpoints import JobLogs
@@ -323,14 +325,16 @@ class Server:
         self.duties.add(VolumeReconciler(self.core, self.router))
         self.duties.add(Attacher(services))
         self.duties.add(LeaseKeeper(services))
-        images = ImageKeeper(self.core, self.router)
+        copier = ImageCopier(services)
+        ImagePins(services, copier)
+        images = ImageKeeper(self.core, self.router, copier.wanted)
         self.alerts = AlertMonitor(services, images.backup_errors, run_blocking)
         self.notifier = Notifier(services, self.alerts.is_working)
-        self.backups = BackupKeeper(services, images.backup_errors)
+        self.backups = BackupKeeper(services, images.backup_errors, copier.problems)
         BackupEndpoints(services, self.backups)
         faults = FaultKeeper(services)
         FaultEndpoints(services, faults)
-        for duty in (images, self.backups, self.alerts, self.notifier, faults):
+        for duty in (images, copier, self.backups, self.alerts, self.notifier, faults):
             self.duties.add(duty)
         AlertEndpoints(services, self.notifier)
         HostEndpoints(services, self.alerts.poller)

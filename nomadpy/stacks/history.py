@@ -4,10 +4,15 @@ from __future__ import annotations
 
 import hashlib
 import json
+from collections.abc import Mapping
 from typing import Any
 
-from nomadpy.api_client.views import view
+from msgspec.structs import replace
+
+from nomadpy.api_client.views import view, views
+from nomadpy.models.image_pins import PIN_KEY, ImagePin, decode_pin, pin_of
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.task import Task
 from nomadpy.stacks.record import (
     DEPLOYED,
     FAILED,
@@ -19,7 +24,7 @@ from nomadpy.stacks.record import (
     Release,
     drop_oldest_release,
 )
-from nomadpy.stacks.requests import Row
+from nomadpy.stacks.requests import Row, tasks_of
 
 MAX_RELEASES = 10
 _NOT_SPECIFICATION = frozenset(
@@ -36,7 +41,9 @@ class History:
         releases: list[Release],
         versions: dict[str, list[Row]],
         unfinished: Intent | None = None,
+        pins: Mapping[str, ImagePin] | None = None,
     ) -> None:
+        self._pins = pins or {}
         self.unfinished = unfinished or Intent()
         self.releases = releases
         self.versions = versions
@@ -48,6 +55,10 @@ class History:
     def latest(self, job_id: str) -> Job:
         """Return a job's latest version."""
         return self._specs[job_id][0][0]
+
+    def images_of(self, release: Release) -> dict[str, ImagePin]:
+        """Return a release's pinned images, by task."""
+        return {task: self._pins[key] for task, key in release.images.items() if key in self._pins}
 
     def specs_in(self, release: Release, job_id: str) -> dict[int, Job]:
         """Return the retained versions of a job that belong to a release, by number and newest first."""
@@ -123,6 +134,7 @@ def digest(job: Row) -> str:
     specification["TaskGroups"] = [
         {key: value for key, value in group.items() if key != "InputsVersion"}
         | {"Count": 0, "Scaling": _scaling_limits(group.get("Scaling") or {})}
+        | ({"Tasks": list(map(_with_plain_pin, group["Tasks"]))} if group.get("Tasks") else {})
         for group in job.get("TaskGroups") or ()
     ]
     return hashlib.sha256(json.dumps(specification, sort_keys=True).encode()).hexdigest()[:12]
@@ -137,7 +149,9 @@ def add_release(record: Record, jobs: list[Row], now_ns: int, description: str =
     """Append a release unless it equals the last one. The last good release is never dropped."""
     entries = {job["ID"]: JobRelease(job["JobModifyIndex"], digest(job)) for job in jobs}
     last = record.releases[-1] if record.releases else Release(0, 0, "", "", {})
+    images = _record_pins(record, jobs)
     if same_jobs(last.jobs, entries):
+        last.images = images
         return
     parts = {
         "added": sorted(entries.keys() - last.jobs.keys()),
@@ -150,7 +164,7 @@ def add_release(record: Record, jobs: list[Row], now_ns: int, description: str =
         if ids
     )
     record.releases.append(
-        Release(last.number + 1, now_ns, SUBMITTED, description or summary, entries)
+        Release(last.number + 1, now_ns, SUBMITTED, description or summary, entries, images)
     )
     if len(record.releases) > MAX_RELEASES:
         drop_oldest_release(record)
@@ -163,6 +177,28 @@ def abandon_after(record: Record, number: int) -> None:
             is_later = release.number > number and not same_jobs(release.jobs, target.jobs)
             if is_later and release.status != FAILED:
                 release.status = ROLLED_BACK
+
+
+def _record_pins(record: Record, jobs: list[Row]) -> dict[str, str]:
+    """Return the key of each task's pin. Whether the cluster keeps copies follows the newest release."""
+    tasks = views(Task, (task for job in jobs for _, task in tasks_of(job)))
+    pins = {task.name: pin for task in tasks if (pin := pin_of(task))}
+    record.pins |= {
+        pin.key: ImagePin(tag=pin.tag, digest=pin.digest, created=pin.created)
+        for pin in pins.values()
+    }
+    if pins:
+        no_copy = all(pin.no_copy for pin in pins.values())
+        record.pins = {key: replace(pin, no_copy=no_copy) for key, pin in record.pins.items()}
+    return {task: pin.key for task, pin in pins.items()}
+
+
+def _with_plain_pin(task: Row) -> Row:
+    """Only a pin's digest belongs to a release. Pinning the image that a release already runs does not start another."""
+    meta = dict(task.get("Meta") or {})
+    if (pin := decode_pin(meta.pop(PIN_KEY, ""))) is None:
+        return task
+    return task | {"Meta": (meta or None) if pin.adopted else meta | {PIN_KEY: pin.digest}}
 
 
 def _changed(old: dict[str, JobRelease], new: dict[str, JobRelease]) -> list[str]:

@@ -19,6 +19,7 @@ from nomadpy.importers.stack_storage import StackStorage, base_name
 from nomadpy.jobspec.data_mounts import DataMount, data_mounts
 from nomadpy.jobspec.diff_text import diff_lines
 from nomadpy.jobspec.validation.hazards import shared_database_warnings
+from nomadpy.models.image_pins import PIN_KEY
 from nomadpy.models.images import PREFIX
 from nomadpy.models.jobs.diff import JobDiff
 from nomadpy.models.jobs.job import Job
@@ -39,6 +40,7 @@ from nomadpy.stacks.deployed import StackState, mounts_of, volume_sources
 from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.record import warn_of_unfinished_restore
 from nomadpy.stacks.release_files import FileChange, changed_files
+from nomadpy.stacks.reporting.images import image_notes
 from nomadpy.stacks.requests import job_versions, readable
 
 _RELEASE = re.compile(r"/~[0-9a-f]{12}(`|$)")
@@ -75,7 +77,7 @@ class StoredData(NamedTuple):
 
 
 class JobChange(NamedTuple):
-    """What happens to one job. notes: its changed files and new volumes. `diff` hides values that may be secret."""
+    """What happens to one job. notes: its images, changed files and new volumes. `diff` hides values that may be secret."""
 
     job: str
     action: Action
@@ -293,7 +295,7 @@ def make_plan(
         old, new = deployed.get(job.id, Job()), view(Job, job.job)
         files, diff = data.files.get(job.id, []), view(JobPlanResponse, plan).diff
         action = _action(old, diff, files)
-        notes = [*map(str, files), *_changed_uploads(old, new)]
+        notes = [*image_notes(old, new), *map(str, files), *_changed_uploads(old, new)]
         notes += _new_volumes(new, checked.stack.storage, data.backed_up)
         diff = view(JobDiff, _masked(plan["Diff"])) if action == "update" else None
         changes.append(JobChange(job.id, action, losses(old, new), notes, diff))
@@ -344,12 +346,19 @@ def _changed_uploads(old: Job, new: Job) -> list[str]:
 def _masked(part: Any) -> Any:
     """Return a diff without the values that often come from a file of secrets, such as `.env`."""
     if isinstance(part, list):
-        return [_masked(item) for item in part if not _only_changes_variable(item)]
+        return [
+            _masked(item) for item in part if not (_only_changes_variable(item) or _is_pin(item))
+        ]
     if not isinstance(part, dict):
         return part
     if str(part.get("Name")).lower().startswith(_HIDDEN):
         return part | {key: "(hidden)" for key in ("Old", "New") if part.get(key)}
     return {key: _masked(value) for key, value in part.items()}
+
+
+def _is_pin(part: Any) -> bool:
+    """The plan's notes describe it."""
+    return isinstance(part, dict) and part.get("Name") == f"Meta[{PIN_KEY}]"
 
 
 def _only_changes_variable(part: Any) -> bool:

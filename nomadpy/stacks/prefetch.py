@@ -15,6 +15,7 @@ from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.views import view, views
 from nomadpy.models.allocations.allocation import AllocationListStub
+from nomadpy.models.image_pins import PIN_KEY, changes_image, pin_of
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.task import Task
 from nomadpy.stacks.jobs import job_tasks
@@ -52,17 +53,20 @@ def _replacements(plan: StackPlan) -> Iterator[_Replacement]:
         if text.id not in plan.state.jobs:
             continue
         current = view(Job, plan.state.jobs[text.id])
-        images = {(task.config or {}).get("image") for _, task in job_tasks(current)}
+        pins = {(task.config or {}).get("image"): pin_of(task) for _, task in job_tasks(current)}
         for group, task in job_tasks(text.job):
-            is_pinned = any(volume.type == "host" for volume in (group.volumes or {}).values())
+            has_volume = any(volume.type == "host" for volume in (group.volumes or {}).values())
             overlaps = group.update is not None and group.update.canary
             config = task.config or {}
             # A task's own registry credentials and variables are not available to another job.
             is_portable = not (
                 config.get("auth") or config.get("load") or "${" in str(config.get("image"))
             )
-            is_new = task.driver == "docker" and config.get("image") not in images
-            if is_new and is_portable and is_pinned and not overlaps:
+            image = config.get("image")
+            is_new = task.driver == "docker" and (
+                image not in pins or changes_image(pins[image], pin_of(task))
+            )
+            if is_new and is_portable and has_volume and not overlaps:
                 yield _Replacement(current, group, task)
 
 
@@ -88,4 +92,6 @@ def _job(replacement: _Replacement, node_id: str) -> Row:
     job, image = replacement.job, str((replacement.task.config or {})["image"])
     digest = hashlib.sha256(f"{job.id}\n{image}\n{node_id}".encode()).hexdigest()
     document = image_job(f"fetch-image-{digest[:8]}", job.namespace, node_id, image, "fetch")
+    if pin := pin_of(replacement.task):
+        document["TaskGroups"][0]["Tasks"][0]["Meta"] = {PIN_KEY: pin.encode()}
     return document | {"NodePool": job.node_pool}

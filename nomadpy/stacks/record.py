@@ -13,6 +13,8 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.importers.jobs.stack import MAX_VARIABLE_BYTES
 from nomadpy.importers.service_inputs import MountDefinition, ProjectIdentity
 from nomadpy.importers.stack_storage import Backing
+from nomadpy.models.image_pins import ImagePin
+from nomadpy.models.jobs.stack_meta import KEPT_IMAGES_ITEM, RECORD_PREFIX
 from nomadpy.stacks.requests import Row, find, readable
 
 SUBMITTED, DEPLOYED, FAILED, ROLLED_BACK = "submitted", "deployed", "failed", "rolled back"
@@ -28,13 +30,14 @@ class JobRelease(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Release(msgspec.Struct, omit_defaults=True):
-    """The jobs of a stack after one deployment."""
+    """The jobs of a stack after one deployment. images: each pinned task's key in `Record.pins`."""
 
     number: int
     time_ns: int
     status: str
     description: str
     jobs: dict[str, JobRelease]
+    images: dict[str, str] = {}
 
 
 class Intent(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -77,11 +80,15 @@ class Record(msgspec.Struct, omit_defaults=True):
     without_inputs: set[str] = set()
     """The jobs that were deployed from nothing but a Compose file."""
     project: ProjectIdentity | None = None
+    pins: dict[str, ImagePin] = {}
+    """The images of the releases, by key."""
+    kept_pins: dict[str, ImagePin] = {}
+    """By task, the images of removed services whose data remains, so that they come back with the version that wrote it."""
 
 
 def record_path(stack: str) -> str:
     """Return the variable's path. Tokens that deploy secrets already have access below nomad/jobs."""
-    return f"nomad/jobs/~stack-{stack}"
+    return RECORD_PREFIX + stack
 
 
 def load_record(client: Client, namespace: str, stack: str) -> Record | None:
@@ -106,7 +113,7 @@ def update_record(
             if record == Record():
                 client.delete(path, query, doing=operation)
             else:
-                client.put(path, {"Items": {_ITEM: _encode(record)}}, query, doing=operation)
+                client.put(path, {"Items": _items(record)}, query, doing=operation)
         except ApiError as error:
             if error.code != 409:
                 raise
@@ -121,12 +128,36 @@ def drop_oldest_release(record: Record) -> None:
     del record.releases[1 if len(record.releases) > 2 and good == record.releases[:1] else 0]
 
 
-def _encode(record: Record) -> str:
+def kept_images(record: Record) -> list[str]:
+    """Return the references of the images that a rollback or a returning service may need.
+
+    Those are the images of the last two good releases, and of up to two later ones whose result nobody has recorded.
+    """
+    chosen: dict[str, list[dict[str, str]]] = {DEPLOYED: [], SUBMITTED: []}
+    pins = list(record.kept_pins.values())
+    for release in reversed(record.releases):
+        # A rollback repeats an earlier release, and the two count as one.
+        jobs, peers = (
+            {name: job.digest for name, job in release.jobs.items()},
+            chosen.get(release.status),
+        )
+        if peers is not None and jobs not in peers and max(len(peers), len(chosen[DEPLOYED])) < 2:
+            peers.append(jobs)
+            pins += [record.pins[key] for key in release.images.values() if key in record.pins]
+    return sorted({pin.reference for pin in pins if not pin.no_copy})
+
+
+def _items(record: Record) -> dict[str, str]:
     """Drop the oldest releases if a large stack's record would not fit."""
     while True:
-        encoded = msgspec.json.encode(record, order="deterministic")
-        if len(encoded) + len(_ITEM) <= MAX_VARIABLE_BYTES or not record.releases:
-            return encoded.decode()
+        used = {key for release in record.releases for key in release.images.values()}
+        record.pins = {key: pin for key, pin in record.pins.items() if key in used}
+        items = {_ITEM: msgspec.json.encode(record, order="deterministic").decode()}
+        if references := kept_images(record):
+            items[KEPT_IMAGES_ITEM] = " ".join(references)
+        size = sum(len(f"{name}{value}".encode()) for name, value in items.items())
+        if size <= MAX_VARIABLE_BYTES or not record.releases:
+            return items
         drop_oldest_release(record)
 
 

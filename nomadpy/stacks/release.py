@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
+import msgspec
+
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
@@ -12,6 +14,7 @@ from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.service_inputs import ServiceInputs
 from nomadpy.importers.stack_storage import base_name
+from nomadpy.models.image_pins import pins_of
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.statuses import AUTO_REVERTED, NOT_PLACED
@@ -229,6 +232,12 @@ class Deployer:
         def change(record: Record) -> None:
             add_release(record, list(jobs.values()), SystemClock.now_ns(), description)
             remember_generations(record, [job.job for job in self._stack.jobs])
+            remember_pins(
+                record,
+                [job for job in state.specs if job.id in self._removed and detached(job, None)],
+            )
+            for task in (task for job in jobs.values() for task in task_names(job)):
+                record.kept_pins.pop(task, None)
             for job_id in self._removed:
                 record.volumes.pop(job_id, None)
                 record.definitions.pop(job_id, None)
@@ -290,6 +299,12 @@ def rerun_exited(client: Client, plan: StackPlan) -> None:
     for job in plan.exited_jobs():
         query = {"namespace": job.namespace}
         client.delete(f"/v1/job/{escaped(job.id)}", query, doing=f'resetting job "{job.id}"')
+
+
+def remember_pins(record: Record, jobs: Sequence[Job]) -> None:
+    """Record the images of jobs that are being removed, but whose data stays."""
+    for task, pin in (pair for job in jobs for pair in pins_of(job)):
+        record.kept_pins[task.name] = msgspec.structs.replace(pin, adopted=False)
 
 
 def remember_generations(record: Record, jobs: Sequence[Job | Row]) -> None:

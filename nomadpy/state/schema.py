@@ -63,6 +63,7 @@ from nomadpy.models.jobs.job import (
 )
 from nomadpy.models.jobs.queued_child import QueuedChild
 from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.network.certificates import CertificateKey, StoredCertificate
 from nomadpy.models.network.ingress import FLOATING_ATTRIBUTE
 from nomadpy.models.network.overlay import ClusterNetwork, NodeSubnet
@@ -257,6 +258,9 @@ JOBS: TableSpec[JobKey, Job] = TableSpec(
             True if job.multiregion and job.multiregion.rollout and job.type == "service" else None
         ),
         "depends": lambda job: True if next(all_dependencies(job), None) else None,
+        "in_stack": lambda job: (
+            True if STACK_KEY in (job.meta or ()) and not job.parent_id else None
+        ),
         "csi_plugin": lambda job: True if next(plugin_blocks(job), None) else None,
     },
     multi_indexes={"claims": claim_keys},

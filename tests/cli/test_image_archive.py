@@ -12,8 +12,8 @@ import tarfile
 
 import pytest
 
+from nomadpy.agent.images import saved as image_archive
 from nomadpy.api_client.errors import CliError
-from nomadpy.local import image_archive
 from nomadpy.local.image_archive import read_archive
 
 LAYER = b"layer" * 100

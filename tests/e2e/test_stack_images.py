@@ -114,9 +114,11 @@ def test_a_local_image_needs_no_pull_policy_and_no_existing_namespace(app, monke
             }
         )
         app.cli("up")
-    assert [image["Name"] for image in app.site.api.get("/v1/images", namespace="new")] == [
-        "unpublished"
-    ]
+    assert [
+        image["Name"]
+        for image in app.site.api.get("/v1/images", namespace="new")
+        if not image["Origin"]
+    ] == ["unpublished"]
 
 
 def test_an_image_for_another_cpu_changes_no_job(app):

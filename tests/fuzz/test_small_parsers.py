@@ -131,9 +131,9 @@ PARSERS = {
     "SSH destination": (parse_destination, "ssh://me%40corp@[::1]:22", CliError),
     "stack record": (
         lambda text: record._decode({"Path": "a", "Items": {record._ITEM: text}}),
-        record._encode(
+        record._items(
             record.Record([record.Release(1, 2, "a", "b", {"c": record.JobRelease(3, "d")})])
-        ),
+        )["record"],
         CliError,
     ),
     "config expression": (

@@ -20,7 +20,9 @@ from nomadpy.agent.drivers.base import (
     ExecInput,
     ExecOutput,
     ExitResult,
+    NeededImagesQuery,
     Preparing,
+    ReleaseEngine,
     Started,
     TaskConfig,
     TaskHandle,
@@ -242,6 +244,16 @@ class DockerDriver:
         self._images.keep_for_start(image.id)
         fetched = {"image": image.id, "warning": image.warning}
         return msgspec.structs.replace(task, fetched=fetched)
+
+    def release_engine(self) -> ReleaseEngine:
+        """See ServesReleases."""
+        from nomadpy.agent.drivers.docker.image.releases import DockerReleases
+
+        return DockerReleases(self._engine, self._images, self._policy)
+
+    def keep_images(self, needed: NeededImagesQuery) -> None:
+        """See ServesReleases."""
+        self._images.needed = needed
 
     async def start(self, task: TaskConfig) -> Started:
         """Create and start the container, fetching the image first if `make_ready` was not called.

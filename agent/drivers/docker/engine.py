@@ -11,7 +11,7 @@ import json
 import os
 import re
 import ssl
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from datetime import datetime
 from typing import IO, Any
@@ -115,6 +115,13 @@ class DockerEngine:
             if error.answer_status == 404:
                 return None
             raise
+
+    async def remote_digest(self, name: str, auth_header: str) -> str:
+        """Return the digest that a tag has at its registry. Registries count this as a pull."""
+        headers = {"X-Registry-Auth": auth_header} if auth_header else {}
+        path = f"/distribution/{quote(name, safe='/:@')}/json"
+        async with self._request("GET", path, headers=headers, timeout_s=10) as response:
+            return str(json.loads(await response.read())["Descriptor"]["digest"])
 
     async def images(self) -> list[dict[str, Any]]:
         """List local images, including untagged ones."""
@@ -284,6 +291,13 @@ class DockerEngine:
                 if reason := _failure(message):
                     raise EngineError(reason, recoverable=True)
                 yield message
+
+    async def save(self, image: str) -> AsyncGenerator[bytes]:
+        """Yield an image as a tar archive."""
+        path = f"/images/{quote(image, safe='/:@')}/get"
+        async with self._request("GET", path, timeout_s=None) as response:
+            async for chunk in response.content.iter_any():
+                yield chunk
 
     async def logs(
         self, container: str, *, since_ns: int, tty: bool

@@ -7,7 +7,13 @@ from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import body_bytes, body_of, go_int, write_options
 from nomadpy.api.response import write_response
 from nomadpy.api.rpc_handlers import reader, writer
-from nomadpy.models.calls.images import ImageChunk, ImageLookupRequest, ImagePushRequest
+from nomadpy.models.calls.images import (
+    ImageChunk,
+    ImageLookupRequest,
+    ImagePushRequest,
+    ImageResolveRequest,
+)
+from nomadpy.models.image_pins import TagQueries
 from nomadpy.models.images import CHUNK_BYTES, ImageManifest, ImageQuery
 from nomadpy.rpc.methods import images
 from nomadpy.runtime.errors import TooLargeError
@@ -26,6 +32,15 @@ async def lookup(api: Api, request: Request) -> Reply:
     call = ImageLookupRequest(digests=query.digests, options=write_options(api, request))
     return await write_response(
         request, await api.caller.call(images.LOOKUP, call), index_header=False
+    )
+
+
+async def resolve(api: Api, request: Request) -> Reply:
+    """PUT or POST /v1/images/resolve: return the digest of each tag."""
+    queries = await body_of(api, request, TagQueries)
+    call = ImageResolveRequest(tags=queries.tags, options=write_options(api, request))
+    return await write_response(
+        request, await api.caller.call(images.RESOLVE, call), index_header=False
     )
 
 
@@ -49,6 +64,8 @@ ROUTES = [
     Route("GET", "/v1/images", reader(images.LIST)),
     Route("PUT POST", "/v1/images", push),
     Route("PUT POST", "/v1/images/lookup", lookup),
+    Route("PUT POST", "/v1/images/resolve", resolve),
+    Route("GET", "/v1/images/stack/{name}", reader(images.OF_STACK, switches=("check",))),
     Route("PUT", "/v1/image/{image}/blob/{digest}", upload),
     Route("DELETE", "/v1/image/{image}", writer(images.DELETE)),
 ]

@@ -10,6 +10,7 @@ import shlex
 from collections.abc import Sequence
 
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.views import view
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.connection import settings_from
 from nomadpy.cli.core.flags import Flag, UsageError, text
@@ -24,6 +25,7 @@ from nomadpy.importers.model import slug
 from nomadpy.importers.registry import ALIASES, FORMATS, convert
 from nomadpy.importers.report import Finding
 from nomadpy.importers.target import Cluster
+from nomadpy.models.jobs.job import Job
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.apply import Applied, apply_stack, deployment_after, supply_command
@@ -35,6 +37,7 @@ from nomadpy.stacks.deployed import read_stack
 from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.plan import Scope, plan_stack
 from nomadpy.stacks.release import Deployer
+from nomadpy.stacks.reporting.images import image_notes
 from nomadpy.stacks.requests import Row
 from nomadpy.stacks.rollout import check_earlier_failure
 
@@ -47,6 +50,10 @@ CLUSTER_NETWORK = Flag(
 ALLOW_DATA_LOSS = Flag(
     "allow-data-loss",
     "Proceed even if the plan detaches or deletes data that you did not ask it to.",
+)
+PULL = Flag(
+    "pull",
+    "Deploy the image that each tag names now. Without this, an unchanged tag keeps its image.",
 )
 LOCKING = (
     text(
@@ -221,6 +228,7 @@ def sources_of(call: Call, paths: list[str], name: str, services: Sequence[str] 
         keep_missing=options.on("keep-missing"),
         clear_missing=options.on("clear-missing"),
         ignore_mount_options=options.on("ignore-mount-options"),
+        pull=options.on("pull"),
     )
 
 
@@ -309,6 +317,9 @@ def apply(call: Call, stack: Stack, lock: DeployLock | None = None) -> int:
         state = read_stack(call.client, namespaces[0], stack.name)
         plan = plan_stack(call.client, state, stack, Scope(call.options.on("prune"), lock=lock))
         plan.verify(call.client.settings, allow_data_loss=call.options.on("allow-data-loss"))
+        for job in stack.jobs:
+            for note in image_notes(view(Job, state.jobs.get(job.id, {})), view(Job, job.job)):
+                say(one_line(f"{job.id}: {note}"))
         for loss in plan.losses:
             say(one_line(f"{loss.job}: {loss}"))
         release = Deployer(call.client, plan)

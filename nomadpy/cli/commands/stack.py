@@ -9,6 +9,7 @@ from nomadpy.api_client.views import views
 from nomadpy.cli.commands.importing import (
     APPLYING,
     CLUSTER_NETWORK,
+    PULL,
     apply,
     converted,
     deploy_lock,
@@ -41,6 +42,7 @@ from nomadpy.stacks.requests import Row
         many("compose-file", "An alias for -c.", "path"),
         CLUSTER_NETWORK,
         *APPLYING,
+        PULL,
     ),
     operands=(0, 1),
     examples=("nomadpy stack deploy -c compose.yaml shop",),

@@ -1,4 +1,4 @@
-"""The `stack history` and `stack rollback` commands."""
+"""The `stack history`, `stack outdated` and `stack rollback` commands."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import msgspec
 from nomadpy.cli.commands.importing import ALLOW_DATA_LOSS, LOCKING, deploy_lock
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many
+from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import age, say, section, table, warn
 from nomadpy.cli.progress.stacks import (
     conclude,
@@ -16,8 +17,10 @@ from nomadpy.cli.progress.stacks import (
     with_stack_screen,
 )
 from nomadpy.jobspec.data_mounts import data_mounts
+from nomadpy.models.image_pins import ServiceImage
+from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.operations.rollback import plan_rollback
-from nomadpy.stacks.operations.status import list_releases, require_history
+from nomadpy.stacks.operations.status import check_images, list_releases, require_history
 from nomadpy.stacks.plan import StackPlan
 from nomadpy.stacks.release import Deployer
 
@@ -38,8 +41,61 @@ def history(call: Call) -> int:
         ]
         empty = "No releases are recorded. The next deployment starts the history."
         say(table("Release|Status|Submitted|Description", rows) if rows else empty)
+        images = [
+            (row.release, image.service, image.change)
+            for row in releases
+            for image in row.images
+            if image.change
+        ]
+        if images:
+            section("Images", table("Release|Service|Image", images))
         section("Services", services_table(call.client, state, known))
     return 0
+
+
+@command(
+    "stack outdated [options] <stack>",
+    "Check whether the tags of a stack's registry images have moved since they were deployed. This changes "
+    "nothing, and registries do not count it as a pull.\n\n"
+    "Exits with 0 if every image is current, 2 if one is outdated, and 1 if one cannot be checked.",
+    flags=(JSON,),
+    operands=(1, 1),
+    examples=("nomadpy stack outdated shop",),
+)
+def outdated(call: Call) -> int:
+    """List the services whose tag names another image."""
+    images, is_from_up = check_images(call.client, call.operand())
+    stale = [image.task for image in images if image.is_outdated]
+    problems = {image.tag: image.check_problem for image in images if image.check_problem}
+    if not call.formatted(msgspec.to_builtins(images)):
+        rows = [
+            (row.task, row.tag, row.pin.label if row.pin else "-", _freshness(row))
+            for row in images
+        ]
+        say(
+            table("Service|Tag|Deployed|Status", rows)
+            if rows
+            else "The stack has no Compose service with a registry image."
+        )
+        if stale:
+            name, words = "up", ["-pull", "-no-deps", *stale]
+            if not is_from_up:
+                name, words = "stack deploy", ["-pull", "-c", "FILE", call.operand()]
+            hint = proposed(call.client.settings, name, words, namespace=images[0].namespace)
+            say(f"\nTo update, run this next to the Compose file: {hint}")
+    for tag, problem in problems.items():
+        warn(one_line(f"Cannot check {tag}: {problem}."))
+    if problems:
+        return 1
+    return 2 if stale else 0
+
+
+def _freshness(image: ServiceImage) -> str:
+    if image.is_outdated:
+        return f"outdated, now {image.latest.removeprefix('sha256:')[:12]}"
+    if "@" in image.tag:
+        return "fixed by its digest"
+    return "unknown" if image.check_problem else "current"
 
 
 @command(

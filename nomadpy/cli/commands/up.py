@@ -5,6 +5,7 @@ from __future__ import annotations
 from nomadpy.cli.commands.importing import (
     APPLYING,
     LOCKING,
+    PULL,
     deploy_lock,
     single_namespace,
     sources_of,
@@ -65,6 +66,7 @@ _SELECTION_FLAGS = (
     flags=(
         *_SELECTION_FLAGS,
         *APPLYING,
+        PULL,
         text("ttl", "How long a preview lasts after this deployment. Defaults to 72h.", "duration"),
         text(
             "build-host",

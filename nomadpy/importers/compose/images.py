@@ -3,13 +3,22 @@
 from __future__ import annotations
 
 import os.path
+import re
 from collections.abc import Callable
 
+import msgspec
+
 from nomadpy.importers.compose.project import Project
+from nomadpy.importers.model import Container
 from nomadpy.importers.source import Field
 from nomadpy.importers.target import ImageSource
+from nomadpy.models.image_pins import PIN_KEY
+from nomadpy.models.jobs.preview import is_preview
 
 _MAX_DEPTH = 20
+_COPY_IMAGES = "x-nomadpy-copy-images"
+_UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 7 * 86400}
+_INTERVALS = {"always": "every_0s", "daily": "every_1d", "weekly": "every_1w"}
 _PAIRS = {"args": "--build-arg", "labels": "--label", "additional_contexts": "--build-context"}
 _VALUES = {"target": "--target", "network": "--network", "shm_size": "--shm-size"}
 _SWITCHES = {"no_cache": "--no-cache", "pull": "--pull"}
@@ -37,6 +46,18 @@ def image_of(project: Project, name: str, service: Field) -> str:
     _add_source(project, (name,), service, sources)
     *bases, source = sources.values()
     return provide(source._replace(bases=tuple(bases)))
+
+
+def add_pin(project: Project, service: Field, container: Container) -> None:
+    """Pin a container's image if the deployment has resolved it, and note when its tag is due for another lookup."""
+    storage, policy = project.storage, str(service["pull_policy"].value)
+    if re.fullmatch(r"every_([0-9]{1,9}[wdhms]){1,5}", interval := _INTERVALS.get(policy, policy)):
+        service.accept(pull_policy=policy)
+        parts = re.findall(r"([0-9]+)(.)", interval)
+        storage.pin_max_ages_s[container.name] = sum(int(n) * _UNITS_S[unit] for n, unit in parts)
+    has_copy = project.root[_COPY_IMAGES].flag(True) and not is_preview(project.inputs.name)
+    if (pin := storage.pins.get(container.name)) and pin.tag == container.image:
+        container.meta[PIN_KEY] = msgspec.structs.replace(pin, no_copy=not has_copy).encode()
 
 
 def _add_source(

@@ -10,7 +10,7 @@ from nomadpy.importers.compose import preview, semantics
 from nomadpy.importers.compose.checkout import note_lookups, note_service
 from nomadpy.importers.compose.data_protection import backup_commands
 from nomadpy.importers.compose.deploy import add_deployment
-from nomadpy.importers.compose.images import image_of
+from nomadpy.importers.compose.images import add_pin, image_of
 from nomadpy.importers.compose.merging import PLAIN_NAME
 from nomadpy.importers.compose.networks import join_network, stay_outside_network
 from nomadpy.importers.compose.ports import connect, gate_ports
@@ -172,6 +172,7 @@ def _container(project: Project, name: str, service: Field) -> Container:
         if not re.fullmatch(r"[A-Za-z_]\w*", key := entry.text(), re.ASCII):
             raise entry.invalid("the name of an environment variable, such as DATABASE_URL")
         container.env[key] = container.reveal(Secret(key))
+    add_pin(project, service, container)
     container.actions = backup_commands(service)
     _health(service["healthcheck"], container, restarts=swarm)
     if not swarm:

@@ -88,7 +88,7 @@ def task_block(
         leader=container.leader or None,
         kill_signal=container.stop_signal or ("" if container.image else "SIGTERM"),
         kill_timeout=None if wait_s is None else duration(wait_s),
-        meta={START_AFTER: " ".join(container.after)} if container.after else None,
+        meta=container.meta | ({START_AFTER: " ".join(container.after)} if container.after else {}),
         env=container.env,
     )
     if container.stage:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.jobspec import vault_paths
+from nomadpy.models.image_pins import pin_of
 from nomadpy.models.images import images_of_group, mounted_images
 from nomadpy.models.jobs.constraint import Constraint
 from nomadpy.models.jobs.job import Job, TaskGroup
@@ -19,6 +20,7 @@ from nomadpy.models.nodes.node import (
     CONNECT_LISTENERS,
     FEATURES_ATTRIBUTE,
     IMAGE_MOUNTS,
+    PINNED_IMAGES,
 )
 
 SERVICE_DISCOVERY = Constraint(
@@ -33,6 +35,9 @@ IMAGES = Constraint(
 )
 _IMAGE_MOUNTS = Constraint(
     l_target=f"${{attr.{FEATURES_ATTRIBUTE}}}", r_target=IMAGE_MOUNTS, operand="set_contains"
+)
+_PINS = Constraint(
+    l_target=f"${{attr.{FEATURES_ATTRIBUTE}}}", r_target=PINNED_IMAGES, operand="set_contains"
 )
 VIRTUAL_NAMES = Constraint(l_target="${attr.consul.resolve_dns}", r_target="true", operand="=")
 CLUSTER_NETWORK = Constraint(l_target=f"${{attr.{BACKEND_ATTRIBUTE}}}", operand="is_set")
@@ -103,6 +108,10 @@ def _group(job: Job, group: TaskGroup) -> TaskGroup:
         require(IMAGES)
     if any(mounted_images(group)):
         require(_IMAGE_MOUNTS)
+    for task in group.tasks or ():
+        # Adopting a running image must leave the rest of the job as its release recorded it.
+        if task.meta and (pin := pin_of(task)) and not pin.adopted:
+            require(_PINS)
     if any(service.transparent_proxy for service in _services(group)):
         require(VIRTUAL_NAMES)
     if any(network.mode == "bridge" for network in group.networks or []):

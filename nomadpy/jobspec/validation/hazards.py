@@ -6,9 +6,14 @@ import posixpath
 import re
 from collections.abc import Iterator
 
+import msgspec
+
 from nomadpy.hcl.durations import go_quote
+from nomadpy.jobspec.data_mounts import data_mounts
+from nomadpy.models.image_pins import PIN_KEY, pin_of
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.task import Task
+from nomadpy.models.registries import parse_image
 
 _DATABASE_DIRECTORIES = (
     "/data/db",
@@ -18,6 +23,9 @@ _DATABASE_DIRECTORIES = (
 )
 """Where the official images of MongoDB, MySQL, MariaDB and PostgreSQL keep their files."""
 _REDIS_IMAGE = re.compile(r"(?:^|/)(?:redis|valkey)(?:$|[:@])")
+_MOVING_TAGS = frozenset(
+    "latest main master stable edge nightly dev develop lts alpine slim".split()
+)
 _LISTED_SERVICE = re.compile(r'\b(?:nomadService|service) +"([^"]+)"')
 
 
@@ -35,6 +43,13 @@ def hazard_warnings(job: Job, group: TaskGroup) -> Iterator[str]:
     for task in group.tasks or ():
         if task.templates and task.services:
             yield from _restart_loops(task)
+        if task.meta and PIN_KEY in task.meta and pin_of(task) is None:
+            yield (
+                f"task {go_quote(task.name)} ignores its {PIN_KEY} metadata, which is not a valid pin for its image; "
+                "remove it, or deploy the stack again"
+            )
+        if task.driver in ("docker", "podman"):
+            yield from _moving_tag_warnings(job, group, task)
 
 
 def shared_database_warnings(job: Job, group: TaskGroup) -> Iterator[str]:
@@ -56,6 +71,23 @@ def shared_database_warnings(job: Job, group: TaskGroup) -> Iterator[str]:
                     f"two instances can write to the database files in volume {go_quote(volume.source)} at the same "
                     "time, which corrupts them; run one instance, and update it without canaries or start-first"
                 )
+
+
+def _moving_tag_warnings(job: Job, group: TaskGroup, task: Task) -> Iterator[str]:
+    config = task.config or {}
+    image = str(config.get("image", "")).rpartition("://")[2]
+    if not image or "@" in image or "${" in image or config.get("load") or pin_of(task):
+        return
+    if parse_image(image).version not in _MOVING_TAGS and not config.get("force_pull"):
+        return
+    alone = msgspec.structs.replace(job, task_groups=[msgspec.structs.replace(group, tasks=[task])])
+    for mount in data_mounts(alone):
+        if not mount.read_only and not mount.source.endswith((".sock", "/localtime")):
+            yield (
+                f"task {go_quote(task.name)} uses the moving tag {go_quote(image)}, so a restart can run a new "
+                f"version on the data at {mount.target}; use a version tag without force_pull, or a digest"
+            )
+            return
 
 
 def _has_canaries(job: Job, group: TaskGroup) -> bool:

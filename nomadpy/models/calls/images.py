@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import WriteOptions
+from nomadpy.models.image_pins import TagQuery
 from nomadpy.models.images import Blob, Image, ImageManifest
 
 
@@ -91,3 +92,44 @@ class BlobRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
     blob: Blob
     offset: int = 0
     payload: bytes = b""
+
+
+class ImageResolveRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    tags: list[TagQuery] = []
+    options: WriteOptions = WriteOptions()
+
+
+class NodeTagRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Resolves a tag at its registry, or in the containers of `alloc_ids`. digest_only: download no manifest."""
+
+    namespace: str
+    query: TagQuery
+    node_id: str = ""
+    alloc_ids: list[str] = []
+    login: RegistryLogin = RegistryLogin()
+    digest_only: bool = False
+
+
+class ImageFetchRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Loads an image into a node's Docker. store: also copy it into the node's blob store, up to `limit_bytes`."""
+
+    node_id: str
+    namespace: str
+    reference: str
+    login: RegistryLogin = RegistryLogin()
+    sources: ImageSources | None = None
+    store: bool = False
+    limit_bytes: int = 0
+
+
+class ImageFetchResult(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """blobs: those of the stored copy."""
+
+    blobs: list[Blob] = []
+    problem: str = ""
+
+
+class NeededImages(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """The namespace and reference of each image that a node's Docker must keep."""
+
+    images: list[tuple[str, str]] = []

@@ -152,7 +152,7 @@ class BackupRecord(Wire, frozen=True, kw_only=True):
 
 
 class BackupItem(Wire, frozen=True, kw_only=True):
-    """Something that holds data. Kind is state, database, volume, images, repository, static-volume, csi-volume or job-data.
+    """Something that holds data. Kind is state, database, volume, images, registry-image, repository, static-volume, csi-volume or job-data.
 
     Coverage is "own" if it has a schedule or destination of its own. Status is ok, pending, untested, failing,
     unprotected or excluded, and Detail explains it. Error is about the backup, not the test.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from nomadpy.models import calls
 from nomadpy.models.calls import images
 from nomadpy.models.envelope import Answer
+from nomadpy.models.image_pins import TagResult
 from nomadpy.models.images import BlobProgress
 from nomadpy.rpc.authorization import in_listed_namespaces
 from nomadpy.rpc.method import AGENTS, SERVERS, Method, StreamMethod, read, write
@@ -26,8 +27,24 @@ LOOKUP = Method(
     needs=("namespace:submit-job",),
 )
 DELETE = write("Image.Delete", calls.Write, "namespace:submit-job")
+RESOLVE = write("Image.Resolve", images.ImageResolveRequest, "namespace:submit-job", slow=True)
+OF_STACK = Method(
+    name="Image.OfStack",
+    request=calls.Read,
+    reply=Answer,
+    where="leader",
+    needs=("namespace:read-job",),
+    slow=True,
+)
 
 # From clients.
+NEEDED = Method(
+    name="Image.Needed",
+    request=images.NodeImagesRequest,
+    reply=images.NeededImages,
+    where="any",
+    roles=AGENTS,
+)
 LOCATE = Method(
     name="Image.Locate",
     request=images.NodeImagesRequest,
@@ -74,4 +91,20 @@ BACK_UP = Method(
     reply=images.SyncResult,
     where="node",
     roles=SERVERS,
+)
+RESOLVE_ON_NODE = Method(
+    name="ClientImage.Resolve",
+    request=images.NodeTagRequest,
+    reply=TagResult,
+    where="node",
+    roles=SERVERS,
+    node_wait_s=25.0,
+)
+FETCH = Method(
+    name="ClientImage.Fetch",
+    request=images.ImageFetchRequest,
+    reply=images.ImageFetchResult,
+    where="node",
+    roles=SERVERS,
+    node_wait_s=3600.0,
 )

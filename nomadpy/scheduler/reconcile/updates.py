@@ -8,6 +8,7 @@
 
 Meta counts as the task sees it: job, group and task meta merged. A change of restart.render_templates replaces.
 So does a `strict` check that probes something new: in place, a mistake in it would take every instance out of service.
+An image pin replaces only if it names another image than the one that runs.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.jobspec.connect_variables import connect_services
+from nomadpy.models.image_pins import PIN_KEY, changes_image, pin_of
 from nomadpy.models.jobs.job import Job, TaskGroup, find_group
 from nomadpy.models.jobs.service import Service, ServiceCheck
 from nomadpy.models.jobs.task import Task
@@ -45,6 +47,7 @@ def needs_replacement(old: Job, new: Job, group_name: str) -> bool:
         return True
     return any(
         _task_view(old, before, task) != _task_view(new, after, new_tasks[name])
+        or changes_image(pin_of(task), pin_of(new_tasks[name]))
         for name, task in old_tasks.items()
     )
 
@@ -135,6 +138,7 @@ def _task_view(job: Job, group: TaskGroup, task: Task) -> Task:
     meta = {**(job.meta or {}), **(group.meta or {}), **(task.meta or {})}
     # Nodes close and open these ports around running tasks.
     meta.pop(PRIVATE_PORTS_KEY, None)
+    meta.pop(PIN_KEY, None)
     return msgspec.structs.replace(
         task,
         constraints=None,

@@ -33,6 +33,7 @@ from nomadpy.server.backups.policy import (
 )
 from nomadpy.server.host_volumes.databases import database_settings, is_superseded
 from nomadpy.server.host_volumes.rules import backup_problem
+from nomadpy.server.images.releases import Origin, service_images
 from nomadpy.server.volume_operations import schedule
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
@@ -56,7 +57,12 @@ class Inventory:
     """
 
     def __init__(
-        self, state: Snapshot, keyring: Keyring, now_ns: int, image_errors: Mapping[ImageKey, str]
+        self,
+        state: Snapshot,
+        keyring: Keyring,
+        now_ns: int,
+        image_errors: Mapping[ImageKey, str],
+        copy_problems: Mapping[Origin, str] | None = None,
     ) -> None:
         self.state, self.now_ns, self.policy = state, now_ns, policy_of(state)
         self.databases: dict[ItemKey, Mapping[str, str]] = {}
@@ -66,6 +72,7 @@ class Inventory:
         known = [(item.key, bool(item.backup_time)) for item in data if item.is_covered]
         self.contents = hashlib.sha256(repr((known, saved_images)).encode()).hexdigest()[:16]
         items = [self._cluster_state(), *data, *_repositories(data), *self._unsupported()]
+        items += self._uncopied_images(copy_problems or {})
         self.items = [self._assessed(item) for item in items]
 
     def job_data(self) -> Iterator[BackupItem]:
@@ -192,7 +199,7 @@ class Inventory:
     def _images(self, errors: Mapping[ImageKey, str]) -> Iterator[BackupItem]:
         by_namespace: dict[str, list[Image]] = {}
         for image in values(self.state.rows(IMAGES)):
-            if image.complete:
+            if image.complete and (image.nodes or not image.origin):
                 by_namespace.setdefault(image.namespace, []).append(image)
         for namespace, images in by_namespace.items():
             newest_ns = max(image.backup_time or 0 for image in images)
@@ -209,6 +216,23 @@ class Inventory:
                 problems.append(min(map(self._node_problem, image.nodes), default=lost))
             error = next(filter(None, problems), "")
             yield replace(item, error=error, backup_pending=bool(missing) and not error)
+
+    def _uncopied_images(self, problems: Mapping[Origin, str]) -> Iterator[BackupItem]:
+        """Yield the images of stacks that a restore would have to pull. The copied ones are part of `_images`."""
+        rows = (row for row in service_images(self.state, problems) if row.copy != "stored")
+        for (namespace, tag), row in {(row.namespace, row.tag): row for row in rows}.items():
+            item = BackupItem(
+                kind="registry-image", namespace=namespace, id=tag, name=one_line(tag)
+            )
+            detail = one_line(f"A restore needs its registry: {row.copy_problem}")
+            if row.copy == "off":
+                yield replace(item, coverage="excluded", detail=detail)
+            elif row.copy == "failed":
+                yield self._uncovered(item, detail)
+            elif self.policy.enabled:
+                yield replace(item, backup_pending=True)
+            else:
+                yield self._uncovered(item, _ENABLE)
 
     def _unsupported(self) -> Iterator[BackupItem]:
         static = {

@@ -26,6 +26,7 @@ from nomadpy.server.backups.inventory import STATE, Inventory, record_of
 from nomadpy.server.backups.node_tasks import NodeTasks
 from nomadpy.server.backups.policy import policy_of
 from nomadpy.server.endpoint_base import Services
+from nomadpy.server.images.releases import Origin
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.state.engine.changes import ChangeSet
@@ -52,10 +53,16 @@ class BackupKeeper(Duty):
     tables = (CLUSTER_SETTINGS.name,)
     is_external = True
 
-    def __init__(self, services: Services, image_errors: Mapping[ImageKey, str]) -> None:
+    def __init__(
+        self,
+        services: Services,
+        image_errors: Mapping[ImageKey, str],
+        copy_problems: Mapping[Origin, str] | None = None,
+    ) -> None:
         self._core = services.core
         self._keyring = services.keyring
         self._image_errors = image_errors
+        self._copy_problems = copy_problems
         self._nodes = NodeTasks(services.core, services.router)
         self._wake = asyncio.Event()
         self._recording = asyncio.Lock()
@@ -74,7 +81,13 @@ class BackupKeeper(Duty):
     def inventory(self) -> Inventory:
         """Return the current inventory."""
         core = self._core
-        return Inventory(core.snapshot(), self._keyring, core.clock.now_ns(), self._image_errors)
+        return Inventory(
+            core.snapshot(),
+            self._keyring,
+            core.clock.now_ns(),
+            self._image_errors,
+            self._copy_problems,
+        )
 
     async def run(self) -> None:
         """See Duty."""

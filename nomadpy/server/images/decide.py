@@ -53,7 +53,7 @@ class NamespaceImages:
 
     def copies(self, image: Image) -> list[str]:
         """Return the usable nodes that have the image."""
-        return [node for node in image.nodes if node in self.usable]
+        return [node for node in image.nodes if self._can_store(node, image)]
 
     def targets(self, image: Image) -> list[str]:
         """Rank the usable nodes for a copy: the upload's node, then those that already have the most of it."""
@@ -67,7 +67,11 @@ class NamespaceImages:
             is_full = bool(pressure_of(self.usable[node_id]))
             return node_id != image.upload_node, is_full, -shared[node_id], spread
 
-        return sorted(self.usable, key=rank)
+        return sorted((node for node in self.usable if self._can_store(node, image)), key=rank)
+
+    def _can_store(self, node_id: str, image: Image) -> bool:
+        node = self.usable.get(node_id)
+        return node is not None and not (image.origin and has_full_disk(node))
 
     def with_backups(self, image: Image, nodes: list[str], failed: Container[Copy]) -> list[str]:
         """Return the given usable nodes that have a backup repository and no recent failure."""
@@ -90,18 +94,25 @@ class NamespaceImages:
 
 
 def decide(
-    reads: Reads, now_ns: int, *, verified: Container[Copy], failed: Container[Copy]
+    reads: Reads,
+    now_ns: int,
+    *,
+    verified: Container[Copy],
+    failed: Container[Copy],
+    wanted: Container[tuple[str, str]] = (),
 ) -> Iterator[ImageUpdate | ImageDelete | ImageSources]:
     """Yield the commands to propose, and the copies that nodes must create or verify.
 
-    verified, failed: the copies whose sync recently succeeded or failed.
+    verified, failed: the copies whose sync recently succeeded or failed. wanted: the registry images to keep, by namespace
+    and reference.
     """
     # Keys are ordered, which keeps the result deterministic.
     for namespace in dict.fromkeys(key[0] for key in reads.rows(IMAGES).keys()):  # noqa: SIM118
         stored = NamespaceImages(reads, namespace)
         used = jobs_by_reference(reads, namespace)
         for image in stored.images:
-            if command := _lifetime(reads, image, now_ns, is_used=image.reference in used):
+            is_used = image.reference in used or (namespace, image.origin) in wanted
+            if command := _lifetime(reads, image, now_ns, is_used=is_used):
                 yield command
                 continue
             copies = stored.copies(image)
@@ -110,6 +121,13 @@ def decide(
             else:
                 # A node that is down may return with the last copy.
                 removed = [node for node in image.nodes if reads.node(node) is None]
+                # A registry image leaves a full disk once it is elsewhere, or has nowhere to go.
+                if image.origin and (
+                    copies or all((image.key, node) in failed for node in stored.targets(image))
+                ):
+                    removed += [
+                        node for node in image.nodes if node in stored.usable and node not in copies
+                    ]
             if removed and all((image.key, node) in verified for node in copies[:COPIES]):
                 yield ImageUpdate(key=image.key, create_index=image.create_index, removed=removed)
             nodes = [node for node in copies if (image.key, node) not in verified]
@@ -147,6 +165,11 @@ def due_backups(reads: Reads, now_ns: int, failed: Container[Copy]) -> Iterator[
                     yield ImageBackupRequest(
                         node_id=node, image=image, existing=existing, time=now_ns
                     )
+
+
+def has_full_disk(node: Node) -> bool:
+    """Whether the node reports disk pressure."""
+    return "disk" in pressure_of(node)
 
 
 def ready_nodes(reads: Reads, image: Image) -> list[str]:

@@ -25,6 +25,7 @@ from nomadpy.models.calls.images import (
     SyncResult,
 )
 from nomadpy.models.envelope import Answer
+from nomadpy.models.image_pins import pins_of
 from nomadpy.models.images import (
     IMAGES_FORMAT,
     MAX_LAYERS,
@@ -38,7 +39,7 @@ from nomadpy.models.images import (
     images_of,
     parse_reference,
 )
-from nomadpy.models.registries import LOGINS, login_path, parse_image, registry_of_path
+from nomadpy.models.registries import LOGINS, registry_of_path
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import images
 from nomadpy.runtime.errors import (
@@ -51,7 +52,9 @@ from nomadpy.runtime.errors import (
 from nomadpy.server.endpoint_base import Services, commit, written
 from nomadpy.server.images import decide
 from nomadpy.server.images.platforms import pool_architectures
+from nomadpy.server.images.releases import stack_jobs, stored_image
 from nomadpy.server.images.rules import check_manifest, not_pushed
+from nomadpy.server.images.variables import registry_login
 from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import visible_to
@@ -88,9 +91,9 @@ class Images:
         visible, prefix = visible_to(context, request.options), request.options.prefix
 
         def read(snapshot: Snapshot) -> Found:
-            jobs = functools.cache(functools.partial(jobs_by_reference, snapshot))
+            jobs = functools.cache(functools.partial(_users, snapshot))
             stubs = [
-                _stub(snapshot, row, jobs(row.namespace).get(row.reference, []))
+                _stub(snapshot, row, jobs(row.namespace).get(row.origin or row.reference, []))
                 for row in values(snapshot.rows(IMAGES))
                 if visible.shows(row) and row.name.startswith(prefix)
             ]
@@ -127,17 +130,7 @@ class Images:
         alloc = snapshot.alloc(request.alloc_id)
         if alloc is None or alloc.node_id != request.node_id or client_terminal(alloc):
             raise NotFoundError(f"allocation {request.alloc_id[:36]} is not on this node")
-        path = login_path(parse_image(request.reference).registry)
-        variable = snapshot.variable(alloc.namespace, path)
-        if variable is None:
-            return RegistryLogin()
-        root = snapshot.root_key(variable.sealed.key_id)
-        if root is None:
-            raise NotFoundError(f'the key of variable "{path}" is missing')
-        items = self._keyring.decrypt(
-            self._keyring.open(root), alloc.namespace, path, variable.sealed
-        )
-        return RegistryLogin(username=items.get("username", ""), password=items.get("password", ""))
+        return registry_login(snapshot, self._keyring, alloc.namespace, request.reference)
 
     async def push(self, _: CallContext, request: ImagePushRequest) -> Answer:
         """Start or resume an upload, and report the missing blobs. When none is missing, the image is complete."""
@@ -231,6 +224,11 @@ class Images:
             raise ConflictError(
                 f'image {image.reference} is used by job "{job_id}"; purge the job first if you no longer need it or its history'
             )
+        if image.origin and (jobs := _users(snapshot, image.namespace).get(image.origin)):
+            raise ConflictError(
+                f'image {image.reference} is the copy of a registry image that job "{jobs[0]}" runs; '
+                "to do without it, deploy the stack with `x-nomadpy-copy-images: false` first"
+            )
         command = ImageDelete(key=image.key, modify_index=image.modify_index)
         return await commit(self._core, command, request.options)
 
@@ -238,13 +236,13 @@ class Images:
         """Return the sources of an image in the namespace of one of the node's allocations."""
         await self._queries.consistent()
         snapshot = self._core.snapshot()
-        known_node(snapshot, request.node_id, request.secret_id)
+        node = known_node(snapshot, request.node_id, request.secret_id)
         alloc = snapshot.alloc(request.alloc_id)
         if alloc is None or alloc.node_id != request.node_id:
             raise NotFoundError(f"allocation {request.alloc_id[:36]} is not on this node")
-        image = _find(snapshot, alloc.namespace, request.reference)
-        if not image.complete:
-            raise NotFoundError(not_pushed(image.reference, image.namespace))
+        image = stored_image(snapshot, (alloc.namespace, request.reference), node)
+        if image is None:
+            raise NotFoundError(not_pushed(request.reference, alloc.namespace))
         return decide.NamespaceImages(snapshot, image.namespace).sources(image, request.node_id)
 
     async def retained(self, _: CallContext, request: NodeImagesRequest) -> RetainedBlobs:
@@ -274,6 +272,16 @@ def _find(snapshot: Snapshot, namespace: str, text: str) -> Image:
     return image
 
 
+def _users(snapshot: Snapshot, namespace: str) -> dict[str, list[str]]:
+    """Return the IDs of the jobs that refer to each uploaded image, or that want a copy of a registry image."""
+    users = jobs_by_reference(snapshot, namespace)
+    for job in stack_jobs(snapshot):
+        if job.namespace == namespace:
+            for reference in {pin.reference for _, pin in pins_of(job) if not pin.no_copy}:
+                users.setdefault(reference, []).append(job.id)
+    return users
+
+
 def _stub(snapshot: Snapshot, image: Image, jobs: list[str]) -> ImageStub:
     nodes = decide.ready_nodes(snapshot, image)
     is_unused = bool(image.unused_since) and not jobs
@@ -282,7 +290,7 @@ def _stub(snapshot: Snapshot, image: Image, jobs: list[str]) -> ImageStub:
         name=image.name,
         digest=image.digest,
         reference=image.reference,
-        size=sum(blob.size for blob in set(image.blobs)),
+        size=image.size,
         layers=len(image.blobs) - 1,
         status="ready" if nodes else "unavailable" if image.complete else "uploading",
         nodes=nodes,
@@ -291,4 +299,5 @@ def _stub(snapshot: Snapshot, image: Image, jobs: list[str]) -> ImageStub:
         expiry_time=image.unused_since + decide.UNUSED_NS if is_unused else 0,
         backup_time=image.backup_time or 0,
         platform=image.platform or "",
+        origin=image.origin or "",
     )

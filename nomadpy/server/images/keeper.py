@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Callable, Container
 
 from nomadpy.fsm.commands import ImageUpdate
 from nomadpy.models.calls.images import ImageBackupRequest, ImageSources
@@ -37,7 +38,11 @@ class ImageKeeper(Duty):
     name = "image-keeper"
     tables = (IMAGES.name, CLUSTER_SETTINGS.name)
 
-    def __init__(self, core: Core, caller: Caller) -> None:
+    def __init__(
+        self, core: Core, caller: Caller, wanted: Callable[[], Container[tuple[str, str]]] = tuple
+    ) -> None:
+        """wanted: returns the registry images to keep; see `decide`."""
+        self._wanted = wanted
         self._core = core
         self._caller = caller
         self._wake = asyncio.Event()
@@ -88,7 +93,13 @@ class ImageKeeper(Duty):
         self._verified = {copy: end_s for copy, end_s in self._verified.items() if end_s > now_s}
         self._failed = {copy: end_s for copy, end_s in self._failed.items() if end_s > now_s}
         now_ns = core.clock.now_ns()
-        for step in decide(core.snapshot(), now_ns, verified=self._verified, failed=self._failed):
+        for step in decide(
+            core.snapshot(),
+            now_ns,
+            verified=self._verified,
+            failed=self._failed,
+            wanted=self._wanted(),
+        ):
             if not isinstance(step, ImageSources):
                 await core.propose(step)
                 continue

@@ -20,6 +20,7 @@ from nomadpy.importers.service_inputs import Fallbacks, ProjectIdentity
 from nomadpy.importers.stack_storage import PrivateValues, StackStorage, base_name
 from nomadpy.importers.target import ImageSource
 from nomadpy.local.docker_cli import LocalImage, builder
+from nomadpy.models.image_pins import ImagePin, pin_of, registry_tag
 from nomadpy.models.jobs.preview import is_preview
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import NomadError
@@ -28,6 +29,7 @@ from nomadpy.stacks.building import local_docker
 from nomadpy.stacks.building.data_images import DataImages
 from nomadpy.stacks.building.identity import check_identity
 from nomadpy.stacks.building.missing_inputs import RunningInputs
+from nomadpy.stacks.building.pins import ImageRequest, Pinner
 from nomadpy.stacks.building.private_values import ValueHider
 from nomadpy.stacks.building.sources import Sources
 from nomadpy.stacks.cluster import may_mount, node_architecture, supports_release_files
@@ -55,6 +57,7 @@ class ComposeConversion:
         self._images = DataImages(self._client, self._namespace)
         self._project = ""
         self._image_volumes: dict[str, Sequence[str] | None] = {}
+        self._pins: dict[str, ImagePin] = {}
         self._replaced_tasks: set[str] = set()
         self._creates_volumes = True
         self.identity: ProjectIdentity | None = None
@@ -113,10 +116,18 @@ class ComposeConversion:
         draft: Stack,
         provide: Provide = None,
         inspected: Mapping[str, LocalImage] | None = None,
+        uploaded: Collection[str] = (),
     ) -> Stack:
-        """Upload the mounted files, and return the final form of the draft's jobs. inspected: known images, by tag."""
+        """Pin the images, upload the mounted files, and return the final form of the draft's jobs.
+
+        inspected: known images, by tag. uploaded: the tags that `provide` replaces with cluster images.
+        """
+        requests = [
+            request for request in self._image_requests(draft) if request.tag not in uploaded
+        ]
+        self._pins = Pinner(self._client, self.state, pull=self._sources.pull).pins(requests)
         if not self.inputs.compose_semantics:
-            return draft
+            return self._convert(provide)[0] if self._pins else draft
         self._images.dry_run = False
         self._inspect_images(draft, inspected or {})
         job_ids = {job.id for job in draft.jobs}
@@ -131,6 +142,22 @@ class ComposeConversion:
         self._check_requests(stack)
         self._warn_about(stack)
         return stack
+
+    def _image_requests(self, draft: Stack) -> Iterator[ImageRequest]:
+        """Swarm does not repeat a job that has completed, so such a job gets no first pin, which would run it again."""
+        completed = {
+            (task.name, registry_tag(task))
+            for job in self.state.specs
+            if job.status == "dead"
+            and not (job.stop or self.inputs.compose_semantics or self._sources.pull)
+            for _, task in job_tasks(job)
+            if pin_of(task) is None
+        }
+        max_ages_s = _storage_of(draft).pin_max_ages_s
+        for job in draft.jobs:
+            for _, task in job_tasks(job.job):
+                if (tag := registry_tag(task)) and (task.name, tag) not in completed:
+                    yield ImageRequest(job.id, task.name, tag, max_ages_s.get(task.name))
 
     def _release(self, provide: Provide, job_ids: Collection[str]) -> Stack:
         return ValueHider(
@@ -195,7 +222,10 @@ class ComposeConversion:
     def _new_storage(self) -> StackStorage:
         options, state = self._sources, self.state
         storage = StackStorage(
-            state.deployed(), map_host_dirs=options.map_host_dirs, project=self.identity
+            state.deployed(),
+            map_host_dirs=options.map_host_dirs,
+            project=self.identity,
+            pins=self._pins,
         )
         if not self.inputs.compose_semantics:
             return storage
@@ -246,6 +276,11 @@ class ComposeConversion:
         }
         for _, task in (pair for job in draft.jobs for pair in job_tasks(job.job)):
             image = (task.config or {})["image"]
+            if pin := self._pins.get(task.name):
+                # This machine's image of that name may be another version.
+                image = pin.reference
+                if pin.volumes is not None:
+                    by_image[image] = list(pin.volumes)
             if image not in by_image:
                 try:
                     by_image[image] = local_docker.image_volumes(
@@ -260,7 +295,9 @@ class ComposeConversion:
                         f"Cannot check whether {image} declares a VOLUME ({error}). Data at such a "
                         "path is lost on every restart unless the service's `volumes` list the path."
                     )
-            self._image_volumes[task.name] = by_image[image]
+            self._image_volumes[task.name] = volumes = by_image[image]
+            if pin and volumes is not None:
+                self._pins[task.name] = pin.with_volumes(volumes)
 
     def _is_replaced(self, job: JobText) -> bool:
         # Applying the stack plans the job again, and reports any error.

@@ -25,6 +25,7 @@ from nomadpy.local.application import is_compose
 from nomadpy.local.builds import ImageBuilder
 from nomadpy.local.docker_cli import LocalImage
 from nomadpy.local.job_file import read_job
+from nomadpy.models.image_pins import pin_of
 from nomadpy.models.images import architecture_constraints
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.task import Task
@@ -144,7 +145,7 @@ def _build_compose(
     identity = conversion.identity
     provide = images.build(client, sources, draft, conversion.state)
     return (
-        conversion.finish(draft, provide, images.inspected),
+        conversion.finish(draft, provide, images.inspected, images.uploaded),
         {job.id for job in full_stack.jobs},
         identity,
         conversion.state,
@@ -156,6 +157,7 @@ def _build_jobs(client: Client, sources: Sources, lock: DeployLock | None) -> _B
     options = {
         "env-file": sources.env_files,
         "profile": sources.profiles,
+        "pull": sources.pull,
         "reseed": sources.reseed,
         "copy-volumes": sources.copy_volumes,
         "keep-missing": sources.keep_missing,
@@ -193,6 +195,7 @@ class _ImageSources:
     def __init__(self) -> None:
         self._sources: list[ImageSource] = []
         self.inspected: dict[str, LocalImage] = {}
+        self.uploaded: set[str] = set()
 
     def collect(self, source: ImageSource) -> str:
         self._sources.append(source)
@@ -219,9 +222,13 @@ class _ImageSources:
             attached=sources.attach_builds,
             build_host=sources.build_host,
             pulled={
-                _image(task) for job in state.specs if job.stable for _, task in job_tasks(job)
+                _image(task)
+                for job in state.specs
+                for _, task in job_tasks(job)
+                if job.stable or pin_of(task)
             },
             before_upload=before_upload,
+            pull=sources.pull,
         )
         tags = images.architectures
         for job in (view(Job, text.job) for text in draft.jobs if self._sources):
@@ -232,6 +239,11 @@ class _ImageSources:
                 ] or cpus
         images.provide_all([source for source in self._sources if source.tag in tags])
         self.inspected = images.inspected
+        self.uploaded = {
+            source.tag
+            for source in self._sources
+            if source.tag in tags and images.provide(source) != source.tag
+        }
         return lambda source: images.provide(source) if source.tag in tags else source.tag
 
 

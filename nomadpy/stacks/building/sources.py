@@ -43,6 +43,7 @@ class Sources:
     keep_missing: bool = False
     clear_missing: bool = False
     ignore_mount_options: bool = False
+    pull: bool = False
 
     def __post_init__(self) -> None:
         if self.services and (self.reseed or self.copy_volumes):

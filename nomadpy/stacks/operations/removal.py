@@ -17,7 +17,7 @@ from nomadpy.stacks.apply import remove
 from nomadpy.stacks.data_changes import discarded
 from nomadpy.stacks.deployed import StackState, attached_volumes, read_stack
 from nomadpy.stacks.record import Record, update_record
-from nomadpy.stacks.release import remember_generations
+from nomadpy.stacks.release import remember_generations, remember_pins
 from nomadpy.stacks.requests import delete_volume, host_volumes, readable
 from nomadpy.stacks.stopping import stop_in_order
 
@@ -150,6 +150,12 @@ def close_record(client: Client, state: StackState) -> list[str]:
             for backing in record.paths.values()
         ):
             record.paths = {}
+        # A service without a volume can still migrate the stack's database.
+        record.pins = {}
+        remember_pins(record, state.specs)
+        has_data = record.volumes or record.anonymous or record.paths
+        if not (has_data or remaining.intersection(attached_volumes(state.specs))):
+            record.kept_pins = {}
 
     if state.can_record:
         try:

@@ -6,13 +6,17 @@ import copy
 from collections.abc import Sequence
 from graphlib import TopologicalSorter
 
+import msgspec
+
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view
 from nomadpy.importers.jobs.stack import JobText, Stack
+from nomadpy.models.image_pins import PIN_KEY, pin_of, pins_of, registry_tag
 from nomadpy.models.jobs.job import Job
-from nomadpy.runtime.printable import each_line
+from nomadpy.models.jobs.task import Task
+from nomadpy.runtime.printable import each_line, one_line
 from nomadpy.stacks.deployed import StackState
 from nomadpy.stacks.history import History
 from nomadpy.stacks.lock import DeployLock
@@ -20,7 +24,7 @@ from nomadpy.stacks.operations.status import require_history
 from nomadpy.stacks.plan import Scope, StackPlan, plan_stack
 from nomadpy.stacks.record import Release
 from nomadpy.stacks.release_files import edited_variables, imported_paths
-from nomadpy.stacks.requests import Row, find
+from nomadpy.stacks.requests import Row, find, tasks_of
 from nomadpy.stacks.selection import dependencies, job_of_service
 
 
@@ -95,7 +99,9 @@ def _jobs_to_restore(
         raise CliError(each_line([head, *(f"  {problem}" for problem in problems), tail]))
     order = TopologicalSorter({job_id: dependencies(job) for job_id, job in jobs.items()})
     return [
-        _restored(client, state, jobs[job_id]) for job_id in order.static_order() if job_id in jobs
+        _restored(client, state, _pinned(client, known, jobs[job_id]))
+        for job_id in order.static_order()
+        if job_id in jobs
     ]
 
 
@@ -111,6 +117,28 @@ def _obstacles(client: Client, state: StackState, job: Row) -> list[str]:
         if find(client, f"/v1/var/{path}", state.namespace) is None
     ]
     return problems
+
+
+def _pinned(client: Client, known: History, version: Row) -> Row:
+    """Give a version from before its tags were pinned the first image that they are known to have had."""
+    job = copy.deepcopy(version)
+    earliest = {
+        (task.name, pin.tag): pin
+        for later in known.versions[job["ID"]]
+        for task, pin in pins_of(view(Job, later))
+    }
+    for _, document in tasks_of(job):
+        task = view(Task, document)
+        if pin_of(task) is None and (pin := earliest.get((task.name, registry_tag(task)))):
+            adopted = msgspec.structs.replace(pin, adopted=True)
+            document["Meta"] = {**(task.meta or {}), PIN_KEY: adopted.encode()}
+            client.warn(
+                one_line(
+                    f'That release did not record which image of {pin.tag} "{task.name}" ran, '
+                    f"so it gets the earliest recorded one, {pin.label}."
+                )
+            )
+    return job
 
 
 def _restored(client: Client, state: StackState, version: Row) -> JobText:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+import msgspec
+
 from nomadpy.acl.policy import FAILED
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError, UsageError
@@ -11,12 +13,14 @@ from nomadpy.api_client.views import views
 from nomadpy.importers.model import slug
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.base import Wire
+from nomadpy.models.image_pins import ServiceImage
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import JobListStub
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.history import History
 from nomadpy.stacks.jobs import stack_jobs
 from nomadpy.stacks.record import record_path
+from nomadpy.stacks.reporting.images import ReleaseImage, describe_change, read_images
 from nomadpy.stacks.requests import job_versions, live_allocations
 
 _WORST_FIRST = ("failed", "failing", "blocked", "degraded", "deploying", "stopped")
@@ -30,6 +34,7 @@ class ReleaseSummary(Wire, frozen=True):
     submit_time: int
     description: str
     job_versions: dict[str, list[int]]
+    images: list[ReleaseImage] = msgspec.field(default_factory=list)
 
 
 class StackNotFoundError(CliError):
@@ -51,16 +56,21 @@ def require_jobs(client: Client, name: str) -> list[JobListStub]:
 
 def require_history(client: Client, name: str) -> tuple[StackState, History]:
     """Return a stack in the client's namespace. Raises CliError unless it exists and its record is readable."""
-    if client.settings.namespace == "*":
-        raise UsageError("Specify a single namespace instead of *")
-    state = read_stack(client, client.settings.namespace or "default", slug(name))
-    if not state.jobs:
-        raise StackNotFoundError(name)
+    state = _require_stack(client, name)
     if not state.can_record:
         raise CliError(
             f'This token cannot read the stack\'s history in "{record_path(state.name)}".'
         )
     return state, read_history(client, state)
+
+
+def _require_stack(client: Client, name: str) -> StackState:
+    if client.settings.namespace == "*":
+        raise UsageError("Specify a single namespace instead of *")
+    state = read_stack(client, client.settings.namespace or "default", slug(name))
+    if not state.jobs:
+        raise StackNotFoundError(name)
+    return state
 
 
 def read_history(client: Client, state: StackState) -> History:
@@ -70,6 +80,7 @@ def read_history(client: Client, state: StackState) -> History:
         state.record.releases,
         {job_id: retained for job_id, retained in versions.items() if retained},
         state.record.unfinished,
+        state.record.pins,
     )
 
 
@@ -82,9 +93,26 @@ def list_releases(history: History) -> list[ReleaseSummary]:
             release.time_ns,
             release.description,
             {job_id: list(history.specs_in(release, job_id)) for job_id in release.jobs},
+            _release_images(history, position),
         )
-        for release in reversed(history.releases)
+        for position, release in reversed(list(enumerate(history.releases)))
     ]
+
+
+def _release_images(history: History, position: int) -> list[ReleaseImage]:
+    before = history.images_of(history.releases[position - 1]) if position else {}
+    return [
+        ReleaseImage(task, pin, before.get(task), describe_change(before.get(task), pin))
+        for task, pin in history.images_of(history.releases[position]).items()
+    ]
+
+
+def check_images(client: Client, name: str) -> tuple[list[ServiceImage], bool]:
+    """Return a stack's registry images with what their tags name now, and whether `up` deployed it. Raises CliError."""
+    state = _require_stack(client, name)
+    images = read_images(client, state.namespace, state.name, check=True)
+    # Only `up` inspects images for their volumes.
+    return images, bool(state.record.protected_tasks) or not state.can_record
 
 
 def running_releases(

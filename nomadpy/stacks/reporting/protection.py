@@ -12,6 +12,7 @@ from nomadpy.api_client.views import view, views
 from nomadpy.api_client.volume_replicas import replication_status
 from nomadpy.importers.jobs.stack import Stack
 from nomadpy.jobspec.data_mounts import data_mounts, unmanaged_data
+from nomadpy.models.image_pins import registry_tag
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.preview import is_preview
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeStub
@@ -19,6 +20,8 @@ from nomadpy.models.nodes.volume_replica import ONLY_NODE, ReplicationStatus
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import in_sentence
 from nomadpy.runtime.units import duration_in_words
+from nomadpy.stacks.jobs import job_tasks
+from nomadpy.stacks.reporting.images import read_images, uncovered_sentences
 from nomadpy.stacks.requests import host_volumes
 
 
@@ -37,7 +40,7 @@ class Storage(NamedTuple):
 
 
 def protection_summary(client: Client, namespace: str, stack: Stack) -> list[str]:
-    """Return the summary and the next steps, or nothing if the stack stores no lasting data."""
+    """Return the summary and the next steps, or nothing if the stack stores no lasting data and the cluster has its images."""
     if is_preview(stack.name):
         return []
     jobs = [view(Job, job.job) for job in stack.jobs]
@@ -45,10 +48,17 @@ def protection_summary(client: Client, namespace: str, stack: Stack) -> list[str
         storage = read_storage(
             client, jobs, lambda: views(HostVolumeStub, host_volumes(client, namespace))
         )
+        has_tags = stack.storage and any(
+            registry_tag(task) for job in jobs for _, task in job_tasks(job)
+        )
+        images = read_images(client, namespace, stack.name) if has_tags else []
     except CliError as error:
         # The deployment has succeeded regardless.
         return [f"Data: its copies could not be checked. {error}"]
-    return summarize(*storage, client.settings, SystemClock().now_ns())
+    lines = summarize(*storage, client.settings, SystemClock().now_ns())
+    if uncovered := uncovered_sentences(images):
+        lines[:1] = [f"{lines[0] if lines else 'Data:'} {'. '.join(uncovered)}."]
+    return lines
 
 
 def volume_summary(client: Client, volume: HostVolume) -> list[str]:

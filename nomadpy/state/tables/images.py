@@ -32,8 +32,9 @@ def push(tx: Transaction, image: Image, limit_bytes: int) -> None:
     """Create an image, or direct its upload to a node. Raises InvalidRequestError or ConflictError."""
     before = tx.rows(schema.IMAGES).get(image.key)
     if before is None:
-        _check_limits(tx, image, limit_bytes)
-        before = msgspec.structs.replace(image, create_index=tx.index, unused_since=image.push_time)
+        _make_room(tx, image, limit_bytes)
+        since_ns = 0 if image.origin else image.push_time
+        before = msgspec.structs.replace(image, create_index=tx.index, unused_since=since_ns)
     elif before.blobs != image.blobs:
         raise ConflictError(
             f"image {image.reference} exists with different layers; delete it, then push again"
@@ -97,11 +98,31 @@ def delete_namespace(tx: Transaction, namespace: str) -> None:
         tx.delete(schema.IMAGES, image.key)
 
 
-def _check_limits(tx: Transaction, image: Image, limit_bytes: int) -> None:
+def _make_room(tx: Transaction, image: Image, limit_bytes: int) -> None:
+    """Evict copies of registry images until a new image fits. Any of them gives way to an upload, but only unused ones to a copy."""
+    others = in_namespace(tx, image.namespace)
+    used = jobs_by_reference(tx, image.namespace)
+    evictable = {
+        other.key: other
+        for other in sorted(others, key=lambda other: (not other.unused_since, other.push_time))
+        if other.origin and other.reference not in used and (other.unused_since or not image.origin)
+    }
+    _check_limits(tx, image, [other for other in others if other.key not in evictable], limit_bytes)
+    for copy in evictable.values():
+        if len(others) < MAX_IMAGES and _total_bytes([*others, image]) <= limit_bytes:
+            break
+        others = [other for other in others if other is not copy]
+        tx.delete(schema.IMAGES, copy.key)
+
+
+def _total_bytes(images: list[Image]) -> int:
+    return sum(blob.size for blob in {blob for image in images for blob in image.blobs})
+
+
+def _check_limits(tx: Transaction, image: Image, others: list[Image], limit_bytes: int) -> None:
     namespace = image.namespace
     if tx.namespace(namespace) is None:
         raise InvalidRequestError(f'namespace "{namespace}" does not exist')
-    others = in_namespace(tx, namespace)
     advice = "remove some with `nomadpy image delete`"
     if len(others) >= MAX_IMAGES:
         raise InvalidRequestError(f"a namespace can have at most {MAX_IMAGES} images; {advice}")
@@ -109,9 +130,7 @@ def _check_limits(tx: Transaction, image: Image, limit_bytes: int) -> None:
         raise InvalidRequestError(
             f"a namespace can have at most {MAX_UPLOADS} unfinished uploads; wait for them, or {advice}"
         )
-    total = sum(
-        blob.size for blob in {blob for counted in (*others, image) for blob in counted.blobs}
-    )
+    total = _total_bytes([*others, image])
     if total > limit_bytes:
         raise InvalidRequestError(
             f'the images of namespace "{namespace}" would use {-(-total >> 20)} MiB, but the limit is '

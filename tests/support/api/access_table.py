@@ -561,6 +561,8 @@ ROWS = [
     Row("PUT POST", "/v1/ingress/certificate/none/retry", "namespace:submit-job", 404),
     Row("PUT POST", "/v1/ingress/certificate/none/renew", "namespace:submit-job", 404),
     Row("PUT POST", "/v1/images/lookup", "namespace:submit-job", body={"Digests": []}),
+    Row("PUT POST", "/v1/images/resolve", "namespace:submit-job", body={"Tags": []}),
+    Row("GET", "/v1/images/stack/none", "namespace:read-job"),
     Row("GET", "/v1/images", "namespace:read-job"),
     Row("PUT POST", "/v1/images", "namespace:submit-job", 400, body={"Name": "none"}),
     Row("PUT", "/v1/image/none/blob/none", "namespace:submit-job", 404),

@@ -3,7 +3,8 @@
 Only images that this client pulled are removed, so they are recorded in a file that survives restarts. An image is
 kept if any container uses it or if it has since been given another tag.
 
-An image that is stored in the cluster is loaded instead of pulled, under a tag that is specific to its namespace.
+An image that is stored in the cluster is loaded instead of pulled, under a tag that is specific to its namespace. That
+includes the cluster's copy of a pinned image. The servers say which unused images a release still needs.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import collections
 import contextlib
 import hashlib
 import os
+import re
 import weakref
 from collections.abc import AsyncIterator
 from functools import partial
@@ -22,7 +24,13 @@ from typing import Any
 import msgspec
 
 from nomadpy.agent.alloc_dir.safe_directories import OutsideError, pinned_file
-from nomadpy.agent.drivers.base import DriverError, Preparing, ProvidesImages, TaskConfig
+from nomadpy.agent.drivers.base import (
+    DriverError,
+    NeededImagesQuery,
+    Preparing,
+    ProvidesImages,
+    TaskConfig,
+)
 from nomadpy.agent.drivers.config_schema import seconds
 from nomadpy.agent.drivers.docker.engine import DockerEngine, EngineError
 from nomadpy.agent.drivers.docker.image.auth import find_header, login_advice, namespace_auth
@@ -30,7 +38,7 @@ from nomadpy.agent.drivers.docker.image.pulls import Pulls
 from nomadpy.agent.drivers.docker.image.transfers import Transfers
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
 from nomadpy.models.images import PREFIX, LoadPlan, parse_reference
-from nomadpy.models.registries import is_rejection
+from nomadpy.models.registries import is_rejection, parse_image
 from nomadpy.runtime import logs
 from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.clock import Clock
@@ -42,6 +50,7 @@ log = logs.get(__name__)
 START_WITHIN_S = 60.0
 """How long an image is kept for a task that is about to start."""
 LEDGER = "docker-images.json"
+_DELETED = re.compile(r"manifest unknown|not found")
 
 
 class Found(msgspec.Struct, frozen=True):
@@ -91,6 +100,7 @@ class Images:
         self._loading = weakref.WeakValueDictionary[str, asyncio.Lock]()
         self._changed = asyncio.Event()
         self._collector: asyncio.Task[None] | None = None
+        self.needed: NeededImagesQuery | None = None
 
     async def ensure(
         self, task: TaskConfig, config: DockerTaskConfig, preparing: Preparing
@@ -102,7 +112,9 @@ class Images:
         await self.watch()
         name = image_name(config.image)
         if name.startswith(PREFIX):
-            return Found(await self._from_cluster(name, task, config, preparing))
+            return Found(await self._from_cluster(name, task.namespace, config, preparing))
+        if task.pinned_image:
+            return Found(await self._pinned(task.pinned_image, task.namespace, config, preparing))
         await self._transfers.settle(name)
         if config.load:
             await self._transfers.run(name, partial(self._load, task, config.load))
@@ -111,20 +123,24 @@ class Images:
         if cached is not None and _is_from_cluster(cached):
             # An image ID must not give access to another namespace's image, or reveal that it is here.
             cached = None
-        if cached is None or config.force_pull or self._is_foreign(str(cached["Id"]), task):
-            await self._pull(name, task, config, preparing)
+        if (
+            cached is None
+            or config.force_pull
+            or self._is_foreign(str(cached["Id"]), task.namespace)
+        ):
+            await self._pull(name, task.namespace, config, preparing)
         elif is_latest(name) and not config.load:
-            warning = await self._refresh(name, task, config, preparing)
+            warning = await self._refresh(name, task.namespace, config, preparing)
         image = await self.take(name)
         if not image:
             # It was unused, and has been removed since the lookup.
-            await self._pull(name, task, config, preparing)
+            await self._pull(name, task.namespace, config, preparing)
             image = await self.take(name)
         if not image:
             raise DriverError(
                 f"Failed to pull `{config.image}`: the image is still missing after the pull"
             )
-        if self._is_foreign(image, task):
+        if self._is_foreign(image, task.namespace):
             self.release(image)
             raise DriverError(
                 f"another namespace has just replaced image {config.image!r}, and private_images in"
@@ -132,6 +148,14 @@ class Images:
                 recoverable=True,
             )
         return Found(image, warning)
+
+    async def ensure_exact(
+        self, reference: str, namespace: str, config: DockerTaskConfig, preparing: Preparing
+    ) -> str:
+        """Like `ensure`, for a cluster image or a `REPOSITORY@DIGEST`. Returns the image's ID."""
+        await self.watch()
+        fetch = self._from_cluster if reference.startswith(PREFIX) else self._pinned
+        return await fetch(reference, namespace, config, preparing)
 
     async def take(self, name: str) -> str:
         """Add a reference to a local image by name or ID. Returns its ID, or "" if it is missing."""
@@ -199,7 +223,7 @@ class Images:
             raise DriverError(f"Failed to load image {name!r}: {error}") from error
 
     async def _from_cluster(
-        self, name: str, task: TaskConfig, config: DockerTaskConfig, preparing: Preparing
+        self, name: str, namespace: str, config: DockerTaskConfig, preparing: Preparing
     ) -> str:
         """Return the ID of a cluster image, loading it unless this client already did for the task's namespace."""
         reference = parse_reference(name)
@@ -207,13 +231,53 @@ class Images:
             raise DriverError(
                 f"invalid image {config.image!r}: use the reference that `nomadpy image push` prints, without `load`"
             )
-        scope = hashlib.sha256(f"{task.namespace}/{reference.digest}".encode()).hexdigest()
-        tag = f"{PREFIX}{reference.name}:{scope[:32]}"
+        scope = _scope(namespace, name)
+        tag = f"{PREFIX}{reference.name}:{scope}"
         # Services that share a build have the same image under different names, and start together.
         async with self._loading.setdefault(scope, asyncio.Lock()):
             return await self._take_loaded(tag) or await self._load_from_cluster(
                 name, tag, config, preparing
             )
+
+    async def _pinned(
+        self, name: str, namespace: str, config: DockerTaskConfig, preparing: Preparing
+    ) -> str:
+        """Return the ID of a pinned image: the node's own, or else the cluster's copy, or else the registry's."""
+        scope = _scope(namespace, name)
+        tag = f"{PREFIX}{parse_image(name).repository.rpartition('/')[2]}:{scope}"
+        async with self._loading.setdefault(scope, asyncio.Lock()):
+            if image := await self._take_pulled(name, namespace) or await self._take_loaded(tag):
+                return image
+            try:
+                return await self._load_from_cluster(name, tag, config, preparing)
+            except DriverError as error:
+                if not isinstance(error.__cause__, NotFoundError):
+                    preparing.tell(f"{error.message}. Pulling it from the registry instead")
+        try:
+            await self._pull(name, namespace, config, preparing)
+        except DriverError as error:
+            if not _DELETED.search(error.message):
+                raise
+            advice = "To deploy what its tag names now, run `nomadpy up -pull`"
+            raise DriverError(f"{error.message}. {advice}", recoverable=True) from error
+        if not (image := await self._take_pulled(name, namespace)):
+            message = f"Failed to pull `{name}`: the image is still missing after the pull"
+            raise DriverError(message, recoverable=True)
+        return image
+
+    async def _take_pulled(self, name: str, namespace: str) -> str:
+        await self._transfers.settle(name)
+        # In the containerd image store, only the ID finds an image whose tag has moved on.
+        details = await self._engine.image(name) or await self._nameless(name.partition("@")[2])
+        if details is None or self._is_foreign(str(details["Id"]), namespace):
+            return ""
+        return await self.take(str(details["Id"]))
+
+    async def _nameless(self, digest: str) -> dict[str, Any] | None:
+        details = await self._engine.image(digest)
+        return (
+            None if details and (details.get("RepoTags") or details.get("RepoDigests")) else details
+        )
 
     async def _take_loaded(self, tag: str) -> str:
         scope = tag[tag.rindex(":") :]
@@ -230,7 +294,9 @@ class Images:
         self, name: str, tag: str, config: DockerTaskConfig, preparing: Preparing
     ) -> str:
         assert self._pulled is not None
-        preparing.tell("Loading image from the cluster")
+        is_upload = name.startswith(PREFIX)
+        if is_upload:
+            preparing.tell("Loading image from the cluster")
         limit = config.image_pull_timeout or self._policy.image_pull_timeout
 
         async def load() -> None:
@@ -248,7 +314,8 @@ class Images:
                 recoverable=not isinstance(error, NotFoundError),
             ) from error
         # With the containerd image store, an image's ID is not the digest of its configuration.
-        details = await self._engine.image(name.partition("@")[2]) or await self._engine.image(tag)
+        details = await self._engine.image(name.partition("@")[2]) if is_upload else None
+        details = details or await self._engine.image(tag)
         if details is None or not (image := await self.take(str(details["Id"]))):
             raise DriverError(f"`{name}` is still missing after loading it", recoverable=True)
         before = self._pulled.get(image, Pulled(names=[]))
@@ -257,6 +324,8 @@ class Images:
             before, names=sorted({*before.names, tag}), layers=layers
         )
         self._save()
+        if not is_upload:
+            preparing.tell("Loaded the cluster's copy of the image")
         return image
 
     async def _load_new_layers(self, name: str, tag: str, preparing: Preparing) -> None:
@@ -295,11 +364,11 @@ class Images:
         return present
 
     async def _refresh(
-        self, name: str, task: TaskConfig, config: DockerTaskConfig, preparing: Preparing
+        self, name: str, namespace: str, config: DockerTaskConfig, preparing: Preparing
     ) -> str:
         """Pull a cached image again. A failure is only a warning."""
         try:
-            await self._pull(name, task, config, preparing, quiet=True)
+            await self._pull(name, namespace, config, preparing, quiet=True)
         except DriverError as error:
             log.warning("failed to refresh image", image=name, reason=error.message)
             return f"{error.message}. Using the image already on this node"
@@ -308,7 +377,7 @@ class Images:
     async def _pull(
         self,
         name: str,
-        task: TaskConfig,
+        namespace: str,
         config: DockerTaskConfig,
         preparing: Preparing,
         *,
@@ -323,7 +392,7 @@ class Images:
                 # A public image must start while the servers are unreachable.
                 login_error = error.message
         header = await find_header(name, config, self._policy.auth, preparing)
-        waiting = [(name, header, task.namespace)] if header and config.auth else []
+        waiting = [(name, header, namespace)] if header and config.auth else []
 
         async def pull() -> None:
             await self._pulls.pull(
@@ -347,12 +416,12 @@ class Images:
             if login_error:
                 message = f"{error.message}. The namespace's registry logins are unavailable: {login_error}"
                 raise DriverError(message, recoverable=True) from error
-            raise DriverError(f"{error.message}. {login_advice(name, task.namespace)}") from error
+            raise DriverError(f"{error.message}. {login_advice(name, namespace)}") from error
         finally:
             for entry in waiting:
                 self._private_pulls.remove(entry)
         if details := await self._engine.image(name):
-            self._note_access(str(details["Id"]), task.namespace)
+            self._note_access(str(details["Id"]), namespace)
 
     async def _fetch(self, name: str, header: str) -> AsyncIterator[dict[str, Any]]:
         present = {str(image["Id"]) for image in await self._engine.images()}
@@ -391,11 +460,11 @@ class Images:
             self._pulled[image] = msgspec.structs.replace(known, namespaces=namespaces)
             self._save()
 
-    def _is_foreign(self, image: str, task: TaskConfig) -> bool:
+    def _is_foreign(self, image: str, namespace: str) -> bool:
         """Whether the task must prove its own access to a cached image by pulling it."""
         known = (self._pulled or {}).get(image)
         owners = known.namespaces if known and self._policy.private_images else []
-        return bool(owners) and task.namespace not in owners
+        return bool(owners) and namespace not in owners
 
     def _note(self, image: str, *, unused: bool) -> None:
         known = (self._pulled or {}).get(image)
@@ -454,7 +523,7 @@ class Images:
 
     async def _collect(self) -> None:
         assert self._pulled is not None
-        now_ns = self._clock.now_ns()
+        now_ns, needed = self._clock.now_ns(), await self._needed_marks()
         for image, pulled in list(self._pulled.items()):
             if not pulled.unused_since_ns or now_ns < pulled.unused_since_ns + self._delay_ns:
                 continue
@@ -468,7 +537,10 @@ class Images:
                 async with self._guard:
                     if image in self._uses:
                         continue
-                    removed = await self._remove(image, pulled.names)
+                    is_needed = needed is None or (
+                        needed and needed & await self._marks(image, pulled)
+                    )
+                    removed = not is_needed and await self._remove(image, pulled.names)
             except DriverError as error:
                 log.info("failed to remove image", image=pulled.names, reason=error.message)
                 removed = False
@@ -480,6 +552,19 @@ class Images:
                 later = msgspec.structs.replace(pulled, unused_since_ns=self._clock.now_ns())
                 self._pulled[image] = later
             self._save()
+
+    async def _needed_marks(self) -> set[str] | None:
+        """Return the digests and scopes of the images that releases need, or None if the servers cannot tell."""
+        try:
+            needed = await self.needed() if self.needed else []
+        except NomadError as error:
+            log.info("keeping unused images until the servers respond", reason=error.message)
+            return None
+        return {mark for row in needed for mark in (row[1].rpartition(":")[2], _scope(*row))}
+
+    async def _marks(self, image: str, pulled: Pulled) -> set[str]:
+        digests = (await self._engine.image(image) or {}).get("RepoDigests") or ()
+        return {name.rpartition(":")[2] for name in (image, *pulled.names, *digests)}
 
     async def _remove(self, image: str, names: list[str]) -> bool:
         """Remove the tags that the client pulled, and the image if it has no others. False if a container uses it."""
@@ -508,6 +593,12 @@ def image_name(image: str) -> str:
 def is_latest(name: str) -> bool:
     """Whether a name from `image_name` conventionally refers to a moving tag."""
     return "@" not in name and name.endswith(":latest")
+
+
+def _scope(namespace: str, reference: str) -> str:
+    """Return the tag under which a namespace's image is loaded. An upload's name does not matter."""
+    identity = reference.partition("@")[2] if reference.startswith(PREFIX) else reference
+    return hashlib.sha256(f"{namespace}/{identity}".encode()).hexdigest()[:32]
 
 
 def _is_from_cluster(image: dict[str, Any]) -> bool:

@@ -31,6 +31,20 @@ interface Release {
   Status: string;
   SubmitTime: number;
   Description: string;
+  /** `Change` is empty if the previous release had the same image. */
+  Images?: { Service: string; Change: string }[];
+}
+
+function ImageChanges({ release }: { release: Release }) {
+  return (
+    <>
+      {release.Images?.filter((image) => image.Change).map((image) => (
+        <div key={image.Service} class="wrap quiet">
+          {image.Service}: {image.Change.replace(" -> ", " → ")}
+        </div>
+      ))}
+    </>
+  );
 }
 
 interface Stack {
@@ -54,6 +68,7 @@ function LastChange({ release, jobs }: { release: Release | undefined; jobs: Job
               <b>Release {release.Release}</b>, <Time ns={release.SubmitTime} />
             </p>
             <p class="wrap">{sentence(release.Description)}</p>
+            <ImageChanges release={release} />
           </>
         )}
         {later.map((job) => (
@@ -153,7 +168,16 @@ export default function Application({ params }: PageProps) {
                 columns={[
                   { title: "Release", cell: (release) => <b>{release.Release}</b> },
                   { title: "Status", cell: (release) => <Status status={release.Status} /> },
-                  { title: "Changes", cell: (release) => <span class="wrap">{sentence(release.Description)}</span>, minor: true },
+                  {
+                    title: "Changes",
+                    cell: (release) => (
+                      <>
+                        <span class="wrap">{sentence(release.Description)}</span>
+                        <ImageChanges release={release} />
+                      </>
+                    ),
+                    minor: true,
+                  },
                   { title: "Submitted", cell: (release) => <Time ns={release.SubmitTime} />, minor: true },
                   actions(({ Release: number }) => (number === stack.Current.at(-1) ? <span class="tag">current</span> : !stack.Current.includes(number) && rollBack(number))),
                 ]}

@@ -49,6 +49,7 @@ const KINDS: Record<string, string> = {
   database: "Database",
   images: "Pushed images",
   repository: "Volume repository",
+  "registry-image": "Registry image",
   "static-volume": "Static volume",
   "csi-volume": "CSI volume",
   "job-data": "Files of the job",
