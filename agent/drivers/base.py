@@ -377,6 +377,12 @@ class ReleaseEngine(Protocol):
         """Write an image in the format of `docker save`."""
         ...
 
+    async def download(
+        self, reference: str, digest: str, file: IO[bytes], limit_bytes: int, preparing: Preparing
+    ) -> None:
+        """Write one of an image's blobs as its registry has it."""
+        ...
+
 
 NeededImagesQuery = Callable[[], Awaitable[list[tuple[str, str]]]]
 """Returns the namespace and reference of each image that must not be garbage collected. Raises NomadError."""

@@ -7,10 +7,12 @@ import contextlib
 import tarfile
 import tempfile
 from collections.abc import AsyncIterator
+from typing import IO
 
 from nomadpy.agent.drivers.base import Driver, ReleaseEngine, ServesReleases
 from nomadpy.agent.endpoints import Registry
 from nomadpy.agent.images.node import NodeImages
+from nomadpy.agent.images.saved import UNREADABLE, ImageArchive, append_blob, missing_blobs
 from nomadpy.models.calls.images import (
     ImageFetchRequest,
     ImageFetchResult,
@@ -76,32 +78,44 @@ class ReleaseImages:
             return ImageFetchResult(problem=without_errno(error)[:_MAX_PROBLEM_LENGTH])
 
     async def _copy(self, request: ImageFetchRequest, image: str, size_bytes: int) -> list[Blob]:
-        from nomadpy.agent.images.saved import UNREADABLE, ImageArchive
-
         store, limit_bytes = self._store.blobs, min(MAX_IMAGE_BYTES, request.limit_bytes)
         if size_bytes > limit_bytes:
             raise ConflictError(f"the image exceeds the limit of {limit_bytes >> 20} MiB")
         # Docker stages its own copy of the archive while it sends this one.
         spare_bytes = await store.require_spare(2 * size_bytes)
-        with contextlib.ExitStack() as cleanup:
-            file = cleanup.enter_context(tempfile.TemporaryFile(dir=store.root.parent))
+        with tempfile.TemporaryFile(dir=store.root.parent) as file:
             await self._engine().save(image, file, spare_bytes)
-            file.seek(0)
             try:
-                tar = cleanup.enter_context(tarfile.open(fileobj=file, mode="r:"))
-                archive = await asyncio.to_thread(ImageArchive, tar, {}, cleanup)
-                blobs = [archive.config, *archive.layers]
-                await store.require_spare(sum(blob.size for blob in set(blobs)))
-                for blob in blobs:
-                    source = archive.open(blob.digest)
-                    while (offset := store.offset(request.namespace, blob)) < blob.size:
-                        await asyncio.to_thread(source.seek, offset)
-                        if not (data := await asyncio.to_thread(source.read, CHUNK_BYTES)):
-                            raise EOFError(f"{blob.digest} is truncated")
-                        await self._store.append(request.namespace, blob, offset, data)
-                        store.postpone_removal(request.namespace, blobs)
+                for digest in await asyncio.to_thread(missing_blobs, file):
+                    await self._download_into(file, request, digest)
+                return await self._store_archive(request.namespace, file)
             except UNREADABLE as error:
                 raise ConflictError(f"Docker's export of the image is unusable: {error}") from error
+
+    async def _download_into(
+        self, archive: IO[bytes], request: ImageFetchRequest, digest: str
+    ) -> None:
+        store, supplied = self._store.blobs, _Supplied(self._store, request.login)
+        with tempfile.TemporaryFile(dir=store.root.parent) as blob:
+            limit_bytes = await store.require_spare(0) // 2
+            await self._engine().download(request.reference, digest, blob, limit_bytes, supplied)
+            await asyncio.to_thread(append_blob, archive, digest, blob)
+
+    async def _store_archive(self, namespace: str, file: IO[bytes]) -> list[Blob]:
+        store = self._store.blobs
+        file.seek(0)
+        with tarfile.open(fileobj=file, mode="r:") as tar, contextlib.ExitStack() as cleanup:
+            archive = await asyncio.to_thread(ImageArchive, tar, {}, cleanup)
+            blobs = [archive.config, *archive.layers]
+            await store.require_spare(sum(blob.size for blob in set(blobs)))
+            for blob in blobs:
+                source = archive.open(blob.digest)
+                while (offset := store.offset(namespace, blob)) < blob.size:
+                    await asyncio.to_thread(source.seek, offset)
+                    if not (data := await asyncio.to_thread(source.read, CHUNK_BYTES)):
+                        raise EOFError(f"{blob.digest} is truncated")
+                    await self._store.append(namespace, blob, offset, data)
+                    store.postpone_removal(namespace, blobs)
         return blobs
 
 

@@ -18,6 +18,7 @@ import msgspec
 
 from nomadpy.models.images import (
     CHUNK_BYTES,
+    DIGEST,
     MAX_CONFIG_BYTES,
     MAX_IMAGE_BYTES,
     MAX_LAYERS,
@@ -121,6 +122,31 @@ class ImageArchive:
         blob = measure(self._open(name), limit_bytes)
         self._members[blob.digest] = name
         return blob
+
+
+def missing_blobs(file: IO[bytes]) -> list[str]:
+    """Return the digests of the blobs that an archive lists but lacks. Raises UNREADABLE.
+
+    With the containerd image store, Docker does not download a layer that another image has already unpacked. It then exports
+    none of the image's blobs, and reports no error.
+    """
+    file.seek(0)
+    with tarfile.open(fileobj=file, mode="r:") as archive:
+        text = (archive.extractfile("manifest.json") or io.BytesIO()).read(MAX_CONFIG_BYTES)
+        (entry,) = msgspec.json.decode(text, type=list[_Entry])
+        absent = {entry.config, *(entry.layers or ())}.difference(archive.getnames())
+    digests = (name.removeprefix("blobs/").replace("/", ":") for name in sorted(absent))
+    return list(filter(DIGEST.fullmatch, digests))
+
+
+def append_blob(file: IO[bytes], digest: str, blob: IO[bytes]) -> None:
+    """Add a blob, up to its current position, to an archive. Raises UNREADABLE."""
+    member = tarfile.TarInfo(f"blobs/{digest.replace(':', '/')}")
+    member.size = blob.tell()
+    blob.seek(0)
+    file.seek(0)
+    with tarfile.open(fileobj=file, mode="a") as archive:
+        archive.addfile(member, blob)
 
 
 def decompressed(file: IO[bytes], cleanup: contextlib.ExitStack) -> IO[bytes] | gzip.GzipFile:

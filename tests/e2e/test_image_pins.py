@@ -141,7 +141,7 @@ def test_a_removed_stack_returns_with_the_image_that_wrote_its_data(app, registr
     app.cli("up")
     assert version(app) == "21"
 
-    # The new image shares a layer with the one that was loaded from the cluster.
+    # The containerd image store cannot export an image that shares a layer with one from the cluster.
     app.cli("down", "-v")
     app.cli("up")
     assert version(app) == "22"

@@ -1,4 +1,4 @@
-"""Resolve a tag at its registry, with the Docker daemon's mirrors, proxy and certificates.
+"""Resolve tags and download blobs at a registry, with the Docker daemon's mirrors, proxy and certificates.
 
 The daemon's own lookup downloads the manifest, which registries count as a pull, and does not return the image's date or
 volumes. This client finds the digest with a HEAD request.
@@ -12,9 +12,10 @@ import hashlib
 import ipaddress
 import json
 import ssl
-from collections.abc import Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import IO, Any, NamedTuple, TypeVar
 from urllib.parse import urlsplit
 from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined]
 
@@ -35,8 +36,11 @@ from nomadpy.models.registries import (
 )
 from nomadpy.runtime.units import SECOND
 
+T = TypeVar("T")
+
 CERTIFICATES = Path("/etc/docker/certs.d")
 _TIMEOUT = aiohttp.ClientTimeout(total=10, connect=4)
+_DOWNLOAD_TIMEOUT = aiohttp.ClientTimeout(total=3600, connect=10, sock_read=60)
 _REASONS = {
     401: "the registry requires a valid login (401 Unauthorized)",
     403: "the registry denied access (403 Forbidden)",
@@ -96,13 +100,26 @@ class Lookup(NamedTuple):
 
 async def resolve_tag(lookup: Lookup, daemon: Mapping[str, Any]) -> ImagePin:
     """Return what a tag names now. daemon: the output of `docker info`. Raises RegistryError."""
+    return await _at_registry(lookup, daemon, _Repository.resolve)
+
+
+async def download_blob(
+    lookup: Lookup, daemon: Mapping[str, Any], digest: str, file: IO[bytes], limit_bytes: int
+) -> None:
+    """Write a blob of the lookup's repository to a file, and verify it. Raises RegistryError."""
+    await _at_registry(lookup, daemon, lambda source: source.download(digest, file, limit_bytes))
+
+
+async def _at_registry(
+    lookup: Lookup, daemon: Mapping[str, Any], action: Callable[[_Repository], Awaitable[T]]
+) -> T:
     problem = ""
-    async with aiohttp.ClientSession(timeout=_TIMEOUT) as session:
+    async with aiohttp.ClientSession() as session:
         for endpoint in _endpoints(lookup.name.registry, daemon):
             try:
                 tls = await asyncio.to_thread(_tls_context, endpoint)
                 proxy = _proxy(endpoint.url, daemon)
-                return await _Repository(session, endpoint, lookup, tls, proxy).resolve()
+                return await action(_Repository(session, endpoint, lookup, tls, proxy))
             except RegistryError:
                 if not endpoint.is_mirror:
                     raise
@@ -163,6 +180,21 @@ class _Repository:
             return pin
         return with_details(pin, config.created or "", config.config or {})
 
+    async def download(self, digest: str, file: IO[bytes], limit_bytes: int) -> None:
+        # This obtains the token. A blob's URL may redirect to storage that allows only GET.
+        await self._authorized("HEAD", f"manifests/{self._lookup.name.version}")
+        url, received = f"{self._base}blobs/{digest}", hashlib.sha256()
+        file.seek(0)
+        async with self._open("GET", url, self._authorization, _DOWNLOAD_TIMEOUT) as response:
+            _check(response)
+            async for chunk in response.content.iter_any():
+                if file.tell() + len(chunk) > limit_bytes:
+                    raise RegistryError(f"a layer exceeds the remaining {limit_bytes >> 20} MiB")
+                received.update(chunk)
+                await asyncio.to_thread(file.write, chunk)
+        if f"sha256:{received.hexdigest()}" != digest:
+            raise RegistryError(f"the registry's blob does not match its digest {digest}")
+
     async def _config(self, digest: str) -> _Config:
         manifest = msgspec.json.decode(await self._content("manifests", digest), type=_Manifest)
         if manifest.manifests:
@@ -211,16 +243,21 @@ class _Repository:
         granted = msgspec.json.decode(body, type=_Token)
         return f"Bearer {granted.token or granted.access_token}"
 
-    async def _request(
-        self, method: str, url: str, authorization: str
-    ) -> tuple[aiohttp.ClientResponse, bytes]:
+    def _open(
+        self, method: str, url: str, authorization: str, timeout: aiohttp.ClientTimeout = _TIMEOUT
+    ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
         """aiohttp drops the Authorization header when a redirect leaves the origin."""
         headers = {"Accept": f"{MANIFEST_TYPES}, */*", "User-Agent": "nomadpy"}
         if authorization:
             headers["Authorization"] = authorization
-        async with self._session.request(
-            method, url, headers=headers, ssl=self._tls, proxy=self._proxy
-        ) as response:
+        return self._session.request(
+            method, url, headers=headers, ssl=self._tls, proxy=self._proxy, timeout=timeout
+        )
+
+    async def _request(
+        self, method: str, url: str, authorization: str
+    ) -> tuple[aiohttp.ClientResponse, bytes]:
+        async with self._open(method, url, authorization) as response:
             body = bytearray()
             async for chunk in response.content.iter_any():
                 body += chunk

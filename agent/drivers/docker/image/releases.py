@@ -14,6 +14,7 @@ from nomadpy.agent.drivers.docker.image.images import Images, image_name
 from nomadpy.agent.drivers.docker.image.registry import (
     Lookup,
     RegistryError,
+    download_blob,
     resolve_tag,
     with_details,
 )
@@ -42,8 +43,7 @@ class DockerReleases:
         cached = None if query.refresh else await self._engine.image(name)
         if cached is not None and not _registry_digest(name, cached):
             return _LOCAL
-        config = DockerTaskConfig(image=name, auth=await namespace_auth(name, preparing))
-        header = await find_header(name, config, self._policy.auth, preparing)
+        header = await self._auth_header(name, preparing)
         architecture = "" if request.digest_only else (await self._engine.version())["Arch"]
         lookup = Lookup(query.tag, parse_image(name), header, architecture, query.known)
         try:
@@ -78,6 +78,19 @@ class DockerReleases:
                 if file.tell() + len(chunk) > limit_bytes:
                     raise DriverError(f"the image's archive exceeds {limit_bytes >> 20} MiB")
                 await asyncio.to_thread(file.write, chunk)
+
+    async def download(
+        self, reference: str, digest: str, file: IO[bytes], limit_bytes: int, preparing: Preparing
+    ) -> None:
+        """See `ReleaseEngine`."""
+        lookup = Lookup(
+            reference, parse_image(reference), await self._auth_header(reference, preparing)
+        )
+        await download_blob(lookup, await self._engine.info(), digest, file, limit_bytes)
+
+    async def _auth_header(self, name: str, preparing: Preparing) -> str:
+        config = DockerTaskConfig(image=name, auth=await namespace_auth(name, preparing))
+        return await find_header(name, config, self._policy.auth, preparing)
 
     async def _running(self, request: NodeTagRequest, name: str) -> TagResult:
         """A task that is between two attempts has no container, and ran the node's cached image."""
