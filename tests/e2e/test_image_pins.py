@@ -104,7 +104,7 @@ def test_a_release_keeps_its_image_until_up_pulls_and_a_rollback_needs_no_regist
     assert version(app) == "1"
 
 
-@pytest.mark.rotating(1)
+@pytest.mark.rotating(4)
 def test_an_unpinned_stack_is_pinned_to_the_newest_image_that_it_runs(app, registry):
     registry.publish("web", "11")
     app.define({"web": service(image=f"{registry.host}/web", deploy={"replicas": 2})})
@@ -128,7 +128,7 @@ def test_an_unpinned_stack_is_pinned_to_the_newest_image_that_it_runs(app, regis
     assert version(app, "web") == "12"
 
 
-@pytest.mark.rotating(2)
+@pytest.mark.rotating(4)
 def test_a_removed_stack_returns_with_the_image_that_wrote_its_data(app, registry):
     digest = registry.publish("db", "21")
     app.define({"db": service("data:/data", image=f"{registry.host}/db")}, volumes={"data": {}})
@@ -148,7 +148,7 @@ def test_a_removed_stack_returns_with_the_image_that_wrote_its_data(app, registr
     await_copies(app)
 
 
-@pytest.mark.rotating(3)
+@pytest.mark.rotating(4)
 def test_stack_deploy_uses_the_namespaces_login_and_can_opt_out_of_copies(app):
     with running_registry(LAN_ADDRESS, login="deploy:s3cret-word") as registry:
         digest = registry.publish("db:1", "31")
