@@ -29,6 +29,7 @@ from jepsen_style.fixtures.managed_cluster import ManagedCa
 from jepsen_style.fixtures.registry import AGENTS, all_missing
 from jepsen_style.nemesis.combined import COMBINED
 from jepsen_style.nemesis.registry import NEMESES, conflict, expand, may_overlap, of_agents
+from jepsen_style.packages import install
 from jepsen_style.reports import report
 from jepsen_style.reports.analysis import analyze
 from jepsen_style.reports.serve import Store
@@ -38,6 +39,7 @@ from jepsen_style.runner import (
     Runner,
     agents_for,
     enough_s,
+    needs,
     own_cluster,
     workload_of,
 )
@@ -237,18 +239,20 @@ class Done(NamedTuple):
 
 def run_one(chosen: argparse.Namespace, workload: str, nemesis: str) -> Done:
     """Execute one run and write its report. A failure in the kit does not stop other runs."""
-    missing = all_missing(WORKLOADS[workload].needs)
-    if not missing and chosen.address and WORKLOADS[workload].needs:
-        missing = "not supported with --address"
-    if missing:
-        _say(f"unavailable ({missing}): {workload}")
-        return Done(UNKNOWN)
     requested = [n for n in nemesis.split(",") if n != COMBINED]
     combined = COMBINED in nemesis.split(",")
     agents = bool(chosen.agents) or AGENTS in WORKLOADS[workload].needs
     if combined and not requested:
         requested = [n for n in NEMESES if may_overlap(n) and (agents or not of_agents(n))]
     expanded = expand(requested, agents=agents)
+    if not chosen.address:
+        install(workload, needs(workload, expanded))
+    missing = all_missing(WORKLOADS[workload].needs)
+    if not missing and chosen.address and WORKLOADS[workload].needs:
+        missing = "not supported with --address"
+    if missing:
+        _say(f"unavailable ({missing}): {workload}")
+        return Done(UNKNOWN)
     off = _unavailable_faults(expanded, given=bool(chosen.address), combined=combined)
     for reason in sorted(set(off.values())):
         _say(f"unavailable ({reason}): {', '.join(n for n in off if off[n] == reason)}")

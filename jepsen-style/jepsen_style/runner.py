@@ -23,6 +23,7 @@ from jepsen_style.nemesis.base import Nemesis
 from jepsen_style.nemesis.combined import Strikes
 from jepsen_style.nemesis.pairs import FIRST_PAIRS, PAIRS, in_order
 from jepsen_style.nemesis.registry import NEMESES, family_of
+from jepsen_style.packages import install
 from jepsen_style.undo import UndoList
 from jepsen_style.workload.on_agents import OnAgents
 from jepsen_style.workload.registry import WORKLOADS
@@ -92,12 +93,13 @@ def needs(workload: str, nemeses: Iterable[str]) -> set[str]:
 
 
 def lab_obstacle(workload: str, nemeses: Iterable[str]) -> str:
-    """Return why a run cannot use lab hosts, or "" if it can."""
+    """Return why a run cannot use lab hosts, or "" if it can. This installs the lab's packages."""
     if not getattr(WORKLOADS[workload], "runs_in_lab", True):
         return f"the {workload} workload needs its nodes on this machine"
     for name in nemeses:
         if NEMESES[name].needs - {AGENTS, "hosts"} or family_of(name) in ("membership", "corrupt"):
             return f"{name} needs its nodes on this machine"
+    install(workload, [LabHosts.need])
     reason = missing(LabHosts.need)
     return reason and f"the lab {reason}"
 

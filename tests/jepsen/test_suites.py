@@ -8,7 +8,8 @@ from pathlib import Path
 import msgspec
 from jepsen_style import cli, mutations, suites
 from jepsen_style.nemesis.registry import NEMESES, expand, may_overlap
-from jepsen_style.runner import Options, enough_s, steps_of
+from jepsen_style.packages import packages_for
+from jepsen_style.runner import Options, enough_s, needs, steps_of
 from jepsen_style.workload.registry import WORKLOADS
 
 from nomadpy.faults.checkers.cluster.fault_effects import meets
@@ -115,3 +116,12 @@ def test_a_suite_ends_with_a_verdict_for_each_run_and_the_longest_outage_for_eac
     assert lines[1].split() == ["valid", "register", "512.5", "s", "kill-leader"]
     assert lines[2].split() == ["FAILED", "append", "none"]
     assert lines[-1].split() == ["kill-leader", "2", "4.25", "s", "-", "NOT", "met"]
+
+
+def test_a_run_installs_only_the_packages_that_it_needs():
+    def packages(workload, *nemeses):
+        return packages_for(workload, needs(workload, expand(nemeses, agents=False)))
+
+    assert packages("register", "kill-leader") == []
+    assert packages("append", "partition") == ["iproute2", "iptables"]
+    assert {"postgresql", "restic", "rsync"} <= set(packages("stack"))
