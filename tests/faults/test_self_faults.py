@@ -131,3 +131,13 @@ async def test_the_list_is_limited_and_silent_faults_leave_it() -> None:
         board.hear(report("more"))
     await asyncio.sleep(SILENT_S + 1)
     assert board.running() == []
+
+
+@pytest.mark.parametrize(
+    ("text", "is_allowed"),
+    [("", True), ("chaos { enabled = false }", False), ('chaos { targets = ["n2"] }', False)],
+)
+def test_a_hosts_configuration_overrides_the_cluster_setting(text: str, is_allowed: bool) -> None:
+    config = load_text(f'data_dir = "/tmp/x"\nserver {{ enabled = true }}\n{text}')
+    rejection = refusal(config, "n1", FaultStart(fault="partition"), cluster_allows=True)
+    assert (not rejection) == is_allowed

@@ -7,10 +7,13 @@ import pytest
 
 from nomadpy.models import calls
 from nomadpy.models.allocations.lease import lease_s
+from nomadpy.models.calls.diagnostics import NodeFaultNotice
 from nomadpy.models.calls.volume_replicas import ReplicationWrite
+from nomadpy.models.faults import NodeFault
 from nomadpy.models.nodes.node import DrainSpec
 from nomadpy.models.nodes.volume_replica import MIN_INTERVAL, ReplicationPolicy, ReplicationStatus
 from nomadpy.rpc.methods import host_volumes, nodes
+from nomadpy.rpc.methods.faults import ANNOUNCE
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server.volume_operations import relocation
 from nomadpy.server.volume_replicas import failover, placement
@@ -237,4 +240,21 @@ async def test_failover_waits_until_an_announced_restart_is_overdue():
         await old.crash(power=True)
         await asyncio.sleep(120)
         assert "announced a restart" in (await status(db)).failover_blocker
+        await db.until(lambda: db.losses, "the failover")
+
+
+@pytest.mark.parametrize("blocker", ["a fault was injected", "a resilience test"])
+async def test_failover_waits_until_a_test_is_over(blocker):
+    async with database(FAILOVER) as db:
+        old = db.disks.hosts[0]
+        await db.until_protected()
+        if "fault" in blocker:
+            fault = NodeFault(id="f", node=old.name, fault="partition", duration=90 * 10**9)
+            await db.call(ANNOUNCE, NodeFaultNotice(fault=fault))
+        else:
+            await silence(db, "job/db", 150, "default", kind="fault")
+        await old.crash(power=True)
+        await asyncio.sleep(120)
+        assert blocker in (await status(db)).failover_blocker
+        assert not db.losses
         await db.until(lambda: db.losses, "the failover")

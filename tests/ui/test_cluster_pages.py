@@ -10,8 +10,10 @@ from playwright.sync_api import Page, expect
 
 from nomadpy.cli.main import main
 from nomadpy.demo.client import ApiClient, until
+from tests.support import real_cluster
 from tests.support.real_cluster import group, job, shell
 from tests.support.ui.ui_stage import SECRET, Stage, deploy_stack
+from tests.support.waiting import wait
 from tests.support.webhook_receiver import receiving
 
 pytestmark = pytest.mark.real_time
@@ -340,3 +342,22 @@ def test_a_lost_host_is_one_row_and_stays_in_the_counts(stage, page):
     )
     page.goto(stage.at("/servers"))
     expect(page.get_by_role("row", name="h2.global")).to_contain_text("removed from Raft")
+
+
+def test_a_team_sees_and_stops_its_service_fault(stage: Stage, anonymous_page: Page) -> None:
+    api, page = stage.api, anonymous_page
+    rules = 'namespace "default" { policy = "write" }'
+    api.put("/v1/acl/policy/tests", {"Name": "tests", "Rules": rules})
+    secret = api.put("/v1/acl/token", {"Type": "client", "Policies": ["tests"]})["SecretID"]
+    spec = real_cluster.job("icy", real_cluster.group(real_cluster.shell("exec sleep 600")))
+    api.put("/v1/jobs", {"Job": spec})
+    fault = {"Fault": "freeze", "Job": "icy", "Replica": "0", "Duration": 90 * 10**9}
+    wait(lambda: api.put("/v1/faults", fault), "the task to run and freeze")
+
+    page.add_init_script(f"sessionStorage.setItem('nomadpy.token', {json.dumps(secret)})")
+    page.goto(stage.at("/faults"))
+    page.get_by_text("Namespace default").wait_for()
+    page.get_by_role("button", name="Stop freeze on icy (replica 0)").click()
+    page.get_by_text("No active faults").wait_for()
+    assert api.get("/v1/faults") == []
+    api.delete("/v1/job/icy", purge="true")

@@ -39,6 +39,7 @@ from nomadpy.runtime.errors import (
     PermissionDeniedError,
     UnsupportedError,
 )
+from nomadpy.runtime.units import SECOND
 from nomadpy.server.server_routing import routed_to_server
 
 if TYPE_CHECKING:
@@ -147,7 +148,15 @@ class SelfFaults:
             )
             order = self._order(fault)
             await self._announce(fault, request.token)
-            await asyncio.to_thread(launch, order, self._clock)
+            try:
+                await asyncio.to_thread(launch, order, self._clock)
+            except InvalidRequestError:
+                # Shorten the announcement, so that it does not hide a real failure for minutes.
+                with contextlib.suppress(NomadError):
+                    await self._announce(
+                        msgspec.structs.replace(fault, duration=SECOND), request.token
+                    )
+                raise
         log.warning(
             "fault requested",
             fault=fault.fault,
@@ -187,7 +196,11 @@ class SelfFaults:
         try:
             await self._caller.call(faults.ANNOUNCE, notice, timeout_s=_SERVER_TIMEOUT_S)
         except NomadError as error:
-            if (await self._policy()).has_failover:
+            policy = NodeFaultPolicy()
+            # A node that reaches no server is already lost to them.
+            with contextlib.suppress(NomadError):
+                policy = await self._policy()
+            if policy.has_failover:
                 raise InvalidRequestError(
                     f"{fault.fault} could trigger a volume failover, because the servers did not record it "
                     f"({error.message}); try again when the cluster has a leader"

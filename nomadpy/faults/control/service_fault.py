@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -21,16 +21,21 @@ if TYPE_CHECKING:
 log = logs.get(__name__)
 
 MAX_TARGETS = 16
-"""Each needs a process on the host."""
+"""Per namespace and node, because each needs a process outside the namespace's quota."""
 _INTERVAL_S = 0.1
 
 
 class LocalFault:
-    """One fault. `errors` can be added to."""
+    """One fault. `errors` explains where it was not in effect."""
 
     def __init__(
-        self, order: ServiceFaultOrder, runners: Callable[[], Mapping[str, AllocRunner]]
+        self,
+        order: ServiceFaultOrder,
+        runners: Callable[[], Mapping[str, AllocRunner]],
+        neighbors: Iterable[LocalFault],
     ) -> None:
+        """neighbors: a live view of the node's faults."""
+        self._neighbors = neighbors
         self._order, self._fault, self._runners = order, order.stored.status, runners
         self._now_s = asyncio.get_running_loop().time
         self._ends_at = self._now_s() + order.remaining_s
@@ -90,6 +95,7 @@ class LocalFault:
             await asyncio.sleep(min(_INTERVAL_S, remaining_s))
         for process in self._current.values():
             process.release()
+        self._current.clear()
 
     async def _targets(self) -> dict[Target, AllocRunner]:
         targets: dict[Target, AllocRunner] = {}
@@ -101,11 +107,16 @@ class LocalFault:
                     targets[known.get((target.alloc_id, target.inode), target)] = runner
             except InvalidRequestError as error:
                 self.errors.add(error.message)
-        if len(targets) > MAX_TARGETS:
+        room = MAX_TARGETS - sum(
+            len(other._current)
+            for other in self._neighbors
+            if other is not self and other._fault.namespace == self._fault.namespace
+        )
+        if len(targets) > room:
             self.errors.add(
-                f"a fault is limited to {MAX_TARGETS} tasks or networks on one node; choose one replica"
+                f"a namespace's faults are limited to {MAX_TARGETS} tasks or networks on one node; choose one replica"
             )
-        return dict(list(targets.items())[:MAX_TARGETS])
+        return dict(list(targets.items())[:room])
 
     async def _kill(self, runner: AllocRunner, task: TaskRunner) -> None:
         if not task.is_running:

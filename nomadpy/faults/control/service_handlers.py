@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 
 log = logs.get(__name__)
 
+_INTERRUPTED = "the fault was suspended while the agent restarted"
+
 
 class ServiceFaults:
     """The handlers of one client."""
@@ -41,9 +43,7 @@ class ServiceFaults:
         async with asyncio.TaskGroup() as tasks:
             while key := await self._new.get():
                 if any(path.stem == key[1] for path in interrupted):
-                    self._faults[key].errors.add(
-                        "the fault was suspended while the agent restarted"
-                    )
+                    self._faults[key].errors.add(_INTERRUPTED)
                 tasks.create_task(self._run_fault(key), name="service-fault")
 
     async def _run_fault(self, key: FaultKey) -> None:
@@ -56,6 +56,9 @@ class ServiceFaults:
         key = order.stored.key
         if key not in self._faults:
             self._faults[key] = self._fault_for(order)
+            # This node's own records may not have survived a power cut.
+            if order.is_repeated:
+                self._faults[key].errors.add(_INTERRUPTED)
             self._new.put_nowait(key)
         return await self._faults[key].update(order)
 
@@ -65,7 +68,7 @@ class ServiceFaults:
     def _fault_for(self, order: ServiceFaultOrder) -> LocalFault:
         from nomadpy.faults.control.service_fault import LocalFault
 
-        return LocalFault(order, self._runners)
+        return LocalFault(order, self._runners, self._faults.values())
 
     def _leftovers(self) -> list[Path]:
         return sorted(self._directory.glob("*"))

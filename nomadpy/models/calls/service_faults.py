@@ -27,11 +27,15 @@ class FaultDestination(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ServiceFaultOrder(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Tells a node to keep a fault in effect for `remaining_s`. With 0, the node undoes it for good. It is idempotent."""
+    """Tells a node to keep a fault in effect for `remaining_s`. With 0, the node undoes it for good. It is idempotent.
+
+    is_repeated: the node has confirmed the fault before.
+    """
 
     node_id: str = ""
     stored: StoredFault = StoredFault()
     remaining_s: float = 0.0
+    is_repeated: bool = False
     destination: FaultDestination = FaultDestination()
 
 

@@ -135,6 +135,7 @@ class FaultKeeper(Duty):
     ) -> tuple[ServiceFault, bool]:
         """Return the combined status, and whether every node responded."""
         state = self._core.snapshot()
+        confirmed = {alloc.node_id for alloc in map(state.alloc, row.status.allocations) if alloc}
         reports: list[ServiceFaultProgress] = []
         errors: list[str] = []
 
@@ -144,6 +145,7 @@ class FaultKeeper(Duty):
                 node_id=node_id,
                 stored=row,
                 remaining_s=remaining_s,
+                is_repeated=node_id in confirmed,
                 destination=destination_of(state, row.status, node_id),
             )
             try:

@@ -4,6 +4,7 @@ import contextlib
 import functools
 import hashlib
 import http.server
+import itertools
 import json
 import os
 import re
@@ -217,6 +218,91 @@ def test_connections_match_the_model(cluster, apps):
         f"open: {c}" for c in connected(blocked)
     ]
     assert not violations, "\n".join(violations)
+
+
+def team_api(cluster, team, level="write"):
+    name = f"{team}-{level}"
+    rules = f'namespace "{team}" {{ policy = "{level}" }}'
+    cluster.api.put(f"/v1/acl/policy/{name}", {"Name": name, "Rules": rules})
+    token = cluster.api.put("/v1/acl/token", {"Type": "client", "Policies": [name]})
+    return cluster.hosts[0].api(token["SecretID"])
+
+
+@pytest.mark.parametrize("driver", two_teams.DRIVERS)
+def test_a_teams_faults_touch_only_its_own_allocations(cluster, driver):
+    """Both teams have a job with the same ID on one node. Only containers have their own network in host mode."""
+    is_container = driver in two_teams.CONTAINERS
+    modes = {"bridge": ("bridge", ""), "host": ("host", "host" * is_container)}
+    if driver == "docker":
+        modes["engine"] = ("host", "")
+    targets = {}
+    for number, (team, kind) in enumerate([("b", "bridge"), *(("a", kind) for kind in modes)]):
+        mode, task_mode = modes[kind]
+        app = two_teams.App(
+            name=f"fault-{driver}-{kind}",
+            number=200 + number,
+            team=team,
+            node="h1",
+            driver=driver,
+            mode=mode,
+            task_mode=task_mode,
+            port_style="dynamic",
+        )
+        cluster.api.put("/v1/jobs", {"Job": two_teams.job_of(app, [], MARKER)})
+        (port,) = allocation(cluster, team, app.name, "running")["AllocatedResources"]["Shared"][
+            "Ports"
+        ]
+        targets[team, app.name] = port["HostIP"], port["Value"], app.name
+
+    def failing():
+        network = str(cluster.hosts[0].namespace)
+        return {key for key, target in targets.items() if not serves(network, *target)}
+
+    own, other, reader = (
+        team_api(cluster, "a"),
+        team_api(cluster, "b"),
+        team_api(cluster, "a", "read"),
+    )
+    for kind, name in itertools.product(("reset", "freeze"), (n for t, n in targets if t == "a")):
+        wait(lambda: not failing(), "every job to respond")
+        spec = {"Fault": kind, "Job": name, "Duration": 120 * SECOND}
+        for api in (other, reader):
+            with pytest.raises(Exception, match="Permission denied"):
+                api.put("/v1/faults?namespace=a", spec)
+        if kind == "reset" and name.endswith("host"):
+            with pytest.raises(Exception, match="shares the network of its host"):
+                own.put("/v1/faults?namespace=a", spec)
+            continue
+        path = f"/v1/fault/{own.put('/v1/faults?namespace=a', spec)['ID']}"
+        assert failing() == {("a", name)}
+        assert other.get("/v1/faults", namespace="*") == []
+        for namespace, message in (("a", "Permission denied"), ("b", "not found")):
+            with pytest.raises(Exception, match=message):
+                other.delete(path, namespace=namespace)
+        alloc = allocation(cluster, "a", name, "running")
+        own.put(f"/v1/client/allocation/{alloc['ID']}/restart?namespace=a", {})
+        wait(functools.partial(has_restarted, cluster, alloc), "the restart")
+        count = own.get(path, namespace="a")["Effect"]["Count"] if kind == "reset" else 1
+        wait(
+            lambda path=path, count=count: (
+                failing() and own.get(path, namespace="a")["Effect"]["Count"] > count
+            ),
+            "the fault to outlast the restart",
+        )
+        assert own.delete(path, namespace="a")["Errors"] == []
+    wait(lambda: not failing(), "every job to respond")
+    for team, name in targets:
+        cluster.api.delete(f"/v1/job/{name}", namespace=team)
+    wait(lambda: not live_jobs(cluster.api) & {name for _, name in targets}, "the jobs to stop")
+
+
+def has_restarted(cluster, alloc):
+    task = cluster.api.get(f"/v1/allocation/{alloc['ID']}", namespace=alloc["Namespace"])[
+        "TaskStates"
+    ]["main"]
+    return (
+        task["State"] == "running" and task["StartedAt"] != alloc["TaskStates"]["main"]["StartedAt"]
+    )
 
 
 def answering(cluster, caller, host):
