@@ -12,7 +12,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nomadpy.cli.commands.node.faults import FORMS, Wanted, parse_fault
-from nomadpy.config.fault_amounts import parse_amount
 from nomadpy.config.load import load_text
 from nomadpy.faults.control.active_faults import MAX_FAULTS, SILENT_S, ActiveFaults
 from nomadpy.faults.control.handlers import refusal
@@ -22,6 +21,7 @@ from nomadpy.faults.injector.process import EFFECTS
 from nomadpy.models.calls import FaultReport, FaultStart
 from nomadpy.models.faults import KILL_TASK, KINDS, NodeFault
 from nomadpy.runtime.errors import DeadlineError, InvalidRequestError, NotFoundError
+from nomadpy.server.faults.amounts import parse_amount
 
 ALLOWED = 'chaos { enabled = true targets = ["n1", "job/web", "job/db@prod"] }'
 

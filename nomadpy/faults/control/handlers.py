@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 
-from nomadpy.config.fault_amounts import check_duration, parse_amount
 from nomadpy.config.interfaces import host_network
 from nomadpy.config.model import Config
 from nomadpy.faults.control.active_faults import serve_board
@@ -40,6 +39,7 @@ from nomadpy.runtime.errors import (
     UnsupportedError,
 )
 from nomadpy.runtime.units import SECOND
+from nomadpy.server.faults.amounts import check_duration, parse_amount
 from nomadpy.server.server_routing import routed_to_server
 
 if TYPE_CHECKING:

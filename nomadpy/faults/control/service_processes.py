@@ -16,12 +16,12 @@ import msgspec
 
 from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.volumes.capture import freezer
-from nomadpy.config.fault_amounts import parse_amount
 from nomadpy.faults.control.service_targets import Target, inode_of
 from nomadpy.faults.injector import alloc_network
 from nomadpy.faults.injector.traffic import Traffic
 from nomadpy.models.faults import ServiceFault
 from nomadpy.runtime import programs
+from nomadpy.server.faults.amounts import parse_amount
 
 TIMEOUT_S = 10.0
 _POLL_S = 0.05

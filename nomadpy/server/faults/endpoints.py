@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from nomadpy.config.fault_amounts import check_duration
 from nomadpy.fsm.commands import AlertSilenceSet
 from nomadpy.fsm.formats import needs_finalization
 from nomadpy.models import calls
@@ -22,6 +21,7 @@ from nomadpy.runtime.units import SECOND
 from nomadpy.server.alerts.problems import MAX_TEXT, digest
 from nomadpy.server.core import Core
 from nomadpy.server.endpoint_base import Services, done, written
+from nomadpy.server.faults.amounts import check_duration
 from nomadpy.server.faults.keeper import FaultKeeper
 from nomadpy.server.faults.targets import new_fault
 from nomadpy.server.reads.query import Found

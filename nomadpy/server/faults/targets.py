@@ -6,7 +6,6 @@ import re
 
 from msgspec.structs import asdict
 
-from nomadpy.config.fault_amounts import check_duration, parse_amount
 from nomadpy.jobspec.connect_variables import resolved_service
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
 from nomadpy.models.calls.service_faults import FaultDestination
@@ -21,6 +20,7 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.service import Service
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
+from nomadpy.server.faults.amounts import check_duration, parse_amount
 from nomadpy.state.reads import Reads
 from nomadpy.state.tables.alloc_endpoints import endpoint_of
 from nomadpy.state.tables.instance_addresses import scope_of
