@@ -22,6 +22,11 @@ FORMER = {
     "agent.runner.alloc_runner": {"runtime.event_loop.notifier": "Pulse=ChangeNotifier"},
     "agent.runner.context": {"agent.hooks.base": "SetupError"},
     "cli.alloc": {"cli.commands.alloc.commands": "status stop restart signal stats one_task"},
+    "cli.commands.chaos": {
+        "faults.chaos.summary": "judged UNWELL NOT_INJECTED",
+        "cli.commands.chaos_options": "AFTER_LAST_S RANDOM_S LONGEST_WORKLOAD_S MAX_RATE MAX_COMMAND MAX_SEED",
+        "resilience.preparation": "MAX_REQUESTS MAX_PROBES",
+    },
     "cli.files.volume_spec": {"cli.files.spec_values": "size_in_bytes"},
     "cli.job": {"cli.commands.job.commands": "run stop scale revert evaluate"},
     "cli.main": {"cli.registry": "Entry"},

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Sequence
+from typing import Literal
 
 import msgspec
 
@@ -23,12 +24,16 @@ NAME = re.compile(r"[A-Za-z0-9][\w.-]{0,63}", re.ASCII)
 
 
 class Step(msgspec.Struct, frozen=True):
-    """A fault from `start_s` to `end_s` of the safety phase. `seed` drives the fault's own random choices."""
+    """A fault from `start_s` to `end_s` of the safety phase. `seed` drives the fault's own random choices.
+
+    `length` is `default` if the schedule had no duration, and `done` if the fault lasts until its command exits.
+    """
 
     nemesis: str
     start_s: float
     end_s: float
     seed: str
+    length: Literal["given", "default", "done"] = "given"
 
 
 def chance(seed: int, who: str) -> SeededEntropy:
@@ -79,12 +84,22 @@ def one_of_each(order: list[str], requests: Requests) -> list[str]:
     return [*(n for n in order if n not in first), *reversed(first)]
 
 
+def scheduled_names(text: str) -> list[str]:
+    """Return the faults that a schedule mentions, without validating it."""
+    names = (entry.rpartition("@")[0].strip() or entry for entry in _entries(text))
+    return list(dict.fromkeys(filter(None, names)))
+
+
+def _entries(text: str) -> list[str]:
+    return [entry.strip() for entry in re.split(r",\s*|[\r\n]+", text.removeprefix("\ufeff"))]
+
+
 def parse_schedule(text: str, names: Collection[str]) -> list[Step]:
-    """Parse `NAME@10s+5s, NAME@20s` (name, start and duration), sorted by start time.
+    """Parse `NAME@10s+5s, NAME@20s, NAME@30s+done` (name, start and duration), sorted by start time.
 
     Commas or newlines separate entries. names: the valid faults. Raises ValueError for an invalid entry.
     """
-    entries = [entry.strip() for entry in re.split(r",\s*|[\r\n]+", text.removeprefix("\ufeff"))]
+    entries = _entries(text)
     if len(entries) > MAX_FAULTS:
         raise ValueError(f"the schedule has {len(entries)} faults, but the limit is {MAX_FAULTS}")
     steps = [_step(entry, names, position) for position, entry in enumerate(entries) if entry]
@@ -114,12 +129,14 @@ def _step(entry: str, names: Collection[str], position: int) -> Step:
         raise ValueError(f'"{excerpt}": unknown fault {name[:80]!r}; choose from: {known}')
     start, plus, length = times.partition("+")
     start_s = _seconds(start, excerpt)
-    length_s = _seconds(length, excerpt) if plus else LENGTH_S
+    is_timed = plus and length.strip() != "done"
+    length_s = _seconds(length, excerpt) if is_timed else LENGTH_S
     if length_s <= 0:
         raise ValueError(f'"{excerpt}": the duration must be greater than zero')
     if start_s + length_s > MAX_S:
         raise ValueError(f'"{excerpt}" ends more than 24 hours after the run starts')
-    return Step(name, start_s, start_s + length_s, str(position))
+    step = Step(name, start_s, start_s + length_s, str(position))
+    return step if is_timed else msgspec.structs.replace(step, length="done" if plus else "default")
 
 
 def _seconds(text: str, excerpt: str) -> float:

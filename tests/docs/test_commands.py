@@ -15,12 +15,17 @@ from tests.support.docs.doc_steps import SHELL_LANGUAGES, steps_of, steps_of_blo
 from tests.support.partners import partner
 
 WITH_COMMANDS = [document for document in DOCUMENTS if steps_of(document)]
-WITH_DOCKER = ("docs/guide/deploy.md", "docs/guide/update.md", "docs/guide/postgres.md")
+WITH_DOCKER = (
+    "docs/guide/chaos.md",
+    "docs/guide/deploy.md",
+    "docs/guide/update.md",
+    "docs/guide/postgres.md",
+)
 LONG = ("docs/how-to/vault.md", *WITH_DOCKER)
 # Skip only commands that run the entire test suite, or need hosts or files outside the repository.
 NOT_RUN = {
     "CONTRIBUTING.md": 1,
-    "README.md": 4,
+    "README.md": 5,
     "config/README.md": 1,
     "docs/guide/domains.md": 2,
     "docs/guide/hosts.md": 2,

@@ -84,7 +84,7 @@ def refusals(call: Call, settings: Settings) -> list[str]:
     reasons = []
     for name in settings.faults:
         fault = parse_fault(name)
-        lengths = [step.end_s - step.start_s for step in settings.steps if step.nemesis == name]
+        lengths = [step.end_s - step.start_s for step in settings.all_steps if step.nemesis == name]
         if fault is None or not lengths:
             continue
         try:

@@ -34,6 +34,7 @@ LENGTH = "NOMADPY_FAULT_S"
 READY = b"ready\n"
 """The first line that the guardian writes."""
 _REQUESTED_AT = re.compile(rb"asked at (\d+\.\d+)$")
+_EFFECT = re.compile(rb"^Effect: (\d+ .*)$", re.MULTILINE)
 
 
 class Fault(msgspec.Struct, frozen=True):
@@ -50,10 +51,11 @@ class Fault(msgspec.Struct, frozen=True):
 
 
 class Begin(msgspec.Struct, frozen=True):
-    """A request to inject a fault for a given duration."""
+    """A request to inject a fault for a given duration. With `until_exit`, it also ends when its start command exits."""
 
     fault: Fault
     for_s: float
+    until_exit: bool = False
 
 
 class FaultEvent(msgspec.Struct, frozen=True, kw_only=True):
@@ -63,6 +65,8 @@ class FaultEvent(msgspec.Struct, frozen=True, kw_only=True):
     - missed: the start command failed, and the fault is undone immediately.
     - ended: the fault was undone.
     - stuck: the stop command failed or timed out, so the fault may still be active.
+
+    The last two have the measured `effect`, such as "41 packets dropped", and whether the start command was `cut_short`.
     """
 
     name: str
@@ -70,6 +74,8 @@ class FaultEvent(msgspec.Struct, frozen=True, kw_only=True):
     at: float
     text: str = ""
     group: int = 0
+    effect: str = ""
+    cut_short: bool = False
 
 
 def shell() -> str:
@@ -163,7 +169,7 @@ class Guardian:
                     self._finished.set()
 
     async def _inject(self, request: Begin) -> None:
-        fault = request.fault
+        fault, cut_short = request.fault, False
         try:
             with tempfile.TemporaryFile() as output:
                 at = self._clock.monotonic()
@@ -172,6 +178,7 @@ class Guardian:
                 await self._last(process, request)
                 code = process.returncode
                 if code is None:
+                    cut_short = True
                     await self._terminate(process)
                 elif code != 0:
                     reason = f"the start command failed with {_describe_exit(code, output)}"
@@ -179,21 +186,22 @@ class Guardian:
         except OSError as cause:
             self._report(fault, "missed", f"cannot run {shell()}: {cause.strerror}")
         reason = await undo(fault)
-        self._report(fault, "stuck" if reason else "ended", reason)
+        self._report(fault, "stuck" if reason else "ended", reason, cut_short=cut_short)
 
     async def _inject_on_node(self, request: Begin) -> None:
         fault = request.fault
         # A node's fault ends slightly late, and by then the schedule may have requested it again.
         async with self._locks[fault.name]:
+            reason = effect = ""
             try:
-                reason = "" if self._finished.is_set() else await self._follow_node(request)
+                if not self._finished.is_set():
+                    reason, effect = await self._follow_node(request)
             except OSError as cause:
-                reason = ""
                 self._report(fault, "missed", f"cannot run {shell()}: {cause.strerror}")
-            self._report(fault, "stuck" if reason else "ended", reason)
+            self._report(fault, "stuck" if reason else "ended", reason, effect=effect)
 
-    async def _follow_node(self, request: Begin) -> str:
-        """Run a node fault's command. Return why the fault may still be active, or ""."""
+    async def _follow_node(self, request: Begin) -> tuple[str, str]:
+        """Run a node fault's command. Return why the fault may still be active, or "", and its effect."""
         with tempfile.TemporaryFile() as output:
             launched = self._clock.monotonic()
             process = await launch(request.fault.start, output, request.for_s, piped=True)
@@ -204,12 +212,13 @@ class Guardian:
                     requested = _REQUESTED_AT.search(start_line)
                     at = float(requested[1]) if requested else launched
                     self._report(request.fault, "began", group=process.pid, at=at)
+                effect = _EFFECT.search(await process.stdout.read())
                 code = await process.wait()
                 stopping.cancel()
             reason = f"the request to the cluster failed with {_describe_exit(code, output)}"
         if not start_line:
             self._report(request.fault, "missed", reason)
-        return reason if start_line and code else ""
+        return reason if start_line and code else "", effect[1].decode() if effect else ""
 
     async def _stop_on_shutdown(self, process: asyncio.subprocess.Process) -> None:
         await self._finished.wait()
@@ -222,7 +231,7 @@ class Guardian:
                 started = tasks.create_task(process.wait(), name="start command")
                 stopping = tasks.create_task(self._finished.wait(), name="over")
                 await asyncio.wait((started, stopping), return_when=asyncio.FIRST_COMPLETED)
-                if started.done() and started.result() != 0:
+                if started.done() and (request.until_exit or started.result() != 0):
                     stopping.cancel()
                 elif not started.done():
                     started.cancel()
@@ -242,9 +251,19 @@ class Guardian:
         text: str = "",
         group: int = 0,
         at: float | None = None,
+        effect: str = "",
+        cut_short: bool = False,
     ) -> None:
         at = self._clock.monotonic() if at is None else at
-        report = FaultEvent(name=fault.name, event=event, at=at, text=text, group=group)
+        report = FaultEvent(
+            name=fault.name,
+            event=event,
+            at=at,
+            text=text,
+            group=group,
+            effect=effect,
+            cut_short=cut_short,
+        )
         try:
             os.write(1, msgspec.json.encode(report) + b"\n")
         except OSError:

@@ -74,12 +74,12 @@ class GuardianClient:
         await self.undo_all()
         await self._tasks.__aexit__(None, None, None)
 
-    def begin(self, fault: Fault, for_s: float) -> None:
+    def begin(self, fault: Fault, for_s: float, *, until_exit: bool = False) -> None:
         """Request a fault."""
         assert self._process is not None
         assert self._process.stdin is not None
         self._open[fault.name] = (fault, 0)
-        self._process.stdin.write(msgspec.json.encode(Begin(fault, for_s)) + b"\n")
+        self._process.stdin.write(msgspec.json.encode(Begin(fault, for_s, until_exit)) + b"\n")
 
     async def undo_all(self) -> None:
         """Undo every active fault and wait for completion. No fault can start afterward."""

@@ -1,4 +1,4 @@
-"""Write to an application and read the writes back, with the user's own shell commands."""
+"""Write to an application and read the writes back, with the user's own shell commands or HTTP requests."""
 
 from __future__ import annotations
 
@@ -8,7 +8,9 @@ import itertools
 import os
 import signal
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+
+import msgspec
 
 from nomadpy.faults.checkers.ledger import check_ledger
 from nomadpy.faults.checkers.result import Result
@@ -21,6 +23,9 @@ _MAX_OUTPUT_BYTES = 64 << 20
 _MAX_ID_DIGITS = 19
 _RETRY_S = 1.0
 
+Request = Callable[[str, int], Awaitable[tuple[str, bytes]]]
+"""Takes the value of $CHAOS_ID and how many bytes of the response to keep. Returns why it failed, or "", and those bytes."""
+
 
 class _CommandError(Exception):
     """The message never quotes the command or its output, which may contain passwords."""
@@ -30,7 +35,13 @@ class CommandLedger:
     """first_id: higher than every ID of earlier runs, whose rows are then ignored."""
 
     def __init__(
-        self, write: str, verify: str, *, first_id: int, timeout_s: float, verify_timeout_s: float
+        self,
+        write: str | Request,
+        verify: str | Request,
+        *,
+        first_id: int,
+        timeout_s: float,
+        verify_timeout_s: float,
     ) -> None:
         self._write, self._verify = write, verify
         self._timeout_s, self._verify_timeout_s = timeout_s, verify_timeout_s
@@ -41,13 +52,16 @@ class CommandLedger:
         write_id, error = await self.write(quiet=False)
         if error:
             return f"The -write command failed ({error})"
+        problem = "failed (timeout)"
         try:
             async with asyncio.timeout(self._verify_timeout_s):
-                stored = await self._read(quiet=False)
-        except (_CommandError, TimeoutError) as cause:
-            return f"The -verify command failed ({str(cause) or 'timeout'})"
-        if write_id not in stored:
-            return f"The -verify command did not print the ID that -write stored ({write_id})"
+                while write_id not in await self._read(quiet=False):
+                    problem = f"did not print the ID that -write stored ({write_id})"
+                    await asyncio.sleep(_RETRY_S)
+        except _CommandError as cause:
+            return f"The -verify command failed ({cause})"
+        except TimeoutError:
+            return f"The -verify command {problem}"
         return ""
 
     async def write(self, *, quiet: bool = True) -> tuple[int, str]:
@@ -61,20 +75,35 @@ class CommandLedger:
         return write_id, ""
 
     async def check(self, calls: Sequence[Call]) -> Result:
-        """Read everything back, retrying while the application recovers."""
-        writes = [call for call in calls if call.invoke.f == WRITE]
-        reason = "timeout"
+        """Read everything back, until no write is missing or the timeout expires, because a queue may still hold some.
+
+        The `moments` of lost writes are complete.
+        """
+        writes = sorted((c for c in calls if c.invoke.f == WRITE), key=lambda c: c.start_ns)
+        acknowledged = [call for call in writes if call.outcome == "ok"]
+        reason, result, backlog = "timeout", None, list[int]()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._verify_timeout_s):
                 while True:
                     try:
-                        return check_ledger(writes, await self._read(quiet=True))
+                        stored = await self._read(quiet=True)
                     except _CommandError as error:
-                        reason = str(error)
+                        reason, result = str(error), None
+                    else:
+                        result, ids = check_ledger(writes, stored), set(stored)
+                        lost = [c.start_ns for c in acknowledged if c.invoke.value not in ids]
+                        if not lost:
+                            return result
+                        result = msgspec.structs.replace(result, moments=lost)
+                        backlog.append(len(lost))
                     await asyncio.sleep(_RETRY_S)
-        summary = (
-            f"the -verify command did not succeed within {self._verify_timeout_s:g}s ({reason})"
-        )
+        limit = f"{self._verify_timeout_s:g}s"
+        if result is None:
+            summary = f"the -verify command did not succeed within {limit} ({reason})"
+        elif backlog[-1] < backlog[(len(backlog) - 1) * 2 // 3]:
+            summary = f"writes were still arriving after {limit}, with {backlog[-1]} missing; raise -verify-timeout"
+        else:
+            return result
         return Result(checker="ledger", valid=None, summary=summary)
 
     async def _read(self, *, quiet: bool) -> list[int]:
@@ -86,7 +115,22 @@ class CommandLedger:
         return [int(line) for line in lines if line]
 
 
-async def _run(command: str, env: dict[str, str], *, quiet: bool, capture: bool) -> bytes:
+async def command_failure(command: str, timeout_s: float, *, quiet: bool = True) -> str:
+    """Run a shell command. Return why it failed, or ""."""
+    try:
+        async with asyncio.timeout(timeout_s):
+            await _run(command, {}, quiet=quiet, capture=False)
+    except (_CommandError, TimeoutError) as cause:
+        return str(cause) or "timeout"
+    return ""
+
+
+async def _run(command: str | Request, env: dict[str, str], *, quiet: bool, capture: bool) -> bytes:
+    if not isinstance(command, str):
+        failure, body = await command(env.get("CHAOS_ID", ""), _MAX_OUTPUT_BYTES if capture else 0)
+        if failure:
+            raise _CommandError(failure)
+        return body
     try:
         process = await asyncio.create_subprocess_shell(
             command,

@@ -12,19 +12,22 @@ import resource
 import ssl
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
-from urllib.parse import urlsplit
+from urllib.parse import urljoin, urlsplit
 
 import aiohttp
 import msgspec
 
-from nomadpy.faults.chaos.ledger import WRITE, CommandLedger
-from nomadpy.faults.history import Call, Op
+from nomadpy.faults.chaos.ledger import WRITE, CommandLedger, command_failure
+from nomadpy.faults.history import FOREVER, Call, Op
 from nomadpy.pki.pem import system_context
 from nomadpy.runtime.clock import Clock
 
 MAX_OPEN = 5000
 """The maximum number of requests in flight, across all probes."""
 OWN_FILES = 100
+MAX_REDIRECTS = 5
+OTHER_HOST = "redirect to another host"
+TLS_FAILED = "TLS failed"
 _CHUNK = 1 << 16
 
 _Send = Callable[[], Awaitable[tuple[int | None, str]]]
@@ -32,16 +35,27 @@ _Send = Callable[[], Awaitable[tuple[int | None, str]]]
 
 
 class Target(msgspec.Struct, frozen=True, kw_only=True):
-    """A probe's URL and its successful statuses. An empty `statuses` accepts anything below 400."""
+    """A probe: an HTTP request, or else a shell `command`. An empty `statuses` accepts anything below 400.
+
+    service: the service that responds, if known. tls: the trusted CAs, which default to the system's, or False for any.
+    locate: returns the HOST or HOST:PORT for the next connection, instead of DNS.
+    """
 
     url: str
     timeout_s: float
     statuses: frozenset[int] = frozenset()
+    method: str = "GET"
+    body: str = ""
+    command: str = ""
+    label: str = ""
+    service: str = ""
+    tls: ssl.SSLContext | bool = True
+    locate: Callable[[], str] | None = None
 
     @property
     def name(self) -> str:
-        """The URL without its user, password and query, which may be secret."""
-        return shown_url(self.url)
+        """The label, or the request without its user, password and query, which may be secret."""
+        return self.label or f"{self.method} {shown_url(self.url)}".removeprefix("GET ")
 
 
 def shown_url(url: str) -> str:
@@ -84,26 +98,74 @@ def session() -> aiohttp.ClientSession:
     connector = aiohttp.TCPConnector(
         limit=0, force_close=True, use_dns_cache=False, ssl=system_context()
     )
-    return aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
+    client = aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
+    # aiohttp would silently repeat a GET or PUT whose connection is lost, which hides failures and duplicates writes.
+    client._retry_connection = False
+    return client
 
 
 async def ask(client: aiohttp.ClientSession, target: Target) -> str:
-    """Send a request and read the response. Return a short failure reason, or ""."""
+    """Probe once. Return a short failure reason, or ""."""
+    if target.command:
+        return await command_failure(target.command, target.timeout_s)
+    return (await _fetch(client, target, 0))[0]
+
+
+async def ledger_request(target: Target, write_id: str, max_bytes: int) -> tuple[str, bytes]:
+    """With `target` bound, implements `ledger.Request`."""
+    url, body = (text.replace("$CHAOS_ID", write_id) for text in (target.url, target.body))
+    async with session() as client:
+        return await _fetch(client, msgspec.structs.replace(target, url=url, body=body), max_bytes)
+
+
+async def _fetch(
+    client: aiohttp.ClientSession, target: Target, max_bytes: int
+) -> tuple[str, bytes]:
+    """Follow redirects within the host, because a proxy sends them even while the service is down."""
     try:
-        async with (
-            asyncio.timeout(target.timeout_s),
-            client.get(
-                target.url, allow_redirects=False, timeout=aiohttp.ClientTimeout(total=None)
-            ) as response,
-        ):
-            async for _ in response.content.iter_chunked(_CHUNK):
-                pass
-            good = response.status in target.statuses if target.statuses else response.status < 400
-            return "" if good else f"status {response.status}"
+        async with asyncio.timeout(target.timeout_s):
+            for _ in range(MAX_REDIRECTS + 1):
+                body = bytearray()
+                async with await _send(client, target) as response:
+                    async for chunk in response.content.iter_chunked(_CHUNK):
+                        body += chunk if max_bytes else b""
+                        if len(body) > max_bytes:
+                            return f"the response exceeds {max_bytes >> 20} MiB", b""
+                status, location = response.status, response.headers.get("Location")
+                if status in target.statuses or not (300 <= status < 400 and location):
+                    is_good = status in target.statuses if target.statuses else status < 400
+                    return "" if is_good else f"status {status}", bytes(body)
+                url = urljoin(target.url, location)
+                if urlsplit(url).hostname != urlsplit(target.url).hostname:
+                    return OTHER_HOST, b""
+                target = msgspec.structs.replace(target, url=url)
+                if status not in (307, 308):
+                    target = msgspec.structs.replace(target, method="GET", body="")
+            return "too many redirects", b""
     except TimeoutError:
-        return "timeout"
+        return "timeout", b""
     except (aiohttp.ClientError, OSError, ValueError) as error:
-        return reason(error)
+        return reason(error), b""
+
+
+async def _send(client: aiohttp.ClientSession, target: Target) -> aiohttp.ClientResponse:
+    parts, url, headers = urlsplit(target.url), target.url, {}
+    if target.locate:
+        user, at, headers["Host"] = parts.netloc.rpartition("@")
+        url = parts._replace(netloc=user + at + target.locate()).geturl()
+    if target.body:
+        is_json = target.body.startswith(("{", "["))
+        headers["Content-Type"] = f"application/{'json' if is_json else 'x-www-form-urlencoded'}"
+    return await client.request(
+        target.method,
+        url,
+        data=target.body or None,
+        headers=headers,
+        allow_redirects=False,
+        timeout=aiohttp.ClientTimeout(total=None),
+        ssl=target.tls,
+        server_hostname=parts.hostname if target.locate and parts.scheme == "https" else None,
+    )
 
 
 def reason(error: Exception) -> str:
@@ -111,7 +173,7 @@ def reason(error: Exception) -> str:
     if isinstance(error, aiohttp.ClientConnectorDNSError):
         return "name not found"
     if isinstance(error, (aiohttp.ClientSSLError, ssl.SSLError)):
-        return "TLS failed"
+        return TLS_FAILED
     number = error.errno if isinstance(error, OSError) else None
     if number in (errno.EMFILE, errno.ENFILE, errno.EADDRNOTAVAIL):
         return "not sent: this host ran out of file descriptors or ports"
@@ -137,6 +199,15 @@ class Prober:
         self._started_at = began
         self._record = record
         self._count = 0
+        self._pending: dict[int, tuple[str, int]] = {}
+
+    def pending(self, probe: str) -> int:
+        """Return the number of a probe's unfinished requests. Any thread may call this."""
+        return sum(name == probe for name, _ in list(self._pending.values()))
+
+    def pending_since_ns(self, probe: str) -> int:
+        """Return when a probe's oldest unfinished request was sent, or FOREVER."""
+        return next((at for name, at in self._pending.values() if name == probe), FOREVER)
 
     async def run(self, targets: Collection[Target], rate: float, over: asyncio.Event) -> None:
         """Probe each target `rate` times per second until the run ends, then wait for pending requests."""
@@ -176,7 +247,9 @@ class Prober:
     async def _send_and_record(self, name: str, send: _Send, due: float) -> None:
         self._count += 1
         process = self._count
+        self._pending[process] = (name, self._ns(due))
         value, failure = await send()
+        del self._pending[process]
         f = "get" if value is None else WRITE
         invoke = Op(time=self._ns(due), type="invoke", process=process, f=f, key=name, value=value)
         done = Op(

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Sequence
 
 import msgspec
 
-from nomadpy.faults.history import Call
+from nomadpy.faults.history import FOREVER, Call
 from nomadpy.faults.reports.statistics import quantile
 from nomadpy.runtime.units import SECOND
 
 STEADY = 10
-"""After this many consecutive successes, further failures are not attributed to a fault that has ended."""
+"""A service has recovered once this many consecutive requests, sent after the fault, have succeeded."""
+PAUSE_S = 0.5
+"""Faults that follow each other more closely than this are judged together."""
 S = SECOND
 
 
@@ -20,7 +23,9 @@ class Strike(msgspec.Struct, frozen=True, kw_only=True):
     """An injected fault, with times in nanoseconds since the run began.
 
     `trouble` reports that it failed to start or was not undone, and `stuck` that its stop command failed. `confirmed_ns` is
-    when it was definitely active, which can take a node a few seconds.
+    when it was definitely active, which can take a node a few seconds. `effect` is a count with its unit, or "" if it was
+    not measured. `cut_short` is whether its start command was terminated, and `is_concurrent` whether it was scheduled
+    to begin without a pause after an earlier fault. `healthy_ns` is when the jobs that it made unhealthy were back.
     """
 
     fault: str
@@ -29,6 +34,15 @@ class Strike(msgspec.Struct, frozen=True, kw_only=True):
     confirmed_ns: int = 0
     trouble: str = ""
     stuck: bool = False
+    effect: str = ""
+    cut_short: bool = False
+    is_concurrent: bool = False
+    healthy_ns: int = 0
+
+    @property
+    def had_no_effect(self) -> bool:
+        """Whether the fault is known to have touched nothing."""
+        return self.effect.startswith("0 ")
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
@@ -53,76 +67,147 @@ class Row(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     well_after_s: float | None = 0.0
 
 
-def rows(calls: Sequence[Call], strikes: Sequence[Strike], probes: Sequence[str]) -> list[Row]:
-    """Return a row per fault and probe, by start time, followed by the baseline rows.
+class Impact(msgspec.Struct, frozen=True, kw_only=True):
+    """The requests of one probe that belong to one fault. `stalled` are those that the fault made wait."""
+
+    strike: Strike
+    probe: str
+    calls: list[Call]
+    stalled: list[Call]
+    recovered_ns: int | None
+
+    @property
+    def failed(self) -> list[Call]:
+        """The requests that did not succeed."""
+        return [call for call in self.calls if call.done.type != "ok"]
+
+
+def impacts(
+    calls: Sequence[Call], strikes: Sequence[Strike], probe: str, steady: int = STEADY
+) -> list[Impact]:
+    """Return each fault's impact on a probe.
 
     A fault's window lasts until it ends or the service recovers, whichever is later. A request belongs to every window
     in which it was sent, or otherwise to a fault that started before its response.
     """
+    probe_calls = sorted((c for c in calls if c.invoke.key == probe), key=lambda c: c.start_ns)
+    usual_ns = quantile(sorted(latency_ns(c) for c in probe_calls if c.done.type == "ok"), 0.1)
+    spans: list[tuple[int, int]] = []
+    results = []
+    starts = [call.start_ns for call in probe_calls]
+    longest_ns = max(map(latency_ns, probe_calls), default=0)
+    for strike in strikes:
+        until_ns = next_fault_ns(strike, strikes)
+        first, last = (bisect_left(starts, at) for at in (strike.begin_ns - longest_ns, until_ns))
+        # Requests sent during an earlier fault belong to that fault, even if they fail later.
+        attributable = [
+            c
+            for c in probe_calls[first:last]
+            if c.start_ns >= strike.begin_ns
+            or (c.done.time >= strike.begin_ns and not _sent_in(c, spans))
+        ]
+        # Earlier successes say nothing about a replica that had yet to return.
+        settled_ns = min(until_ns, max(joint_end_ns(strike, strikes), strike.healthy_ns))
+        settled = msgspec.structs.replace(strike, end_ns=settled_ns)
+        recovered_ns = well_ns(attributable, settled, until_ns, steady)
+        if until_ns == FOREVER and not _ends_well(probe_calls, strike, steady):
+            recovered_ns = None
+        stall_ns = 2 * usual_ns + min(S, max(S // 2, (strike.end_ns - strike.begin_ns) // 2))
+        # The outage that follows a kill begins only once the fault has ended.
+        active = (strike.begin_ns, strike.end_ns + S)
+        stalled = [c for c in attributable if _overlaps(c, active) and latency_ns(c) > stall_ns]
+        if recovered_ns is not None:
+            late = (min(c.done.time, until_ns) for c in stalled if c.done.type == "ok")
+            recovered_ns = max([recovered_ns, *late])
+        end_ns = max(settled_ns, until_ns if recovered_ns is None else recovered_ns)
+        spans.append((strike.begin_ns, end_ns))
+        own = [c for c in attributable if _overlaps(c, spans[-1])]
+        results.append(
+            Impact(
+                strike=strike, probe=probe, calls=own, stalled=stalled, recovered_ns=recovered_ns
+            )
+        )
+    return results
+
+
+def rows(
+    calls: Sequence[Call], strikes: Sequence[Strike], probes: Sequence[str], steady: int = STEADY
+) -> list[Row]:
+    """Return a row per fault and probe, by start time, followed by the baseline rows."""
     fault_rows: list[Row] = []
     baseline_rows: list[Row] = []
     for probe in probes:
-        probe_calls = sorted((c for c in calls if c.invoke.key == probe), key=lambda c: c.start_ns)
-        last_ns = max((c.done.time for c in probe_calls), default=0)
-        spans: list[tuple[int, int]] = []
-        for strike in strikes:
-            following = [
-                s.begin_ns for s in strikes if s.begin_ns >= max(strike.end_ns, strike.begin_ns + 1)
-            ]
-            until = min(following, default=last_ns + 1)
-            # Requests sent during an earlier fault belong to that fault, even if they fail later.
-            attributable = [
-                c for c in probe_calls if c.start_ns >= strike.begin_ns or not _sent_in(c, spans)
-            ]
-            recovered_ns = well_ns(attributable, strike, until)
-            span = (
-                strike.begin_ns,
-                max(strike.end_ns, until if recovered_ns is None else recovered_ns),
-            )
-            spans.append(span)
+        attributed = set[int]()
+        for impact in impacts(calls, strikes, probe, steady):
+            strike, recovered_ns = impact.strike, impact.recovered_ns
+            attributed.update(map(id, impact.calls))
             after = None if recovered_ns is None else round((recovered_ns - strike.begin_ns) / S, 2)
-            row = _row(
-                [c for c in attributable if _overlaps(c, span)],
-                strike.fault,
-                probe,
-                strike.confirmed_ns,
-            )
             fault_rows.append(
                 msgspec.structs.replace(
-                    row,
+                    _row(impact.calls, strike.fault, probe, strike.confirmed_ns),
                     begin_s=round(strike.begin_ns / S, 2),
                     end_s=round(strike.end_ns / S, 2),
                     trouble=strike.trouble,
                     well_after_s=after,
                 )
             )
-        baseline_rows.append(
-            _row([c for c in probe_calls if not any(_overlaps(c, s) for s in spans)], "", probe)
-        )
+        others = [c for c in calls if c.invoke.key == probe and id(c) not in attributed]
+        baseline_rows.append(_row(others, "", probe))
     fault_rows.sort(key=lambda row: row.begin_s)
     return [*fault_rows, *baseline_rows]
 
 
-def well_ns(calls: Sequence[Call], strike: Strike, until_ns: int) -> int | None:
-    """Return the recovery time: the start of the first success after the fault's last failure.
+def next_fault_ns(strike: Strike, strikes: Sequence[Strike]) -> int:
+    """Return when the next fault began after a pause, or FOREVER. Faults without a pause between them recover together."""
+    end_ns = strike.end_ns
+    for other in sorted(strikes, key=lambda other: other.begin_ns):
+        if other.begin_ns >= end_ns + PAUSE_S * S and not other.is_concurrent:
+            return other.begin_ns
+        end_ns = max(end_ns, other.end_ns)
+    return FOREVER
 
-    calls: one probe's calls, by start time. until_ns: the next fault's start. Failures count while the fault is active,
-    and afterward until STEADY consecutive successes. Returns the fault's start if there were no failures.
+
+def joint_end_ns(strike: Strike, strikes: Sequence[Strike]) -> int:
+    """Return when a fault and those that ran with it had all ended."""
+    until_ns = next_fault_ns(strike, strikes)
+    return max(other.end_ns for other in strikes if other.begin_ns < until_ns)
+
+
+def well_ns(
+    calls: Sequence[Call], strike: Strike, until_ns: int, steady: int = STEADY
+) -> int | None:
+    """Return when a sustained run of successes began, the fault's start if nothing failed, or else None.
+
+    calls: one probe's calls, by start time. until_ns: the next fault's start. That fault may cut the run short, which
+    counts only if the service has not relapsed before.
     """
     recovered_ns: int | None = strike.begin_ns
-    row = 0
+    successes, has_relapsed = 0, False
     for call in calls:
         if call.done.time < strike.begin_ns:
             continue
-        if call.start_ns >= until_ns or (row >= STEADY and call.start_ns > strike.end_ns):
+        # The next fault may break a request that is in flight.
+        if call.start_ns >= until_ns or (successes and call.done.time >= until_ns):
             break
         if call.done.type != "ok":
-            row, recovered_ns = 0, None
-        else:
-            row += 1
-            if recovered_ns is None:
-                recovered_ns = max(call.start_ns, strike.begin_ns)
-    return recovered_ns
+            has_relapsed |= successes > 0
+            successes, recovered_ns = 0, None
+            continue
+        if recovered_ns is None:
+            recovered_ns = max(call.start_ns, strike.begin_ns)
+        successes += call.start_ns >= strike.end_ns
+        if successes >= steady:
+            return recovered_ns
+    return None if has_relapsed else recovered_ns
+
+
+def latency_ns(call: Call) -> int:
+    """Return how long a request took."""
+    return call.done.time - call.start_ns
+
+
+def _ends_well(calls: Sequence[Call], strike: Strike, steady: int) -> bool:
+    return all(c.done.type == "ok" for c in calls[-steady:] if c.done.time >= strike.begin_ns)
 
 
 def _sent_in(call: Call, spans: Sequence[tuple[int, int]]) -> bool:

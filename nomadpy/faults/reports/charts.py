@@ -173,6 +173,20 @@ def latency(
     return key(TYPES) + "<p>Circles are reads, and squares are writes.</p>" + axis.svg(160, shapes)
 
 
+def error_rate(calls: Sequence[Call], axis: Axis) -> str:
+    """Chart the share of requests that failed, per second or, in a long run, per pixel."""
+    step_ns = max(S, (axis.end_ns - axis.start_ns) // WIDTH)
+    buckets: dict[int, list[bool]] = {}
+    for call in calls:
+        buckets.setdefault(call.start_ns // step_ns * step_ns, []).append(call.done.type != "ok")
+    shapes = [label(12, "100% failed"), label(52, "0%"), *rules((8, 48))]
+    for start, failures in buckets.items():
+        if height := 40 * sum(failures) / len(failures):
+            tooltip = f"{sum(failures)} of {len(failures)} failed"
+            shapes.append(axis.bar(start, start + step_ns, 48 - height, height, "fail", tooltip))
+    return axis.svg(52, shapes)
+
+
 def _log_y(ms: float) -> float:
     # 1 ms at the bottom, 10 s at the top.
     return 152 - 144 * min(4.0, max(0.0, math.log10(max(ms, 1.0)))) / 4
@@ -217,5 +231,7 @@ def quantiles(calls: Sequence[Call], axis: Axis) -> str:
             for piece in pieces
         ]
     names = {0.5: "median", 1.0: "maximum"}
-    names_key = lines_key((f"line {kind}", "", names.get(q, f"{q:g}")) for q, kind in _QUANTILES)
+    names_key = lines_key(
+        (f"line {kind}", "", names.get(q, f"p{q * 100:g}")) for q, kind in _QUANTILES
+    )
     return names_key + axis.svg(160, shapes)

@@ -63,8 +63,6 @@ NO_OPERAND = {
     "var set",
 }
 OFFLINE = {"operator snapshot inspect", "operator snapshot redact", "operator snapshot state"}
-DELEGATING_COMMANDS = {"chaos"}
-"""It injects faults through `operator fault`."""
 TWO_CLUSTERS = {"migrate-from"}
 """Its own tests give each cluster a different token."""
 FILE_REJECTING_COMMANDS = {
@@ -107,7 +105,7 @@ def test_every_api_command_sends_the_token(
         assert set(agent.tokens) == {"secret"}
         run(capsys, "job", "status")
         assert agent.tokens[-1] == "another"
-    assert silent == OFFLINE | FILE_REJECTING_COMMANDS | DELEGATING_COMMANDS | TWO_CLUSTERS
+    assert silent == OFFLINE | FILE_REJECTING_COMMANDS | TWO_CLUSTERS
 
 
 def test_a_token_with_invalid_characters_is_rejected_without_being_shown(

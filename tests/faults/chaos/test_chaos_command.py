@@ -22,7 +22,9 @@ import http.server
 
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
-        self.send_response(204 if self.path == "/" else 503)
+        location = self.path.partition("/redirect?")[2]
+        self.send_response(308 if location else 204 if self.path == "/" else 503)
+        self.send_header("Location", location)
         self.end_headers()
     def log_message(self, *_):
         pass
@@ -117,6 +119,21 @@ def test_too_many_errors_end_the_run_and_undo_the_fault(
     assert not service.is_paused()
 
 
+@pytest.mark.parametrize(
+    ("length", "status", "text"),
+    [("", 2, "Schedule up@0s+done"), ("+200ms", 0, "was terminated"), ("+done", 0, "0 of ")],
+)
+def test_a_start_command_is_never_terminated_silently(
+    length, status, text, service, tmp_path, capfd, monkeypatch
+) -> None:
+    monkeypatch.setattr("nomadpy.faults.schedule.LENGTH_S", 0.2)
+    start = f"-fault-start=up: sleep {1 if length == '+done' else 60}; touch '{tmp_path}/deployed'"
+    command = ["chaos", "-probe", service.url, "-rate=40", "-time-limit=300ms", start]
+    assert main([*command, f"-schedule=up@0s{length}"]) == status
+    assert text in capfd.readouterr().out
+    assert (tmp_path / "deployed").exists() == (length == "+done")
+
+
 @pytest.mark.parametrize("killed", ["tool", "keeper", "tool, softly"])
 def test_the_fault_is_undone_when_a_process_is_killed(
     killed: str, service: Service, tmp_path: Path
@@ -164,6 +181,20 @@ def test_the_fault_is_undone_when_a_process_is_killed(
         ),
         (["-probe", "URL", "-report", "no/such/folder/r.html"], "Cannot write -report"),
         (["-probe", "URL", "-abort-if", "errors"], "is not a valid condition"),
+        (["-probe", "URL", "-require", "fast"], "is not a valid objective"),
+        (["-probe", "URL", "-require", "kil: errors = 0"], "matches no fault"),
+        (["-probe", "URL", "-junit", "no/such/folder/r.xml"], "Cannot write -junit"),
+        (["-probe", "URLredirect?/down"], "status 503 before any fault"),
+        (["-probe", "URLredirect?http://localhost:1/"], "redirect to another host"),
+        (["-probe", "POST URL secret"], "status 501 before any fault"),
+        (["-probe-command", "db: secret=1 false"], "db: exit code 1 before any fault"),
+        (["-schedule", "", "shop"], "-schedule is empty"),
+        (["-schedule", "slow=db@1s", "shop"], "Write it as slow=200ms:SERVICE"),
+        (["-schedule", "cut=db@1s+done", "shop"], "only to custom faults"),
+        (["-fault", "cut=", "shop"], "is not a valid fault"),
+        (["-fault", "cutt=db", "shop"], "The service faults are"),
+        (["-preview", "shop"], "take no stack name"),
+        (["-write", "POST /orders", "-verify", "GET /orders"], "must contain $CHAOS_ID"),
         (["-probe", "URLmissing?token=secret"], "missing?...: status 503 before any fault"),
     ],
 )

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-
 import msgspec
 
-from nomadpy.cli.commands.chaos import judged
 from nomadpy.faults.chaos.report import cells
+from nomadpy.faults.chaos.run import Outcome
+from nomadpy.faults.chaos.summary import judged
 from nomadpy.faults.chaos.verdict import STEADY, Strike, rows
 from tests.support.faults.probe_calls import MS, make_call
 
@@ -54,7 +53,7 @@ def test_service_that_still_fails_at_the_end_has_not_recovered() -> None:
 
 
 def test_late_isolated_failure_is_not_attributed_to_the_fault() -> None:
-    calls = [make_call(at, error="status 500" if at == 4000 else "") for at in range(0, 5000, 100)]
+    calls = [make_call(at, error="status 500" if at == 4000 else "") for at in range(0, 6000, 100)]
     assert 2000 + 100 * STEADY < 4000
     during, baseline = rows(calls, [strike("db", 1000, 2000)], ["web"])
     assert (during.failed, during.well_after_s, baseline.failed) == (0, 0.0, 1)
@@ -84,9 +83,9 @@ def test_each_probe_has_its_own_rows() -> None:
     ]
 
 
-def test_one_final_success_counts_as_recovery() -> None:
+def test_one_final_success_is_not_a_recovery() -> None:
     calls = [make_call(1000, error="refused"), make_call(3000)]
-    assert rows(calls, [strike("db", 1000, 2000)], ["web"])[0].well_after_s == 2.0
+    assert rows(calls, [strike("db", 1000, 2000)], ["web"])[0].well_after_s is None
 
 
 def test_before_a_fault_is_confirmed_failures_count_and_latencies_do_not() -> None:
@@ -115,8 +114,7 @@ def test_the_service_is_not_blamed_for_a_fault_whose_stop_command_failed() -> No
     first = strike("db", 1000, 2000)
 
     def verdict(*strikes: Strike) -> tuple[int, str]:
-        defaults = {"left_behind": "", "checks": [], "interrupted": False, "given_up": ""}
-        outcome = SimpleNamespace(calls=calls, strikes=strikes, **defaults)
+        outcome = Outcome(calls=calls, strikes=list(strikes))
         return judged(outcome, rows(calls, strikes, ["web"]))
 
     assert verdict(first)[0] == 1

@@ -22,6 +22,7 @@ def chaos(tmp_path):
             "-json",
             "-time-limit=500ms",
             "-timeout=20s",
+            "-verify-timeout=3s",
         ]
         command += [f"-write={write}", f"-verify={verify}", *options]
         return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120)
@@ -35,6 +36,17 @@ def test_stored_writes_pass_and_do_not_hide_the_losses_of_the_next_run(chaos):
     done = chaos(f"[ -e verified ] || {APPEND}", "touch verified; cat db")
     assert done.returncode == 1
     assert "acknowledged writes were lost" in json.loads(done.stdout)["Verdict"]
+
+
+def test_writes_that_a_worker_stores_later_are_not_lost(chaos):
+    done = chaos(APPEND, "touch stored; cat stored; cp db stored", "-verify-timeout=1m")
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_a_queue_that_is_still_draining_gives_no_verdict(chaos):
+    done = chaos(APPEND, "echo >>reads; head -n $(wc -l <reads) db", "-time-limit=2s")
+    assert done.returncode == 3
+    assert "still arriving" in done.stdout
 
 
 @pytest.mark.parametrize(

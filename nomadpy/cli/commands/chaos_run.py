@@ -1,0 +1,213 @@
+"""The steps of `chaos`: find the application, plan, confirm, run and report."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sys
+from collections.abc import Iterator
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.settings import proposed
+from nomadpy.cli.commands import chaos_cluster
+from nomadpy.cli.commands.chaos_options import options_of, service_faults, tests_application
+from nomadpy.cli.commands.node.faults import LEADER, parse_fault
+from nomadpy.cli.core import flags
+from nomadpy.cli.core.command import GENERAL, Call, Command
+from nomadpy.cli.core.flags import UsageError
+from nomadpy.cli.core.output import agreed, warn
+from nomadpy.cli.core.terminal import wants_color
+from nomadpy.cli.progress.chaos import show_plan, show_results, watched_run
+from nomadpy.cli.progress.stderr_tail import stderr_tail
+from nomadpy.faults.chaos.findings import assess
+from nomadpy.faults.chaos.outcome import Outcome
+from nomadpy.faults.chaos.report import html
+from nomadpy.faults.chaos.run import Settings
+from nomadpy.faults.chaos.summary import NOT_INJECTED, as_json, judged, junit
+from nomadpy.faults.chaos.verdict import rows
+from nomadpy.local.application import application_files
+from nomadpy.models.faults import KILL_TASK
+from nomadpy.resilience.application import DeployedApplication
+from nomadpy.resilience.preparation import (
+    Options,
+    Plan,
+    check_baseline,
+    plan_application,
+    plan_probes,
+)
+from nomadpy.resilience.services import Services
+from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.event_loop.timeouts import repair_timeouts
+
+PREVIEW_TTL_S = 4 * 3600
+"""The servers delete a preview this long after its schedule, in case this command is killed."""
+
+
+def run(call: Call) -> int:
+    """Run the test that the flags describe, and return its exit code."""
+    options = options_of(call)
+    for flag in ("report", "junit"):
+        _write(call, flag, "", mode="a")
+    repair_timeouts()
+    # Only the results go to stdout, so that -json can be piped.
+    with contextlib.ExitStack() as cleanup:
+        if call.wants_data:
+            cleanup.enter_context(contextlib.redirect_stdout(sys.stderr))
+        application: DeployedApplication | None
+        if tests_application(call):
+            services = cleanup.enter_context(_services(call, options))
+            application = DeployedApplication(services, stderr_tail, options.recovery_timeout_s)
+            plan = plan_application(options, application)
+        else:
+            application = _touched_by_nodes(call, options)
+            plan = plan_probes(options, application)
+        if rejected := chaos_cluster.refusals(call, plan.settings):
+            raise CliError("\n".join([*rejected, "No faults were started."]), status=NOT_INJECTED)
+        if not _is_confirmed(call, plan):
+            return 0
+        settings = chaos_cluster.with_cluster(call, plan.settings, call.options.number("seed") or 0)
+        asyncio.run(check_baseline(settings))
+        if application:
+            cleanup.enter_context(application.expecting_failures())
+        with watched_run(settings, color=wants_color(call.options, sys.stderr)) as chaos_run:
+            outcome = asyncio.run(chaos_run.run())
+    status = _report(call, settings, outcome)
+    if application and not call.options.on("preview"):
+        _suggest_repair(application.services, outcome)
+    return status
+
+
+@contextlib.contextmanager
+def _services(call: Call, options: Options) -> Iterator[Services]:
+    if call.operands and (call.options.on("preview") or call.options.many("f")):
+        raise UsageError("-preview and -f use the project's files, so they take no stack name")
+    if call.operands == [""]:
+        raise UsageError("The stack name is empty")
+    if call.operands:
+        yield Services(call.client, call.operand())
+    elif call.options.on("preview"):
+        with _preview(call, options) as stack:
+            yield Services(call.client, stack)
+    else:
+        yield _project_services(call)
+
+
+def _project_services(call: Call) -> Services:
+    """Return the stack of the current directory. Without one, the faults must name jobs."""
+    from nomadpy.cli.commands.importing import sources_of
+    from nomadpy.stacks.building.project import identify
+    from nomadpy.stacks.jobs import stack_jobs
+
+    client, names_jobs = call.client, any("=" in name for name in service_faults(call))
+    try:
+        paths = application_files(call.options.many("f"))
+    except UsageError as error:
+        if names_jobs:
+            return Services(client)
+        raise UsageError(
+            "Specify a URL to probe, such as -probe http://127.0.0.1:8080/health, or a stack or job. "
+            "The current directory has no Compose file or job file."
+        ) from error
+    name, namespaces, _ = identify(client, sources_of(call, paths, ""), with_volumes=False)
+    if namespace := min(namespaces):
+        client = Client(client.settings._replace(namespace=namespace), listener=client.listener)
+    return Services(client, "" if names_jobs and not stack_jobs(client, name) else name)
+
+
+@contextlib.contextmanager
+def _preview(call: Call, options: Options) -> Iterator[str]:
+    from nomadpy.cli.commands.importing import sources_of
+    from nomadpy.cli.commands.up import down, up
+    from nomadpy.stacks.building.previews import preview_stack
+
+    if call.options.on("dry-run"):
+        raise UsageError("-dry-run cannot plan a -preview, which would have to be deployed first")
+    if any(fault.own_timer for fault in options.faults.values()):
+        raise UsageError("-preview takes no node faults, because they affect more than the copy")
+    branch = f"chaos-{SystemEntropy().uuid()[:8]}"
+    stack = preview_stack(sources_of(call, application_files(call.options.many("f")), ""), branch)
+    shared = {"f", *(flag.name for flag in GENERAL)}
+    given = {name: value for name, value in call.options.given.items() if name in shared}
+
+    def invoke(command: Command, **more: str) -> int:
+        return command.function(Call(flags.Options({**given, "preview": branch, **more}), []))
+
+    length_s = max([options.time_limit_s, *(step.end_s for step in options.steps)])
+    try:
+        if invoke(up, ttl=f"{PREVIEW_TTL_S + length_s:.0f}s"):
+            raise CliError("The preview did not deploy, so no faults were started.")
+        yield stack
+    finally:
+        try:
+            invoke(down)
+        except CliError as error:
+            warn(f'{error}\nThe servers delete preview "{stack}" when it expires.')
+
+
+def _touched_by_nodes(call: Call, options: Options) -> DeployedApplication | None:
+    """Return the jobs in this namespace that the node faults touch, which must be healthy afterward."""
+    faults = [parse_fault(name) for name, fault in options.faults.items() if fault.own_timer]
+    if not faults:
+        return None
+    try:
+        services = Services(call.client)
+        for fault in filter(None, faults):
+            if fault.kind == KILL_TASK:
+                services.include([fault.target])
+            else:
+                services.include_node(fault.target or LEADER)
+    except CliError as error:
+        warn(f"{error}\nThe health of the affected jobs is not checked.")
+        return None
+    if not services.by_name:
+        return None
+    return DeployedApplication(services, stderr_tail, options.recovery_timeout_s)
+
+
+def _is_confirmed(call: Call, plan: Plan) -> bool:
+    """Return False for a dry run. Raises CliError if the user declines."""
+    if call.options.on("dry-run"):
+        show_plan(plan)
+        return False
+    if tests_application(call):
+        show_plan(plan)
+        audience = "the preview" if call.options.on("preview") else "real users"
+        if not (call.options.on("yes") or agreed(f"These faults affect {audience}. Continue?")):
+            raise CliError("Canceled. No faults were started. To skip this prompt, pass -yes.")
+    return True
+
+
+def _report(call: Call, settings: Settings, outcome: Outcome) -> int:
+    probe_rows = rows(outcome.calls, outcome.strikes, settings.probes, settings.criteria.steady)
+    status, verdict = judged(outcome)
+    try:
+        if not (call.wants_data and call.formatted(as_json(outcome, probe_rows))):
+            show_results(outcome, probe_rows, verdict, color=wants_color(call.options, sys.stdout))
+    finally:
+        if call.options.text("report"):
+            _write(call, "report", html(outcome, probe_rows, verdict))
+        if call.options.text("junit"):
+            _write(call, "junit", junit(outcome))
+    return status
+
+
+def _suggest_repair(services: Services, outcome: Outcome) -> None:
+    broken = (result for result in assess(outcome) if result.recovery_s is None)
+    down = {outage.service for outage in outcome.outages if outage.end_ns is None}
+    for name in dict.fromkeys(name for result in broken for name in result.suspects):
+        job = services.by_name[name].job
+        command = "job status" if name in down else "job restart"
+        hint = proposed(services.client.settings, command, [job.id], namespace=job.namespace)
+        warn(f"{name} may still be broken. Run: {hint}")
+
+
+def _write(call: Call, flag: str, content: str, mode: str = "w") -> None:
+    if path := call.options.text(flag):
+        try:
+            with open(path, mode, encoding="utf-8", errors="replace") as file:
+                file.write(content)
+        except OSError as error:
+            raise UsageError(
+                f'Cannot write -{flag} "{path}": {error.strerror}. Check the directory and its permissions.'
+            ) from error

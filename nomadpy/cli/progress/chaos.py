@@ -1,0 +1,182 @@
+"""What `chaos` shows: the plan, live progress and the results."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import sys
+import textwrap
+from collections.abc import Iterator, Sequence
+
+from nomadpy.cli.core.output import say, table, warn
+from nomadpy.cli.core.terminal import Line, LiveBlock, Span, is_terminal, painted, size_of
+from nomadpy.faults.chaos.findings import FaultResult, assess
+from nomadpy.faults.chaos.objectives import duration_text
+from nomadpy.faults.chaos.outcome import Outcome
+from nomadpy.faults.chaos.report import RESULT_COLUMNS, reasons, result_cells
+from nomadpy.faults.chaos.run import ChaosRun, Progress, Settings
+from nomadpy.faults.chaos.verdict import Row
+from nomadpy.faults.checkers.result import VERDICTS
+from nomadpy.faults.schedule import Step
+from nomadpy.resilience.preparation import Plan
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.printable import each_line, one_line
+
+_COLORS = {
+    "failed": "red",
+    "error": "red",
+    "warning": "yellow",
+    "no effect": "dim",
+    "skipped": "dim",
+}
+_RECENT = 30
+
+
+def show_plan(plan: Plan) -> None:
+    """Print what a run will do."""
+    settings = plan.settings
+    say(one_line(settings.criteria.title))
+    if settings.probes:
+        say(f"\nProbes, {settings.rate:g} per second each:")
+        say(each_line(f"  {probe}" for probe in settings.probes))
+    length = (
+        f"{plan.estimate_s / 60:.0f} minutes"
+        if plan.estimate_s > 90
+        else f"{plan.estimate_s:.0f} seconds"
+    )
+    say(f"\nFaults, for about {length} in all:")
+    for step in settings.steps:
+        _wrapped(f"at {step.start_s:g}s: {step.nemesis}{_length(step)}", "  ")
+    for _, similar in itertools.groupby(
+        settings.rounds, lambda steps: steps[0].nemesis.partition("=")[0]
+    ):
+        rounds = list(similar)
+        names = (" during ".join(step.nemesis for step in reversed(steps)) for steps in rounds)
+        _wrapped(", ".join(names) + _length(rounds[0][0]), "  ")
+    say()
+    for note in (*(f"Required: {o.text}" for o in settings.criteria.objectives), *plan.notes):
+        _wrapped(note)
+
+
+def _length(step: Step) -> str:
+    if step.length == "done" or step.nemesis.startswith(("kill=", "deploy=")):
+        return ""
+    return f" ({step.end_s - step.start_s:g}s)"
+
+
+@contextlib.contextmanager
+def watched_run(settings: Settings, *, color: bool) -> Iterator[ChaosRun]:
+    """Yield a run that reports its events on stderr, above a live display if that is a terminal."""
+    if not is_terminal(sys.stderr):
+        yield ChaosRun(settings, SystemClock(), warn)
+        return
+    is_running = True
+
+    def report(text: str) -> None:
+        # Faults must still be undone after the terminal is closed.
+        with contextlib.suppress(OSError):
+            block.above(text)
+
+    def lines(_width: int) -> list[Line]:
+        return _progress_lines(run.progress(_RECENT)) if is_running else []
+
+    run = ChaosRun(settings, SystemClock(), report)
+    block = LiveBlock(lines, color=color, stream=sys.stderr)
+    try:
+        yield run
+    finally:
+        is_running = False
+        with contextlib.suppress(OSError):
+            block.close()
+
+
+def _progress_lines(progress: Progress) -> list[Line]:
+    minutes, seconds = divmod(int(progress.elapsed_s), 60)
+    position = f"Fault {progress.started} of {progress.total}: " if progress.started else ""
+    lines = [[], [Span(f"{minutes}:{seconds:02}  {position}{progress.activity}", "bold")]]
+    for probe, recent in progress.recent.items():
+        marks = [Span(".", "green") if is_good else Span("x", "red") for is_good in recent]
+        waiting = f"{progress.waiting[probe]:4} waiting  "
+        lines.append(
+            [Span(" " * (2 + _RECENT - len(marks))), *marks, Span(waiting + one_line(probe))]
+        )
+    return lines + [
+        [Span(one_line(f"  {service}: {reason}"), "yellow")]
+        for service, reason in progress.unhealthy.items()
+    ]
+
+
+def show_results(outcome: Outcome, rows: Sequence[Row], verdict: str, *, color: bool) -> None:
+    """Print the details first, so that the table, the findings and the verdict stay on the screen."""
+    results = assess(outcome)
+    _show_logs(results)
+    several = len({row.probe for row in rows}) > 1
+    failures = [
+        f"{row.fault or 'no fault'}{f', {row.probe}' if several else ''}: {reasons(row)}"
+        for row in rows
+        if row.failed
+    ]
+    if failures:
+        say(f"\nFailure reasons\n{each_line(failures)}")
+    cells = list(map(result_cells, results))
+    baseline = [row for row in rows if not row.fault]
+    if sent := sum(row.requests for row in baseline):
+        p99 = duration_text(max(row.p99_ms for row in baseline) / 1000)
+        cells.append(
+            ["no fault", "-", f"{sum(row.failed for row in baseline)} of {sent}", p99, "-"]
+        )
+    header, *lines = table("|".join(RESULT_COLUMNS), cells).splitlines()
+    say(f"\n{header}")
+    for line, (_, grade, *_) in zip(lines, cells, strict=True):
+        if color:
+            print(
+                painted([Span(line, _COLORS.get(grade, ""))], 2 * len(line), color=True), flush=True
+            )
+        else:
+            say(line)
+    _show_findings(results)
+    if outcome.checks:
+        say("\nConsistency")
+    for check in outcome.checks:
+        say(
+            each_line(
+                [f"{VERDICTS[check.valid]}  {check.checker}: {check.summary}", *check.offending]
+            )
+        )
+    say()
+    _wrapped(verdict, hanging="")
+
+
+def _show_logs(results: Sequence[FaultResult]) -> None:
+    """Show each service's logs once, for its worst result. The reports have the others."""
+    shown = set[str]()
+    for result in sorted(results, key=lambda result: result.result != "failed"):
+        if result.logs and not shown.issuperset(result.suspects):
+            shown.update(result.suspects)
+            say("\n" + each_line([f"Logs after {result.fault}", *result.logs]))
+
+
+def _show_findings(results: Sequence[FaultResult]) -> None:
+    faults: dict[str, dict[str, None]] = {}
+    for result in results:
+        for finding in result.findings:
+            faults.setdefault(finding, {})[result.fault] = None
+    if faults:
+        say("\nFindings")
+    for finding, names in faults.items():
+        _wrapped(f"{', '.join(names)}: {finding}")
+
+
+def _wrapped(text: str, indent: str = "", hanging: str = "  ") -> None:
+    """Wrap at word boundaries in a terminal. A pipe gets one line, which is easier to search."""
+    width = size_of(sys.stdout)[0] - 1 if is_terminal(sys.stdout) else sys.maxsize
+    say(
+        textwrap.fill(
+            text,
+            width,
+            initial_indent=indent,
+            subsequent_indent=indent + hanging,
+            break_on_hyphens=False,
+            break_long_words=False,
+        )
+    )

@@ -1,0 +1,346 @@
+"""Judge each fault, and explain the result in plain words where the evidence supports it. Pure."""
+
+from __future__ import annotations
+
+import itertools
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Literal, NamedTuple, get_args
+
+import msgspec
+
+from nomadpy.faults.chaos.ledger import WRITE
+from nomadpy.faults.chaos.objectives import duration_text
+from nomadpy.faults.chaos.outcome import Outcome, Subject
+from nomadpy.faults.chaos.verdict import (
+    STEADY,
+    Impact,
+    Strike,
+    impacts,
+    joint_end_ns,
+    latency_ns,
+    next_fault_ns,
+)
+from nomadpy.faults.checkers.result import Result
+from nomadpy.faults.history import FOREVER, Call
+from nomadpy.faults.reports.statistics import quantile
+from nomadpy.runtime.units import SECOND
+
+Grade = Literal["failed", "error", "skipped", "no effect", "warning", "unverified", "passed"]
+"""A fault's result. Earlier ones take precedence."""
+_DROPPED = ("status 502", "connection lost")
+_SHORTEST_HANG_S = {"freeze": 2.5, "cut": 9.5}
+"""How long a fault must last before waiting for all of it suggests that a timeout is missing."""
+
+
+class FaultResult(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """One fault's result across all probes.
+
+    recovery_s: from the fault's end until requests succeeded and jobs were healthy, or None. findings: the worst first.
+    suspects: the services whose `logs` may explain them.
+    """
+
+    fault: str
+    result: Grade
+    begin_s: float = 0.0
+    end_s: float = 0.0
+    effect: str = ""
+    requests: int = 0
+    failed: int = 0
+    p99_ms: float = 0.0
+    recovery_s: float | None = None
+    findings: list[str] = []
+    suspects: list[str] = []
+    logs: list[str] = []
+
+
+class _Finding(NamedTuple):
+    grade: Grade
+    text: str
+    service: str = ""
+
+
+def assess(outcome: Outcome) -> list[FaultResult]:
+    """Return a result for each of the outcome's strikes, followed by the faults that were skipped."""
+    by_probe = [
+        impacts(outcome.calls, outcome.strikes, probe, outcome.criteria.steady)
+        for probe in sorted({call.invoke.key for call in outcome.calls})
+    ]
+    ledger = next((c for c in outcome.checks if c.checker == "ledger" and c.valid is False), None)
+    bad_writes = _by_closest_fault(outcome, ledger.moments if ledger else [])
+    results = [
+        _Evidence(outcome, strike, [listed[index] for listed in by_probe]).result(
+            ledger, bad_writes[index]
+        )
+        for index, strike in enumerate(outcome.strikes)
+    ]
+    return results + [FaultResult(fault=name, result="skipped") for name in outcome.skipped]
+
+
+def _by_closest_fault(outcome: Outcome, moments: Sequence[int]) -> list[set[int]]:
+    """Assign each time to the closest faults, counting the outages that they caused."""
+    spans = []
+    for strike in outcome.strikes:
+        until_ns = next_fault_ns(strike, outcome.strikes)
+        outages = (o for o in outcome.outages if strike.begin_ns <= o.begin_ns < until_ns)
+        spans.append(
+            (strike.begin_ns, max([strike.end_ns, *(o.end_ns or until_ns for o in outages)]))
+        )
+    assigned = [set[int]() for _ in spans]
+    for moment in moments:
+        distances = [max(0, begin - moment, moment - end) for begin, end in spans]
+        shortest = min(distances, default=0)
+        for own, distance in zip(assigned, distances, strict=True):
+            if distance == shortest:
+                own.add(moment)
+    return assigned
+
+
+class _Evidence:
+    """What was observed from one fault's start until the next one's."""
+
+    def __init__(self, outcome: Outcome, strike: Strike, probe_impacts: Sequence[Impact]) -> None:
+        self._outcome, self._strike, self._impacts = outcome, strike, probe_impacts
+        self._subject = outcome.criteria.subjects.get(strike.fault, Subject("", ""))
+        self._until_ns = next_fault_ns(strike, outcome.strikes)
+        self._outages = [
+            o for o in outcome.outages if strike.begin_ns <= o.begin_ns < self._until_ns
+        ]
+
+    def result(self, ledger: Result | None, bad_writes: set[int]) -> FaultResult:
+        """Combine the findings and the figures. bad_writes: this fault's share of a refuted ledger's moments."""
+        strike = self._strike
+        findings = [
+            *self._findings(),
+            *(self._writes(ledger, bad_writes) if ledger and bad_writes else ()),
+        ]
+        findings.sort(key=lambda f: get_args(Grade).index(f.grade))
+        calls = [call for impact in self._impacts for call in impact.calls]
+        suspects = (
+            f.service or self._subject.service for f in findings if f.grade in ("failed", "warning")
+        )
+        return FaultResult(
+            fault=strike.fault,
+            result=findings[0].grade if findings else "passed",
+            begin_s=round(strike.begin_ns / SECOND, 2),
+            end_s=round(strike.end_ns / SECOND, 2),
+            effect=strike.effect,
+            requests=len(calls),
+            failed=sum(call.done.type != "ok" for call in calls),
+            p99_ms=round(quantile(sorted(map(latency_ns, calls)), 0.99) / 1e6, 1),
+            recovery_s=self._recovery_s(),
+            findings=list(dict.fromkeys(finding.text for finding in findings)),
+            suspects=list(dict.fromkeys(filter(None, suspects))),
+            logs=self._outcome.logs.get(strike.begin_ns, []),
+        )
+
+    def _findings(self) -> Iterator[_Finding]:
+        outcome = self._outcome
+        yield from self._injection()
+        if stuck := [s.fault for s in outcome.strikes if s.stuck and s.begin_ns < self._until_ns]:
+            yield _Finding(
+                "error", f"{stuck[0]} may still be active, so recovery was not evaluated"
+            )
+            return
+        if self._until_ns == FOREVER and outcome.given_up:
+            yield _Finding("failed", f"the run was aborted: {outcome.given_up}")
+            return
+        if self._until_ns == FOREVER and outcome.interrupted:
+            yield _Finding("unverified", "the run was interrupted, so recovery was not evaluated")
+            return
+        for impact in self._impacts:
+            if impact.recovered_ns is None:
+                yield self._no_recovery(impact)
+            else:
+                yield from self._dropped_requests(impact)
+            yield from self._hang(impact)
+        for outage in self._outages:
+            if outage.end_ns is None and not outcome.unobserved:
+                text = f"{outage.service} did not come back {self._after(outage.service)}: {outage.reason}"
+                yield _Finding("failed", text, outage.service)
+        if self._until_ns == FOREVER and outcome.unobserved:
+            yield _Finding("unverified", "the jobs' health could not be read afterward")
+        yield from self._objectives()
+
+    def _recovery_s(self) -> float | None:
+        times = [i.recovered_ns for i in self._impacts] + [o.end_ns for o in self._outages]
+        if None in times:
+            return None
+        end_ns = joint_end_ns(self._strike, self._outcome.strikes)
+        return round((max([end_ns, *filter(None, times)]) - end_ns) / SECOND, 2)
+
+    def _injection(self) -> Iterator[_Finding]:
+        strike = self._strike
+        if strike.trouble:
+            yield _Finding("error", strike.trouble)
+        elif strike.had_no_effect:
+            yield _Finding("no effect", f"it tested nothing: {strike.effect}")
+        elif not (
+            strike.effect or self._outages or any(i.failed or i.stalled for i in self._impacts)
+        ):
+            yield _Finding(
+                "unverified", "its effect cannot be measured, and no request failed or stalled"
+            )
+        if strike.cut_short and not strike.trouble:
+            yield _Finding("passed", "its start command was still running, and was terminated")
+
+    def _service(self, impact: Impact) -> str:
+        return self._outcome.criteria.services.get(impact.probe, "")
+
+    def _name(self, impact: Impact) -> str:
+        return self._service(impact) or (
+            "the -write command" if impact.probe == WRITE else impact.probe
+        )
+
+    def _after(self, service: str) -> str:
+        """Name the event from which a service should have recovered."""
+        if missing := self._missing_at_start(service):
+            return f"after it started while {missing} was unavailable"
+        kind, target = self._subject.kind, self._subject.service
+        if target == service and kind in ("kill", "deploy"):
+            return f"after it was {'killed' if kind == 'kill' else 'replaced'}"
+        if target != service and kind in ("kill", "deploy", "freeze", "cut", "reset"):
+            is_down = any(o.service == target and o.end_ns is None for o in self._outages)
+            return f"while {target} stayed down" if is_down else f"after {target} came back"
+        return f"after {self._strike.fault} ended"
+
+    def _missing_at_start(self, service: str) -> str:
+        outcome = self._outcome
+        starts = [
+            change.time_ns
+            for change in outcome.task_changes
+            if (change.service, change.type) == (service, "Started")
+            and self._strike.begin_ns <= change.time_ns < self._until_ns
+        ]
+        for strike in outcome.strikes if starts else ():
+            subject = outcome.criteria.subjects.get(strike.fault)
+            is_outage = subject is not None and subject.kind in ("cut", "freeze", "reset")
+            if (
+                subject
+                and is_outage
+                and subject.service != service
+                and strike.begin_ns < max(starts) < strike.end_ns
+            ):
+                return subject.service
+        return ""
+
+    def _no_recovery(self, impact: Impact) -> _Finding:
+        text = f"{self._name(impact)} did not recover {self._after(self._service(impact))}"
+        later = [call for call in impact.calls if call.start_ns >= self._strike.end_ns]
+        last = later[-2 * self._outcome.criteria.steady :]
+        if failed := [call for call in last if call.done.type != "ok"]:
+            text += (
+                f": {len(failed)} of the last {len(last)} requests failed ({_main_reason(failed)})"
+            )
+        relapses = sum(a.done.type == "ok" != b.done.type for a, b in itertools.pairwise(last))
+        if relapses >= 3:
+            text += ", so only some replicas or connections seem to have recovered"
+        if self._until_ns != FOREVER:
+            pause = duration_text((self._until_ns - self._strike.end_ns) / SECOND)
+            text += f"; the next fault began {pause} later"
+        return _Finding("failed", text, self._service(impact))
+
+    def _hang(self, impact: Impact) -> Iterator[_Finding]:
+        strike, kind = self._strike, self._subject.kind
+        begin_ns = max(strike.begin_ns, strike.confirmed_ns)
+        length_ns = strike.end_ns - begin_ns
+        # The node's timer started before the fault was confirmed.
+        almost_over_ns = strike.begin_ns + length_ns * 0.9
+        early = [call for call in impact.stalled if call.start_ns < begin_ns + length_ns / 4]
+        responded = [call for call in early if call.done.error != "timeout"]
+        if not early or any(call.done.time < almost_over_ns for call in responded):
+            return
+        name, service = self._name(impact), self._service(impact)
+        has_hung = any(call.done.time >= almost_over_ns for call in early)
+        if not kind and has_hung:
+            yield _Finding("warning", f"requests to {name} waited for the whole fault", service)
+        if length_ns < _SHORTEST_HANG_S.get(kind, FOREVER) * SECOND or self._is_target(service):
+            return
+        if not has_hung:
+            waited = duration_text(max(map(latency_ns, early)) / SECOND)
+            text = f"{name} did not respond within {waited}, so its timeout is longer or missing"
+        else:
+            text = f"{name} waited for the whole {kind}"
+            # An unknown probe may lead straight to the fault's target.
+            text += ", so it seems to have no timeout" if service else ""
+        if service or has_hung:
+            yield _Finding("warning" if service else "passed", text, service)
+
+    def _is_target(self, service: str) -> bool:
+        """Whether this fault or a concurrent one hit the service itself."""
+        subjects, own = self._outcome.criteria.subjects, self._strike
+        return any(
+            subjects[other.fault].service == service
+            for other in self._outcome.strikes
+            if other.fault in subjects
+            and other.begin_ns <= own.end_ns
+            and own.begin_ns <= other.end_ns
+        )
+
+    def _dropped_requests(self, impact: Impact) -> Iterator[_Finding]:
+        subject, strike = self._subject, self._strike
+        overlapping = [
+            s
+            for s in self._outcome.strikes
+            if s.begin_ns <= strike.end_ns and strike.begin_ns <= s.end_ns
+        ]
+        if subject.kind != "deploy" or not impact.failed or len(overlapping) > 1:
+            return
+        # Without a second replica, only the requests that were already in flight had anywhere to go.
+        dropped = [
+            call
+            for call in impact.failed
+            if call.done.error in _DROPPED
+            and (subject.replicas > 1 or call.start_ns < strike.confirmed_ns)
+        ]
+        if dropped and self._service(impact) == subject.service:
+            yield _Finding(
+                "failed",
+                f"{subject.service} dropped {len(dropped)} of {len(impact.calls)} requests while it was replaced "
+                f"({_main_reason(dropped)}), so it seems to exit on SIGTERM without finishing them",
+            )
+        elif subject.replicas > 1:
+            yield _Finding(
+                "warning",
+                f"requests to {self._name(impact)} failed ({_main_reason(impact.failed)}), although only one "
+                f"replica of {subject.service} was replaced at a time",
+            )
+
+    def _writes(self, check: Result, own: set[int]) -> Iterator[_Finding]:
+        outcome, moments = self._outcome, set(check.moments)
+        service = outcome.criteria.services.get(WRITE, "")
+        name = service or "the application"
+        if not check.facts["lost"]:
+            text = (
+                f"writes were stored twice, so {name} seems to retry a write that is not idempotent"
+            )
+            yield _Finding("failed", text, service)
+            return
+        writes = [c.start_ns for c in outcome.calls if c.invoke.f == WRITE and c.outcome == "ok"]
+        last_stored_ns = max(set(writes) - moments, default=0)
+        tail = {moment for moment in moments if moment > last_stored_ns}
+        if len(tail) < STEADY:
+            # Either the service that responded or the one that crashed may have held the write in memory.
+            if self._subject.kind in ("kill", "deploy") and self._subject.service != service:
+                name = f"{self._subject.service} or its caller"
+            text = f"{len(own)} of the acknowledged writes went missing, so {name} seems to acknowledge a write before it is durable"
+            yield _Finding("failed", text, service)
+        elif min(tail) in own:
+            text = f"none of the last {len(tail)} acknowledged writes was stored, so a worker seems not to have come back"
+            yield _Finding("failed", text)
+
+    def _objectives(self) -> Iterator[_Finding]:
+        for objective in self._outcome.criteria.objectives:
+            if not objective.applies_to(self._strike.fault, self._subject.service):
+                continue
+            if objective.metric == "recovery":
+                if text := objective.violation(self._recovery_s() or 0.0):
+                    yield _Finding("failed", text)
+                continue
+            for impact in self._impacts:
+                if text := objective.violation(objective.measure(impact.calls)):
+                    yield _Finding("failed", f"{text} for {impact.probe}", self._service(impact))
+
+
+def _main_reason(failed: Sequence[Call]) -> str:
+    return Counter(call.done.error for call in failed).most_common(1)[0][0]

@@ -1,0 +1,135 @@
+"""A run's exit code and verdict, and their forms for programs: JSON and JUnit XML. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any
+from xml.etree import ElementTree
+
+import msgspec
+
+from nomadpy.faults.chaos.findings import FaultResult, assess
+from nomadpy.faults.chaos.outcome import Outcome
+from nomadpy.faults.chaos.verdict import Row
+
+UNWELL, NOT_INJECTED, NO_VERDICT = 1, 2, 3
+_JUNIT_TAGS = {"failed": "failure", "error": "error", "passed": "", "warning": ""}
+_NOT_XML = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
+
+
+def judged(outcome: Outcome, found: Sequence[Row] = ()) -> tuple[int, str]:  # noqa: ARG001
+    """Return the exit code and a short summary of the run. `found` is accepted for compatibility."""
+    status, verdict = _verdict(outcome, assess(outcome))
+    failed = sum(call.done.type != "ok" for call in outcome.calls)
+    sentences = [
+        verdict,
+        *(f"{s.fault}: {s.trouble.rstrip('.')}." for s in outcome.strikes if s.trouble),
+    ]
+    if outcome.calls:
+        sentences.append(f"{failed} of {len(outcome.calls)} requests failed.")
+    else:
+        sentences.append("No requests were sent.")
+    if outcome.left_behind:
+        sentences.append(f"The workload's data was not removed: {outcome.left_behind}.")
+    return status, " ".join(filter(None, sentences))
+
+
+def _verdict(outcome: Outcome, results: Sequence[FaultResult]) -> tuple[int, str]:
+    def names(grade: str) -> str:
+        return ", ".join(dict.fromkeys(r.fault for r in results if r.result == grade))
+
+    subject = "application" if outcome.criteria.subjects else "service"
+    if refuted := [check for check in outcome.checks if check.valid is False]:
+        subject = "application" if refuted[0].checker == "ledger" else "cluster"
+        return UNWELL, f"The {subject} was not consistent: {refuted[0].summary}."
+    if outcome.interrupted:
+        return NO_VERDICT, "Interrupted."
+    if outcome.given_up:
+        return UNWELL, f"Aborted: {outcome.given_up}."
+    if broken := [r.fault for r in results if r.result == "failed" and r.recovery_s is None]:
+        return UNWELL, f"The {subject} did not recover from {', '.join(dict.fromkeys(broken))}."
+    if names("failed"):
+        return UNWELL, f"The {subject} failed the test under {names('failed')}."
+    if stuck := ", ".join(dict.fromkeys(s.fault for s in outcome.strikes if s.stuck)):
+        return NOT_INJECTED, f"{stuck} may still be active, so recovery was not evaluated."
+    if names("error") or outcome.left_behind:
+        return NOT_INJECTED, ""
+    grades = Counter(result.result for result in results)
+    if grades["no effect"] and not (outcome.criteria.is_survey and len(grades) > 1):
+        return (
+            NOT_INJECTED,
+            f"{names('no effect')} had no effect. Add a probe that uses the target.",
+        )
+    if outcome.unobserved:
+        return NO_VERDICT, f"The jobs' health is unknown: {outcome.unobserved.rstrip('.')}."
+    if down := [outage for outage in outcome.outages if outage.end_ns is None]:
+        return (
+            NO_VERDICT,
+            f"{down[0].service} was unhealthy before the first fault: {down[0].reason}.",
+        )
+    if outcome.skipped:
+        return UNWELL, f"The {subject} did not recover within -recovery-timeout."
+    if undecided := [check.summary for check in outcome.checks if check.valid is None]:
+        return NO_VERDICT, f"The consistency check was inconclusive: {undecided[0]}."
+    if not results:
+        return 0, "No faults were injected."
+    sentences = []
+    if grades["passed"] or grades["warning"]:
+        scope = " that had an effect" if grades["no effect"] or grades["unverified"] else ""
+        sentences.append(f"The {subject} recovered from every fault{scope}.")
+    if grades["unverified"]:
+        sentences.append(f"No effect of {names('unverified')} was observed.")
+    if grades["warning"]:
+        sentences.append(f"See the warnings for {names('warning')}.")
+    return 0, " ".join(sentences)
+
+
+def as_json(outcome: Outcome, rows: Sequence[Row]) -> dict[str, Any]:
+    """Return the document that -json prints."""
+    status, verdict = judged(outcome)
+    return {
+        "ExitCode": status,
+        "Verdict": verdict,
+        "GivenUp": outcome.given_up,
+        "Interrupted": outcome.interrupted,
+        "Faults": msgspec.to_builtins(assess(outcome)),
+        "Rows": msgspec.to_builtins(rows),
+        "Checks": [
+            {"Checker": c.checker, "Valid": c.valid, "Summary": c.summary, "Offending": c.offending}
+            for c in outcome.checks
+        ],
+    }
+
+
+def junit(outcome: Outcome) -> str:
+    """Return a test case for each fault and check, and one for the verdict, so that the file agrees with the exit code."""
+    root = ElementTree.Element("testsuites")
+    suite = ElementTree.SubElement(root, "testsuite", name=outcome.criteria.title)
+    seen = Counter[str]()
+
+    def add(name: str, tag: str, lines: Sequence[str], seconds: float = 0.0) -> None:
+        seen[name] += 1
+        name += f" ({seen[name]})" if seen[name] > 1 else ""
+        case = ElementTree.SubElement(
+            suite, "testcase", classname=outcome.criteria.title, name=name, time=f"{seconds:.2f}"
+        )
+        attributes = {"message": lines[0]} if tag else {}
+        ElementTree.SubElement(case, tag or "system-out", attributes).text = "\n".join(lines)
+
+    for result in assess(outcome):
+        lines = [*(result.findings or [result.effect or result.result]), *result.logs]
+        seconds = result.end_s - result.begin_s + (result.recovery_s or 0)
+        add(result.fault, _JUNIT_TAGS.get(result.result, "skipped"), lines, seconds)
+    for check in outcome.checks:
+        tag = {True: "", False: "failure", None: "error"}[check.valid]
+        add(check.checker, tag, [check.summary, *check.offending])
+    status, verdict = judged(outcome)
+    add("verdict", {0: "", UNWELL: "failure"}.get(status, "error"), [verdict])
+    counted = {"tests": "testcase", "failures": "failure", "errors": "error", "skipped": "skipped"}
+    for attribute, tag in counted.items():
+        suite.set(attribute, str(len(list(suite.iter(tag)))))
+    ElementTree.indent(root)
+    document = _NOT_XML.sub("\ufffd", ElementTree.tostring(root, encoding="unicode"))
+    return f'<?xml version="1.0" encoding="UTF-8"?>\n{document}\n'

@@ -1,0 +1,114 @@
+"""Resolve the names of service faults, and choose the faults of a run that has no schedule."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from nomadpy.api_client import faults
+from nomadpy.api_client.errors import UsageError
+from nomadpy.faults.chaos.outcome import Subject
+from nomadpy.faults.schedule import LENGTH_S, Step
+from nomadpy.models.faults import SERVICE_KINDS, ServiceFaultSpec
+from nomadpy.resilience.services import Service, Services
+from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.units import SECOND
+
+DEPLOY = "deploy"
+KINDS = ("slow", "loss", "dns", "reset", "cut", "freeze", "kill", DEPLOY)
+"""In the order of a default run: the mildest first, because a run ends at the first fault without a recovery."""
+FREEZE_S = 10.0
+"""Longer than most timeouts, and shorter than the probes' own."""
+_STARTUP_S = 8.0
+"""How long a dependency stays cut off after its caller is due to restart."""
+_LONGEST_RESTART_S = 60.0
+
+Round = tuple[Step, ...]
+
+
+class PlannedFault(NamedTuple):
+    """A fault whose `spec` has job IDs, and no duration yet."""
+
+    spec: ServiceFaultSpec
+    service: Service
+
+    @property
+    def subject(self) -> Subject:
+        """What the findings need to know."""
+        return Subject(self.spec.fault, self.service.name, self.service.replicas)
+
+
+def is_service_fault(name: str) -> bool:
+    """Whether a fault's name starts with one of KINDS."""
+    return name.partition("=")[0] in KINDS
+
+
+def parse_service_fault(name: str) -> ServiceFaultSpec:
+    """Parse KIND=[AMOUNT:][CALLER/]SERVICE[#REPLICA]. Raises UsageError."""
+    kind, _, target = name.partition("=")
+    spec = faults.parse(f"kill={target}" if kind == DEPLOY else name, 0)
+    if spec is None or (kind == DEPLOY and spec.caller):
+        raise UsageError(
+            f'"{name[:80]}" is not a valid fault. Write it as {_name(kind[:20], "SERVICE")}'
+        )
+    return replace(spec, fault=kind)
+
+
+def resolve(name: str, services: Services) -> PlannedFault:
+    """Return the fault that a name stands for. Raises CliError."""
+    spec = parse_service_fault(name)
+    service = services.find(spec.job)
+    caller = services.find(spec.caller).job.id if spec.caller else ""
+    return PlannedFault(replace(spec, job=service.job.id, caller=caller), service)
+
+
+def survey(services: Services, selected: Sequence[str], entropy: Entropy) -> list[Round]:
+    """Return a round for each selected fault. A bare kind stands for every service, and no selection for every kind."""
+    rounds: list[Round] = []
+    for entry in dict.fromkeys(selected or KINDS):
+        if entry not in KINDS:
+            rounds.append((_step(entry),))
+            continue
+        for service in services.by_name.values():
+            if entry != DEPLOY or service.job.type in ("service", "system"):
+                target = _one_replica(service, entropy) if entry == "kill" else service.name
+                rounds.append((_step(_name(entry, target)),))
+        if entry == "kill" and not selected:
+            rounds += _starts_without_dependencies(services, entropy)
+    return rounds
+
+
+def _starts_without_dependencies(services: Services, entropy: Entropy) -> Iterator[Round]:
+    """`depends_on` orders only a deployment. After a crash or a reboot, a service may start first."""
+    for service in services.by_name.values():
+        policies = (group.restart_policy for group in service.job.task_groups or ())
+        delay_s = max((policy.delay or 0 for policy in policies if policy), default=0) / SECOND
+        for dependency in filter(None, map(services.of_job, service.dependencies)):
+            if dependency is not service and delay_s <= _LONGEST_RESTART_S:
+                # Nodes add up to a quarter to the delay.
+                length_s = round(1 + delay_s * 1.25 + _STARTUP_S)
+                yield (
+                    Step(f"cut={service.name}/{dependency.name}", 0, length_s, ""),
+                    Step(f"kill={_one_replica(service, entropy)}", 1, 2, ""),
+                )
+
+
+def _one_replica(service: Service, entropy: Entropy) -> str:
+    if (
+        service.replicas < 2
+        or service.job.type != "service"
+        or len(service.job.task_groups or ()) > 1
+    ):
+        return service.name
+    return f"{service.name}#{int(entropy.uniform(0, service.replicas)) % service.replicas}"
+
+
+def _name(kind: str, target: str) -> str:
+    amount = SERVICE_KINDS[kind].example if kind in SERVICE_KINDS else ""
+    return f"{kind}={amount}:{target}" if amount else f"{kind}={target}"
+
+
+def _step(name: str) -> Step:
+    return Step(name, 0, FREEZE_S if name.startswith("freeze=") else LENGTH_S, "", "default")

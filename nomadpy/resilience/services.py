@@ -1,0 +1,128 @@
+"""Find the services of a stack or of plain jobs, by the names that users know them by."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.api_client.views import view, views
+from nomadpy.importers.model import slug
+from nomadpy.models.allocations.allocation import AllocationListStub
+from nomadpy.models.jobs.health import STOPPED, SUCCEEDED
+from nomadpy.models.jobs.job import Job, JobListStub
+from nomadpy.models.jobs.preview import is_preview
+from nomadpy.stacks.jobs import listed_jobs, stack_name, task_names
+from nomadpy.stacks.requests import Row, readable
+
+MAX_SERVICES = 100
+
+
+class Service(NamedTuple):
+    """A job that is meant to be running. `document` is the job as the API returns it."""
+
+    name: str
+    job: Job
+    document: Row
+    replicas: int
+
+    @property
+    def dependencies(self) -> list[str]:
+        """The IDs of the jobs that it waits for."""
+        lists = (self.job.depends_on, *(group.depends_on for group in self.job.task_groups or ()))
+        return list(dict.fromkeys(entry.job for listed in lists for entry in listed or ()))
+
+
+class Services:
+    """The services under test, which start as those of the stack or job `name`, if any. Methods raise CliError."""
+
+    def __init__(self, client: Client, name: str = "") -> None:
+        if client.settings.namespace == "*":
+            raise UsageError("Specify a single namespace instead of *")
+        self.client, self.by_name = client, dict[str, Service]()
+        self._stubs = {stub.id: stub for stub in views(JobListStub, listed_jobs(client))}
+        members = [s for s in self._stubs.values() if name and stack_name(s) == slug(name)]
+        self.stack = slug(name) if members else ""
+        if name and not members:
+            if name not in self._stubs:
+                raise CliError(
+                    f'No stack or job "{name[:80]}" is deployed in this namespace. Deploy it with '
+                    "`nomadpy up`, or add -preview to test a temporary copy of the project."
+                )
+            members = [self._stubs[name]]
+        self.include(stub.id for stub in members)
+        if name and not self.by_name:
+            raise CliError(f'"{name[:80]}" has no running services. Start it first.')
+
+    @property
+    def title(self) -> str:
+        """What is being tested, for headings."""
+        return f'stack "{self.stack}"' if self.stack else ", ".join(self.by_name)
+
+    def include(self, job_ids: Iterable[str]) -> None:
+        """Add jobs, except those that are stopped, finished or scheduled."""
+        for stub in filter(None, map(self._stubs.get, sorted(set(job_ids)))):
+            is_over = stub.health is not None and stub.health.state in (STOPPED, SUCCEEDED)
+            if (
+                is_over
+                or stub.parent_id
+                or stub.periodic
+                or stub.parameterized_job
+                or self.of_job(stub.id)
+            ):
+                continue
+            if len(self.by_name) == MAX_SERVICES:
+                raise CliError(f"A test is limited to {MAX_SERVICES} services. Name a single job.")
+            document = self.client.get(f"/v1/job/{escaped(stub.id)}", doing="reading the job")
+            name = stub.id.removeprefix(f"{self.stack}-") if self.stack else stub.id
+            name = stub.id if name in self.by_name else name
+            replicas = stub.health.desired if stub.health else 1
+            self.by_name[name] = Service(name, view(Job, document), document, replicas)
+
+    def include_node(self, node: str) -> None:
+        """Add the jobs on a node, which is a name, an ID or `leader`."""
+        if node == "leader":
+            node = self.client.get("/v1/status/leader").rpartition(":")[0].strip("[]")
+        for row in readable(self.client, "/v1/nodes") or ():
+            if node in (row["ID"], row["Name"], row["Address"]):
+                selected = f'NodeID == "{row["ID"]}" and ClientStatus == "running"'
+                allocs = readable(
+                    self.client, "/v1/allocations", filter=selected, task_states=False
+                )
+                self.include(alloc["JobID"] for alloc in allocs or ())
+
+    def of_job(self, job_id: str) -> Service | None:
+        """Return a job's service, if it is under test."""
+        return next((s for s in self.by_name.values() if s.job.id == job_id), None)
+
+    def find(self, name: str) -> Service:
+        """Return a service by its name or job ID, and add it to the test. A preview's test stays within the preview."""
+        service = self.by_name.get(name) or self.by_name.get(slug(name)) or self.of_job(name)
+        owners = [
+            s for s in self.by_name.values() if self.stack and slug(name) in task_names(s.job)
+        ]
+        if service is None and len(owners) == 1:
+            return owners[0]
+        if service is None and not is_preview(self.stack):
+            self.include([name])
+            service = self.of_job(name)
+        if service is None:
+            hint = (
+                f"The services are: {', '.join(self.by_name)}."
+                if self.stack
+                else ("Use a job ID, or add the stack's name as an argument.")
+            )
+            raise CliError(f'No service or job "{name[:80]}" is running. {hint}')
+        return service
+
+
+def allocations(client: Client, service: Service) -> list[AllocationListStub]:
+    """Return a service's allocations, newest first. Raises CliError."""
+    rows = client.get(f"/v1/job/{escaped(service.job.id)}/allocations", doing="listing allocations")
+    return sorted(views(AllocationListStub, rows), key=lambda alloc: -alloc.create_index)
+
+
+def is_running(alloc: AllocationListStub) -> bool:
+    """Whether an allocation runs, and is meant to."""
+    return (alloc.desired_status, alloc.client_status) == ("run", "running")

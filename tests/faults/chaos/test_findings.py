@@ -1,0 +1,144 @@
+"""Findings, objectives, exit codes and reports, from constructed evidence."""
+
+from xml.etree import ElementTree
+
+import pytest
+from msgspec.structs import replace
+
+from nomadpy.faults.chaos.findings import assess
+from nomadpy.faults.chaos.objectives import parse_objective
+from nomadpy.faults.chaos.outcome import Criteria, Outage, Outcome, Subject, TaskChange
+from nomadpy.faults.chaos.report import cells, html
+from nomadpy.faults.chaos.summary import judged, junit
+from nomadpy.faults.chaos.verdict import Strike, rows
+from tests.support.faults.probe_calls import MS, make_call
+
+
+def run(respond=make_call, fault="freeze=db", *, end_ms=12_000, require=(), replicas=2, **fields):
+    """A fault from 1 s to 5 s, and a request to web every 100 ms."""
+    return Outcome(
+        calls=[respond(at) for at in range(0, end_ms, 100)],
+        strikes=[Strike(fault=fault, begin_ns=1000 * MS, end_ns=5000 * MS, effect="1 task frozen")],
+        criteria=Criteria(
+            subjects={fault: Subject(*fault.split("="), replicas)},
+            services={"web": "web"},
+            objectives=tuple(map(parse_objective, require)),
+        ),
+        **fields,
+    )
+
+
+def failing(start_ms, end_ms, error="status 500", every_ms=100):
+    return lambda at: make_call(
+        at, error=error if start_ms <= at < end_ms and not at % every_ms else ""
+    )
+
+
+def hanging(at):
+    return make_call(at, 5010 - at if 1000 <= at < 5000 else 10)
+
+
+@pytest.mark.parametrize("end_ms", [12_000, 12_100, 12_200])
+@pytest.mark.parametrize("every_ms", [200, 300])
+def test_a_broken_replica_fails_the_run_whichever_request_is_last(end_ms, every_ms):
+    outcome = run(failing(1000, 99_000, every_ms=every_ms), end_ms=end_ms)
+    assert judged(outcome)[0] == 1
+    assert "only some replicas" in assess(outcome)[0].findings[0]
+
+
+def test_an_outage_during_the_fault_passes_but_a_relapse_at_the_end_does_not():
+    assert judged(run(failing(1000, 6000)))[0] == 0
+    assert judged(run(failing(11_000, 11_900)))[0] == 1
+
+
+def test_a_job_must_be_healthy_again_even_if_every_request_succeeds():
+    outage = Outage("worker", "exit code 1", 2000 * MS)
+    assert assess(run(outages=[replace(outage, end_ns=9000 * MS)]))[0].recovery_s == 4
+    assert judged(run(outages=[outage]))[0] == 1
+    assert judged(run(outages=[outage], unobserved="no leader"))[0] == 3
+
+
+def test_failures_of_a_replica_that_returns_late_belong_to_the_fault():
+    outcome = run(failing(8000, 9000), "kill=web", require=["errors = 0"])
+    strike = replace(outcome.strikes[0], healthy_ns=8000 * MS)
+    (result,) = assess(replace(outcome, strikes=[strike]))
+    assert (result.result, result.failed, result.recovery_s) == ("failed", 10, 4)
+
+
+def test_recovery_from_overlapping_faults_counts_from_the_last_end():
+    outcome = run(failing(1000, 6000))
+    kill = Strike(fault="kill=web", begin_ns=2000 * MS, end_ns=2100 * MS)
+    results = assess(replace(outcome, strikes=[*outcome.strikes, kill]))
+    assert [result.recovery_s for result in results] == [1, 1]
+
+
+def test_a_request_that_hangs_is_not_unaffected():
+    outcome = run(hanging)
+    assert cells(rows(outcome.calls, outcome.strikes, ["web"])[0])[-1] == "after 4.01 s"
+    assert assess(outcome)[0].findings == [
+        "web waited for the whole freeze, so it seems to have no timeout"
+    ]
+
+
+def test_a_frozen_service_and_a_caller_with_a_fallback_are_not_accused_of_hanging():
+    assert assess(run(hanging, "freeze=web"))[0].findings == []
+    assert (
+        assess(run(lambda at: make_call(at, 3000 if 1000 <= at < 5000 else 10)))[0].findings == []
+    )
+
+
+def test_replacing_the_only_replica_may_cause_an_outage():
+    respond = failing(3000, 4000, "status 502")
+    assert [judged(run(respond, "deploy=web", replicas=count))[0] for count in (1, 2)] == [0, 1]
+
+
+def test_a_fault_without_an_effect_never_passes():
+    outcome = run()
+    idle = Strike(fault="dns=db", begin_ns=8000 * MS, end_ns=9000 * MS, effect="0 lookups failed")
+    scheduled = replace(outcome, strikes=[*outcome.strikes, idle])
+    survey = replace(scheduled, criteria=replace(outcome.criteria, is_survey=True))
+    assert [result.result for result in assess(survey)] == ["passed", "no effect"]
+    assert [judged(o)[0] for o in (scheduled, survey, replace(survey, strikes=[idle]))] == [2, 0, 2]
+
+
+@pytest.mark.parametrize(
+    ("objective", "status"),
+    [
+        ("recovery < 2s", 1),
+        ("recovery <= 2s", 0),
+        ("errors = 0", 1),
+        ("errors < 51", 0),
+        ("freeze: errors < 80 %", 1),
+        ("db: errors < 90%", 0),
+        ("freeze=db: p99 < 5ms", 1),
+        ("kill=db: errors = 0", 0),
+        ("max < 1m30s", 0),
+    ],
+)
+def test_objectives_apply_to_their_faults(objective, status):
+    # 50 of the fault's 60 requests fail, until 2 s after it.
+    assert judged(run(failing(2000, 7000), require=[objective]))[0] == status
+
+
+@pytest.mark.parametrize(
+    "text", ["", "errors > 5%", "errors < 0", "errors < 5s", "p99 < 5", "max = 1s", "errors < 101%"]
+)
+def test_an_objective_that_makes_no_sense_is_rejected(text):
+    with pytest.raises(ValueError, match="is not a valid objective"):
+        parse_objective(text)
+
+
+def test_reports_agree_with_the_verdict_and_keep_task_output_as_text():
+    text = "<script>\x1b\x00&"
+    outcome = run(
+        outages=[Outage("web", text, 2000 * MS)],
+        task_changes=[TaskChange("web", "a", text, text, 2000 * MS)],
+        logs={1000 * MS: [text]},
+        skipped=["kill=db"],
+    )
+    (suite,) = ElementTree.fromstring(junit(outcome))
+    assert [suite.get(name) for name in ("tests", "failures", "errors", "skipped")] == list("3201")
+    assert suite.find("testcase/failure").text.count("<script>") == 2
+    page = html(outcome, [], text)
+    assert "<script>" not in page
+    assert "failed</span></h1>" in page
