@@ -64,6 +64,8 @@ OPERATIONS = sorted(
     key=lambda pair: ORDER.index(pair[0]),
 )
 NEVER_SUCCEEDS = (
+    "/v1/agent/faults/",
+    "/v1/fault/",
     "/v1/backup/",
     "/v1/acl/role/",
     "/v1/acl/binding-rule/",

@@ -20,7 +20,7 @@ import pytest
 from nomadpy.demo.client import until
 from nomadpy.faults.workloads.registry import API_WORKLOADS
 from tests.docs.doc_shell import FUNCTIONS
-from tests.support.docs.doc_blocks import ROOT, blocks_of
+from tests.support.docs.doc_blocks import ROOT
 
 pytestmark = [pytest.mark.real_time, pytest.mark.long]
 
@@ -88,10 +88,6 @@ def in_this_network() -> list[psutil.Process]:
     return processes
 
 
-def first_block(document: str, heading: str) -> str:
-    return next(block.text for block in blocks_of(ROOT / document) if block.heading == heading)
-
-
 @pytest.fixture(scope="module")
 def started(
     own_network: None, small_disk: Path, tmp_path_factory: pytest.TempPathFactory
@@ -102,8 +98,9 @@ def started(
         operator.run(f". {FUNCTIONS}; start_cluster")
         rejected = operator.run(f"{CHAOS} -schedule kill-leader@1s 2>&1", 2)
         assert "set chaos { enabled = true }" in rejected
-        settings = first_block("docs/how-to/resilience.md", "Inject faults into nodes")
-        (operator.folder / "chaos.hcl").write_text(settings)
+        operator.run("nomadpy cluster set chaos.node_faults=true")
+        targets = json.dumps(["server-1", "server-2", "server-3", "client-1", "job/hello"])
+        (operator.folder / "chaos.hcl").write_text(f"chaos {{ targets = {targets} }}\n")
         operator.run(f". {FUNCTIONS}; configure_cluster chaos.hcl")
         operator.run(f"nomadpy job run {ROOT}/docs/examples/hello.hcl")
         yield operator
