@@ -67,7 +67,7 @@ class App:
     def define(self, services, **sections):
         self.write("compose.yaml", json.dumps({"services": services, **sections}))
 
-    def run(self, *words, status=0, **variables):
+    def attempt(self, *words, **variables):
         done = subprocess.run(
             words,
             cwd=self.directory,
@@ -79,6 +79,10 @@ class App:
             stderr=subprocess.STDOUT,
         )
         print("$", *words, f"\n{done.stdout}")
+        return done
+
+    def run(self, *words, status=0, **variables):
+        done = self.attempt(*words, **variables)
         assert done.returncode == status
         return done.stdout
 
