@@ -121,11 +121,29 @@ def test_a_checkout_without_the_password_changes_nothing(default):
         hidden.rename(dotenv)
 
 
+def test_a_rollback_returns_to_the_databases_former_image_without_the_registry(default):
+    former, newer = default.database_images[-1], default.publish_database()
+    default.wait_for_image_copies()
+    with default.step("Deploy after the database's tag moved"):
+        default.nomadpy("up")
+    assert default.running_database_image() == former.id
+    with default.step("New database image", outage=True):
+        default.nomadpy("up -pull")
+    assert default.running_database_image() == newer.id
+    with default.registry.outage(), default.step("Rollback without the registry", outage=True):
+        for host in (*default.hosts, default.laptop.host):
+            if former.is_on(host):
+                host.run(f"docker rmi --force {former.id}")
+        default.nomadpy("stack rollback notes")
+    assert default.running_database_image() == former.id
+
+
 def test_one_command_restores_the_ledger_after_all_hosts_and_the_laptop_are_lost(default):
     """This step must be the last, because it replaces the hosts."""
     default.is_reusable = False
     acknowledged, certificate = list(default.client.ledger), disaster.served_certificate(default)
-    with disaster.enabled_backups(default):
+    image_id = default.running_database_image()
+    with disaster.enabled_backups(default), default.registry.outage():
         default.client.stop()
         disaster.destroy(default)
         default.hosts += [default.laptop.rent_server(f"new-{name}") for name in NAMES]
@@ -133,6 +151,7 @@ def test_one_command_restores_the_ledger_after_all_hosts_and_the_laptop_are_lost
 
         client, default.client = default.client, None
         default.wait_until_working()
+        assert default.running_database_image() == image_id
         assert acknowledged
         assert not ledger_errors(acknowledged, client.stored())
         assert not ledger_errors(acknowledged, client.stored("uploads"))

@@ -12,12 +12,12 @@ import pytest
 from jepsen_style.fixtures.postgres import base_image_archive
 from jepsen_style.lab.lan import GATEWAY
 
+from nomadpy import __version__
 from nomadpy.demo.client import ApiError
-from nomadpy.version import RELEASE
 from tests.drill.test_default_hosts import VISITS, add_database, errors, lock_holder
 from tests.support.drill.default_site import default_site
 from tests.support.drill.drill_load import Stream
-from tests.support.drill.drill_releases import PREVIOUS
+from tests.support.drill.drill_releases import PREVIOUS, PREVIOUS_VERSION
 from tests.support.s3_servers import s3_server
 from tests.support.upgrade.joined_cluster import release
 from tests.support.waiting import wait
@@ -43,7 +43,7 @@ def previous_cli(site):
     current = host.run(f"cat {CLI}")
     host.write(CLI, current.replace("\n", f"\nPYTHONPATH={host.home}/previous ", 1))
     try:
-        assert RELEASE not in site.nomadpy("version")
+        assert PREVIOUS_VERSION in site.nomadpy("version")
         yield
     finally:
         host.write(CLI, current)
@@ -71,12 +71,11 @@ def site(tmp_path_factory):
             )
             site.nomadpy("postgres backup pg")
             back_up_uploads(site, plain_s3)
-        assert RELEASE not in " ".join(versions(site))
+        assert set(versions(site)) == {PREVIOUS_VERSION}
         yield site
 
 
 def back_up_uploads(site, s3):
-    """The previous release cannot give restic a CA, so this bucket has no TLS."""
     settings = {
         "repository": f"s3:{s3.environment['AWS_ENDPOINT_URL']}/{s3.new_bucket()}",
         "password": "drill",
@@ -158,7 +157,7 @@ def test_the_upgrade_fails_no_request_and_restarts_no_container(site):
     with site.step("Upgrade"), visits(site) as requests:
         site.nomadpy("cluster upgrade -yes")
     assert not errors(requests)
-    assert all(version.startswith(RELEASE) for version in versions(site))
+    assert all(version.startswith(__version__) for version in versions(site))
     assert containers(site) == before
 
 
@@ -167,6 +166,19 @@ def test_the_previous_cli_and_sdk_work_before_and_after_finalization(site):
     with site.step("Finalize"):
         site.nomadpy("cluster finalize")
     use_previous_tools(site, "finalized")
+
+
+def test_the_next_up_pins_the_running_image_and_replaces_no_container(site):
+    before, deployed = containers(site), site.database_images[-1]
+    assert deployed.digest not in site.nomadpy("stack history -json notes")
+    site.publish_database()
+    with site.step("Pin the stack's images"):
+        site.laptop.type_in(site.up_command)
+    assert containers(site) == before
+    assert deployed.digest in site.nomadpy("stack history -json notes")
+    with site.step("Restart the pinned database", outage=True):
+        site.nomadpy("job restart -yes notes-db")
+    assert site.running_database_image() == deployed.id
 
 
 def test_the_version_notes_keep_the_data_and_the_earlier_backups(site):

@@ -17,6 +17,11 @@ def volumes(site):
     return {row["Name"]: row for row in site.get("/v1/volumes?type=host")}
 
 
+def replica_host(site, name):
+    status = site.get(f"/v1/volume/host/{volumes(site)[name]['ID']}/replication")
+    return next(host for host in site.hosts if host.name == status["NodeName"])
+
+
 def wait_for_copies(site):
     """Wait until every replica has some of the client's writes, and lacks others."""
     first_ns = min(sent.ended for sent in site.client.requests if not sent.error) * 1e9
@@ -54,7 +59,9 @@ def test_destroying_the_databases_host_loses_only_the_stated_writes(default):
     wait_for_copies(default)
     assert re.search(r"Data: copied to h\d.* ago. No off-site backup.", default.nomadpy("up"))
     (host,) = default.hosts_of("db")
-    with default.step("Loss of the database's host", outage=True):
+    (image,), standby = default.database_images, replica_host(default, "notes-data")
+    wait(lambda: image.is_on(standby), "the replica's host to load the database's image")
+    with default.registry.outage(), default.step("Loss of the database's host", outage=True):
         host.power_off()
         cut = time.time()
         wait(
@@ -72,6 +79,7 @@ def test_destroying_the_databases_host_loses_only_the_stated_writes(default):
             lambda: "notes-data" in default.nomadpy("volume copy list"),
             "the old copy to be set aside",
         )
+    assert (default.hosts_of("db"), default.running_database_image()) == ([standby], image.id)
     assert seconds < RECOVERY_S
 
 

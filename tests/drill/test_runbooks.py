@@ -69,7 +69,7 @@ def upgrade(cluster, load, release):
 def test_upgrade_downgrade_and_finalize(site):
     previous = site.previous_release()
     cluster = site.build(previous)
-    with cluster.runbook("Upgrade from 2b104404", writes_may_fail=True) as load:
+    with cluster.runbook("Upgrade from the previous release", writes_may_fail=True) as load:
         upgrade(cluster, load, site.current)
     with cluster.runbook("Downgrade", writes_may_fail=True) as load:
         for host in (*cluster.clients, *cluster.servers):
@@ -236,8 +236,7 @@ def recover(cluster, saved, file, examples=None, prepare=()):
     cluster.lose(*cluster.servers)
     cluster.rolled_back = (saved, time.time())
     host = cluster.new_host("server")
-    # A cluster that the previous release created has no such file.
-    host.write(f"/etc/nomadpy/{defaults.name}", defaults.read_text() if defaults.exists() else "")
+    host.write(f"/etc/nomadpy/{defaults.name}", defaults.read_text())
     shutil.copy(file, host.home)
     type_in(host, *prepare, *Section("how-to/repair", "All servers lost").steps, examples=examples)
     cluster.adopt(host)

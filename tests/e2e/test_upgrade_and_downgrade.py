@@ -12,7 +12,11 @@ from tests.support.real_cluster import contained, group, job, shell
 from tests.support.upgrade.joined_cluster import CHECKOUT, hosts, release
 from tests.support.waiting import wait
 
-RELEASES = [("0b19932c", 9, "0.1.0"), ("2b104404", 11, "0.1.0+g2b104404")]
+RELEASES = [
+    ("0b19932c", 9, "0.1.0"),
+    ("2b104404", 11, "0.1.0+g2b104404"),
+    ("f042360d", 12, "0.2.0+gf042360d"),
+]
 SERVER = """
 server {
   raft_snapshot_threshold = 10

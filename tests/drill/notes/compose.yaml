@@ -15,7 +15,7 @@ services:
     depends_on: [cache]
 
   db:
-    image: postgres:local
+    image: 10.88.0.1:5000/postgres
     environment:
       POSTGRES_PASSWORD: ${DB_PASSWORD}
     volumes:

@@ -17,7 +17,8 @@ from tests.support.drill.held_connections import HeldConnections
 from tests.support.drill.laptop import Laptop
 from tests.support.drill.production_checks import ledger_errors
 from tests.support.drill.production_client import HOST_NAME, Client, request
-from tests.support.drill.production_image import build_stock_images
+from tests.support.drill.production_image import build_stock_images, publish_postgres
+from tests.support.registry import running_registry
 from tests.support.server.pebble import pebble
 from tests.support.waiting import wait
 
@@ -49,22 +50,25 @@ def default_site(logs, *, hosts=3, image="provisioned", record=print, rent=None)
         )
 
     print(f"The hosts' journals are in {logs}")
-    with running_lab(logs) as lab:
-        laptop = Laptop(lab, "notes")
+    with running_lab(logs) as lab, running_registry(GATEWAY, 5000, tls=True) as registry:
+        laptop = Laptop(lab, "notes", public_ca=registry.ca_file)
         with (
             (rent or on_the_lan)(laptop) as servers,
             pebble(80, lifetime_s=86400, address=servers[0].address, bind=GATEWAY) as acme,
-            contextlib.closing(DefaultSite(lab, laptop, servers, acme, record)) as site,
+            contextlib.closing(DefaultSite(lab, laptop, servers, acme, registry, record)) as site,
         ):
             yield site
 
 
 class DefaultSite:
-    """init_command, add_command, up_command: the README's commands, with the addresses of these hosts."""
+    """init_command, add_command, up_command: the README's commands, with the addresses of these hosts.
+
+    database_images: every image that the database's tag has named in the registry, oldest first.
+    """
 
     allows_vxlan = True
 
-    def __init__(self, lab, laptop, hosts, acme, record):
+    def __init__(self, lab, laptop, hosts, acme, registry, record):
         self.lab, self.laptop, self.hosts, self.project = lab, laptop, hosts, laptop.project
         self.tls, self.password, self.release = acme.trusting_context(), secrets.token_hex(), "1"
         self.client, self.is_reusable = None, False
@@ -73,6 +77,26 @@ class DefaultSite:
         shutil.copytree(ROOT / "tests/drill/notes", self.project, dirs_exist_ok=True)
         (self.project / ".env").write_text(f"DB_PASSWORD={self.password}\n")
         build_stock_images(laptop.host)
+        self.registry, self.database_images = registry, []
+        self.publish_database()
+
+    def publish_database(self):
+        """Move the database's tag to a new image that only the registry has, and return that image."""
+        name, version = f"{self.registry.host}/postgres", len(self.database_images) + 1
+        self.database_images.append(publish_postgres(self.laptop.host, name, version))
+        return self.database_images[-1]
+
+    def wait_for_image_copies(self):
+        def states():
+            return {row["Copy"] for row in self.get("/v1/images/stack/notes")}
+
+        wait(lambda: states() == {"stored"}, "the cluster's copy of the database's image")
+
+    def running_database_image(self):
+        """Return the image ID of the database's container, according to Docker."""
+        (host,) = self.hosts_of("db")
+        (container,) = host.run("docker ps -qf 'name=^db-[0-9a-f-]{36}$'").split()
+        return host.run("docker inspect -f '{{.Image}}' " + container).strip()
 
     def create_cluster(self):
         self.laptop.type_in(self.init_command)

@@ -47,7 +47,8 @@ def destroy(site):
     for host in lost:
         shutil.rmtree(host.home)
     site.hosts.clear()
-    site.laptop = Laptop(site.lab, "empty", Laptop.host_with_checkout(site.lab, "new-laptop", 3))
+    new_laptop = Laptop.host_with_checkout(site.lab, "new-laptop", 3)
+    site.laptop = Laptop(site.lab, "empty", new_laptop, public_ca=site.registry.ca_file)
     site.project = site.laptop.project
     (site.project / RECOVERY_FILE).write_bytes(recovery)
 

@@ -17,7 +17,8 @@ from pathlib import Path
 from nomadpy import __version__
 from tests.support.upgrade.joined_cluster import CHECKOUT, release
 
-PREVIOUS = "2b104404"
+PREVIOUS = "f042360d"
+PREVIOUS_VERSION = f"0.2.0+g{PREVIOUS}"
 SITE_PACKAGES = Path(sysconfig.get_path("purelib"))
 DEPENDENCIES = "/opt/dependencies"
 """Where hosts mount SITE_PACKAGES, whose parent directories the service's user may not be able to read."""
@@ -37,10 +38,10 @@ import botocore.session, pip._internal.commands.install
 
 
 class Release:
-    """A commit, or the working tree."""
+    """The commit PREVIOUS, or the working tree."""
 
     def __init__(self, directory, commit=None):
-        self.version = "0.1.0" if commit else __version__
+        self.version = PREVIOUS_VERSION if commit else __version__
         self._opt, self.wheels = directory / "opt", directory / "wheels"
         environment = self._opt / "nomadpy"
         venv.create(environment, symlinks=True)

@@ -51,12 +51,17 @@ def _package_index():
 class Laptop:
     """project: the directory in which the user types."""
 
-    def __init__(self, lab, project, host=None):
-        """host: a host that has the CLI. By default, a new one runs it from this checkout."""
+    def __init__(self, lab, project, host=None, *, public_ca=None):
+        """host: a host that has the CLI. By default, a new one runs it from this checkout.
+
+        public_ca: a certificate file that the laptop and its servers trust as they would a public CA.
+        """
+        self._public_ca = public_ca
         self._lab, self.host = lab, host or self.host_with_checkout(lab)
         self.project = self.host.home / project
         self.project.mkdir()
         self.host.run(_USER)
+        self._trust_public_ca(self.host)
 
     @staticmethod
     def host_with_checkout(lab, name="laptop", number=2):
@@ -73,7 +78,13 @@ class Laptop:
         host.write(
             "/root/.ssh/authorized_keys", (self.host.home / ".ssh/id_ed25519.pub").read_text()
         )
+        self._trust_public_ca(host)
         return host
+
+    def _trust_public_ca(self, host):
+        if self._public_ca:
+            host.write("/usr/local/share/ca-certificates/lab.crt", self._public_ca.read_text())
+            host.run("update-ca-certificates && sync -f /")
 
     @property
     def transcript(self):

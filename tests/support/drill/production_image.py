@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import tarfile
 from pathlib import Path
+from typing import NamedTuple
 
 from tests.support.docs.doc_blocks import ROOT
 
@@ -14,6 +15,16 @@ _FILES = {
     "etc/passwd": f"root:x:0:0::/:/bin/sh\npostgres:x:{_UID}:{_UID}::/:/bin/sh\n",
     "etc/group": f"root:x:0:\npostgres:x:{_UID}:\n",
 }
+
+
+class PublishedImage(NamedTuple):
+    """id: Docker's ID for the image. digest: the registry's."""
+
+    id: str
+    digest: str
+
+    def is_on(self, host):
+        return self.id in host.run("docker images -aq --no-trunc")
 
 
 def import_base_image(host):
@@ -46,10 +57,22 @@ def import_base_image(host):
 
 
 def build_stock_images(host):
-    """Create postgres:local and redis:local, which declare the ports, volumes and signals of the official images."""
+    """Create the base image and redis:local. Stock images declare the ports, volumes and signals of the official ones."""
     import_base_image(host)
     shutil.copytree(ROOT / "tests/drill/images", host.home / "images")
-    host.run("set -e; cd images; for name in *; do docker build -qt $name:local $name; done")
+    host.run("docker build -qt redis:local images/redis")
+
+
+def publish_postgres(host, name, version):
+    """Push a new stock image, and remove it from the host, which must have run `build_stock_images`."""
+    (host.home / "images/postgres/version").write_text(f"{version}\n")
+    host.run(f"docker build -qt {name} images/postgres")
+    image_id = host.run(f"docker images -q --no-trunc {name}:latest").strip()
+    digest = re.search(r"digest: (\S+)", host.run(f"docker push {name}"))[1]
+    host.run(f"docker rmi {name}")
+    image = PublishedImage(image_id, digest)
+    assert not image.is_on(host)
+    return image
 
 
 def _add(archive, name, content=b"", **attributes):

@@ -1,5 +1,5 @@
 FROM ledger-base:local
-COPY start.sh /
+COPY start.sh version /
 USER postgres
 VOLUME /var/lib/postgresql
 EXPOSE 5432
