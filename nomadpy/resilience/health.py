@@ -16,7 +16,7 @@ from nomadpy.resilience.services import Service, Services, allocations, is_runni
 class HealthWatch:
     """Reports each task event once.
 
-    tolerated: for each service, a reason for not being healthy that predates the test, such as a missing certificate.
+    tolerated: for each service, a reason for not being healthy that predates the test, such as a missing middleware.
     """
 
     def __init__(self, services: Services) -> None:
@@ -44,7 +44,10 @@ class HealthWatch:
         """A batch job may finish, except in a stack, where it is a worker without a `restart` setting."""
         if health.state == HEALTHY or (health.state == SUCCEEDED and not self._services.stack):
             return True
-        return self.tolerated.get(service.name) == subject_of(health) and is_fully_running(health)
+        # Without a DNS record, as for most previews, a certificate order can fail at any time.
+        is_unrelated = health.reason.startswith("certificate for ")
+        is_known = self.tolerated.get(service.name) == subject_of(health)
+        return (is_unrelated or is_known) and is_fully_running(health)
 
     def is_working(self, client: Client, service: Service) -> bool:
         """Whether all of a service's replicas can do their work now. Raises CliError."""

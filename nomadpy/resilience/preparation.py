@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import math
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
@@ -246,7 +247,9 @@ def _accepted(
                 raise CliError(
                     f"{step.nemesis}: {error}\nNo faults were started.", status=NOT_INJECTED
                 ) from error
-            omitted.setdefault(str(error).partition(": ")[2], []).append(step.nemesis)
+            # Without the name of the fault, those with the same cause share a note.
+            reason = re.sub(r"^cannot inject \w+ into \S+ ", "", str(error).partition(": ")[2])
+            omitted.setdefault(reason, []).append(step.nemesis)
         else:
             accepted.append(steps)
     if notes is not None:

@@ -87,3 +87,12 @@ def test_a_worker_that_is_not_restarted_fails_without_any_probe(project):
     assert "worker did not come back after it was killed" in printed
     assert "skipped" in printed
     assert "not healthy before any fault" in app.cli("chaos", "-yes", status=3)
+
+
+def test_a_route_whose_certificate_cannot_be_issued_is_still_tested(project):
+    """This must be the last test, because it gives the cluster a CA that is down."""
+    app = project("uncertified")
+    app.cli("cluster", "set", "acme.accept_terms=true", "acme.directory=https://127.0.0.1:1/dir")
+    printed = app.cli("chaos", "-yes", "-preview", "-fault=cut=db", "-fault=deploy=web")
+    assert "so it is not verified" in printed
+    assert "status 500" in printed

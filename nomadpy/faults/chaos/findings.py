@@ -116,9 +116,9 @@ class _Evidence:
         ]
         findings.sort(key=lambda f: get_args(Grade).index(f.grade))
         calls = [call for impact in self._impacts for call in impact.calls]
-        suspects = (
+        suspects = [
             f.service or self._subject.service for f in findings if f.grade in ("failed", "warning")
-        )
+        ]
         return FaultResult(
             fault=strike.fault,
             result=findings[0].grade if findings else "passed",
@@ -131,7 +131,7 @@ class _Evidence:
             recovery_s=self._recovery_s(),
             findings=list(dict.fromkeys(finding.text for finding in findings)),
             suspects=list(dict.fromkeys(filter(None, suspects))),
-            logs=self._outcome.logs.get(strike.begin_ns, []),
+            logs=self._outcome.logs.get(strike.begin_ns, []) if suspects else [],
         )
 
     def _findings(self) -> Iterator[_Finding]:
@@ -160,6 +160,7 @@ class _Evidence:
                 yield _Finding("failed", text, outage.service)
         if self._until_ns == FOREVER and outcome.unobserved:
             yield _Finding("unverified", "the jobs' health could not be read afterward")
+        yield from self._late_restart()
         yield from self._objectives()
 
     def _recovery_s(self) -> float | None:
@@ -174,7 +175,7 @@ class _Evidence:
         if strike.trouble:
             yield _Finding("error", strike.trouble)
         elif strike.had_no_effect:
-            yield _Finding("no effect", f"it tested nothing: {strike.effect}")
+            yield _Finding("no effect", strike.problem)
         elif not (
             strike.effect or self._outages or any(i.failed or i.stalled for i in self._impacts)
         ):
@@ -205,24 +206,29 @@ class _Evidence:
         return f"after {self._strike.fault} ended"
 
     def _missing_at_start(self, service: str) -> str:
-        outcome = self._outcome
         starts = [
             change.time_ns
-            for change in outcome.task_changes
+            for change in self._outcome.task_changes
             if (change.service, change.type) == (service, "Started")
             and self._strike.begin_ns <= change.time_ns < self._until_ns
         ]
-        for strike in outcome.strikes if starts else ():
-            subject = outcome.criteria.subjects.get(strike.fault)
-            is_outage = subject is not None and subject.kind in ("cut", "freeze", "reset")
-            if (
-                subject
-                and is_outage
-                and subject.service != service
-                and strike.begin_ns < max(starts) < strike.end_ns
-            ):
+        return next(filter(None, (self._unavailable(service, at) for at in starts)), "")
+
+    def _unavailable(self, caller: str, time_ns: int) -> str:
+        """Return another service that a fault made unavailable at a time, or ""."""
+        for strike in self._outcome.strikes:
+            subject = self._outcome.criteria.subjects.get(strike.fault, Subject("", ""))
+            is_outage = subject.kind in ("cut", "freeze", "reset") and subject.service != caller
+            if is_outage and strike.begin_ns < time_ns < strike.end_ns:
                 return subject.service
         return ""
+
+    def _late_restart(self) -> Iterator[_Finding]:
+        service = self._subject.service
+        missing = self._unavailable(service, self._strike.begin_ns)
+        if self._subject.kind == "kill" and missing and not self._missing_at_start(service):
+            text = f"{service} had not restarted when {missing} came back, so a start without {missing} was not tested"
+            yield _Finding("warning", text)
 
     def _no_recovery(self, impact: Impact) -> _Finding:
         text = f"{self._name(impact)} did not recover {self._after(self._service(impact))}"
@@ -248,13 +254,18 @@ class _Evidence:
         almost_over_ns = strike.begin_ns + length_ns * 0.9
         early = [call for call in impact.stalled if call.start_ns < begin_ns + length_ns / 4]
         responded = [call for call in early if call.done.error != "timeout"]
-        if not early or any(call.done.time < almost_over_ns for call in responded):
+        if not early:
             return
         name, service = self._name(impact), self._service(impact)
         has_hung = any(call.done.time >= almost_over_ns for call in early)
         if not kind and has_hung:
             yield _Finding("warning", f"requests to {name} waited for the whole fault", service)
         if length_ns < _SHORTEST_HANG_S.get(kind, FOREVER) * SECOND or self._is_target(service):
+            return
+        if any(call.done.time < almost_over_ns or call.done.error for call in responded):
+            # It has a timeout somewhere. The others may have been queued behind the requests that reached it.
+            if max(map(latency_ns, early)) >= length_ns * 0.9:
+                yield _Finding("passed", f"some requests to {name} waited for the whole {kind}")
             return
         if not has_hung:
             waited = duration_text(max(map(latency_ns, early)) / SECOND)

@@ -68,6 +68,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     `left_behind` says why its data was not removed.
 
     unobserved: why the final health is unknown. skipped: the faults that never started. logs: by the fault's `begin_ns`.
+    unsent_ns: when the requests were due that this machine was too busy to send.
     """
 
     calls: list[Call]
@@ -81,6 +82,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     task_changes: list[TaskChange] = []
     unobserved: str = ""
     skipped: list[str] = []
+    unsent_ns: list[int] = []
     logs: dict[int, list[str]] = {}
 
     def history(self) -> History:

@@ -25,6 +25,8 @@ from nomadpy.runtime.clock import Clock
 MAX_OPEN = 5000
 """The maximum number of requests in flight, across all probes."""
 OWN_FILES = 100
+MAX_LAG_S = 1.0
+"""A request that is later than this is skipped, because its latency would measure this machine instead of the service."""
 MAX_REDIRECTS = 5
 OTHER_HOST = "redirect to another host"
 TLS_FAILED = "TLS failed"
@@ -199,6 +201,7 @@ class Prober:
         self._started_at = began
         self._record = record
         self._count = 0
+        self.unsent_ns: list[int] = []
         self._pending: dict[int, tuple[str, int]] = {}
 
     def pending(self, probe: str) -> int:
@@ -238,6 +241,10 @@ class Prober:
                         pass
                     else:
                         return
+                if self._clock.monotonic() - due > MAX_LAG_S:
+                    self.unsent_ns.append(self._ns(due))
+                    number += 1
+                    continue
                 tasks.create_task(self._send_and_record(name, send, due), name="request")
                 number += 1
                 if wait <= 0:

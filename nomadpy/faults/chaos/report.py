@@ -49,6 +49,8 @@ def result_cells(result: FaultResult) -> list[str]:
 def cells(row: Row) -> list[str]:
     """Return a row's cells in the order of COLUMNS."""
     recovery = "not observed" if row.well_after_s is None else f"after {row.well_after_s:g} s"
+    if row.well_after_s == 0:
+        recovery = "not tested" if row.trouble else "unaffected"
     return [
         row.fault or "no fault",
         f"{row.begin_s:.1f} s" if row.fault else "",
@@ -60,7 +62,7 @@ def cells(row: Row) -> list[str]:
             f"{ms:.0f} ms" if row.slowest_ms else "-"
             for ms in (row.p50_ms, row.p95_ms, row.p99_ms, row.slowest_ms)
         ),
-        ("unaffected" if row.well_after_s == 0 else recovery) if row.fault and row.requests else "",
+        recovery if row.fault and row.requests else "",
     ]
 
 

@@ -231,6 +231,7 @@ class ChaosRun:
             criteria=self._settings.criteria,
             outages=list(self._outages),
             task_changes=list(self._task_changes),
+            unsent_ns=list(self._prober.unsent_ns),
             unobserved=self._observation.error,
             skipped=[step.nemesis for step in self._settings.all_steps[self._started :]],
         )

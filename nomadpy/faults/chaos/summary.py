@@ -31,6 +31,10 @@ def judged(outcome: Outcome, found: Sequence[Row] = ()) -> tuple[int, str]:  # n
         sentences.append(f"{failed} of {len(outcome.calls)} requests failed.")
     else:
         sentences.append("No requests were sent.")
+    if outcome.unsent_ns:
+        sentences.append(
+            f"This machine was too busy to send {len(outcome.unsent_ns)} more, so latencies may be too high. Lower -rate."
+        )
     if outcome.left_behind:
         sentences.append(f"The workload's data was not removed: {outcome.left_behind}.")
     return status, " ".join(filter(None, sentences))

@@ -44,6 +44,11 @@ class Strike(msgspec.Struct, frozen=True, kw_only=True):
         """Whether the fault is known to have touched nothing."""
         return self.effect.startswith("0 ")
 
+    @property
+    def problem(self) -> str:
+        """Why the fault proves nothing about the service, or ""."""
+        return self.trouble or (f"it tested nothing: {self.effect}" if self.had_no_effect else "")
+
 
 class Row(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """One probe's results during one fault, or outside all faults if `fault` is "". Times are in seconds since the run began.
@@ -147,7 +152,7 @@ def rows(
                     _row(impact.calls, strike.fault, probe, strike.confirmed_ns),
                     begin_s=round(strike.begin_ns / S, 2),
                     end_s=round(strike.end_ns / S, 2),
-                    trouble=strike.trouble,
+                    trouble=strike.problem,
                     well_after_s=after,
                 )
             )

@@ -5,10 +5,13 @@ from __future__ import annotations
 import json
 import os
 import signal
+import ssl
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
@@ -132,6 +135,29 @@ def test_a_start_command_is_never_terminated_silently(
     assert main([*command, f"-schedule=up@0s{length}"]) == status
     assert text in capfd.readouterr().out
     assert (tmp_path / "deployed").exists() == (length == "+done")
+
+
+def test_an_https_probe_trusts_the_clusters_ca_and_no_other(tmp_path, capfd) -> None:
+    certificate, key = tmp_path / "ca.pem", tmp_path / "key.pem"
+    request = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1"
+    subprocess.run([*request.split(), "-out", certificate, "-keyout", key], check=True)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(certificate, key)
+    with HTTPServer(("127.0.0.1", 0), BaseHTTPRequestHandler) as server:
+        server.socket = context.wrap_socket(server.socket, server_side=True)
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        url = f"https://127.0.0.1:{server.server_port}/"
+        command = ["chaos", "-probe", url, "-expect=501", "-time-limit=200ms"]
+        statuses = main(command), main([*command, f"-ca-cert={certificate}"])
+        server.shutdown()
+    assert statuses == (3, 0)
+    assert "TLS failed" in capfd.readouterr().err
+
+
+def test_a_stall_of_this_machine_is_reported(service) -> None:
+    stall = '-fault-start="stall: kill -STOP $$; sleep 2; kill -CONT $$" -schedule stall@0s+done'
+    line = f"exec {sys.executable} -m nomadpy chaos -probe {service.url} {stall} -time-limit 5s"
+    assert "too busy to send" in subprocess.check_output(line, shell=True, text=True)
 
 
 @pytest.mark.parametrize("killed", ["tool", "keeper", "tool, softly"])

@@ -87,6 +87,26 @@ def test_a_frozen_service_and_a_caller_with_a_fallback_are_not_accused_of_hangin
     )
 
 
+def test_a_hang_of_some_requests_is_reported_without_a_diagnosis():
+    outcome = run(lambda at: make_call(at, 1500) if at == 1200 else hanging(at))
+    assert assess(outcome)[0].findings == ["some requests to web waited for the whole freeze"]
+
+
+def test_a_timeout_that_expires_as_the_freeze_ends_is_still_a_timeout():
+    outcome = run(lambda at: make_call(at, 3900, "status 500") if at == 1000 else hanging(at))
+    assert assess(outcome)[0].result == "passed"
+
+
+@pytest.mark.parametrize(("started_ms", "result"), [(3000, "passed"), (6000, "warning")])
+def test_a_restart_that_misses_the_outage_is_reported(started_ms, result):
+    outcome = run(task_changes=[TaskChange("web", "a", "Started", "", started_ms * MS)])
+    outcome.strikes.append(
+        Strike(fault="kill=web", begin_ns=2000 * MS, end_ns=2100 * MS, effect="1 task killed")
+    )
+    outcome.criteria.subjects["kill=web"] = Subject("kill", "web")
+    assert assess(outcome)[1].result == result
+
+
 def test_replacing_the_only_replica_may_cause_an_outage():
     respond = failing(3000, 4000, "status 502")
     assert [judged(run(respond, "deploy=web", replicas=count))[0] for count in (1, 2)] == [0, 1]
@@ -96,6 +116,7 @@ def test_a_fault_without_an_effect_never_passes():
     outcome = run()
     idle = Strike(fault="dns=db", begin_ns=8000 * MS, end_ns=9000 * MS, effect="0 lookups failed")
     scheduled = replace(outcome, strikes=[*outcome.strikes, idle])
+    assert cells(rows(outcome.calls, [idle], ["web"])[0])[-1] == "not tested"
     survey = replace(scheduled, criteria=replace(outcome.criteria, is_survey=True))
     assert [result.result for result in assess(survey)] == ["passed", "no effect"]
     assert [judged(o)[0] for o in (scheduled, survey, replace(survey, strikes=[idle]))] == [2, 0, 2]
