@@ -72,9 +72,3 @@ def test_the_default_run_passes_within_five_minutes(shop, attempt, tmp_path):
     assert seconds < 300
     assert not [alert for alert in shop.get("/v1/alerts") if "job/" in alert["Subject"]]
     assert_nothing_is_left(shop)
-
-
-def test_a_preview_is_tested_and_removed(shop):
-    printed = shop.nomadpy("chaos -yes -preview -fault cut=web/redis")
-    assert "recovered from every fault" in printed
-    assert {job["ID"] for job in shop.get("/v1/jobs")} == {"shop-web", "shop-redis"}

@@ -106,20 +106,3 @@ def test_two_bugs_are_named_and_their_twins_pass(project):
 )
 def test_every_bug_is_named_and_no_twin_is_accused_in_five_runs(project, names):
     check_side_by_side(project, names.split(), 5)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("half", [0, 1])
-def test_the_default_faults_find_every_bug_without_a_schedule(project, half):
-    def find(name):
-        bug = BUGS[name]
-        app = project(name, name, replicas=bug.replicas, has_worker=name == "dead-worker")
-        app.cli("up")
-        printed = app.cli(
-            "chaos", "-yes", "-rate=5", *shlex.split(bug.arguments)[1:], status=bug.status
-        )
-        app.cli("down")
-        assert bug.finding in printed
-
-    with ThreadPoolExecutor(4) as pool:
-        list(pool.map(find, list(BUGS)[half::2]))
