@@ -27,6 +27,68 @@ FORMER = {
         "cli.commands.chaos_options": "AFTER_LAST_S RANDOM_S LONGEST_WORKLOAD_S MAX_RATE MAX_COMMAND MAX_SEED",
         "resilience.preparation": "MAX_REQUESTS MAX_PROBES",
     },
+    "cli.commands.cluster.address_steps": {"_compat.host_commands": "change_address"},
+    "cli.commands.cluster.adoption": {
+        "provisioning.local.adoption": "adopt",
+        "_compat.host_commands": "describe_adoption",
+    },
+    "cli.commands.cluster.features": {"_compat.host_commands": "enable_acme report_network"},
+    "cli.commands.cluster.init_steps": {
+        "provisioning.local.init_steps": "AUTHORITY_DAYS CERTIFICATE_DAYS initial_ranges update_admin_address",
+        "_compat.host_commands": "found",
+    },
+    "cli.commands.cluster.join_steps": {
+        "provisioning.local.join_steps": "RECONNECT_S",
+        "_compat.host_commands": "enter",
+    },
+    "cli.commands.cluster.membership": {
+        "provisioning.local.membership": "FatalError Member PAUSE_S START_S how_it_runs member raft_dir start wait_for_leader wait_until",
+        "_compat.host_commands": "say_already_member",
+    },
+    "cli.commands.cluster.plan": {
+        "_compat.host_commands": "Plan warn_of_ignored_flags",
+        "provisioning.local.plan": "as_configured",
+    },
+    "cli.commands.cluster.preflight": {"_compat.host_commands": "preflight"},
+    "cli.commands.cluster.remote.address": {
+        "cli.commands.cluster.remote.run": "change_host_address"
+    },
+    "cli.commands.cluster.remote.hosts": {
+        "_compat.host_commands": "Connections Host Json api load_bundle maintenance_lock",
+        "provisioning.remote.operation": "MAINTENANCE_LOCK lasting_problem",
+        "cli.commands.cluster.remote.terminal": "confirm timeout_of",
+        "provisioning.remote.hosts": "in_parallel",
+    },
+    "cli.commands.cluster.remote.network_check": {"_compat.host_commands": "NetworkCheck"},
+    "cli.commands.cluster.remote.outside": {
+        "_compat.host_commands": "report_shared_contexts",
+        "provisioning.remote.outside": "serves_sites",
+    },
+    "cli.commands.cluster.remote.reboot": {"cli.commands.cluster.remote.run": "reboot_hosts"},
+    "cli.commands.cluster.remote.remove": {
+        "provisioning.remote.saved_contexts": "move_context",
+        "cli.commands.cluster.remote.run": "remove_host",
+    },
+    "cli.commands.cluster.remote.replace": {"cli.commands.cluster.remote.run": "replace_host"},
+    "cli.commands.cluster.remote.servers": {
+        "_compat.host_commands": "server_health",
+        "provisioning.remote.servers": "step_down unhealthy_servers",
+    },
+    "cli.commands.cluster.remote.setup": {
+        "_compat.host_commands": "Addition join_hosts open_new_hosts plan_host prepare_host save_context wait_for_voters warn_of_overrides",
+        "provisioning.remote.setup": "Joining",
+        "cli.commands.cluster.remote.run": "add_hosts create_cluster",
+        "provisioning.remote.saved_contexts": "routed_to",
+    },
+    "cli.commands.cluster.remote.upgrade": {"cli.commands.cluster.remote.run": "upgrade_hosts"},
+    "cli.commands.cluster.restoring": {"_compat.host_commands": "Backup"},
+    "cli.commands.node.drain_volumes": {
+        "_compat.host_commands": "move_volumes",
+        "api_client.monitoring.volume_operations": "volumes_on",
+    },
+    "cli.commands.operator.snapshot_source": {"local.snapshots": "SnapshotSource"},
+    "cli.commands.postgres.members": {"_compat.host_commands": "member_runner"},
+    "restore.hosts": {"provisioning.profile": "profile_of"},
     "cli.files.volume_spec": {"cli.files.spec_values": "size_in_bytes"},
     "cli.job": {"cli.commands.job.commands": "run stop scale revert evaluate"},
     "cli.main": {"cli.registry": "Entry"},

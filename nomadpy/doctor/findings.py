@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Literal, NamedTuple
+
+from nomadpy.runtime.printable import one_line
 
 Status = Literal["ok", "warn", "fail", "skip"]
 
@@ -31,3 +34,15 @@ NO_BACKUPS = Finding(
     "This server takes no scheduled snapshots",
     "Run `nomadpy backup enable s3://BUCKET/PREFIX`.",
 )
+
+
+def describe(findings: Sequence[Finding]) -> str:
+    """Format one line per finding, with its fix below it."""
+    width = max(len(finding.check) for finding in findings)
+    lines = []
+    for check, status, message, fix in findings:
+        label = status if status == "ok" else status.upper()
+        lines.append(f"{label:4}  {check:{width}}  {one_line(message)}")
+        if fix:
+            lines.append(f"{'':{width + 8}}{one_line(fix)}")
+    return "\n".join(lines)

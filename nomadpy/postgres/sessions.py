@@ -7,7 +7,7 @@ import contextlib
 import itertools
 import json
 import select
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from nomadpy.api_client.client import Client
@@ -36,8 +36,34 @@ def call(
     return json.loads(b"".join(stream(client, member.alloc_id, TASK, command, stdin)))
 
 
+def member_runner(client: Client) -> Callable[[Member, list[str]], int]:
+    """Return a function that runs a command in a member, reports its output, and returns 1 if it fails."""
+
+    def run(member: Member, command: list[str]) -> int:
+        rest = b""
+        try:
+            for data in stream(client, member.alloc_id, TASK, command, with_stderr=True):
+                lines, _, rest = (rest + data).rpartition(b"\n")
+                if lines:
+                    client.report(lines.decode(errors="replace"))
+        except CommandError:
+            return 1
+        finally:
+            if rest:
+                client.report(rest.decode(errors="replace"))
+        return 0
+
+    return run
+
+
 def stream(
-    client: Client, alloc_id: str, task: str, command: list[str], stdin: Iterable[bytes] = ()
+    client: Client,
+    alloc_id: str,
+    task: str,
+    command: list[str],
+    stdin: Iterable[bytes] = (),
+    *,
+    with_stderr: bool = False,
 ) -> Iterator[bytes]:
     """Yield a command's stdout, and b"" while it is silent. Raises CliError."""
     from nomadpy.api_client.websocket import WebSocket
@@ -49,7 +75,7 @@ def stream(
         with contextlib.closing(session):
             for message in _exchange(session, stdin):
                 errors = (errors + _data(message, "stderr"))[-_MAX_ERROR_BYTES:]
-                yield _data(message, "stdout")
+                yield _data(message, "stdout") + (_data(message, "stderr") if with_stderr else b"")
                 if message.get("exited"):
                     if code := (message.get("result") or {}).get("exit_code"):
                         reason = " ".join(errors.decode(errors="replace").split())

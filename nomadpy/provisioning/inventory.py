@@ -9,7 +9,9 @@ from nomadpy.api_client.logins import Login as Login
 from nomadpy.api_client.logins import private_directory as private_directory
 from nomadpy.api_client.logins import remember as remember
 from nomadpy.api_client.logins import saved_login as saved_login
+from nomadpy.api_client.views import views
 from nomadpy.config.addresses import split_host_port
+from nomadpy.models.cluster.trust import RevocationStub
 
 
 class Member(NamedTuple):
@@ -55,3 +57,8 @@ def members(client: Client) -> list[Member]:
         )
         for node in client.get("/v1/nodes", doing="listing nodes")
     ]
+
+
+def revocations(client: Client) -> list[RevocationStub]:
+    """Return the revoked agents and certificates."""
+    return views(RevocationStub, client.get("/v1/cluster/revocations", doing="listing revocations"))

@@ -20,9 +20,12 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote, unquote
 
+import msgspec
+
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.logins import Login, ssh_configuration
 from nomadpy.provisioning import host
+from nomadpy.provisioning.progress import LOGGED
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.python_versions import RANGE, SUPPORTED
 
@@ -155,7 +158,7 @@ class Session:
         if self._is_closed:
             raise CliError(f"The connection to {self.destination} is closed.")
         process = self._process or self._connect()
-        _write(process, json.dumps(request))
+        _write(process, json.dumps(request, default=msgspec.to_builtins))
         while True:
             line = self._read(process)
             try:
@@ -201,10 +204,7 @@ class Session:
 
     def _prompt(self) -> str:
         if not sys.stdin.isatty():
-            raise CliError(
-                f"sudo needs a password on {self.destination}. "
-                "Run this command in a terminal, connect as root, or allow sudo without a password."
-            )
+            return LOGGED.sudo_password(self.destination)
         return getpass.getpass(f"sudo password for {self.destination}: ")
 
     def _read(self, process: subprocess.Popen[bytes]) -> str:

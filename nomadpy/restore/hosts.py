@@ -10,13 +10,11 @@ import msgspec
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.config import cluster_defaults
-from nomadpy.config.cluster_defaults import quoted
 from nomadpy.models.cluster.backups import RecoveryFile
-from nomadpy.models.nodes.node import Node
 from nomadpy.provisioning.host import restore as on_host
+from nomadpy.provisioning.profile import Profile, client_block
 from nomadpy.provisioning.ssh import Session
-from nomadpy.restore.journal import Journal, Original, Profile, timestamp
-from nomadpy.scheduler.placement.feasibility import has_driver
+from nomadpy.restore.journal import Journal, Original, timestamp
 
 
 class Role(NamedTuple):
@@ -52,11 +50,17 @@ class HostStatus(msgspec.Struct):
 
 def assign_roles(original: Original, count: int) -> list[Role]:
     """Return roles that cover as many of the node pools and datacenters as possible. The first is a server."""
-    servers = max(1, min(original.servers, count))
+    # A snapshot with an even number of servers was probably saved while one was being replaced.
+    intended = original.servers + (original.servers % 2 == 0)
+    servers = min(intended, count)
     servers -= servers % 2 == 0  # An even number tolerates no more failures.
     profiles = original.nodes or [Profile()]
-    has_room = count >= original.dedicated_servers + len(profiles)
-    dedicated = min(original.dedicated_servers, servers) if has_room else 0
+    dedicated = (
+        intended
+        if original.dedicated_servers == original.servers > 0
+        else original.dedicated_servers
+    )
+    dedicated = min(dedicated, servers) if count >= dedicated + len(profiles) else 0
     places = [(profile.node_pool, profile.datacenter) for profile in profiles]
 
     def rank(index: int) -> tuple[bool, bool]:
@@ -106,25 +110,6 @@ def config_files(recovery: RecoveryFile, role: Role, *, is_rehearsal: bool) -> d
             "}",
         ]
     return files | {"01-restored.hcl": "\n".join([*lines, ""])}
-
-
-def profile_of(node: Node) -> Profile:
-    """Return the settings that a node's successor needs."""
-    meta = tuple(sorted((node.meta or {}).items()))
-    return Profile(
-        node.datacenter, node.node_pool, node.node_class, meta, has_driver(node, "raw_exec")
-    )
-
-
-def client_block(profile: Profile) -> str:
-    """Return the configuration for the settings that `cluster join` has no flags for."""
-    return (
-        "client {\n"
-        f"  node_pool  = {quoted(profile.node_pool)}\n"
-        f"  node_class = {quoted(profile.node_class)}\n"
-        f"  meta       = {quoted(dict(profile.meta))}\n"
-        "}"
-    )
 
 
 def read_status(host: Session) -> HostStatus:

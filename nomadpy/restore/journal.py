@@ -12,6 +12,7 @@ import msgspec
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.retrying_reads import passes
+from nomadpy.provisioning.profile import Profile
 from nomadpy.runtime.units import SECOND
 
 Kind = Literal["state", "certificate", "image", "volume", "database", "job"]
@@ -46,16 +47,6 @@ class Part(msgspec.Struct, omit_defaults=True):
             if passes(error):
                 raise
             self.error = str(error)
-
-
-class Profile(msgspec.Struct, frozen=True):
-    """The settings of a node that jobs select it by."""
-
-    datacenter: str = "dc1"
-    node_pool: str = "default"
-    node_class: str = ""
-    meta: tuple[tuple[str, str], ...] = ()
-    has_raw_exec: bool = False
 
 
 class Original(msgspec.Struct):

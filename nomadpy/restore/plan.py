@@ -20,8 +20,8 @@ from nomadpy.models.image_pins import pins_of
 from nomadpy.models.images import images_of
 from nomadpy.models.nodes.host_volume import PENDING
 from nomadpy.pki.certificate_authority import create_ca
+from nomadpy.provisioning.profile import profile_of
 from nomadpy.restore import rewrite
-from nomadpy.restore.hosts import profile_of
 from nomadpy.restore.journal import Journal, Original, Part, is_within, timestamp
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import grimp
 
+import nomadpy
+
 ROOT = Path(__file__).parents[2]
 MAX_MODULES = 22
 FLAT_PACKAGES = {
@@ -54,3 +56,10 @@ def test_large_packages_are_grouped_by_subject(import_graph):
 def test_modules_have_plain_names_outside_of_the_sdk_and_compat(import_graph):
     marked = re.compile(r"nomadpy(?!\.sdk|\._compat).*\._[a-z]")
     assert list(filter(marked.match, import_graph.modules)) == []
+
+
+def test_only_the_clis_core_builds_a_call():
+    files = (Path(nomadpy.__file__).parent / "cli").rglob("*.py")
+    assert [file.name for file in files if re.search(r"\bCall\(", file.read_text())] == [
+        "command.py"
+    ]

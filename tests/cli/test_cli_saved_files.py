@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from nomadpy.cli.commands.cluster import files
+from nomadpy.provisioning.local import files
 from tests.support.cli.faking import fake_agent, run
 
 Capture = pytest.CaptureFixture[str]

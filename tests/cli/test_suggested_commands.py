@@ -22,7 +22,7 @@ REVIEWED = {
     ("agent/drivers/isolation/dynamic_users.py", "system gc"),
     ("cli/commands/variable_items.py", "var purge"),
     ("cli/commands/acl/policy.py", "acl role update"),
-    ("cli/commands/cluster/init_steps.py", "volume recover"),
+    ("provisioning/local/init_steps.py", "volume recover"),
     ("stacks/building/private_values.py", "job stop"),
     ("stacks/building/project.py", "job stop"),
     ("cli/commands/up.py", "volume delete"),

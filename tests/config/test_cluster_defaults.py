@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from nomadpy.cli.commands.cluster.machine import DEFAULTS as DEFAULTS_FILE
 from nomadpy.config.cluster_defaults import (
     DEFAULTS,
     inherited_settings,
@@ -13,6 +12,7 @@ from nomadpy.config.cluster_defaults import (
     unsafe_settings,
 )
 from nomadpy.config.load import load, load_text, unused_settings
+from nomadpy.provisioning.local.machine import DEFAULTS as DEFAULTS_FILE
 
 ROLES = {"server": True, "client": True, "data_dir": "/var/lib/nomadpy"}
 SECURITY = [default for default in DEFAULTS if default.risk]

@@ -20,14 +20,14 @@ from typing import Any
 import pytest
 
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.commands.cluster.join_requests import find_authority
-from nomadpy.cli.commands.cluster.machine import DEFAULTS
 from nomadpy.demo.client import ApiClient, ApiError, until
 from nomadpy.demo.leftovers import end_processes_of, remove_folder
 from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.pki.issuing import issue_certificate
 from nomadpy.pki.join_token import decode, encode
 from nomadpy.pki.requests import fingerprint
+from nomadpy.provisioning.local.join_requests import find_authority
+from nomadpy.provisioning.local.machine import DEFAULTS
 from nomadpy.runtime.clock import SystemClock
 from tests.support.real_cluster import group, job, shell
 

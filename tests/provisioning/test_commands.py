@@ -5,15 +5,12 @@ import os
 import re
 import subprocess
 import sys
-from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.commands.cluster.remote import remove
 from nomadpy.provisioning.ssh import _OPTIONS, Session, parse_destination
 from tests.support.cli.faking import fake_agent, run
 from tests.support.partners import debian_program
@@ -109,33 +106,6 @@ import sys
 for name in ("fcntl", "nomadpy.runtime.libc", "nomadpy.agent.agent", "nomadpy.daemon"):
     sys.modules[name] = None
 import nomadpy.cli.commands.cluster.commands, nomadpy.cli.commands.up
-from nomadpy.cli.commands.cluster.remote import remove, setup, upgrade
+from nomadpy.cli.commands.cluster.remote import run
 """
     subprocess.run([sys.executable, "-c", script], check=True)
-
-
-def test_removal_stops_if_the_remaining_servers_lack_a_quorum(monkeypatch):
-    servers = [{"ID": name, "Voter": True, "Healthy": name != "c"} for name in "abc"]
-    with fake_agent({"GET /v1/operator/autopilot/health": {"Servers": servers}}, monkeypatch):
-        client = Client(Settings(os.environ["NOMAD_ADDR"]))
-        assert remove._server_plan(client, SimpleNamespace(ids=["c"]))
-        with pytest.raises(CliError, match="only 1 of the other 2 voters"):
-            remove._server_plan(client, SimpleNamespace(ids=["a"], agent={"name": "a"}))
-        client.close()
-
-
-@pytest.mark.parametrize(
-    ("static", "dynamic"),
-    [
-        ({"db": {"ID": "", "Path": "/db", "ReadOnly": False}}, []),
-        ({}, [{"Namespace": "n", "Name": "db"}]),
-    ],
-)
-def test_removal_strands_a_volume_only_on_request(monkeypatch, static, dynamic):
-    nodes = [{"ID": "a", "Status": "ready", "HostVolumes": static}]
-    with fake_agent({"GET /v1/nodes": nodes, "GET /v1/volumes": dynamic}, monkeypatch):
-        client = Client(Settings(os.environ["NOMAD_ADDR"]))
-        with pytest.raises(CliError, match=r"strand these volumes: .*db"):
-            remove._node_plan(client, "a", leave_volumes=False)
-        assert "db" in remove._node_plan(client, "a", leave_volumes=True)[0]
-        client.close()

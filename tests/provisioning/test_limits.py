@@ -6,7 +6,7 @@ import pytest
 
 from nomadpy.api_client import contexts
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.commands.cluster.remote.upgrade import upgrade_hosts
+from nomadpy.cli.commands.cluster.remote.run import upgrade_hosts
 from nomadpy.cli.core.flags import Options, UsageError
 from nomadpy.cli.core.ssh_options import ssh_arguments
 from nomadpy.provisioning import inventory

@@ -18,6 +18,7 @@ from nomadpy.pki.issuing import issue_certificate
 from nomadpy.postgres.in_place import source_at
 from nomadpy.postgres.record import Database
 from nomadpy.provisioning.host.restore import responding
+from nomadpy.provisioning.profile import Profile
 from nomadpy.restore.hosts import (
     HostStatus,
     Role,
@@ -26,7 +27,7 @@ from nomadpy.restore.hosts import (
     resumed_journal,
     uncovered_places,
 )
-from nomadpy.restore.journal import Journal, Original, Part, Profile
+from nomadpy.restore.journal import Journal, Original, Part
 from nomadpy.restore.volumes import align_backups, choose_backup, newer_backup_warning, rank_targets
 
 PLAIN, GPU = Profile(), Profile(node_pool="gpu")

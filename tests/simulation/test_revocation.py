@@ -8,13 +8,13 @@ import shutil
 import msgspec
 import pytest
 
-from nomadpy.cli.commands.restore_warnings import new_cluster_warning
 from nomadpy.models.calls import NodeRegister, Read, Write
 from nomadpy.models.cluster.joining import AuthorityRequest, AuthorityWrite, Renewal
 from nomadpy.models.cluster.trust import RevocationRequest, RevocationWrite, TrustSyncRequest
 from nomadpy.pki.issuing import issue_certificate
 from nomadpy.pki.keyring import Keyring
 from nomadpy.pki.requests import Names, new_key, signing_request
+from nomadpy.provisioning.local.restoring import new_cluster_warning
 from nomadpy.rpc.methods import joining, nodes, operator, trust
 from nomadpy.runtime.errors import (
     ConflictError,

@@ -92,9 +92,10 @@ def test_the_replacement_for_a_crash_loop_must_outlast_it(deployed_s, verdict):
 
 
 INSTALLATION = """
-from nomadpy.cli.commands.cluster.remote.hosts import Host
+from nomadpy.api_client.logins import Login
+from nomadpy.cli.commands.cluster.remote.terminal import Terminal
 from nomadpy.cli.core.flags import Options
-from nomadpy.cli.progress.installation import InstallationProgress
+from nomadpy.provisioning.remote.hosts import Host
 
 def call(operation, names):
     for number in range(87):
@@ -102,8 +103,8 @@ def call(operation, names):
     host.report("Warning: one mirror is down")
     return []
 
-host = Host("root@one", (), print)
-host.progress, host.call = InstallationProgress(Options(%r)), call
+host = Host(Login("root@one"), Terminal(Options(%r)))
+host.call = call
 host.install_packages(["haproxy"])
 host.report("Starting")
 """

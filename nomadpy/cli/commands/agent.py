@@ -107,12 +107,17 @@ def agent(call: Call) -> int:
     general=False,
 )
 def validate(call: Call) -> int:
+    """Validate the configuration."""
+    return validate_paths(call.operands)
+
+
+def validate_paths(paths: list[str]) -> int:
     """Load the configuration the way the agent does."""
     from nomadpy.config.client_options import check_options
     from nomadpy.config.load import check_tls, load, unused_settings
 
     try:
-        config = load(call.operands, {})
+        config = load(paths, {})
         notes = [*check_tls(config), *unused_settings(config)]
         if sys.platform == "linux":
             from nomadpy.daemon.validation import check_startup

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from nomadpy.api_client.errors import CliError
 from nomadpy.backups import recovery_file
 from nomadpy.backups.verification import run_scratch_server
-from nomadpy.cli.commands.backup_age import stale_backup_warning
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, Options, UsageError, many, number, text
 from nomadpy.cli.core.output import age, agreed, pairs, parse_duration, say, table, warn
@@ -22,6 +21,7 @@ from nomadpy.local import backups
 from nomadpy.local.text_input import read_file
 from nomadpy.models.cluster.backups import BackupChange, BackupOverview, BackupSchedule, Storage
 from nomadpy.postgres.cluster_backups import apply_policy
+from nomadpy.restore.backup_age import stale_backup_warning
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import one_line, size
 from nomadpy.runtime.units import interval_in_words

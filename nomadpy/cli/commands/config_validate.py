@@ -46,9 +46,9 @@ def validate(call: Call) -> int:
             warn(f"{path} is not a valid {kind.name}:\n{error}")
             status = 1
     if settings := [path for path, kind in kinds.items() if kind is None]:
-        from nomadpy.cli.commands.agent import validate as agent_validate
+        from nomadpy.cli.commands.agent import validate_paths
 
-        status = max(status, agent_validate.function(Call(call.options, settings)))
+        status = max(status, validate_paths(settings))
     return status
 
 

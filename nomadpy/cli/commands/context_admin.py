@@ -78,12 +78,13 @@ def _on_this_host(call: Call) -> tuple[Context, str]:
 
 def _over_ssh(call: Call) -> tuple[Context, str]:
     from nomadpy.api_client.logins import Login
-    from nomadpy.cli.commands.cluster.remote.hosts import Connections
-    from nomadpy.cli.commands.cluster.remote.setup import routed_to
+    from nomadpy.cli.commands.cluster.remote.terminal import Terminal, host_options
+    from nomadpy.provisioning.remote.hosts import Connections
+    from nomadpy.provisioning.remote.saved_contexts import routed_to
 
-    with Connections(call) as connections:
+    with Connections(host_options(call.options)["ssh"], Terminal(call.options)) as connections:
         host = connections.open(Login(call.options.text("ssh")))
-        if not host.agent.get("server_id"):
+        if not host.agent.server_id:
             raise CliError(
                 f"{host.destination} does not run a server as nomadpy.service. Choose one of the cluster's servers."
             )

@@ -25,9 +25,8 @@ from nomadpy.doctor.cluster import (
     check_hosts,
     check_open_ports,
 )
-from nomadpy.doctor.findings import Finding
+from nomadpy.doctor.findings import Finding, describe
 from nomadpy.runtime.errors import ConfigError, NomadError
-from nomadpy.runtime.printable import one_line
 
 if TYPE_CHECKING:
     from nomadpy.config.interfaces import HostNetwork
@@ -73,18 +72,6 @@ def doctor(call: Call) -> int:
             f"failed: {counts['fail']}, skipped: {counts['skip']}"
         )
     return 1 if counts["fail"] else 0
-
-
-def describe(findings: Sequence[Finding]) -> str:
-    """Format one line per finding, with its fix below it."""
-    width = max(len(finding.check) for finding in findings)
-    lines = []
-    for check, status, message, fix in findings:
-        label = status if status == "ok" else status.upper()
-        lines.append(f"{label:4}  {check:{width}}  {one_line(message)}")
-        if fix:
-            lines.append(f"{'':{width + 8}}{one_line(fix)}")
-    return "\n".join(lines)
 
 
 def _findings(call: Call) -> Iterator[Finding]:
@@ -160,7 +147,7 @@ def _connectivity(settings: Settings, host: HostNetwork) -> list[Finding]:
 
 
 def _local_agent(settings: Settings, host: HostNetwork, paths: Sequence[str]) -> Settings:
-    from nomadpy.cli.commands.cluster.machine import ADMIN
+    from nomadpy.provisioning.local.machine import ADMIN
 
     token = settings.token
     for path in paths:

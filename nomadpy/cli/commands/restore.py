@@ -88,9 +88,9 @@ are. If the command is interrupted, rerun it. Requires host-volume-delete.""",
 )
 def application(call: Call) -> int:
     """Restore one application."""
-    from nomadpy.cli.commands.cluster.remote.hosts import confirm
-    from nomadpy.cli.commands.postgres.members import member_runner
+    from nomadpy.cli.commands.cluster.remote.terminal import confirm
     from nomadpy.cli.progress.restore_report import check_complete, print_parts
+    from nomadpy.postgres.sessions import member_runner
     from nomadpy.restore.application import apply, plan_application
     from nomadpy.runtime.printable import one_line
     from nomadpy.stacks.lock import DeployLock

@@ -4,23 +4,8 @@ from __future__ import annotations
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError
-from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.provisioning.local.restoring import new_cluster_warning
 from nomadpy.state.persistence import archive
-from nomadpy.state.tables.trust import revocations
-
-
-def new_cluster_warning(state: Snapshot, created: str) -> str:
-    """Return the warning for a restore into a new cluster. created: when the snapshot was saved."""
-    known = [
-        " ".join(filter(None, ("\n ", entry.kind, entry.name, entry.id)))
-        for entry in revocations(state)
-    ]
-    contents = f"only these revocations:{''.join(known)}" if known else "no revocations."
-    return (
-        f"Warning: The snapshot was saved at {created} and contains {contents}\n"
-        "If you revoked a node or certificate after that, revoke it again now with `nomadpy node revoke` or "
-        "`nomadpy cluster revoke`. If the CA was rotated since then, every agent has to rejoin."
-    )
 
 
 def restore_warning(client: Client, contents: archive.Contents) -> str:

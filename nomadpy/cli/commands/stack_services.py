@@ -14,7 +14,7 @@ from nomadpy.cli.commands.job import logs as job_logs
 from nomadpy.cli.commands.job.logs import _Reading
 from nomadpy.cli.core import task_output
 from nomadpy.cli.core.command import Call, command
-from nomadpy.cli.core.flags import Options, UsageError, number
+from nomadpy.cli.core.flags import UsageError, number
 from nomadpy.cli.core.hints import proposed
 from nomadpy.models.nodes.host_volume import index_of
 from nomadpy.stacks.one_off import Service, exclusive_mounts
@@ -45,10 +45,8 @@ def logs(call: Call) -> int:
             {service.task["Name"] for service in pool if service.job["ID"] == job_id}
             for pool in (chosen or services, services)
         )
-        for task in [""] if requested == defined else sorted(requested):
-            # Each stream needs its own connection.
-            own_call = Call(Options({**call.options.given, "task": task}), [])
-            readings.append(_Reading(own_call, job_id, width))
+        tasks = [""] if requested == defined else sorted(requested)
+        readings += [_Reading(call, job_id, width, task) for task in tasks]
     streams = [reading.chunks() for reading in readings]
     task_output.write(_interleave(streams) if call.options.on("f") else _by_time(streams))
     return job_logs.INCOMPLETE if any(reading.unreachable for reading in readings) else 0

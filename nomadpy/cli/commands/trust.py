@@ -238,7 +238,7 @@ def ca(call: Call) -> int:
         say("".join(trusted).rstrip())
         return 0
     from nomadpy.api_client.contexts import get_context, save_context
-    from nomadpy.cli.commands.cluster.files import write
+    from nomadpy.provisioning.local.files import write
 
     path, current = Path(name).resolve(), [pem.encode() for pem in trusted]
     managed = [*current, *(pem.encode() for pem in response.get("Retired") or ())]

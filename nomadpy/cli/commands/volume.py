@@ -8,6 +8,7 @@ from typing import Any
 
 from nomadpy.api_client.client import Client, Query
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.monitoring.volume_operations import read_volume
 from nomadpy.api_client.views import view
 from nomadpy.api_client.volume_replicas import replication_status
 from nomadpy.api_client.volumes import wait_until_offered
@@ -367,14 +368,6 @@ def _row(row: Row, length: int) -> list[object]:
         row["NodePool"],
         row["State"],
     ]
-
-
-def read_volume(client: Client, row: Row) -> Row:
-    """Return the full volume for a row of a listing."""
-    volume: Row = client.get(
-        f"/v1/volume/host/{row['ID']}", in_namespace(row), doing="querying volume"
-    )
-    return volume
 
 
 def _size_rows(volume: Row) -> list[tuple[str, str]]:

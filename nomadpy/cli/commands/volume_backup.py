@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
-from nomadpy.cli.commands.volume import find_volume, read_volume
+from nomadpy.api_client.monitoring.volume_operations import follow_operation, read_volume
+from nomadpy.cli.commands.volume import find_volume
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, number, text
 from nomadpy.cli.core.hints import proposed
@@ -13,20 +11,6 @@ from nomadpy.cli.core.id_lookup import Row, full_node_id, in_namespace
 from nomadpy.cli.core.output import say, short, stamp, table, warn
 
 _DETACH = Flag("detach", "Exit once the operation has started. `volume status` shows its progress.")
-_STEPS = {
-    "backup": "Backing up",
-    "create": "Creating the volume on node {node}",
-    "stop": "Stopping the allocations that use it",
-    "final-backup": "Backing up the last changes",
-    "restore": "Restoring backup {backup}",
-    "cleanup": "Deleting the copy on node {node}",
-}
-_REPLICA_STEPS = _STEPS | {
-    "backup": "Copying to node {node}",
-    "final-backup": "Copying the last changes",
-    "restore": "Switching to node {node}",
-    "cleanup": "Cleaning up on node {node}",
-}
 
 
 @command(
@@ -207,34 +191,3 @@ def _operate(call: Call, kind: str, query: dict[str, str], success: str) -> int:
     if kind == "backup" and (cause := volume.get("BackupWarning")):
         warn(f"Warning: the backup is not a point-in-time copy: {cause}")
     return 0
-
-
-def follow_operation(client: Client, volume: Row, started: Row) -> Row:
-    """Print an operation's steps, and return the volume once it has succeeded. Raises CliError."""
-    kind = "recovery" if started["Kind"] == "recover" else started["Kind"]
-    namespace, source_id = in_namespace(volume), volume["NodeID"]
-    index, last_printed = 0, ""
-    while True:
-        volume, index = SteadyReader(client, warn).get_indexed(
-            f"/v1/volume/host/{volume['ID']}",
-            {**namespace, "index": index or None, "wait": "30s"},
-            doing=f"following the {kind}",
-        )
-        operation = volume["Operation"]
-        if operation["ID"] != started["ID"]:
-            if volume["NodeID"] == started["NodeID"] != source_id:
-                # It succeeded, and a scheduled backup that was overdue has already started.
-                return {**volume, "Operation": started}
-            raise CliError(f"The {kind} ended, and another operation has replaced its result")
-        names = {"node": short(operation["NodeID"]), "backup": operation["BackupID"]}
-        if not operation["Step"]:
-            if operation["Error"]:
-                raise CliError(f"The {kind} failed: {operation['Error']}")
-            return volume
-        line = (_REPLICA_STEPS if operation.get("VolumeIDs") else _STEPS)[operation["Step"]].format(
-            **names
-        )
-        line += f": {operation['Waiting']}" if operation["Waiting"] else ""
-        if line != last_printed:
-            say(f"==> {line}")
-            last_printed = line

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.commands.volume import find_volume, read_volume
-from nomadpy.cli.commands.volume_backup import follow_operation
+from nomadpy.api_client.monitoring.volume_operations import follow_operation, read_volume
+from nomadpy.cli.commands.volume import find_volume
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
 from nomadpy.cli.core.hints import proposed

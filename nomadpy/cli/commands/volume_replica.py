@@ -5,9 +5,9 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.api_client import volume_replicas as replicas
+from nomadpy.api_client.monitoring.volume_operations import follow_operation, read_volume
 from nomadpy.api_client.views import view
-from nomadpy.cli.commands.volume import find_volume, read_volume
-from nomadpy.cli.commands.volume_backup import follow_operation
+from nomadpy.cli.commands.volume import find_volume
 from nomadpy.cli.commands.volume_recovery import YES, confirm_loss, source_rows
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text

@@ -64,6 +64,7 @@ class Peer:
 
     current: a member's address. requested: the value of -advertise. ssh_address: where the user's machine reaches it.
     may_move: whether a member may get another address. is_idle: it runs no tasks. clock_offset_s: ahead of the user's clock.
+    gains_server: a client that becomes a server too, so nothing listens on its RPC port yet.
     """
 
     name: str
@@ -75,6 +76,7 @@ class Peer:
     ssh_address: str = ""
     may_move: bool = False
     is_idle: bool = False
+    gains_server: bool = False
     clock_offset_s: float = 0
     api: PortRange = API
     rpc: PortRange = RPC

@@ -66,7 +66,8 @@ def measure(peers: Sequence[Peer], sessions: Mapping[Peer, Session]) -> Paths:
     def listen(peer: Peer) -> Any:
         ports = {p.port for p in planned if p.receiver is peer and p.port.protocol == "tcp"}
         # A member's agent may be restarting, and must find its ports free.
-        ports -= {peer.api, peer.rpc} if peer.current else set()
+        if peer.current:
+            ports -= {peer.api} if peer.gains_server else {peer.api, peer.rpc}
         return sessions[peer].call("probe_listen", name=names[peer], ports=[p.last for p in ports])
 
     def send(sender: Peer | None) -> Any:

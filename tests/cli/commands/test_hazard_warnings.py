@@ -12,8 +12,7 @@ import pytest
 from nomadpy.api_client import contexts
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.cli.commands import context_sharing, stack_releases
-from nomadpy.cli.commands.cluster import init_steps
-from nomadpy.cli.commands.cluster.remote import reboot, remove, restore, setup
+from nomadpy.cli.commands.cluster.remote import restore
 from nomadpy.cli.commands.migrate import command as migrate
 from nomadpy.cli.commands.postgres import lifecycle
 from nomadpy.cli.core.flags import Options
@@ -24,6 +23,7 @@ from nomadpy.models.cluster.backups import RELAY_ENDPOINT
 from nomadpy.models.jobs.job import Job
 from nomadpy.postgres.record import Database
 from nomadpy.provisioning.host import agent as host_agent
+from nomadpy.provisioning.local import init_steps
 from tests.support.cli.faking import fake_agent, run, sequence
 
 
@@ -58,13 +58,6 @@ def test_a_database_that_can_lose_commits_is_reported(settings, expected, monkey
         lifecycle._start(call, SimpleNamespace(database=database))
     error = capsys.readouterr().err
     assert (expected in error, bool(error)) == (True, bool(expected))
-
-
-@pytest.mark.parametrize("routes", [[], [{"Service": "web"}]])
-def test_removing_a_host_that_serves_sites_mentions_dns(routes, monkeypatch):
-    with fake_agent({"GET /v1/ingress/routes": routes}, monkeypatch) as agent:
-        plan = remove._dns_warning(Client(Settings(address=agent.address)))
-    assert ("DNS records" in "".join(plan)) == bool(routes)
 
 
 @pytest.mark.parametrize("other", ["webhook", "heartbeat"])
@@ -216,49 +209,6 @@ def mocked(monkeypatch, module, names, **results):
         monkeypatch.setattr(module, name, MagicMock(return_value=value))
 
 
-@pytest.mark.parametrize("token", ["ci (deployer)", "Bootstrap Token"])
-@pytest.mark.parametrize("is_server", [True, False])
-@pytest.mark.parametrize("verb", ["add", "remove"])
-def test_a_change_of_servers_names_the_shared_contexts(verb, is_server, token, monkeypatch, capsys):
-    client = Mock(get=lambda path, **_: [{"Name": token}] if path == "/v1/acl/tokens" else [])
-    member = Mock(id="s", is_server=is_server)
-    call = Mock(options=Options({"server": is_server}), operands=["root@h1"])
-    if verb == "add":
-        mocked(
-            monkeypatch,
-            setup,
-            "Connections inventory Addition confirm",
-            api=client,
-            open_new_hosts=[],
-        )
-        setup.add_hosts(call)
-    else:
-        names = "Connections confirm maintenance_lock _node_plan _dns_warning _evacuate _revoke"
-        host = MagicMock(ids=["s"])
-        mocked(
-            monkeypatch,
-            remove,
-            names,
-            api=client,
-            _former_login=None,
-            _connect=host,
-            _successor=None,
-            _server_plan=["step"],
-        )
-        monkeypatch.setattr(remove.inventory, "members", lambda _: [member])
-        remove.remove_host(call)
-    assert ("you shared (ci)" in capsys.readouterr().out) == (is_server and token.startswith("ci"))
-
-
-@pytest.mark.parametrize("routes", [[], [{"Host": "example.org"}]])
-def test_a_reboot_plan_mentions_visitors_if_there_are_sites(routes, monkeypatch):
-    client = Mock(get=lambda *_: routes)
-    mocked(monkeypatch, reboot, "maintenance replicated_databases server_health", api=client)
-    mocked(monkeypatch, reboot._Rollout, "_check", _node=None)
-    plan = reboot._Rollout(Mock(options=Options({}))).plan([MagicMock()])
-    assert any("visitors" in line for line in plan) == bool(routes)
-
-
 def test_a_restore_names_the_contexts_that_point_at_the_old_hosts(monkeypatch, capsys):
     ours, other = (
         f"-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n" for text in "AB"
@@ -283,11 +233,11 @@ def test_setup_over_ssh_creates_no_join_token(over_ssh, monkeypatch):
         exec("\n".join(host_agent._CLI.splitlines()[:2]).replace("sys.stdout =", "#"))
     names = (
         "Plan _check_has_no_other_state make_folders describe_adoption preflight _admin_secret running start "
-        "wait_for_leader _bootstrap _store_ca remove_file report_network how_it_runs host_ip_addresses"
+        "wait_for_leader _bootstrap _store_ca remove_file report_network how_it_runs"
     )
     node = MagicMock()
-    mocked(monkeypatch, init_steps, names, member=None, Member=node, any_public=False)
-    init_steps.found(Mock(), as_service=True)
+    mocked(monkeypatch, init_steps, names, member=None, Member=node)
+    init_steps.create_cluster(Mock(), Mock(), as_service=True)
     assert node.client.return_value.put.called != over_ssh
 
 

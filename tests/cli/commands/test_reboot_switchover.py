@@ -6,7 +6,7 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.commands.cluster.remote import reboot
+from nomadpy.provisioning.operations import reboot
 
 
 @pytest.mark.parametrize(
@@ -21,5 +21,5 @@ def test_a_failed_switchover_is_retried_while_the_host_has_the_primary(
     monkeypatch.setattr(reboot, "switch_over", switch)
     database = MagicMock(has_primary_on=Mock(side_effect=is_primary))
     with pytest.raises(CliError) if failures == 3 else contextlib.nullcontext():
-        reboot._Rollout._switch_over(Mock(_force=False), Mock(), Mock(), database)
+        reboot.Reboot._switch_over(Mock(options=reboot.RebootOptions()), Mock(), Mock(), database)
     assert switch.call_count == attempts

@@ -10,12 +10,6 @@ from pathlib import Path
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.cluster.address_flags import advertised_host, public_address
-from nomadpy.cli.commands.cluster.machine import (
-    ADOPTED_CONFIG,
-    Machine,
-    configuration,
-    defaults_text,
-)
 from nomadpy.cli.commands.cluster.remote.commands import (
     ADDRESS_FLAGS,
     INIT_FLAGS,
@@ -24,10 +18,13 @@ from nomadpy.cli.commands.cluster.remote.commands import (
 )
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
-from nomadpy.cli.core.output import now_ns, say, warn
+from nomadpy.cli.core.output import now_ns, say, show_event, warn
 from nomadpy.cli.core.unsupported import require_linux
+from nomadpy.provisioning.local.machine import ADOPTED_CONFIG, Machine, configuration, defaults_text
+from nomadpy.provisioning.progress import Progress
 from nomadpy.runtime.errors import NomadError
 
+_PRINTED = Progress(show_event)
 _SHARED = (
     text(
         "adopt",
@@ -126,7 +123,7 @@ def init(call: Call) -> int:
     ):
         raise UsageError(f'-acme-email must be an email address, not "{email}"')
     if "ssh" in options.given:
-        from nomadpy.cli.commands.cluster.remote.setup import create_cluster
+        from nomadpy.cli.commands.cluster.remote.run import create_cluster
 
         create_cluster(call)
         return 0
@@ -138,7 +135,8 @@ def init(call: Call) -> int:
 
 
 def _init_this_host(call: Call) -> int:
-    from nomadpy.cli.commands.cluster.init_steps import _enable_acme, found
+    from nomadpy.cli.commands.cluster.port_offer import offer_on_this_host
+    from nomadpy.provisioning.local.init_steps import create_cluster, enable_acme_here
 
     server, client = call.options.on("server"), call.options.on("client")
     region, snapshot = call.options.text("region"), call.options.text("restore")
@@ -148,8 +146,8 @@ def _init_this_host(call: Call) -> int:
             raise UsageError("-all-hosts-lost requires -restore")
         backup = None
         if snapshot:
-            from nomadpy.cli.commands.cluster.restoring import Backup
-            from nomadpy.cli.commands.operator.snapshot_source import SnapshotSource
+            from nomadpy.local.snapshots import SnapshotSource
+            from nomadpy.provisioning.local.restoring import Backup
 
             source = SnapshotSource(snapshot, key_file=call.options.text("backup-key"))
             backup = Backup(source, hosts_lost=hosts_lost)
@@ -172,9 +170,10 @@ def _init_this_host(call: Call) -> int:
 
             say(f"# {machine.defaults_file}\n{defaults_text(new_cluster_settings())}")
             return _show(machine)
-        found(machine, as_service=_as_service(call), backup=backup)
+        if admin := create_cluster(machine, _PRINTED, as_service=_as_service(call), backup=backup):
+            offer_on_this_host(admin, machine)
         if email := call.options.text("acme-email"):
-            _enable_acme(machine, email)
+            enable_acme_here(machine, email, _PRINTED)
     return 0
 
 
@@ -186,7 +185,7 @@ Verifies the server against the token, gets a certificate, starts the agent, and
 private key never leaves this host. The token's role determines whether it becomes a server or a client.
 
 It is safe to rerun. A member that is cut off, for example by an expired certificate, rejoins with its configuration,
-node ID and tasks. A working member is left as it is.""",
+node ID and tasks. A working member is left as it is, except that -server gives a client the server role too.""",
     examples=(
         "nomadpy cluster join $JOIN_TOKEN",
         "nomadpy cluster join -adopt /etc/nomad.d $JOIN_TOKEN",
@@ -202,8 +201,8 @@ node ID and tasks. A working member is left as it is.""",
 def join(call: Call) -> int:
     """Join or rejoin a cluster."""
     require_linux()
-    from nomadpy.cli.commands.cluster.join_steps import enter
     from nomadpy.pki.join_token import decode
+    from nomadpy.provisioning.local.join_steps import join_cluster
 
     with _explained("joining the cluster"):
         token = decode(call.operand())
@@ -219,7 +218,14 @@ def join(call: Call) -> int:
         _install_packages(call, machine)
         if call.options.on("dry-run"):
             return _show(machine, [f"RPC ADDRESS OF {server}" for server in token.servers])
-        enter(machine, token, now=now_ns() / 1e9, as_service=_as_service(call))
+        join_cluster(
+            machine,
+            token,
+            _PRINTED,
+            now=now_ns() / 1e9,
+            as_service=_as_service(call),
+            adds_server=server,
+        )
     return 0
 
 
@@ -247,16 +253,17 @@ def address(call: Call) -> int:
     if not (call.options.text("advertise") or call.options.text("public-address")):
         raise UsageError("Pass -advertise, -public-address or both")
     if call.operands:
-        from nomadpy.cli.commands.cluster.remote.address import change_host_address
+        from nomadpy.cli.commands.cluster.remote.run import change_host_address
 
         change_host_address(call)
         return 0
-    from nomadpy.cli.commands.cluster.address_steps import change_address
+    from nomadpy.provisioning.local.address_steps import change_address
 
     with _explained("changing the address"):
         machine = _machine(call, server=False, client=False, region="", founding=False)
         change_address(
             machine._replace(raw_exec=False),
+            _PRINTED,
             as_service=_as_service(call),
             dry_run=call.options.on("dry-run"),
         )
@@ -328,7 +335,7 @@ def _machine(call: Call, *, server: bool, client: bool, region: str, founding: b
         public_address=public_address(options.text("public-address")),
     )
     if adopted or (config_dir / ADOPTED_CONFIG).exists():
-        from nomadpy.cli.commands.cluster.adoption import adopt
+        from nomadpy.provisioning.local.adoption import adopt
 
         return adopt(machine, own_data_dir=bool(data), own_region=bool(region), founding=founding)
     # Without root, raw_exec is the only built-in way to run a process.
@@ -336,20 +343,20 @@ def _machine(call: Call, *, server: bool, client: bool, region: str, founding: b
 
 
 def _as_service(call: Call) -> bool:
-    from nomadpy.cli.commands.cluster.service import has_systemd
+    from nomadpy.provisioning.local.service import has_systemd
 
     return has_systemd() and not call.options.on("no-service")
 
 
 def _show(machine: Machine, servers: Sequence[str] = ()) -> int:
-    from nomadpy.cli.commands.cluster.adoption import describe_adoption
-    from nomadpy.cli.commands.cluster.plan import Plan
-    from nomadpy.cli.commands.cluster.service import has_systemd, program, service_user
-    from nomadpy.cli.commands.cluster.units import unit
+    from nomadpy.provisioning.local.adoption import describe_adoption
+    from nomadpy.provisioning.local.plan import Plan
+    from nomadpy.provisioning.local.service import has_systemd, program, service_user
+    from nomadpy.provisioning.local.units import unit
 
     if machine.adopted or machine.config_file.exists():
-        plan = Plan(machine)
-        describe_adoption(plan)
+        plan = Plan(machine, _PRINTED)
+        describe_adoption(plan, _PRINTED)
         machine = plan.machine
     say(f"# {machine.config_file}\n{configuration(machine, servers)}")
     say(f"# Certificates and keys: {machine.ca}, {machine.tls_dir}/")

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Iterable
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.output import agreed, say, warn
+from nomadpy.config.interfaces import host_ip_addresses
 from nomadpy.doctor.exposure import CLOSE_COMMAND, PATH
 from nomadpy.models.network.addresses import destination_of
 from nomadpy.models.network.perimeter import DYNAMIC_PORTS_SETTING, NONE
+from nomadpy.provisioning.local.machine import Machine
 
 _SETTINGS = "/v1/cluster/settings"
 
@@ -46,3 +49,10 @@ def offer_closed_ports(client: Client, addresses: Iterable[str], *, may_prompt: 
         warn(
             f"Warning: dynamic ports may be open to the internet. To close them, run: {CLOSE_COMMAND}\n{error}"
         )
+
+
+def offer_on_this_host(client: Client, machine: Machine) -> None:
+    """Make the offer after a cluster was created here, if this host has a public address."""
+    addresses = [machine.advertise, machine.public_address, *host_ip_addresses()]
+    if os.geteuid() == 0 and any_public(addresses):
+        offer_closed_ports(client, addresses, may_prompt=True)

@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core import task_output
 from nomadpy.cli.core.command import VERBOSE, Call, command
@@ -18,7 +19,7 @@ from nomadpy.cli.core.output import warn
 from nomadpy.runtime.printable import one_line
 
 INCOMPLETE = 2
-_FILTERS = ("task", "alloc", "node", "grep", "since", "until")
+_FILTERS = ("alloc", "node", "grep", "since", "until")
 _MAX_NAMED_NODES = 10
 _TAIL_LINES = 10
 _LOG_LINE = b'{"Time":'
@@ -93,7 +94,8 @@ def logs(call: Call) -> int:
 class _Reading:
     """One request and its output."""
 
-    def __init__(self, call: Call, job_id: str, task_width: int = 0) -> None:
+    def __init__(self, call: Call, job_id: str, task_width: int = 0, task: str = "") -> None:
+        self._task = task or call.options.text("task")
         self._call = call
         self._job_id = job_id
         self._follow = call.options.on("f")
@@ -141,8 +143,10 @@ class _Reading:
         # In a generator, so that a closed stdout is not mistaken for a broken connection.
         options = self._call.options
         query: dict[str, Any] = {name: options.text(name) or None for name in _FILTERS}
-        query |= {"job": self._job_id, "follow": self._follow or None}
-        with self._call.client.stream("/v1/jobs/logs", query, doing="reading logs") as chunks:
+        query |= {"job": self._job_id, "task": self._task or None, "follow": self._follow or None}
+        # Several readings can run in threads, and a client is not thread-safe.
+        client = Client(self._call.client.settings, listener=self._call.client.listener)
+        with client.stream("/v1/jobs/logs", query, doing="reading logs") as chunks:
             yield from self._output(chunks)
 
     def _output(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -201,7 +205,7 @@ class _Reading:
         if self._lines or self.is_unknown:
             return
         options, tasks = self._call.options, summary["Tasks"]
-        task = options.text("task")
+        task = self._task
         if task and tasks and task not in tasks and not self.unreachable:
             raise CliError(
                 f'Job "{self._job_id}" has no logs for task "{task}". Its tasks are: {", ".join(tasks)}'

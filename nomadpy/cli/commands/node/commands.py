@@ -114,7 +114,8 @@ def drain(call: Call) -> int:
 
 def _prepare_volumes(call: Call, node_id: str, *, may_prompt: bool) -> bool:
     """Move the node's volumes or warn about them, and return whether to start the drain."""
-    from nomadpy.cli.commands.node.drain_volumes import move_volumes, volume_warnings
+    from nomadpy.api_client.monitoring.volume_operations import move_volumes
+    from nomadpy.cli.commands.node.drain_volumes import volume_warnings
 
     is_moving = call.options.on("move-volumes")
     if is_moving:

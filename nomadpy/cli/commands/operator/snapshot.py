@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import base64
-import hashlib
 import os
 import sys
 from collections.abc import Callable
@@ -15,17 +13,17 @@ import msgspec
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.backups.encryption import MAGIC
-from nomadpy.cli.commands.operator.snapshot_source import SOURCE_FLAGS, SOURCE_HELP, SnapshotSource
+from nomadpy.cli.commands.operator.snapshot_source import SOURCE_FLAGS, SOURCE_HELP
 from nomadpy.cli.commands.restore_warnings import restore_warning
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.output import pairs, say, section, table, warn
+from nomadpy.local.snapshots import UPLOAD_S, SnapshotSource, save_snapshot
 from nomadpy.models.base import wire_name
 from nomadpy.runtime.errors import CorruptionError, NomadError
 from nomadpy.server.reads.filter_expression import parse
 from nomadpy.state.persistence import archive, persist
 
-UPLOAD_S = 3600.0
 """A new cluster first extends its log past the snapshot's index, at about 10,000 entries a second."""
 
 
@@ -42,29 +40,8 @@ UPLOAD_S = 3600.0
 def save(call: Call) -> int:
     """Save a snapshot atomically."""
     path = Path(call.operand())
-    if path.exists():
-        raise CliError(f"{path} already exists. Choose another name.")
-    query = {"stale": "true" if call.options.on("stale") else None}
-    response = call.client.raw("GET", "/v1/operator/snapshot", query=query)
-    if response.status != 200:
-        raise call.client.failed(response, "saving snapshot")
-    digest = base64.b64encode(hashlib.sha256(response.body).digest()).decode()
-    if response.headers.get("digest") != f"sha-256={digest}":
-        raise CliError("The downloaded snapshot does not match its checksum. Try again.")
-    temporary = path.with_name(f"{path.name}.{os.getpid()}.unverified")
-    try:
-        with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-            file.write(response.body)
-            file.flush()
-            os.fsync(file.fileno())
-        if call.options.on("redact"):
-            _redact(temporary)
-        _open(temporary).state.close()
-        temporary.rename(path)
-    except OSError as error:
-        raise CliError(f"Error saving snapshot to {path}: {error.strerror}") from error
-    finally:
-        temporary.unlink(missing_ok=True)
+    edit = _redact if call.options.on("redact") else None
+    save_snapshot(call.client, path, stale=call.options.on("stale"), edit=edit)
     say(f"State file written to {path}")
     # A scheduled script's output on stderr often triggers an email.
     if sys.stderr.isatty() and not call.options.on("redact"):

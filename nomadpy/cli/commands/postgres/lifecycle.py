@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.cli.commands.postgres.members import member_runner
 from nomadpy.cli.commands.postgres.status import show_status
 from nomadpy.cli.commands.volume_recovery import confirm_loss
 from nomadpy.cli.core.command import Call, command
@@ -21,6 +20,7 @@ from nomadpy.postgres import (
 )
 from nomadpy.postgres.changes import Changes, restore_time
 from nomadpy.postgres.record import MAX_MEMBERS, Database
+from nomadpy.postgres.sessions import member_runner
 
 SETTINGS = (
     text(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from nomadpy.cli.commands.postgres.members import member_runner
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, many
 from nomadpy.cli.core.output import pairs, say
@@ -10,6 +9,7 @@ from nomadpy.postgres import (
     control,
     parameters,
 )
+from nomadpy.postgres.sessions import member_runner
 
 
 @command(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import contextlib
-import fcntl
 import http.client
 import json
 import os
@@ -101,6 +100,8 @@ def literal(text: str) -> str:
 @contextlib.contextmanager
 def locked(name: str) -> Iterator[None]:
     """Wait until no other thread or process of the member holds this lock."""
+    import fcntl  # The CLI imports this module, and Windows has no fcntl.
+
     with Path(f"/dev/shm/{name}.lock").open("w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         yield

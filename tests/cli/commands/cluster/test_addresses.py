@@ -6,13 +6,13 @@ from types import SimpleNamespace
 import pytest
 
 from nomadpy.agent.fingerprint.network import fingerprint
-from nomadpy.cli.commands.cluster.init_steps import initial_ranges
-from nomadpy.cli.commands.cluster.machine import Machine, configuration, first_start_text
-from nomadpy.cli.commands.cluster.plan import Plan
 from nomadpy.config import interfaces
 from nomadpy.daemon.setup.client_settings import fingerprint_config, overlay_settings
 from nomadpy.faults.network_isolation import own_network
 from nomadpy.models.network.overlay import ClusterNetwork
+from nomadpy.provisioning.local.init_steps import initial_ranges
+from nomadpy.provisioning.local.machine import Machine, configuration, first_start_text
+from nomadpy.provisioning.local.plan import Plan
 
 PUBLIC, ANCHOR, PRIVATE, NAT = "100.64.0.2", "10.19.0.5", "10.114.0.2", "100.64.9.9"
 

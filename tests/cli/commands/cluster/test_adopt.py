@@ -2,10 +2,10 @@
 
 import pytest
 
-from nomadpy.cli.commands.cluster.machine import Machine, configuration
-from nomadpy.cli.commands.cluster.plan import Plan
 from nomadpy.config.load import check_tls, load
 from nomadpy.pki.join_token import JoinText, encode
+from nomadpy.provisioning.local.machine import Machine, configuration
+from nomadpy.provisioning.local.plan import Plan
 from nomadpy.runtime.errors import ConfigError
 from tests.support.cli.faking import run
 
@@ -100,10 +100,10 @@ def test_a_rejoin_changes_only_the_servers_and_the_flags_that_were_passed(joined
     assert config.client.servers == ["10.0.0.2:4647"]
 
 
-def test_a_rejoin_keeps_a_file_that_was_edited_by_hand(joined, capsys):
+def test_a_rejoin_keeps_a_file_that_was_edited_by_hand(joined, caplog):
     edited = joined.config_file.read_text() + 'log_level = "debug"\n'
     joined.config_file.write_text(edited)
     Plan(joined._replace(dc="west")).write(["10.0.0.2:4647"])
     assert joined.config_file.read_text() == edited
-    assert "-dc had no effect" in capsys.readouterr().err
+    assert "-dc had no effect" in caplog.text
     assert "10.0.0.2:4647" in load([str(joined.config_dir)], {}).client.servers

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from nomadpy.cli.commands.cluster.machine import Machine, admin_text, configuration
-from nomadpy.cli.commands.cluster.units import unit
 from nomadpy.cli.registry import find
 from nomadpy.config.addresses import advertise_address
 from nomadpy.config.load import load_text
 from nomadpy.pki.join_token import JoinText, decode, encode
+from nomadpy.provisioning.local.machine import Machine, admin_text, configuration
+from nomadpy.provisioning.local.units import unit
 from nomadpy.runtime.errors import InvalidRequestError
 from tests.support.cli.faking import run
 

@@ -9,7 +9,10 @@ import pytest
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.command_lock import CommandLock
-from nomadpy.cli.commands.cluster.remote import hosts, remove, upgrade
+from nomadpy.cli.commands.cluster.remote import terminal
+from nomadpy.provisioning.operations import remove, upgrade
+from nomadpy.provisioning.remote import hosts, operation
+from nomadpy.provisioning.remote.facts import AgentFacts, HostFacts
 from nomadpy.sdk.testing import dev_agent
 from tests.support.cli.faking import run
 
@@ -31,11 +34,11 @@ def test_a_second_command_touches_no_host_until_the_first_has_finished(
         verb, *rest = command.split()
         return run(capsys, "cluster", verb, f"-address={api.settings.address}", *flags, *rest)[2]
 
-    monkeypatch.setattr(hosts, "CommandLock", functools.partial(CommandLock, timeout_s=0))
+    monkeypatch.setattr(operation, "CommandLock", functools.partial(CommandLock, timeout_s=0))
     monkeypatch.setattr(hosts.Connections, "open_all", Mock(side_effect=CliError(CONNECTED)))
     monkeypatch.setattr(upgrade, "load_bundle", Mock())
     with CommandLock(api, origin="ann@laptop") as first:
-        first.hold("default", hosts.MAINTENANCE_LOCK, "host maintenance")
+        first.hold("default", operation.MAINTENANCE_LOCK, "host maintenance")
         assert "Host maintenance is locked by ann@laptop" in error()
         assert CONNECTED in error("-dry-run")
         assert CONNECTED in error("-ignore-lock")
@@ -43,17 +46,23 @@ def test_a_second_command_touches_no_host_until_the_first_has_finished(
     assert not api.get("/v1/vars")
 
 
+def connect_to(monkeypatch, node):
+    facts = HostFacts(agent=AgentFacts(name="h1", node_id=node["ID"]))
+    host = MagicMock(facts=facts, ids=facts.ids)
+    for method in ("open_named", "of"):
+        monkeypatch.setattr(hosts.Connections, method, lambda *_: host)
+
+
 def test_a_removal_drains_no_host_during_other_maintenance(api, monkeypatch, capsys):
     def error(*flags):
         address = f"-address={api.settings.address}"
         return run(capsys, "cluster", "remove", "-yes", address, *flags, "h1")[2]
 
-    host = MagicMock(ids=[api.get("/v1/nodes")[0]["ID"]])
-    monkeypatch.setattr(hosts, "CommandLock", functools.partial(CommandLock, timeout_s=0))
-    monkeypatch.setattr(hosts.Connections, "open_named", Mock(return_value=host))
-    monkeypatch.setattr(remove, "_evacuate", Mock(side_effect=CliError(CONNECTED)))
+    connect_to(monkeypatch, api.get("/v1/nodes")[0])
+    monkeypatch.setattr(operation, "CommandLock", functools.partial(CommandLock, timeout_s=0))
+    monkeypatch.setattr(remove.Remove, "_evacuate", Mock(side_effect=CliError(CONNECTED)))
     with CommandLock(api, origin="ann@laptop") as first:
-        first.hold("default", hosts.MAINTENANCE_LOCK, "host maintenance")
+        first.hold("default", operation.MAINTENANCE_LOCK, "host maintenance")
         assert "Host maintenance is locked by ann@laptop" in error()
         assert CONNECTED in error("-ignore-lock")
     assert CONNECTED in error()
@@ -79,9 +88,9 @@ def test_a_removal_asks_again_if_its_plan_changed_before_it_got_the_lock(
 
     prompt = Mock(side_effect=agree_while_another_node_exists)
     monkeypatch.setattr(Client, "get", with_another_node)
-    monkeypatch.setattr(hosts, "agreed", prompt)
-    monkeypatch.setattr(hosts.Connections, "open_named", lambda *_: MagicMock(ids=[node["ID"]]))
-    monkeypatch.setattr(remove, "_evacuate", Mock(side_effect=CliError(CONNECTED)))
+    monkeypatch.setattr(terminal, "agreed", prompt)
+    connect_to(monkeypatch, node)
+    monkeypatch.setattr(remove.Remove, "_evacuate", Mock(side_effect=CliError(CONNECTED)))
     _, out, err = run(capsys, "cluster", "remove", f"-address={api.settings.address}", "h1")
     assert prompt.call_count == (2 if has_changed else 1)
     assert ("its jobs will stop" in out) == has_changed

@@ -4,8 +4,8 @@ import stat
 
 import pytest
 
-from nomadpy.cli.commands.cluster.machine import Machine, configuration
-from nomadpy.cli.commands.cluster.service import share_private_files
+from nomadpy.provisioning.local.machine import Machine, configuration
+from nomadpy.provisioning.local.service import share_private_files
 
 pytestmark = pytest.mark.real_time
 

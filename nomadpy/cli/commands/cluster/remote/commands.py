@@ -77,7 +77,7 @@ _NEW_HOST = (
 
 Measures how the hosts reach each other, chooses their addresses, and shows a plan. Then installs missing packages and
 this version of nomadpy on all of them in parallel, and joins each with a single-use token. Hosts
-become clients unless you pass -server. It is safe to rerun. Requires a management token.""",
+become clients unless you pass -server, which also gives an existing client that role. It is safe to rerun. Requires a management token.""",
     examples=("nomadpy cluster add -server -client root@203.0.113.11 root@203.0.113.12",),
     flags=(
         Flag("server", "Run a server. Add -client to also run jobs."),
@@ -88,7 +88,7 @@ become clients unless you pass -server. It is safe to rerun. Requires a manageme
 )
 def add(call: Call) -> int:
     """Add hosts."""
-    from nomadpy.cli.commands.cluster.remote.setup import add_hosts
+    from nomadpy.cli.commands.cluster.remote.run import add_hosts
 
     add_hosts(call)
     return 0
@@ -119,7 +119,7 @@ token.""",
 )
 def upgrade(call: Call) -> int:
     """Upgrade hosts."""
-    from nomadpy.cli.commands.cluster.remote.upgrade import upgrade_hosts
+    from nomadpy.cli.commands.cluster.remote.run import upgrade_hosts
 
     upgrade_hosts(call)
     return 0
@@ -144,7 +144,7 @@ that is gone, use `nomadpy cluster replace`. Requires a management token.""",
 )
 def remove(call: Call) -> int:
     """Remove a host."""
-    from nomadpy.cli.commands.cluster.remote.remove import remove_host
+    from nomadpy.cli.commands.cluster.remote.run import remove_host
 
     remove_host(call)
     return 0
@@ -172,7 +172,7 @@ is sent unless a host exceeds the timeout. Requires a management token.""",
 )
 def reboot(call: Call) -> int:
     """Reboot hosts."""
-    from nomadpy.cli.commands.cluster.remote.reboot import reboot_hosts
+    from nomadpy.cli.commands.cluster.remote.run import reboot_hosts
 
     reboot_hosts(call)
     return 0
@@ -200,7 +200,7 @@ old host still responds. It is safe to rerun. Requires a management token.""",
 )
 def replace(call: Call) -> int:
     """Replace a dead host."""
-    from nomadpy.cli.commands.cluster.remote.replace import replace_host
+    from nomadpy.cli.commands.cluster.remote.run import replace_host
 
     replace_host(call)
     return 0

@@ -1,0 +1,155 @@
+"""Run each operation over SSH: build its options, confirm its plan, and apply it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import UsageError
+from nomadpy.cli.commands.cluster.port_offer import offer_closed_ports
+from nomadpy.cli.commands.cluster.remote.terminal import (
+    Terminal,
+    check_options,
+    confirm,
+    host_options,
+    host_settings,
+    setup_options,
+    timeout_of,
+)
+from nomadpy.cli.core.command import Call
+from nomadpy.cli.core.output import say
+from nomadpy.provisioning.operations.add import Add, AddOptions
+from nomadpy.provisioning.operations.address import AddressChange, AddressOptions
+from nomadpy.provisioning.operations.init import Init, InitOptions
+from nomadpy.provisioning.operations.reboot import Reboot, RebootOptions
+from nomadpy.provisioning.operations.remove import Remove, RemoveOptions
+from nomadpy.provisioning.operations.replace import Replace, ReplaceOptions
+from nomadpy.provisioning.operations.upgrade import Upgrade, UpgradeOptions
+from nomadpy.provisioning.remote.hosts import Host
+from nomadpy.provisioning.remote.saved_contexts import warn_of_overrides
+
+
+def create_cluster(call: Call) -> None:
+    """Create a cluster on a host, and save a context for it."""
+    flags = call.options
+    for flag in ("restore", "all-hosts-lost", "backup-key", "no-service"):
+        if flags.given.get(flag):
+            raise UsageError(f"-{flag} cannot be combined with -ssh. Run the command on the host")
+    options = InitOptions(
+        **setup_options(flags),
+        settings=host_settings(flags)._replace(region=flags.text("region")),
+        destination=flags.text("ssh"),
+        acme_email=flags.text("acme-email"),
+        context=flags.text("context"),
+        tunnel=flags.given.get("tunnel"),
+    )
+    with Init(options, Terminal(flags)) as init:
+        plan = init.plan()
+        if not confirm(call, plan.describe()):
+            return
+        context = init.apply(plan)
+    _offer_closed_ports(call, init.connect(context.settings()), [init.hosts.of(plan.setup.host)])
+    route = f"through SSH to {context.ssh}" if context.ssh else f"at {context.address}"
+    say(
+        f'\nThe cluster is running. The context "{context.name}" reaches it {route}.\n\n'
+        "Deploy an application:  nomadpy up\n"
+        "Add hosts:              nomadpy cluster add -server -client USER@HOST USER@HOST"
+    )
+    warn_of_overrides(init.progress)
+
+
+def add_hosts(call: Call) -> None:
+    """Join hosts to the cluster."""
+    flags = call.options
+    options = AddOptions(
+        **setup_options(flags), settings=host_settings(flags), destinations=call.operands
+    )
+    with Add(call.client.settings, options, Terminal(flags)) as add:
+        plan = add.plan()
+        if confirm(call, plan.describe(), required=plan.moves_tasks):
+            hosts = add.apply(plan)
+            _offer_closed_ports(call, add.client, hosts)
+            say(f"\nIn the cluster: {', '.join(host.agent.name for host in hosts)}")
+
+
+def change_host_address(call: Call) -> None:
+    """Change the addresses of the named host."""
+    flags = call.options
+    options = AddressOptions(
+        **check_options(flags), settings=host_settings(flags), host=call.operand()
+    )
+    with AddressChange(call.client.settings, options, Terminal(flags)) as change:
+        plan = change.plan()
+        if confirm(call, plan.describe()):
+            change.apply(plan)
+
+
+def upgrade_hosts(call: Call) -> None:
+    """Upgrade to this CLI's version, or go back to the one that -to names."""
+    flags, timeout_s = call.options, timeout_of(call, "3m")
+    to, wheels = flags.text("to"), flags.text("wheels")
+    if "to" in flags.given and (wheels or not to):
+        raise UsageError("-to requires a version, and cannot be combined with -wheels")
+    options = UpgradeOptions(
+        **host_options(flags), hosts=call.operands, to=to, wheels=wheels, timeout_s=timeout_s
+    )
+    with Upgrade(call.client.settings, options, Terminal(flags)) as upgrade:
+        plan = upgrade.plan()
+        if not plan.switches or confirm(call, plan.describe()):
+            upgrade.apply(plan)
+
+
+def reboot_hosts(call: Call) -> None:
+    """Reboot the given hosts, or all of them."""
+    flags = call.options
+    if flags.on("if-needed") and (flags.on("update") or call.operands):
+        raise UsageError("-if-needed selects the hosts itself, and cannot be combined with -update")
+    options = RebootOptions(
+        **host_options(flags),
+        hosts=call.operands,
+        update=flags.on("update"),
+        if_needed=flags.on("if-needed"),
+        force=flags.on("force"),
+        timeout_s=timeout_of(call, "10m"),
+    )
+    with Reboot(call.client.settings, options, Terminal(flags)) as reboot:
+        if not (plan := reboot.plan()).reboots:
+            say("No host reports that it needs a reboot.")
+        elif confirm(call, plan.describe(), required=True):
+            reboot.apply(plan)
+
+
+def remove_host(call: Call) -> None:
+    """Remove a host."""
+    flags = call.options
+    options = RemoveOptions(
+        **host_options(flags), host=call.operand(), leaves_volumes=flags.on("leave-volumes")
+    )
+    with Remove(call.client.settings, options, Terminal(flags)) as remove:
+        if (plan := remove.plan()) is None:
+            say(f"{options.host} was already removed.")
+        elif confirm(call, plan.describe(), required=True, if_canceled="The host was not removed"):
+            remove.apply(plan)
+
+
+def replace_host(call: Call) -> None:
+    """Replace a host that will not return."""
+    flags = call.options
+    options = ReplaceOptions(
+        **setup_options(flags),
+        settings=host_settings(flags),
+        old=call.operand(),
+        new=call.operand(1),
+        leaves_volumes=flags.on("leave-volumes"),
+        checks_first=flags.on("dry-run"),
+        timeout_s=timeout_of(call, "10m"),
+    )
+    with Replace(call.client.settings, options, Terminal(flags)) as replace:
+        plan = replace.plan()
+        if confirm(call, plan.describe(), required=True):
+            _offer_closed_ports(call, replace.client, [replace.apply(plan)])
+
+
+def _offer_closed_ports(call: Call, client: Client, hosts: Sequence[Host]) -> None:
+    addresses = (host.hostname() for host in hosts)
+    offer_closed_ports(client, addresses, may_prompt=not call.options.on("yes"))

@@ -1,0 +1,110 @@
+"""Translate the flags that host operations share, and connect an operation to the terminal."""
+
+from __future__ import annotations
+
+import getpass
+import sys
+from collections.abc import Sequence
+from contextlib import AbstractContextManager
+from typing import Any
+
+from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.cli.commands.cluster.address_flags import advertised_host, public_address
+from nomadpy.cli.core.command import Call
+from nomadpy.cli.core.flags import Options
+from nomadpy.cli.core.output import agreed, parse_duration, say, show_event
+from nomadpy.cli.core.ssh_options import ssh_arguments
+from nomadpy.cli.progress.installation import InstallationProgress
+from nomadpy.provisioning.progress import Progress, Report
+from nomadpy.provisioning.remote.hosts import SshAccess
+from nomadpy.provisioning.remote.settings import HostSettings
+
+
+class Terminal(Progress):
+    """Prints an operation's progress, and prompts for its questions."""
+
+    def __init__(self, options: Options) -> None:
+        super().__init__(show_event)
+        self._is_confirmed, self._installation = options.on("yes"), InstallationProgress(options)
+
+    def step(self, host: str, result: str, report: Report) -> AbstractContextManager[Report]:
+        """See Progress."""
+        return self._installation.step(host, result, report)
+
+    def approves(self, question: str) -> bool:
+        """See Progress."""
+        return self._is_confirmed or agreed(question)
+
+    def accepts(self, offer: str) -> bool:
+        """See Progress. Scripts pass -yes for other reasons, so it declines."""
+        return (
+            sys.stdin.isatty() and sys.stdout.isatty() and not self._is_confirmed and agreed(offer)
+        )
+
+    def sudo_password(self, destination: str) -> str:
+        """See Progress."""
+        if sys.stdin.isatty():
+            return getpass.getpass(f"sudo password for {destination}: ")
+        return super().sudo_password(destination)
+
+
+def host_options(options: Options) -> dict[str, Any]:
+    """Return the fields of `HostOptions`. Raises UsageError."""
+    return {
+        "ssh": SshAccess(options.text("ssh-user") or "root", ssh_arguments(options)),
+        "takes_lock": not (options.on("dry-run") or options.on("ignore-lock")),
+    }
+
+
+def check_options(options: Options) -> dict[str, Any]:
+    """Return the fields of `CheckOptions`, except for the settings."""
+    opens = False if options.on("dry-run") else options.on("open-firewall") or None
+    return host_options(options) | {
+        "ignores_checks": options.on("ignore-checks"),
+        "opens_firewall": opens,
+    }
+
+
+def setup_options(options: Options) -> dict[str, Any]:
+    """Return the fields of `SetupOptions`, except for the settings."""
+    installs = options.given.get("install-packages", True)
+    return check_options(options) | {
+        "wheels": options.text("wheels"),
+        "installs_packages": installs,
+    }
+
+
+def host_settings(options: Options) -> HostSettings:
+    """Return a host's settings without its region, which only the first host chooses. Raises UsageError."""
+    given = {name.replace("-", "_"): value for name, value in options.given.items()}
+    settings = HostSettings(**{name: given[name] for name in given.keys() & HostSettings._fields})
+    return settings._replace(
+        advertise=advertised_host(settings.advertise),
+        public_address=public_address(settings.public_address),
+        region="",
+    )
+
+
+def timeout_of(call: Call, default: str) -> float:
+    """Return -timeout in seconds. Raises UsageError."""
+    timeout_s = (parse_duration(call.options.text("timeout") or default) or 0) / 1e9
+    if not 0 < timeout_s <= 86400:
+        raise UsageError("-timeout must be a duration such as 90s or 10m (at most 24h)")
+    return timeout_s
+
+
+def confirm(
+    call: Call,
+    plan: Sequence[str],
+    *,
+    required: bool = False,
+    if_canceled: str = "Nothing was changed",
+) -> bool:
+    """Print a plan, and return False for a dry run. Without a terminal, only a `required` confirmation needs -yes."""
+    say("\n".join(["Plan:", *(f"  {line}" for line in plan), ""]))
+    if call.options.on("dry-run"):
+        return False
+    must_prompt = not call.options.on("yes") and (required or sys.stdin.isatty())
+    if must_prompt and not agreed("Continue?"):
+        raise CliError(f"Canceled. {if_canceled}. To skip this prompt, pass -yes.")
+    return True

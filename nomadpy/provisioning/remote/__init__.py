@@ -1,0 +1,1 @@
+"""What the operations over SSH share: connections, checks and setup steps."""

@@ -1,0 +1,231 @@
+"""Connect to hosts, and install a version on them."""
+
+from __future__ import annotations
+
+import base64
+import itertools
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from typing import NamedTuple, TypeVar
+
+import msgspec
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.provisioning import inventory
+from nomadpy.provisioning.bundle import Bundle
+from nomadpy.provisioning.inventory import Login, Member
+from nomadpy.provisioning.progress import Progress, Report
+from nomadpy.provisioning.remote.facts import AgentFacts, HostFacts
+from nomadpy.provisioning.ssh import Session, host_source, parse_destination
+
+T = TypeVar("T")
+
+_CONCURRENCY = 8
+
+
+class SshAccess(NamedTuple):
+    """user: for hosts without a saved login. options: arguments for `ssh`, which replace the saved ones."""
+
+    user: str = "root"
+    options: tuple[str, ...] = ()
+
+
+class Host(Session):
+    """A connected host."""
+
+    def __init__(self, login: Login, progress: Progress) -> None:
+        super().__init__(login.destination, login.options, progress.report)
+        self.facts, self._progress = HostFacts(), progress
+        self._report_step: Report | None = None
+
+    def report(self, text: str) -> None:
+        """Show progress under this host's name."""
+        (self._report_step or super().report)(text)
+
+    @contextmanager
+    def _step(self, result: str) -> Iterator[None]:
+        try:
+            with self._progress.step(self.destination, result, super().report) as self._report_step:
+                yield
+        finally:
+            self._report_step = None
+
+    def _prompt(self) -> str:
+        return self._progress.sudo_password(self.destination)
+
+    def inspect(self, *, may_be_down: bool = False) -> None:
+        """Update the facts. may_be_down: leave them empty if the host is unreachable."""
+        send = self.probe if may_be_down else self.call
+        facts = send("inspect", script=host_source("describe")) or {}
+        facts |= {"destination": self.destination, "agent": facts.get("agent") or {}}
+        self.facts = msgspec.convert(facts, HostFacts)
+
+    @property
+    def agent(self) -> AgentFacts:
+        """See `AgentFacts`."""
+        return self.facts.agent
+
+    @property
+    def ids(self) -> list[str]:
+        """See `HostFacts`."""
+        return self.facts.ids
+
+    def remember(self) -> None:
+        """Save the login for later commands."""
+        inventory.remember(self.ids, self.destination, self.options)
+
+    def install_packages(self, names: list[str]) -> None:
+        """Install distribution packages, with a warning for each that cannot be."""
+        with self._step("Finished installing packages") if names else nullcontext():
+            warnings = self.call("install_packages", names=names)
+        for warning in warnings:
+            self._progress.warn(f"Warning: {self.destination}: {warning}")
+
+    def install(self, bundle: Bundle) -> str:
+        """Install a version next to any others, and return its path."""
+        if existing := self.facts.environment(bundle.name):
+            return existing
+        with self._step(f"Installed nomadpy {bundle.version}"):
+            return self._install(bundle)
+
+    def _install(self, bundle: Bundle) -> str:
+        self.report(f"Uploading nomadpy {bundle.version}")
+        for file, content in bundle.files():
+            encoded = base64.b64encode(content).decode()
+            self.call("upload", name=bundle.name, file=file, content=encoded)
+        self.report("Installing nomadpy and its locked dependencies")
+        return str(
+            self.call("install", name=bundle.name, wheel=bundle.wheel, offline=bundle.is_offline)
+        )
+
+
+class Connections(ExitStack):
+    """Opens an operation's connections, and closes them on exit."""
+
+    def __init__(self, access: SshAccess, progress: Progress) -> None:
+        super().__init__()
+        (self._user, self._options), self._progress = access, progress
+        self._hosts: dict[str, Host] = {}
+
+    def of(self, facts: HostFacts) -> Host:
+        """Return the connection to a host that a plan names."""
+        return self._hosts[facts.destination]
+
+    def open_new(self, destinations: Sequence[str], members: Sequence[Member]) -> list[Host]:
+        """Connect to hosts with the SSH options that reach the existing ones."""
+        options = next((login.options for login in map(self.login, members) if login.options), ())
+        return self.open_many([Login(destination, options) for destination in destinations])
+
+    def _new_host(self, login: Login) -> Host:
+        return Host(login, self._progress)
+
+    def open(self, login: Login) -> Host:
+        """Connect to a host and inspect it. Raises CliError."""
+        host = self._log_in(login)
+        host.inspect()
+        return host
+
+    def open_many(self, logins: Sequence[Login]) -> list[Host]:
+        """Like `open`. Only the logins run one at a time, because each may prompt."""
+        hosts = [self._log_in(login) for login in logins]
+        in_parallel(lambda host: host.inspect(), hosts)
+        return hosts
+
+    def open_saved(self, members: Sequence[Member], limit: int) -> list[Host]:
+        """Connect to the members that this machine has a login for, and leave out those that fail."""
+        logins = filter(None, (inventory.saved_login(member.id) for member in members))
+        hosts = []
+        for login in list(dict.fromkeys(logins))[:limit]:
+            with suppress(CliError):
+                hosts.append(self._log_in(login, keeps_options=True))
+
+        def is_member(host: Host) -> bool:
+            try:
+                host.inspect()
+            except CliError:
+                return False
+            return any(member.id in host.ids for member in members)
+
+        return list(itertools.compress(hosts, in_parallel(is_member, hosts)))
+
+    def _log_in(self, login: Login, *, keeps_options: bool = False) -> Host:
+        options = login.options if keeps_options else self._options or login.options
+        host = self._new_host(Login(login.destination, options))
+        self.callback(host.close)
+        host.log_in()
+        self._hosts.setdefault(host.destination, host)
+        return host
+
+    def login(self, member: Member) -> Login:
+        """Return a member's saved login, or else one for its advertised address."""
+        return inventory.saved_login(member.id) or Login(f"{self._user}@{member.address}")
+
+    def open_member(self, member: Member) -> Host:
+        """Connect to a member's host. Raises CliError if another host responds."""
+        advice = f"To reach {member.name} at another address, pass it as USER@HOST."
+        if not member.is_up:
+            advice += " If it will not return, use `nomadpy cluster replace`."
+        try:
+            host = self.open(self.login(member))
+        except CliError as error:
+            raise CliError(
+                f"{error}\n{advice}" if error.away else str(error), away=error.away
+            ) from error
+        if member.id not in host.ids:
+            raise CliError(
+                f"{host.destination} does not run {member.name} as nomadpy.service. {advice}"
+            )
+        return host
+
+    def open_named(self, name: str, members: Sequence[Member]) -> Host:
+        """Connect to a host, given a member's name or address, or an SSH destination."""
+        matches = [member for member in members if name in (member.name, member.address)]
+        matches = [member for member in matches if member.is_up] or matches
+        if not matches:
+            destination = parse_destination(name)
+            saved = (
+                login for login in map(self.login, members) if login.destination == destination
+            )
+            return self.open(next(saved, Login(destination)))
+        host = self.open_member(matches[0])
+        if any(member.id not in host.ids for member in matches):
+            raise CliError(f'Several hosts match "{name}". Specify one as USER@HOST.')
+        return host
+
+    def open_all(self, names: Sequence[str], members: Sequence[Member]) -> list[Host]:
+        """Connect to the named hosts, or else to every server and every client that is up."""
+        hosts: dict[str, Host] = {}
+        for name in names:
+            host = self.open_named(name, members)
+            if not any(member.id in host.ids for member in members):
+                raise CliError(
+                    f"{host.destination} does not run an agent of this cluster as nomadpy.service. "
+                    "Check the host and `nomadpy context list`."
+                )
+            hosts |= dict.fromkeys(host.ids, host)
+        for member in () if names else members:
+            if member.id not in hosts and (member.is_up or member.is_server):
+                host = self.open_member(member)
+                hosts |= dict.fromkeys(host.ids, host)
+        return list(dict.fromkeys(hosts.values()))
+
+    def runs_any(self, login: Login, ids: Sequence[str]) -> bool:
+        """Whether a login reaches a host on which one of these agents is installed."""
+        host = self._new_host(Login(login.destination, self._options or login.options))
+        host.inspect(may_be_down=True)
+        return not set(ids).isdisjoint(host.ids)
+
+
+def in_parallel(step: Callable[[Host], T], hosts: Sequence[Host]) -> list[T]:
+    """Run a step on each host and return the results. Raises one CliError with every failure."""
+    pool = ThreadPoolExecutor(_CONCURRENCY)
+    try:
+        futures = [pool.submit(step, host) for host in hosts]
+        errors = [future.exception() for future in futures]
+    finally:
+        # After Ctrl-C, the threads end when their connections are closed.
+        pool.shutdown(wait=False, cancel_futures=True)
+    if failures := [str(error) for error in errors if isinstance(error, CliError)]:
+        raise CliError("\n".join(failures))
+    return [future.result() for future in futures]

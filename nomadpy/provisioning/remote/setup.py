@@ -1,0 +1,142 @@
+"""Plan a new host's installation, and run the local setup command on it."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError
+from nomadpy.provisioning.bundle import Bundle
+from nomadpy.provisioning.host import packages
+from nomadpy.provisioning.progress import Progress
+from nomadpy.provisioning.remote.facts import HostFacts
+from nomadpy.provisioning.remote.hosts import Connections, Host, in_parallel
+from nomadpy.provisioning.remote.network_check import CheckOptions
+from nomadpy.provisioning.remote.operation import indented
+
+_TOKEN_TTL_NS = 30 * 60 * 10**9
+
+
+@dataclass(frozen=True, kw_only=True)
+class SetupOptions(CheckOptions):
+    """wheels: see `Bundle`."""
+
+    wheels: str = ""
+    installs_packages: bool = True
+
+
+class HostSetup(NamedTuple):
+    """What one host gets. last_step: what it does once nomadpy is installed. addresses: see `NetworkCheck.plan`."""
+
+    host: HostFacts
+    packages: list[str]
+    version: str
+    last_step: str
+    addresses: Sequence[str] = ()
+    gains_server: bool = False
+
+    def describe(self) -> list[str]:
+        """Return its lines of a plan."""
+        host = self.host
+        steps = [packages.plan(self.packages, supported=host.has_apt)] if self.packages else []
+        if self.gains_server:
+            steps.append("Restart its agent with the server role added. Its tasks keep running")
+        elif host.agent:
+            steps.append(
+                "Keep the installed version and configuration, and finish the setup if needed"
+            )
+        else:
+            steps += [f"Install nomadpy {self.version} in /opt/nomadpy", self.last_step]
+        return [*indented(f"{host.destination} ({host.hostname})", steps), *self.addresses]
+
+
+def plan_setup(options: SetupOptions, host: HostFacts, version: str, last_step: str) -> HostSetup:
+    """Pure. Raises CliError if the host cannot be set up."""
+    if not host.has_systemd:
+        raise CliError(
+            f"{host.destination} does not run systemd. Install nomadpy there by hand, and pass -no-service to "
+            "`cluster init` or `cluster join`."
+        )
+    if host.is_partly_removed:
+        raise CliError(
+            f"The removal of {host.destination} was interrupted. Finish it first: nomadpy cluster remove {host.destination}"
+        )
+    missing = host.missing_for_install + (
+        host.missing_for_client if options.settings.runs_jobs else []
+    )
+    return HostSetup(host, missing if options.installs_packages else [], version, last_step)
+
+
+def prepare_hosts(
+    connections: Connections, setups: Sequence[HostSetup], bundle: Bundle
+) -> dict[Host, str]:
+    """Install what the hosts lack, in parallel, and return the path of each one's nomadpy environment."""
+    missing = {connections.of(setup.host): setup.packages for setup in setups}
+
+    def prepare(host: Host) -> str:
+        host.install_packages(missing[host])
+        return host.agent.environment or host.install(bundle)
+
+    return dict(zip(missing, in_parallel(prepare, list(missing)), strict=True))
+
+
+def load_bundle(wheels: str, progress: Progress) -> Bundle:
+    """Package this CLI's version."""
+    bundle = Bundle(wheels)
+    if not bundle.has_ui:
+        progress.warn(
+            "Warning: this copy of nomadpy has no web UI to install. To build it, run: ./run ui"
+        )
+    elif not bundle.has_manual:
+        progress.warn(
+            "Warning: this copy of nomadpy has no manual to install. To build it, run: ./run site"
+        )
+    return bundle
+
+
+def enroll(host: Host, environment: str, arguments: list[str]) -> None:
+    """Run a local setup command on a host, and save its login."""
+    host.report("Checking the host and starting the agent")
+    host.call("enroll", environment=environment, arguments=arguments)
+    host.inspect()
+    host.remember()
+    host.report(f"{host.agent.name} is running, and advertises {host.agent.advertised}")
+
+
+class Joining(NamedTuple):
+    """How a host joins. environment: the path of its installation. flags: for `cluster join`."""
+
+    environment: str
+    role: str
+    flags: list[str]
+
+
+def join_hosts(client: Client, hosts: Mapping[Host, Joining]) -> None:
+    """Join hosts at the same time, each with a single-use token."""
+
+    def join(host: Host) -> None:
+        enroll(host, hosts[host].environment, ["cluster", "join", *hosts[host].flags, tokens[host]])
+
+    with contextlib.ExitStack() as stack:
+        tokens = {
+            host: stack.enter_context(_join_token(client, hosts[host].role)) for host in hosts
+        }
+        in_parallel(join, list(hosts))
+
+
+@contextlib.contextmanager
+def _join_token(client: Client, role: str) -> Iterator[str]:
+    request = {"Role": role, "TTL": _TOKEN_TTL_NS, "Uses": 1}
+    token = client.put("/v1/cluster/join-token", request, doing="creating a join token")
+    try:
+        yield token["Token"]
+    finally:
+        try:
+            client.delete(f"/v1/cluster/join-token/{token['ID']}")
+        except CliError:
+            client.warn(
+                f"Warning: could not delete join token {token['ID']}. It expires in 30 minutes."
+            )

@@ -1,0 +1,125 @@
+"""Every host operation is interrupted after each of its steps, and a rerun reaches the same result."""
+
+from pathlib import Path
+
+import pytest
+
+from nomadpy.api_client.settings import resolve_settings
+from nomadpy.provisioning.operations.add import Add, AddOptions
+from nomadpy.provisioning.operations.address import AddressChange, AddressOptions
+from nomadpy.provisioning.operations.init import Init, InitOptions
+from nomadpy.provisioning.operations.reboot import Reboot, RebootOptions
+from nomadpy.provisioning.operations.remove import Remove, RemoveOptions
+from nomadpy.provisioning.operations.replace import Replace, ReplaceOptions
+from nomadpy.provisioning.operations.upgrade import Upgrade, UpgradeOptions
+from nomadpy.provisioning.progress import Progress
+from nomadpy.provisioning.remote.operation import ClusterOperation
+from nomadpy.provisioning.remote.settings import HostSettings
+from nomadpy.restore.cluster import ClusterRestore, RestoreOptions
+from tests.support.scripted_hosts import Killed, ScriptedHosts
+
+H1, H2, H3, H4 = (f"root@192.0.2.{number}" for number in range(1, 5))
+THREE = ["h1", "h2", "h3"]
+ADD = AddOptions(destinations=[H2, H3], settings=HostSettings(server=True, client=True))
+# test_maintenance_lock.py covers the lock, on a real agent.
+CASES = {
+    "init": (
+        "fresh",
+        Init,
+        InitOptions(destination=H1, acme_email="a@example.org"),
+        {"servers": ["h1"], "contexts": ["https://192.0.2.1:4646"]},
+    ),
+    "add": ("both fresh fresh", Add, ADD, {"servers": THREE, "clients": THREE}),
+    "promote": ("both client client", Add, ADD, {"servers": THREE, "clients": THREE}),
+    "address": (
+        "both both both",
+        AddressChange,
+        AddressOptions(host="h2", settings=HostSettings(advertise="192.0.2.9"), takes_lock=False),
+        {"addresses": ["192.0.2.1", "192.0.2.9", "192.0.2.3"]},
+    ),
+    "upgrade": (
+        "both both server client",
+        Upgrade,
+        UpgradeOptions(takes_lock=False),
+        {"versions": {"2"}},
+    ),
+    "reboot": (
+        "both both both",
+        Reboot,
+        RebootOptions(update=True, takes_lock=False),
+        {"rebooted": THREE, "clients": THREE},
+    ),
+    "remove": (
+        "both both both",
+        Remove,
+        RemoveOptions(host="h1", takes_lock=False),
+        {
+            "installed": ["h2", "h3"],
+            "volumes": {"db": "h2"},
+            "contexts": ["https://192.0.2.2:4646"],
+        },
+    ),
+    "replace": (
+        "both both both fresh",
+        Replace,
+        ReplaceOptions(old="h3", new=H4),
+        {"servers": ["h1", "h2", "h4"], "volumes": {"db": "h1"}},
+    ),
+    "restore": (
+        "fresh fresh fresh",
+        ClusterRestore,
+        RestoreOptions(recovery_file=Path(), destinations=[H1, H2, H3]),
+        {"servers": THREE, "restored": [True]},
+    ),
+}
+
+
+def hosts_for(name, monkeypatch, directory):
+    hosts = ScriptedHosts(
+        monkeypatch, directory, *CASES[name][0].split(), version="1" if name == "upgrade" else "2"
+    )
+    if name == "remove":
+        hosts.add_volume("db", "h1")
+    if name == "replace":
+        hosts.add_volume("db", "h3")
+        hosts.hosts["h3"].is_on = False
+    return hosts
+
+
+def run(name):
+    _, kind, options, _ = CASES[name]
+    settings = [resolve_settings({})] if issubclass(kind, ClusterOperation) else []
+    with kind(*settings, options, Progress(lambda _: None)) as operation:
+        if plan := operation.plan():
+            assert plan.describe()
+            operation.apply(plan)
+
+
+def interrupt(hosts, after, error):
+    def check(_):
+        if len(hosts.steps) == after:
+            hosts.is_killed = error is Killed
+            raise error
+
+    hosts.after_step = check
+
+
+@pytest.mark.parametrize("error", [Killed, KeyboardInterrupt])
+@pytest.mark.parametrize("name", CASES)
+def test_a_rerun_finishes_an_operation_that_stopped_after_any_step(
+    name, error, monkeypatch, tmp_path, capsys
+):
+    whole = hosts_for(name, monkeypatch, tmp_path / "whole")
+    before = whole.summary()
+    run(name)
+    expected = whole.summary()
+    assert before != expected == expected | CASES[name][3]
+    for count in range(1, len(whole.steps) + 1):
+        hosts = hosts_for(name, monkeypatch, tmp_path / str(count))
+        interrupt(hosts, count, error)
+        with pytest.raises(KeyboardInterrupt):
+            run(name)
+        hosts.is_killed = False
+        run(name)
+        assert hosts.summary() == expected, hosts.steps[:count]
+    assert capsys.readouterr() == ("", "")

@@ -1,0 +1,254 @@
+"""What the `cluster` commands check and report, on scripted hosts."""
+
+import json
+import time
+from unittest.mock import Mock
+
+import pytest
+
+from nomadpy.api_client.client import Answered
+from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.monitoring.command_lock import CommandLock
+from nomadpy.config.load import load
+from nomadpy.models.cluster.alerts import AGENT_RESTART, SETTLE_S
+from nomadpy.models.nodes.node import REBOOT_DRAIN_KEY
+from nomadpy.provisioning.host import survey
+from nomadpy.provisioning.local import membership
+from nomadpy.runtime.units import SECOND
+from tests.support.cli.faking import run
+from tests.support.scripted_hosts import ScriptedHosts
+
+ALLOC = {"ID": "a" * 36, "Name": "web[0]", "ClientStatus": "running"}
+JOB = {"ID": "web", "Namespace": "default", "Type": "service", "Health": {"State": "healthy"}}
+NO_DOCKER = {"Drivers": {"docker": {"Healthy": False}}}
+NEW = "root@192.0.2.4"
+
+
+@pytest.fixture
+def hosts(monkeypatch, tmp_path):
+    monkeypatch.setattr(CommandLock, "hold", Mock())
+    return ScriptedHosts(
+        monkeypatch, tmp_path / "laptop", "both", "both", "both", "fresh", version="1"
+    )
+
+
+@pytest.fixture
+def cluster(capsys):
+    def command(line, *, fails=False):
+        verb, *rest = line.split()
+        status, out, err = run(capsys, "cluster", verb, "-yes", *rest)
+        assert bool(status) == fails, out + err
+        return out + err
+
+    return command
+
+
+@pytest.fixture
+def dead(hosts):
+    hosts.hosts["h3"].is_on = False
+    return hosts.hosts["h3"]
+
+
+def damage_after(hosts, step, damage, job=JOB):
+    host = hosts.hosts["h2"]
+
+    def show(changes):
+        host.server, host.node = changes.get("server", {}), changes.get("node", {})
+        hosts.responses[f"/v1/node/{host.node_id}/allocations"] = [ALLOC | changes.get("alloc", {})]
+        hosts.responses |= {"/v1/jobs": [job | changes.get("job", {})], "/v1/job/web": {}}
+
+    show({})
+    hosts.after_step = lambda done: done == step and show(damage)
+
+
+@pytest.mark.parametrize(
+    ("damage", "expected"),
+    [
+        ({}, "Healthy on 2"),
+        ({"node": {"Version": "1"}}, "does not report it as running 2"),
+        ({"node": {"Status": "down"}}, "does not report it as running 2"),
+        ({"node": NO_DOCKER}, "no longer healthy: docker"),
+        ({"server": {"Healthy": False}}, "has not caught up"),
+        ({"server": {"Voter": False}}, "has not caught up"),
+        ({"alloc": {"ClientStatus": "lost"}}, "did not survive the restart: web[0]"),
+    ],
+)
+def test_an_upgrade_rolls_back_a_host_that_is_worse_than_before(hosts, cluster, damage, expected):
+    damage_after(hosts, "activate h2", damage)
+    assert expected in cluster("upgrade -timeout 10s", fails=bool(damage))
+    assert hosts.summary()["versions"] == {"1" if damage else "2"}
+
+
+@pytest.mark.parametrize("damage", [{}, {"node": NO_DOCKER}])
+def test_an_upgrade_steps_down_and_announces_a_restart_until_it_ends(hosts, cluster, damage):
+    hosts.leader = hosts.hosts["h2"]
+    damage_after(hosts, "activate h2", damage)
+    cluster("upgrade -timeout 100s h2", fails=bool(damage))
+    result = "roll_back h2" if damage else "confirm h2"
+    steps = [step.rpartition("/")[2] for step in hosts.steps[-5:]]
+    assert steps == ["transfer-leadership", "silences", "activate h2", result, "silences"]
+    assert [
+        (row["Subject"], row["Kind"], row["Duration"] / SECOND, row["Comment"] == AGENT_RESTART)
+        for row in hosts.silences
+    ] == [
+        ("host/h2", "restart", 200, True),
+        ("host/h2", "restart", SETTLE_S, False),
+    ]
+
+
+@pytest.mark.parametrize(
+    "verb", ["upgrade -timeout 5s", "reboot -timeout 5s", "remove", "address -advertise 192.0.2.9"]
+)
+def test_no_server_stops_while_another_is_down(hosts, cluster, dead, verb):
+    before = hosts.summary()
+    output = cluster(f"{verb} h2", fails=True)
+    assert "quorum" in output or "not healthy: h3" in output
+    assert hosts.summary() == before
+
+
+@pytest.mark.parametrize(
+    ("damage", "expected"),
+    [
+        ({}, "Healthy"),
+        ({"server": {"Healthy": False}}, "did not rejoin: its server has not caught up"),
+        ({"server": {"Voter": False}}, "did not rejoin: its server has not caught up"),
+        ({"node": {"Status": "down"}}, "did not rejoin: its node is down"),
+        ({"node": NO_DOCKER}, "did not rejoin: these drivers are not healthy: docker"),
+        ({"job": {"Health": {"State": "failing"}}}, "has not recovered: web is failing"),
+    ],
+)
+def test_a_reboot_stops_at_a_host_that_is_worse_than_before(hosts, cluster, damage, expected):
+    damage_after(hosts, "reboot h2", damage)
+    assert expected in cluster("reboot -timeout 60s", fails=bool(damage))
+    assert hosts.summary()["rebooted"] == (["h2"] if damage else ["h1", "h2", "h3"])
+
+
+@pytest.mark.parametrize("state", ["succeeded", "failed"])
+def test_a_reboot_names_a_batch_job_that_it_leaves_failed(hosts, cluster, state):
+    """A Compose service without ports is a batch job."""
+    damage = {"job": {"Health": {"State": state, "Reason": "exit code 1"}}}
+    damage_after(hosts, "reboot h2", damage, JOB | {"Type": "batch"})
+    output = cluster("reboot h2")
+    assert ("web (exit code 1)" in output, "Healthy" not in output) == (state == "failed",) * 2
+
+
+def test_a_host_is_not_rebooted_if_the_lock_was_lost_during_its_drain(hosts, cluster, monkeypatch):
+    monkeypatch.setattr(CommandLock, "confirm", Mock(side_effect=[None, CliError("lost the lock")]))
+    assert "lost the lock" in cluster("reboot", fails=True)
+    assert not hosts.summary()["rebooted"]
+
+
+@pytest.mark.parametrize("routes", [[], [{"Host": "example.org"}]])
+@pytest.mark.parametrize(("verb", "warning"), [("reboot", "visitors"), ("remove", "DNS records")])
+def test_a_plan_mentions_dns_if_there_are_sites(hosts, cluster, verb, warning, routes):
+    hosts.responses["/v1/ingress/routes"] = routes
+    assert (warning in cluster(f"{verb} -dry-run h2")) == bool(routes)
+    assert hosts.steps == []
+
+
+@pytest.mark.parametrize("token", ["ci (deployer)", "Bootstrap Token"])
+@pytest.mark.parametrize("role", ["server", "client"])
+def test_a_change_of_servers_names_the_shared_contexts(hosts, cluster, role, token):
+    hosts.responses["/v1/acl/tokens"] = [{"Name": token}]
+    for line in f"add -{role} {NEW}", "remove h4":
+        assert ("you shared (ci)" in cluster(line)) == (role == "server" and token.startswith("ci"))
+
+
+def test_a_new_server_is_not_in_the_cluster_until_it_votes(hosts, cluster):
+    hosts.hosts["h4"].server = {"Voter": False}
+    assert f"is a voter yet: {NEW}" in cluster(f"add -server {NEW}", fails=True)
+
+
+def test_setup_does_not_report_a_running_cluster_without_a_leader(hosts):
+    health = json.dumps({"server": {"ok": False, "message": "no leader"}})
+    node = Mock(**{"client.return_value.raw.return_value": Mock(status=500, body=health)})
+    with pytest.raises(CliError, match=r"(?s)is not ready.*Last error: no leader"):
+        membership.wait_for_leader(node, as_service=True, timeout_s=1)
+
+
+def test_a_replacement_gets_the_old_settings_before_the_old_host_is_revoked(
+    hosts, cluster, dead, tmp_path
+):
+    meta = {"rack.id": 'a"${b}'}
+    dead.node = {"Datacenter": "east", "NodePool": "gpu", "NodeClass": "large", "Meta": meta}
+    assert 'node pool "gpu"' in cluster(f"replace h3 {NEW}")
+    assert hosts.steps[:2] == ["save_inherited h4", "PUT /v1/cluster/revoke"]
+    assert hosts.hosts["h4"].files["flags"] == {"server": "true", "client": "true", "dc": "east"}
+    survey.save_inherited(print, str(tmp_path), hosts.hosts["h4"].files["text"])
+    client = load([str(tmp_path)], {}, dev=True).client
+    assert (client.node_pool, client.node_class, client.meta) == ("gpu", "large", meta)
+
+
+def test_a_replacement_that_is_already_a_client_keeps_its_settings(hosts, cluster, dead):
+    dead.node = {"NodePool": "gpu"}
+    cluster(f"add {NEW}")
+    assert "keeps its settings" in cluster(f"replace h3 {NEW}")
+    assert "save_inherited h4" not in hosts.steps
+    assert hosts.summary()["servers"] == ["h1", "h2", "h4"]
+
+
+def test_a_volume_recovers_before_the_new_host_is_checked(hosts, cluster, dead):
+    hosts.add_volume("db", "h3")
+    hosts.hosts["h4"].files["survey"] = {"busy_ports": [[4646, "nginx"]]}
+    assert "in use by nginx" in cluster(f"replace -dry-run h3 {NEW}", fails=True)
+    assert "To resume" in cluster(f"replace h3 {NEW}", fails=True)
+    assert hosts.steps == ["PUT /v1/volume/host/db/recover"]
+
+
+@pytest.mark.parametrize("address", ["192.0.2.3", "192.0.2.4"])
+def test_a_replacement_mentions_dns_only_for_another_address(hosts, cluster, dead, address):
+    hosts.hosts["h4"].address = address
+    assert ("DNS" in cluster(f"replace h3 root@{address}")) == (address != dead.address)
+
+
+@pytest.mark.parametrize("ends", [True, False])
+def test_a_volume_that_was_moving_when_its_host_died_is_not_given_up(
+    hosts, cluster, dead, monkeypatch, ends
+):
+    hosts.add_volume("db", "h3")
+    move = {"ID": "m", "Kind": "move", "Step": "stop", "NodeID": "other"}
+    hosts.responses["/v1/volume/host/db"] = hosts.volumes["db"] | {"Operation": move}
+    hosts.responses["/v1/volume/host/db/recover"] = Answered(409, {}, b"a move is in progress")
+    if ends:
+        monkeypatch.setattr(time, "sleep", lambda _: hosts.responses.clear())
+    expected = (
+        "Recover the volume default/db now" if ends else "Nothing was changed, because a move"
+    )
+    assert expected in cluster(f"replace h3 {NEW}", fails=not ends)
+
+
+@pytest.mark.parametrize("meta", [{}, {REBOOT_DRAIN_KEY: "true"}])
+def test_the_plan_warns_if_the_old_host_may_only_be_rebooting(cluster, dead, meta):
+    dead.drain = meta
+    assert ("may still be starting" in cluster(f"replace -dry-run h3 {NEW}")) == bool(meta)
+
+
+@pytest.mark.parametrize(("original", "servers"), [(1, 1), (2, 3)])
+def test_a_restore_builds_three_servers_or_says_that_it_has_one(
+    cluster, monkeypatch, tmp_path, original, servers
+):
+    hosts = ScriptedHosts(monkeypatch, tmp_path / "laptop", *["fresh"] * 3)
+    hosts.original_servers = original
+    output = cluster("restore recovery.json root@192.0.2.1 root@192.0.2.2 root@192.0.2.3")
+    assert (len(hosts.servers), "tolerates no server failure" in output) == (servers, servers == 1)
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_a_program_adds_a_host_through_the_released_names(hosts, capsys):
+    from nomadpy.cli.commands.cluster.remote.hosts import Connections, api
+    from nomadpy.cli.commands.cluster.remote.servers import server_health
+    from nomadpy.cli.commands.cluster.remote.setup import Addition, open_new_hosts
+
+    from nomadpy.cli.core.command import Call
+    from nomadpy.cli.core.flags import Options
+    from nomadpy.provisioning.inventory import members
+
+    client = api(call := Call(Options({"server": True}), []))
+    with Connections(call) as connections:
+        (host,) = open_new_hosts(connections, [NEW], members(client))
+        assert (host.agent, host.facts["agent"], host.facts["hostname"]) == ({}, None, "h4")
+        addition = Addition(call, client, [host], members(client))
+        assert "  Join the cluster as a server" in addition.plan(connections)
+        addition.run()
+    assert host.agent["server_id"] == server_health(client)[-1]["ID"]
+    assert "h4 is running" in capsys.readouterr().out
