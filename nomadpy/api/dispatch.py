@@ -25,7 +25,7 @@ from nomadpy.api.request import IDEMPOTENCY
 from nomadpy.api.response import compressed
 from nomadpy.api.routing import Found, Router
 from nomadpy.runtime import logs
-from nomadpy.runtime.errors import ERROR_HEADER, DefiniteError, NomadError
+from nomadpy.runtime.errors import ERROR_HEADER, SUBCODE_HEADER, DefiniteError, NomadError
 from nomadpy.runtime.response_budget import LARGE_BYTES, RESPONSES
 
 log = logs.get(__name__)
@@ -95,6 +95,8 @@ class Entry:
             if ERROR_HEADER in request.headers:
                 outcome = "definite" if isinstance(error, DefiniteError) else "indefinite"
                 reply.headers[ERROR_HEADER] = f"{outcome} {error.code}"
+                if error.subcode:
+                    reply.headers[SUBCODE_HEADER] = error.subcode
             return await compressed(request, reply)
         except (ConnectionResetError, BrokenPipeError):
             # The client disconnected.

@@ -155,7 +155,7 @@ class Client:
             from nomadpy.api_client.permission_errors import advice_for
 
             advice = advice_for(self, text, answer.headers)
-        return ApiError(answer.status, text, doing, advice)
+        return ApiError(answer.status, text, doing, advice, answer.headers)
 
     def raw(
         self,
@@ -264,7 +264,8 @@ class Client:
         return f"{path}{'&' if '?' in path else '?'}{urlencode(words)}"
 
     def _headers(self) -> dict[str, str]:
-        return {"X-Nomad-Token": self.settings.token} if self.settings.token else {}
+        token = {"X-Nomad-Token": self.settings.token} if self.settings.token else {}
+        return token | {"X-Nomadpy-Error": "wanted"}
 
     def _can_fail_over(self) -> bool:
         return self.failover is not None and self.failover.has_alternatives and not self._is_pinned

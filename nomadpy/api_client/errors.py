@@ -3,9 +3,29 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 
 _RPC_ERROR_PREFIX = re.compile(r"RPC Error:: \d{3},")
 """The prefix that the API adds to server errors that carry their own status code."""
+
+_TEMPORARY = ("connection-lost", "not-leader", "proposal-timeout")
+_FORMER_TEXT = {
+    "acl-bootstrapped": "^ACL bootstrap already done",
+    "acl-disabled": "^ACL support disabled$",
+    "log-format": "requires log format",
+    "no-leader": "^No cluster leader$",
+    "no-namespace": "nonexistent namespace",
+    "no-node": "no node is available",
+    "no-version": "not found",
+    "node-not-connected": "No path to node",
+    "not-found": "^(variable|key) not found$",
+    "over-quota": "does not fit into quota",
+    "rehearsal": "is a rehearsal",
+    "stale-index": "^Enforcing job modify index",
+    "unsupported": "is not served by this node",
+    "volume-in-use": "is in use by allocation",
+}
+"""The codes and subcodes that clients act on, and their text on Nomad and on releases that do not send them."""
 
 
 class CliError(Exception):
@@ -19,6 +39,20 @@ class CliError(Exception):
         self.status = status
         self.away = away
 
+    def has_code(self, _name: str, /) -> bool:
+        """Return whether the agent responded with this code or subcode."""
+        return False
+
+    @property
+    def is_temporary(self) -> bool:
+        """Whether the same request is likely to succeed soon, as it does after a restart or an election."""
+        return self.away
+
+    @property
+    def is_rejection(self) -> bool:
+        """Whether the request itself is at fault, so that no other agent would accept it either."""
+        return False
+
 
 class SSHLoginError(ConnectionError):
     """`ssh` exited before it had logged in."""
@@ -27,15 +61,26 @@ class SSHLoginError(ConnectionError):
 class ApiError(CliError):
     """An error response from the agent, with its HTTP status (`code`), text (`body`), and optional `advice`."""
 
-    def __init__(self, code: int, body: str, doing: str, advice: str = "") -> None:
+    def __init__(
+        self,
+        code: int,
+        body: str,
+        doing: str,
+        advice: str = "",
+        headers: Mapping[str, str] | None = None,
+    ) -> None:
+        """headers: the response's, with lowercase names."""
+        self.code, self.body, self.advice, headers = code, body, advice, headers or {}
+        self.outcome, _, self.error_code = headers.get("x-nomadpy-error", "").partition(" ")
+        self._subcode = headers.get("x-nomadpy-error-subcode", "")
         text = _RPC_ERROR_PREFIX.sub("", body.strip()) or f"empty response (HTTP {code})"
         hint = f"\n{advice}" if advice else ""
-        if body == "ACL support disabled":
+        if self.has_code("acl-disabled"):
             hint = (
                 "\nACLs are not enabled on this cluster. "
                 "Add `acl { enabled = true }` to each server's configuration and restart the servers."
             )
-        elif body.startswith("ACL bootstrap already done"):
+        elif self.has_code("acl-bootstrapped"):
             hint = (
                 "\nSet NOMAD_TOKEN to a management token. "
                 "If you have lost all of them, run `nomadpy context admin -use NAME` on a server, or write the reset index to "
@@ -43,15 +88,31 @@ class ApiError(CliError):
             )
         elif "client token missing policies or roles" in body:
             hint = "\nChoose at least one policy or role. To list policies, run: nomadpy acl policy list"
-        elif body == "No cluster leader":
+        elif self.has_code("no-leader"):
             hint = (
                 "\nAn election is in progress, or a majority of the servers are down. "
                 "Check `nomadpy server members`."
             )
         super().__init__(f"Error {doing}: {text}{hint}")
-        self.code = code
-        self.body = body
-        self.advice = advice
+
+    def has_code(self, name: str, /) -> bool:
+        """See CliError."""
+        has_text = re.search(_FORMER_TEXT[name], self.body) is not None
+        return name in (self.error_code, self._subcode) or (has_text and not self._subcode)
+
+    @property
+    def is_temporary(self) -> bool:
+        """See CliError."""
+        return (
+            self.code in (502, 503, 504)
+            or self.error_code in _TEMPORARY
+            or self.has_code("no-leader")
+        )
+
+    @property
+    def is_rejection(self) -> bool:
+        """See CliError."""
+        return self.code < 500
 
 
 class UsageError(CliError):

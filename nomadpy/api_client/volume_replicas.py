@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from http import HTTPStatus
 
 import msgspec
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.api_client.views import view, views
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeStub
@@ -29,7 +29,7 @@ def replication_status(
             ReplicationStatus, client.get(_route(volume), query, doing="querying the replica")
         )
     except ApiError as error:
-        if error.code != HTTPStatus.NOT_FOUND and "HostVolume.Replication" not in error.body:
+        if error.code != HTTPStatus.NOT_FOUND and not error.has_code("unsupported"):
             raise
         return ReplicationStatus(state="off")
 
@@ -44,7 +44,9 @@ def set_replication(client: Client, volume: Volume, policy: ReplicationPolicy) -
 
 def wait_for_copy(client: Client, volume: Volume, before: ReplicationStatus) -> ReplicationStatus:
     """Wait until a copy has succeeded since a status. Raises CliError once the servers cannot make one."""
-    while (status := _steady_status(client, volume)).time <= before.time:
+    for _ in poll(every_s=_POLL_S):
+        if (status := _steady_status(client, volume)).time > before.time:
+            break
         if status.state == "off":
             raise CliError(f'Replication of volume "{volume.name}" has been turned off.')
         if status.is_stalled:
@@ -52,7 +54,6 @@ def wait_for_copy(client: Client, volume: Volume, before: ReplicationStatus) -> 
                 f'Volume "{volume.name}" has not been copied. {status.problem}. {status.remedy} '
                 "The servers keep trying."
             )
-        time.sleep(_POLL_S)  # noqa: TID251 - waits for the nodes
     return status
 
 

@@ -6,7 +6,7 @@ its defaults.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 
@@ -16,12 +16,16 @@ from nomadpy.config.devices import Device, DevicePlugin
 from nomadpy.config.health_webhook import HealthWebhookBlock
 from nomadpy.config.integrations.acme import AcmeBlock
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
+from nomadpy.config.server_options import POSITIVE, Rule, ServerOptions, between, not_negative
 from nomadpy.config.task_logs import TaskLogs
 from nomadpy.models.base import Duration
 from nomadpy.runtime.units import SECOND
 
 _M = 60 * SECOND
 _H = 60 * _M
+_RENEWABLE = Rule(
+    lambda ttl: ttl >= 10 * SECOND, "must be at least 10s so that it can be renewed in time"
+)
 
 
 class ConfigBlock(msgspec.Struct, frozen=True, kw_only=True):
@@ -139,21 +143,16 @@ class DefaultScheduler(ConfigBlock, frozen=True, kw_only=True):
     preemption_config: Preemption = Preemption()
 
 
-class Server(ConfigBlock, frozen=True, kw_only=True):
+class Server(ServerOptions, ConfigBlock, frozen=True, kw_only=True):
     """The `server` block. `num_schedulers` 0 means one per CPU, and an empty `enabled_schedulers`
     means all.
 
-    The following are nomadpy extensions, as are `plan_on_followers` and `autoscaler`.
+    The following are nomadpy extensions, as is `autoscaler`.
     `task_certificate_ttl` and `node_certificate_ttl` are the lifetimes of cluster-issued
     certificates, which agents renew after two thirds of that time. `state_check_interval` is
     how often servers compare state checksums (0 for never). `federated_regions` lists the
-    regions whose servers can connect. With `restrict_privileged_ports`, a job outside the
-    default namespace can claim a port below 1024 only if its namespace lists that port. With
-    `require_declared_ports`, such a job can expose only host ports that its `network` block declares. With
-    `isolate_namespace_history`, a new namespace does not see usage or volume backups from before it was created.
-    `strict_network_policy` extends network policy to mapped ports, the proxy and each task's `network_mode`.
+    regions whose servers can connect.
     `ingress_tags` lists the load balancers whose service tags create ingress routes: `traefik` and `fabio`.
-    `image_limit_mb` limits the size of each namespace's uploaded images.
     `raft_reserve_mb` is the disk space that is preallocated for the Raft log, except in dev mode.
     `auto_finalize_after` is how long all servers must run a new version before the upgrade is
     finalized (0 for never).
@@ -162,15 +161,13 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     enabled: bool = False
     authoritative_region: str = ""
     federated_regions: list[str] = []
-    bootstrap_expect: int = 0
+    bootstrap_expect: Annotated[int, not_negative()] = 0
     client_introduction: ClientIntroduction = ClientIntroduction()
-    data_dir: str = ""
     protocol_version: int = 0
     raft_protocol: int = 3
-    raft_multiplier: int = 1
-    num_schedulers: int = 0
+    raft_multiplier: Annotated[int, between(1, 10)] = 1
+    num_schedulers: Annotated[int, not_negative()] = 0
     enabled_schedulers: list[str] = []
-    plan_on_followers: bool = False
     node_gc_threshold: Duration = 24 * _H
     job_gc_interval: Duration = 5 * _M
     job_gc_threshold: Duration = 4 * _H
@@ -184,15 +181,16 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     root_key_gc_interval: Duration = 10 * _M
     root_key_gc_threshold: Duration = _H
     root_key_rotation_threshold: Duration = 720 * _H
-    task_certificate_ttl: Duration = 24 * _H
-    node_certificate_ttl: Duration = 90 * 24 * _H
+    task_certificate_ttl: Annotated[Duration, _RENEWABLE] = 24 * _H
+    node_certificate_ttl: Annotated[Duration, _RENEWABLE] = 90 * 24 * _H
     state_check_interval: Duration = 5 * _M
-    auto_finalize_after: Duration = 168 * _H
-    heartbeat_grace: Duration = 10 * SECOND
-    min_heartbeat_ttl: Duration = 10 * SECOND
-    max_heartbeats_per_second: float = 50.0
-    failover_heartbeat_ttl: Duration = 5 * _M
-    suspect_after_probes: int = 4
+    auto_finalize_after: Annotated[
+        Duration, not_negative("; 0 disables automatic finalization")
+    ] = 168 * _H
+    heartbeat_grace: Annotated[Duration, POSITIVE] = 10 * SECOND
+    min_heartbeat_ttl: Annotated[Duration, POSITIVE] = 10 * SECOND
+    max_heartbeats_per_second: Annotated[float, POSITIVE] = 50.0
+    failover_heartbeat_ttl: Annotated[Duration, POSITIVE] = 5 * _M
     start_join: list[str] = []
     retry_join: list[str] = []
     retry_max: int = 0
@@ -213,7 +211,7 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     health_webhook: HealthWebhookBlock = HealthWebhookBlock()
     plan_apply_pipeline: int = 1
     enable_event_broker: bool = True
-    event_buffer_size: int = 10_000
+    event_buffer_size: Annotated[int, not_negative()] = 10_000
     license_path: str = ""
     search: Search = Search()
     deploy_query_rate_limit: float = 0.0
@@ -223,17 +221,10 @@ class Server(ConfigBlock, frozen=True, kw_only=True):
     raft_snapshot_interval: Duration = 0
     raft_trailing_logs: int = 0
     job_default_priority: int = 50
-    job_max_priority: int = 100
-    job_max_count: int = 50_000
     job_max_source_size: str = "1M"
-    job_tracked_versions: int = 6
-    restrict_privileged_ports: bool = False
-    require_declared_ports: bool = False
-    isolate_namespace_history: bool = False
-    strict_network_policy: bool = False
+    job_tracked_versions: Annotated[int, Rule(POSITIVE.allows, "must be at least 1")] = 6
     ingress_tags: list[str] = []
-    image_limit_mb: int = 20 * 1024
-    raft_reserve_mb: int = 2
+    raft_reserve_mb: Annotated[int, between(0, 16384, "; 0 reserves no disk space")] = 2
     oidc_issuer: str = ""
     start_timeout: Duration = 30 * SECOND
     log_file: str = ""

@@ -23,6 +23,7 @@ from nomadpy.hcl.config_parser import Document, Entry, Part, integer
 from nomadpy.hcl.diagnostics import HclError
 from nomadpy.hcl.durations import parse_duration
 from nomadpy.hcl.suggest import did_you_mean
+from nomadpy.models.base import Duration
 from nomadpy.runtime.errors import ConfigError
 
 Layer = dict[str, Any]
@@ -279,11 +280,16 @@ def _fields(kind: type[msgspec.Struct]) -> dict[str, tuple[str, Any]]:
     return {name: (name, hints[name]) for name in kind.__struct_fields__}
 
 
+def is_duration(hint: Any) -> bool:
+    """Return whether a field is a `Duration`, which may also have a rule."""
+    return get_args(hint)[:2] == get_args(Duration)
+
+
 def _without_none(hint: Any) -> Any:
     if get_origin(hint) in (Union, types.UnionType):
         return next(arg for arg in get_args(hint) if arg is not type(None))
     if get_origin(hint) is typing.Annotated:
-        return "duration"
+        return "duration" if is_duration(hint) else get_args(hint)[0]
     return hint
 
 

@@ -22,6 +22,8 @@ from nomadpy.config.integrations.restic import volume_backups_errors
 from nomadpy.config.keyring import keyring_errors
 from nomadpy.config.model import Config
 from nomadpy.config.observability import observability_errors
+from nomadpy.config.server_options import PRIORITY_CAP as PRIORITY_CAP
+from nomadpy.config.server_options import broken_rules
 from nomadpy.config.snapshot_agent import snapshot_agent_errors
 from nomadpy.config.task_logs import task_logs_errors
 from nomadpy.hcl.suggest import did_you_mean
@@ -30,7 +32,6 @@ from nomadpy.models.network.overlay import settings_problem
 from nomadpy.runtime.errors import ConfigError
 
 LOG_LEVELS = ("TRACE", "DEBUG", "INFO", "WARN", "WARNING", "ERROR", "OFF")
-PRIORITY_CAP = 32_766
 
 
 def check(config: Config) -> None:
@@ -261,40 +262,16 @@ def _server(config: Config) -> list[str]:
     def reject(name: str, message: str) -> None:
         problems.append(f"{config.origin(f'server.{name}')}server.{name} {message}")
 
-    if server.bootstrap_expect < 0:
-        reject("bootstrap_expect", "must not be negative")
-    if not 1 <= server.job_max_priority <= PRIORITY_CAP:
-        reject("job_max_priority", f"must be between 1 and {PRIORITY_CAP}")
-    elif not 1 <= server.job_default_priority <= server.job_max_priority:
+    for name, problem in broken_rules(server):
+        reject(name, problem)
+    if (
+        server.job_max_priority >= 1
+        and not 1 <= server.job_default_priority <= server.job_max_priority
+    ):
         reject(
             "job_default_priority",
             f"must be between 1 and job_max_priority ({server.job_max_priority})",
         )
-    if not 0 <= server.raft_reserve_mb <= 16384:
-        reject("raft_reserve_mb", "must be between 0 and 16384; 0 reserves no disk space")
-    if server.image_limit_mb < 0:
-        reject("image_limit_mb", "must not be negative; 0 disables image uploads")
-    if not 1 <= server.raft_multiplier <= 10:
-        reject("raft_multiplier", "must be between 1 and 10")
-    if server.auto_finalize_after < 0:
-        reject("auto_finalize_after", "must not be negative; 0 disables automatic finalization")
-    if server.num_schedulers < 0:
-        reject("num_schedulers", "must not be negative")
-    if server.event_buffer_size < 0:
-        reject("event_buffer_size", "must not be negative")
-    if server.job_tracked_versions < 1:
-        reject("job_tracked_versions", "must be at least 1")
-    if server.max_heartbeats_per_second <= 0:
-        reject("max_heartbeats_per_second", "must be greater than zero")
-    for name in ("heartbeat_grace", "min_heartbeat_ttl", "failover_heartbeat_ttl"):
-        if getattr(server, name) <= 0:
-            reject(name, "must be greater than zero")
-    if server.suspect_after_probes and not 3 <= server.suspect_after_probes <= 1000:
-        reject("suspect_after_probes", "must be between 3 and 1000, or 0 to disable suspicion")
-    if server.task_certificate_ttl < 10_000_000_000:
-        reject("task_certificate_ttl", "must be at least 10s so that it can be renewed in time")
-    if server.node_certificate_ttl < 10_000_000_000:
-        reject("node_certificate_ttl", "must be at least 10s so that it can be renewed in time")
     for dialect in server.ingress_tags:
         if dialect not in ("traefik", "fabio"):
             reject("ingress_tags", f"can list traefik and fabio, not {dialect!r}")

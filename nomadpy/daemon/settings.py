@@ -12,6 +12,7 @@ from nomadpy.config.cluster_defaults import inherited_settings
 from nomadpy.config.integrations.consul import consul_of
 from nomadpy.config.integrations.identities import identity_settings
 from nomadpy.config.model import Config
+from nomadpy.config.server_options import ServerOptions
 from nomadpy.models.cluster.operator import PreemptionConfig
 from nomadpy.raft.config import RaftConfig
 from nomadpy.scheduler.node_pool_scaling.requests import PoolRules
@@ -49,6 +50,7 @@ def server_settings(config: Config, server_id: str, rpc: str, http: str) -> Serv
     tracker = server.plan_rejection_tracker
     join = [*server.server_join.retry_join, *server.server_join.start_join]
     return ServerSettings(
+        **{name: getattr(server, name) for name in ServerOptions.__struct_fields__},
         id=server_id,
         name=config.name,
         region=config.region,
@@ -64,13 +66,11 @@ def server_settings(config: Config, server_id: str, rpc: str, http: str) -> Serv
         bootstrap_expect=server.bootstrap_expect,
         retry_join=[rpc_address(address, config.ports) for address in join],
         schedulers=1,
-        plan_on_followers=server.plan_on_followers,
         scheduler_types=tuple(server.enabled_schedulers) or SCHEDULER_TYPES,
         heartbeat_grace_s=server.heartbeat_grace / 1e9,
         heartbeat_min_ttl_s=server.min_heartbeat_ttl / 1e9,
         heartbeat_failover_ttl_s=server.failover_heartbeat_ttl / 1e9,
         always_wait_for_failover_ttl="server.failover_heartbeat_ttl" in config.origins,
-        suspect_after_probes=server.suspect_after_probes,
         heartbeats_per_second=server.max_heartbeats_per_second,
         eviction_pace=EvictionPace(
             silent_share=server.eviction_pace.silent_share,
@@ -87,9 +87,6 @@ def server_settings(config: Config, server_id: str, rpc: str, http: str) -> Serv
         root_key_gc_interval_s=server.root_key_gc_interval / 1e9,
         root_key_gc_s=server.root_key_gc_threshold / 1e9,
         root_key_rotation_s=server.root_key_rotation_threshold / 1e9,
-        job_max_priority=server.job_max_priority,
-        job_max_count=server.job_max_count,
-        image_limit_mb=server.image_limit_mb,
         task_certificate_ttl_s=server.task_certificate_ttl / 1e9,
         node_certificate_ttl_s=server.node_certificate_ttl / 1e9,
         auto_finalize_after_s=server.auto_finalize_after / 1e9,
@@ -128,15 +125,10 @@ def server_settings(config: Config, server_id: str, rpc: str, http: str) -> Serv
         acl_token_ttl_s=config.acl.token_ttl / 1e9,
         restrict_service_lookups=config.acl.enabled and config.acl.restrict_service_lookups,
         cluster_network=server.cluster_network.initial,
-        restrict_privileged_ports=server.restrict_privileged_ports,
-        require_declared_ports=server.require_declared_ports,
-        isolate_namespace_history=server.isolate_namespace_history,
-        strict_network_policy=server.strict_network_policy,
         ingress_tags=tuple(dict.fromkeys(server.ingress_tags)),
         token_min_ttl_s=config.acl.token_min_expiration_ttl / 1e9,
         token_max_ttl_s=config.acl.token_max_expiration_ttl / 1e9,
         acl_token_gc_s=server.acl_token_gc_threshold / 1e9,
-        data_dir=server.data_dir,
     )
 
 

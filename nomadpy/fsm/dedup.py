@@ -82,7 +82,7 @@ class Requests:
                 index,
                 now_ns,
                 None if isinstance(value, Unrecorded) else value,
-                result.to_wire() if isinstance(result, NomadError) else None,
+                _stored(result) if isinstance(result, NomadError) else None,
             )
         while self._by_id:
             oldest = next(iter(self._by_id.values()))
@@ -103,6 +103,11 @@ class Requests:
             latest_ns, requests = msgspec.msgpack.decode(piece, type=tuple[int, list[Request]])
             self._latest_ns = latest_ns
             self._by_id.update((request.request_id, request) for request in requests)
+
+
+def _stored(error: NomadError) -> dict[str, Any]:
+    """The table must be the same on servers of every version, so it omits the subcode."""
+    return {key: value for key, value in error.to_wire().items() if key != "subcode"}
 
 
 def encode(captured: tuple[int, list[Request]]) -> Iterator[bytes]:

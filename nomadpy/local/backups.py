@@ -7,7 +7,6 @@ import base64
 import os
 import re
 import tempfile
-import time
 import zlib
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -17,6 +16,7 @@ from msgspec.structs import replace
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.api_client.views import view
 from nomadpy.backups import layout, recovery_file
@@ -167,7 +167,7 @@ def wait(client: Client, *, backups: bool, tests: bool) -> BackupOverview:
     """Report progress until each item that is due has had an attempt. The servers continue if this is interrupted."""
     reader, shown = SteadyReader(client, client.warn), ""
     done: set[tuple[str, ItemKey]] = set()
-    while True:
+    for _ in poll():
         current = reader.retry(lambda: overview(client))
         saving = [
             item
@@ -180,7 +180,7 @@ def wait(client: Client, *, backups: bool, tests: bool) -> BackupOverview:
             if tests and item.test_pending and ("test", item.key) not in done
         ]
         if not (waiting := saving or testing) or not current.policy.enabled or current.paused:
-            return current
+            break
         # On a short schedule, there may be no moment at which nothing is due.
         for item in current.items:
             # An error such as a restarting node can pass, and the backup is then pending again.
@@ -192,4 +192,4 @@ def wait(client: Client, *, backups: bool, tests: bool) -> BackupOverview:
         more = f" and {len(waiting) - _SHOWN_ITEMS} more" * (len(waiting) > _SHOWN_ITEMS)
         if (line := f"==> {'Backing up' if saving else 'Test-restoring'} {names}{more}") != shown:
             client.report(shown := line)
-        time.sleep(1)  # noqa: TID251
+    return current

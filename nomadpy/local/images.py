@@ -262,7 +262,7 @@ class _Upload:
             except ApiError as error:
                 # The next manifest request moves the upload to another node if necessary.
                 failures += 1
-                if error.code < 500 or failures == ATTEMPTS:
+                if error.is_rejection or failures == ATTEMPTS:
                     raise
                 time.sleep(RETRY_S)  # noqa: TID251
                 continue

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.views import view, views
 from nomadpy.models.access.variable import Variable
 from nomadpy.models.allocations.allocation import AllocationListStub
@@ -143,7 +144,7 @@ def rotate(client: Client, database: Database, name: str, *, wait_s: float, forc
     _activate(client, database, name, account)
     assert account.previous is not None
     variables, reported = _update_urls(client, database, name), ""
-    for _ in control.poll(0 if force else max(wait_s, 1)):
+    for _ in () if force else poll(wait_s):
         if not (obstacle := _obstacle(client, database, account.previous.user, variables)):
             break
         if obstacle != reported:

@@ -8,9 +8,10 @@ from msgspec.structs import replace
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.views import view
 from nomadpy.models.cluster.backups import RELAY_ENDPOINT, BackupOverview, DatabaseRepository
-from nomadpy.postgres import control, members, record
+from nomadpy.postgres import members, record
 from nomadpy.postgres.record import Database
 
 LOCATION = "cluster"
@@ -84,7 +85,7 @@ def _apply(client: Client, name: str) -> None:
     if not database.backup or previous.backup:
         return
     client.report(f"Taking the first backup of database {database.namespace}/{name}")
-    for _ in control.poll(float("inf")):
+    for _ in poll():
         if (primary := members.primary_of(members.read(client, name))) is None:
             return
         if primary.backup_revision == database.backup_revision:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view
@@ -77,14 +77,6 @@ def deploy(client: Client, database: Database, *, start: bool = False) -> None:
         client.warn(warnings)
 
 
-def poll(seconds: float) -> Iterator[None]:
-    """Yield about once a second."""
-    deadline_ns = SystemClock.now_ns() + seconds * 1e9
-    while SystemClock.now_ns() < deadline_ns:
-        yield
-        time.sleep(1)  # noqa: TID251
-
-
 def primary(client: Client, name: str, *, other_than: str = "") -> Member:
     """Return the primary, waiting out a failover. other_than: an allocation ID. Raises CliError."""
     for _ in poll(45):
@@ -146,7 +138,7 @@ def wait_until_ready(client: Client, database: Database, *, backups: bool = Fals
     """Report progress until the job is deployed and fully replicated, and optionally backed up. Raises CliError."""
     name, seen, progress_ns = database.name, set(), SystemClock.now_ns()
     reader = SteadyReader(client, client.warn)
-    for _ in poll(float("inf")):
+    for _ in poll():
         listed = reader.retry(lambda: members.read(client, name))
         current = [m for m in listed if m.state != "disconnected"]
         leader = members.primary_of(current)

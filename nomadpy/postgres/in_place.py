@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.postgres import control, job, members, record, tls, volumes
 from nomadpy.postgres.changes import Changes, renew_for_restore
 from nomadpy.postgres.record import Database
@@ -93,7 +94,7 @@ def stop(client: Client, database: Database) -> None:
     """Stop the job, and wait for its members. Raises CliError."""
     if job.deployed(client, database):
         client.delete(f"/v1/job/{database.name}", doing="stopping the database")
-    for _ in control.poll(_STOP_S):
+    for _ in poll(_STOP_S):
         if not members.allocations(client, database.name):
             return
     raise CliError(

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError, UsageError
 from nomadpy.api_client.kv import transact
+from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.volumes import default_pool
 from nomadpy.postgres import (
     access,
@@ -218,7 +219,7 @@ def _remove_job(client: Client, database: Database) -> None:
         return
     path = f"/v1/job/{database.name}"
     client.delete(path, doing="stopping the job")
-    for _ in control.poll(120):
+    for _ in poll(120):
         allocs = members.allocations(client, database.name)
         if all(alloc.client_status == "unknown" for alloc in allocs):
             client.delete(path, {"purge": True}, doing="removing the job")
@@ -229,7 +230,7 @@ def _remove_job(client: Client, database: Database) -> None:
 def _delete_volumes(client: Client, database: Database, *, force: bool = False) -> list[ApiError]:
     errors: list[ApiError] = []
     query = {"force": force or None}
-    for _ in control.poll(60):
+    for _ in poll(60):
         errors.clear()
         for volume in volumes.named(client, database.id):
             try:
@@ -238,6 +239,6 @@ def _delete_volumes(client: Client, database: Database, *, force: bool = False) 
             except ApiError as error:
                 errors.append(error)
         # A node reports that an allocation has stopped before it releases the volume.
-        if not any("in use" in str(error) for error in errors):
+        if not any(error.has_code("volume-in-use") for error in errors):
             break
     return errors

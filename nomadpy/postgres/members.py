@@ -112,7 +112,7 @@ def _member(client: Client, alloc: AllocationListStub) -> Member:
             code = error.code if isinstance(error, ApiError) else 0
             if code == 403:
                 raise
-            lacks_file = code == 404 and "No path to node" not in str(error)
+            lacks_file = code == 404 and not error.has_code("node-not-connected")
             status = {"state": "starting" if lacks_file else "unreachable"}
     place = {"alloc_id": alloc.id, "node_id": alloc.node_id, "node": alloc.node_name}
     return msgspec.convert(status | place, Member)

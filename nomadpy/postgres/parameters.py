@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.settings import proposed
 from nomadpy.postgres import control, members, operations, sessions
 from nomadpy.postgres.control import Runner
@@ -151,7 +152,7 @@ def _failure(client: Client, member: Member, reason: str) -> RestartError:
 def _wait_for_replicas(client: Client, database: Database, stable_polls: int) -> str:
     """Return why the database is still not fully replicated, or ""."""
     streak, problem = 0, ""
-    for _ in control.poll(_REJOIN_S):
+    for _ in poll(_REJOIN_S):
         problem = control.replication_wait(database, _running(client, database))
         streak = 0 if problem else streak + 1
         if streak >= stable_polls:

@@ -85,7 +85,7 @@ def provide(client: Client, database: Database, running: Sequence[str] = ()) -> 
         try:
             nodes.append(_create(client, database, database.id, {"Constraints": constraints}))
         except ApiError as error:
-            if "no node is available" not in str(error):
+            if not error.has_code("no-node"):
                 raise
             if usable >= (database.members or 1):
                 break

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Collection
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.monitoring.polling import poll
 
 _POLL_S = 0.05
 _STILL_JOINING = "the node has not joined yet"
@@ -21,8 +21,7 @@ def enable_acme(client: Client, email: str) -> None:
 
 def report_network(client: Client, node_ids: Collection[str] | None, timeout_s: float) -> None:
     """Wait for nodes to join the cluster network, and warn about those that cannot. None means every node."""
-    deadline = time.monotonic() + timeout_s  # noqa: TID251
-    while True:
+    for _ in poll(timeout_s, _POLL_S):
         try:
             nodes = client.get("/v1/network/status")["Nodes"]
         except CliError:  # The setup itself has succeeded.
@@ -35,10 +34,8 @@ def report_network(client: Client, node_ids: Collection[str] | None, timeout_s: 
             if node["Problem"]
             and (node_ids is None or node["ID"] in node_ids or node.get("Subnet"))
         ]
-        is_settled = not any(node["Problem"].startswith(_STILL_JOINING) for node in failing)
-        if is_settled or time.monotonic() > deadline:  # noqa: TID251
+        if not any(node["Problem"].startswith(_STILL_JOINING) for node in failing):
             break
-        time.sleep(_POLL_S)  # noqa: TID251
     for node in failing:
         client.warn(
             f"Warning: the cluster network did not start on {node['Name']}: {node['Problem']}"

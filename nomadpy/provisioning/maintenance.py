@@ -62,7 +62,7 @@ def announce_restart(
     try:
         client.put(path, request | {"Kind": RESTART, "Comment": comment}, _EVERYWHERE, doing=doing)
     except ApiError as error:
-        if error.code in (404, 501) or "requires log format" in error.body:
+        if error.code in (404, 501) or error.has_code("log-format"):
             return False  # The cluster is older than alerts.
         if error.code != 400:
             raise

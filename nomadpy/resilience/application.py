@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from nomadpy.api_client import faults
 from nomadpy.api_client.client import Client, escaped
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import CliError
 from nomadpy.faults.chaos.guardian import FaultEvent
 from nomadpy.faults.chaos.outcome import Observation
 from nomadpy.models.allocations.allocation import AllocationListStub
@@ -102,9 +102,7 @@ class DeployedApplication:
                     return
                 started = faults.start(client, replace(fault.spec, duration=round(for_s * SECOND)))
             except CliError as error:
-                is_definite = fault.spec.fault == DEPLOY or (
-                    isinstance(error, ApiError) and error.code < 500
-                )
+                is_definite = fault.spec.fault == DEPLOY or error.is_rejection
                 report(replace(began, event="missed", text=str(error)))
                 report(
                     replace(began, event="ended" if is_definite else "stuck", at=_CLOCK.monotonic())

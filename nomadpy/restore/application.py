@@ -272,7 +272,7 @@ def _save_current_data(client: Client, plan: ApplicationPlan) -> None:
     try:
         volumes.back_up_together(client, parts)
     except ApiError as error:
-        if "is a rehearsal" not in error.body:
+        if not error.has_code("rehearsal"):
             raise
         return
     if progress.is_changing:

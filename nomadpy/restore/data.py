@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.api_client.views import view, views
 from nomadpy.backups import recovery_file
@@ -51,7 +52,7 @@ class DataRestore:
 
     def wait_for_nodes(self, node_ids: list[str]) -> None:
         """Wait until the new nodes can read the backups."""
-        for _ in control.poll(_NODES_S):
+        for _ in poll(_NODES_S):
             nodes = self._reader.retry(lambda: database_volumes.list_nodes(self._client))
             ready = {node.id for node in nodes if node.status == "ready"}
             settings = view(
@@ -181,7 +182,7 @@ class DataRestore:
             return
         self._client.report("Restoring images")
         started_s, allowed_s = SystemClock.monotonic(), 0.0
-        for _ in control.poll(float("inf")):
+        for _ in poll():
             listed, _index = self._reader.get_indexed(
                 "/v1/images", {"namespace": "*"}, doing="listing images"
             )

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError
+from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view
 from nomadpy.models.jobs import health
 from nomadpy.models.jobs.health import JobHealth
-from nomadpy.postgres.control import poll
 from nomadpy.restore.journal import Part
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import one_line
@@ -23,7 +23,7 @@ def wait_until_healthy(client: Client, parts: list[Part]) -> None:
     """Wait while any job makes progress. One that then runs only some of its instances counts as restored."""
     seen: set[tuple[object, ...]] = set()
     progress_s = 0.0
-    for _ in poll(float("inf")):
+    for _ in poll():
         waiting = []
         for part in (part for part in parts if not part.is_done):
             status = _health(client, part)

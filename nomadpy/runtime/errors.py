@@ -14,21 +14,28 @@ LOCAL_FAILURES = (MemoryError, OSError)
 
 ERROR_HEADER = "X-Nomadpy-Error"
 """If an HTTP request has this header, its error response has it too: `definite` or `indefinite`, and the error's code."""
+SUBCODE_HEADER = "X-Nomadpy-Error-Subcode"
+"""Accompanies ERROR_HEADER if the error has a subcode."""
 
 
 class NomadError(Exception):
-    """The base class of all errors that a caller can see. `status` is the HTTP status."""
+    """The base class of all errors that a caller can see. `status` is the HTTP status.
+
+    `subcode` identifies a case that API clients handle; see api_client/errors.py. Unlike a new code, older agents can ignore it.
+    """
 
     code: ClassVar[str] = "internal"
     status: int = 500
 
-    def __init__(self, message: str, *, status: int | None = None, **details: Any) -> None:
+    def __init__(
+        self, message: str, *, status: int | None = None, subcode: str = "", **details: Any
+    ) -> None:
         if "[Errno " in message:
             from nomadpy.runtime.error_text import without_errno
 
             message = without_errno(message)
         super().__init__(message)
-        self.message = message
+        self.message, self.subcode = message, subcode
         self.details: dict[str, Any] = details
         if status is not None:
             self.status = status
@@ -40,13 +47,14 @@ class NomadError(Exception):
             "message": self.message,
             "status": self.status,
             "details": self.details,
-        }
+        } | ({"subcode": self.subcode} if self.subcode else {})
 
     @staticmethod
     def from_wire(raw: dict[str, Any]) -> NomadError:
         """Rebuild the error; an unknown code (a newer peer's) becomes IndefiniteError."""
         kind = _by_code().get(str(raw.get("code")), IndefiniteError)
         details = {str(k): v for k, v in (raw.get("details") or {}).items()}
+        details["subcode"] = str(raw.get("subcode", ""))
         return kind(str(raw.get("message", "")), status=int(raw.get("status", 500)), **details)
 
 

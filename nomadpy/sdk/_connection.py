@@ -6,7 +6,7 @@ import contextlib
 import http.client
 import socket
 
-from nomadpy.api_client.client import Answered, Client, Settings
+from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.runtime import errors
 from nomadpy.sdk._cancellation import current_scope
@@ -30,7 +30,6 @@ _BY_CODE: dict[str, type[errors.NomadError]] = {
     "unreachable": errors.UnreachableError,
     "validation": errors.ValidationError,
 }
-_LOST_CODES = ("connection-lost", "deadline", "proposal-timeout")
 TRANSIENT = (errors.UnreachableError, errors.ConnectionLostError)
 """The errors that are worth a retry."""
 
@@ -41,7 +40,6 @@ class Connection(Client):
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings)
         self._socket: socket.socket | None = None
-        self._error_header = ""
 
     def set_timeout(self, timeout_s: float) -> None:
         """Set the read timeout of later requests and streams."""
@@ -60,29 +58,20 @@ class Connection(Client):
         """See Client."""
         return self._connect(timeout_s=None).sock
 
-    def failed(self, answer: Answered, doing: str) -> ApiError:
-        """See Client."""
-        self._error_header = answer.headers.get(errors.ERROR_HEADER.lower(), "")
-        return super().failed(answer, doing)
-
     def classify(self, error: CliError) -> errors.NomadError:
         """Convert the error of the latest request."""
         if not isinstance(error, ApiError):
             return errors.ConnectionLostError(str(error))
-        outcome, _, code = self._error_header.partition(" ")
-        self._error_header = ""
+        outcome, code = error.outcome, error.error_code
         kind: type[errors.NomadError]
-        if outcome == "definite" or (not outcome and error.code < 500):
+        if outcome == "definite" or (not outcome and error.is_rejection):
             kind = BY_STATUS.get(error.code) or _BY_CODE.get(code, errors.DefiniteError)
-        elif code in _LOST_CODES or error.code > 501 or error.body == "No cluster leader":
+        elif error.is_temporary or code == "deadline" or error.code > 501:
             # Proxies and older agents send no header.
             kind = errors.ConnectionLostError
         else:
             kind = errors.IndefiniteError
         return kind(str(error), status=error.code)
-
-    def _headers(self) -> dict[str, str]:
-        return {**super()._headers(), errors.ERROR_HEADER: "wanted"}
 
     def _connect(self, *, timeout_s: float | None) -> http.client.HTTPConnection:
         with contextlib.ExitStack() as on_error:

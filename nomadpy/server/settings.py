@@ -1,22 +1,22 @@
-"""Server settings, which daemon/settings.py builds from the configuration."""
+"""Server settings, which daemon/settings.py builds from the configuration. Declare a new one in config/server_options.py."""
 
 from __future__ import annotations
 
 import msgspec
 
 from nomadpy import __version__
-from nomadpy.config.blocks import AwsStorage
+from nomadpy.config.blocks import AwsStorage, Server
 from nomadpy.config.integrations.acme import AcmeBlock
 from nomadpy.config.integrations.identities import IdentitySettings
+from nomadpy.config.server_options import ServerOptions
 from nomadpy.fsm.formats import OWN, Formats
-from nomadpy.jobspec.validation.limits import MAX_COUNT
 from nomadpy.models.cluster.operator import PreemptionConfig
-from nomadpy.models.images import DEFAULT_LIMIT_MB
 from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.scheduler.node_pool_scaling.requests import PoolRules
 from nomadpy.server.liveness.eviction_throttle import EvictionPace
 
 SCHEDULER_TYPES = ("service", "batch", "system", "sysbatch")
+_BLOCK = Server()
 
 
 class SnapshotSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -77,7 +77,7 @@ class AutoscalerSettings(msgspec.Struct, frozen=True, kw_only=True):
     pools: tuple[PoolRules, ...] = ()
 
 
-class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
+class ServerSettings(ServerOptions, msgspec.Struct, frozen=True, kw_only=True):
     """Server settings. Times are in seconds; `rpc_address` and `http_address` are the advertised
     host:port.
 
@@ -118,7 +118,7 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     version: str = "0.1.0"
     build: str = __version__
     log_formats: Formats = OWN
-    auto_finalize_after_s: float = 7 * 86_400.0
+    auto_finalize_after_s: float = _BLOCK.auto_finalize_after / 1e9
     """How long all servers must have run a new version before the leader finalizes the upgrade; 0 is never."""
     rpc_address: str
     http_address: str = ""
@@ -128,63 +128,50 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     scheduler_types: tuple[str, ...] = SCHEDULER_TYPES
     evaluations_at_once: int = 16
     """The maximum batch size, small enough that other work does not wait long."""
-    plan_on_followers: bool = False
-    """Whether followers plan while a full batch waits; see scheduling/follower_worker.py."""
-    heartbeat_grace_s: float = 10.0
-    heartbeat_min_ttl_s: float = 10.0
-    heartbeat_failover_ttl_s: float = 300.0
+    heartbeat_grace_s: float = _BLOCK.heartbeat_grace / 1e9
+    heartbeat_min_ttl_s: float = _BLOCK.min_heartbeat_ttl / 1e9
+    heartbeat_failover_ttl_s: float = _BLOCK.failover_heartbeat_ttl / 1e9
     always_wait_for_failover_ttl: bool = False
     """Whether that TTL also applies to a node that a quorum of servers has lost."""
-    suspect_after_probes: int = 4
-    """0 disables suspicion."""
-    heartbeats_per_second: float = 50.0
+    heartbeats_per_second: float = _BLOCK.max_heartbeats_per_second
     eviction_pace: EvictionPace = EvictionPace()
-    gc_interval_s: float = 300.0
-    eval_gc_s: float = 3600.0
-    batch_eval_gc_s: float = 86_400.0
-    job_gc_s: float = 14_400.0
-    node_gc_s: float = 86_400.0
-    deployment_gc_s: float = 3600.0
-    root_key_gc_interval_s: float = 600.0
-    root_key_gc_s: float = 3600.0
-    root_key_rotation_s: float = 720 * 3600.0
-    job_max_priority: int = 100
-    job_max_count: int = MAX_COUNT
-    image_limit_mb: int = DEFAULT_LIMIT_MB
-    task_certificate_ttl_s: float = 86_400.0
-    node_certificate_ttl_s: float = 90 * 86_400.0
+    gc_interval_s: float = _BLOCK.job_gc_interval / 1e9
+    eval_gc_s: float = _BLOCK.eval_gc_threshold / 1e9
+    batch_eval_gc_s: float = _BLOCK.batch_eval_gc_threshold / 1e9
+    job_gc_s: float = _BLOCK.job_gc_threshold / 1e9
+    node_gc_s: float = _BLOCK.node_gc_threshold / 1e9
+    deployment_gc_s: float = _BLOCK.deployment_gc_threshold / 1e9
+    root_key_gc_interval_s: float = _BLOCK.root_key_gc_interval / 1e9
+    root_key_gc_s: float = _BLOCK.root_key_gc_threshold / 1e9
+    root_key_rotation_s: float = _BLOCK.root_key_rotation_threshold / 1e9
+    task_certificate_ttl_s: float = _BLOCK.task_certificate_ttl / 1e9
+    node_certificate_ttl_s: float = _BLOCK.node_certificate_ttl / 1e9
     leader_wait_s: float = 8.0
     scheduler_algorithm: str = "binpack"
     preemption: PreemptionConfig = PreemptionConfig(system_scheduler_enabled=True)
     plan_rejection_threshold: int = 0
-    plan_rejection_window_s: float = 300.0
-    fair_share: str = "weighted"
+    plan_rejection_window_s: float = _BLOCK.plan_rejection_tracker.node_window / 1e9
+    fair_share: str = _BLOCK.fair_share.mode
     namespace_weights: dict[str, float] = {}
-    state_check_interval_s: float = 300.0
+    state_check_interval_s: float = _BLOCK.state_check_interval / 1e9
     snapshots: SnapshotSettings | None = None
     autoscaler: AutoscalerSettings | None = AutoscalerSettings()
     health_webhook: WebhookSettings | None = None
     introduction_enforcement: str = "none"
-    introduction_ttl_s: float = 300.0
-    introduction_max_ttl_s: float = 1800.0
+    introduction_ttl_s: float = _BLOCK.client_introduction.default_identity_ttl / 1e9
+    introduction_max_ttl_s: float = _BLOCK.client_introduction.max_identity_ttl / 1e9
     acl_enabled: bool = False
     acl_token_ttl_s: float = 30.0
     restrict_service_lookups: bool = False
     """Whether tasks find only the services of their own namespace and of those that their policies let them read."""
     cluster_network: ClusterNetwork = ClusterNetwork()
     """Stored by a leader that finds no settings in the state, unless they are the defaults."""
-    restrict_privileged_ports: bool = False
-    """Whether ports below 1024 are limited to the default namespace and to namespaces that list them."""
-    require_declared_ports: bool = False
-    isolate_namespace_history: bool = False
-    strict_network_policy: bool = False
     ingress_tags: tuple[str, ...] = ()
     """The load balancers whose service tags create ingress routes: traefik and fabio."""
     token_min_ttl_s: float = 60.0
     token_max_ttl_s: float = 86_400.0
-    acl_token_gc_s: float = 3600.0
-    event_buffer_size: int = 10_000
-    data_dir: str = ""
+    acl_token_gc_s: float = _BLOCK.acl_token_gc_threshold / 1e9
+    event_buffer_size: int = _BLOCK.event_buffer_size
     acme: AcmeBlock | None = None
     identities: IdentitySettings = IdentitySettings()
     auto_advertise: bool = True

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Callable, Collection
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.docker import MAX_KILL_TIMEOUT_S
 from nomadpy.importers.docker_needs import (
@@ -41,7 +41,7 @@ _REJOIN_WAIT_S = 30
 
 def has_network(client: Client) -> bool | None:
     """Return whether new allocations can join the cluster network, or None if the token cannot tell. Raises CliError."""
-    for _ in range(_REJOIN_WAIT_S):
+    for _ in poll(_REJOIN_WAIT_S):
         status = readable(client, "/v1/network/status")
         if status is None:
             return None
@@ -53,7 +53,6 @@ def has_network(client: Client) -> bool | None:
             for node in status["Nodes"] or ()
         ):
             return False
-        time.sleep(1)  # noqa: TID251 - waits for another process
     return True
 
 

@@ -25,7 +25,9 @@ class _BrowserClient(Client):
 
     def failed(self, answer: Answered, doing: str) -> ApiError:
         reason = unquote(answer.headers.get(HEADER.lower(), ""))
-        return ApiError(answer.status, answer.body.decode("utf-8", "replace"), doing, reason)
+        return ApiError(
+            answer.status, answer.body.decode("utf-8", "replace"), doing, reason, answer.headers
+        )
 
 
 def answer(request: OperationRequest) -> OperationResult:

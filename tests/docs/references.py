@@ -15,8 +15,8 @@ from nomadpy.cli.registry import ALIASES, COMMANDS
 from nomadpy.config import client_options
 from nomadpy.config.integrations.consul import Consul
 from nomadpy.config.model import Settings
+from nomadpy.config.read import is_duration
 from nomadpy.config.unused import REASONS
-from nomadpy.models.base import Duration
 from tests.support.docs.doc_blocks import ROOT
 
 _UNITS = (("h", 3600), ("m", 60), ("s", 1))
@@ -119,7 +119,7 @@ def _settings(block: type[msgspec.Struct], prefix: str) -> Iterator[tuple[str, s
             several = typing.get_origin(kind) in (dict, list)
             yield from _settings(inner, f"{path}.NAME." if several else f"{path}.")
         else:
-            yield path, _default(field, duration=kind == Duration)
+            yield path, _default(field, duration=is_duration(kind))
 
 
 def _block_in(kind: Any) -> type[msgspec.Struct] | None:

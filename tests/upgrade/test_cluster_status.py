@@ -82,11 +82,24 @@ def test_a_destination_is_failing_only_if_no_server_has_succeeded_since():
 
 
 def status_output(capsys, monkeypatch, **fields):
-    status = msgspec.to_builtins(ClusterStatus(**fields))
+    status = msgspec.to_builtins(ClusterStatus(leader="s1", **fields))
     with fake_agent({"GET /v1/cluster/status": status}, monkeypatch):
         code, output, error = run(capsys, "cluster", "status")
     assert code == 0, error
     return " ".join(output.split())
+
+
+def test_without_a_quorum_the_command_fails_and_calls_no_client_ready(capsys, monkeypatch):
+    states = {"h1": "alive", "h2": "failed", "h3": "failed"}
+    status = ClusterStatus(
+        servers=[ServerStatus(name=name, status=states[name], voter=True) for name in states],
+        clients=[ClientStatus(name="h2", status="ready")],
+    )
+    with fake_agent({"GET /v1/cluster/status": msgspec.to_builtins(status)}, monkeypatch):
+        code, output, error = run(capsys, "cluster", "status")
+        assert code == run(capsys, "cluster", "status", "-json")[0] == 1
+    assert "ready" not in output
+    assert "2 of 3 servers do not respond: h2, h3" in error
 
 
 def test_the_command_names_what_needs_attention(capsys, monkeypatch):

@@ -138,9 +138,9 @@ class CommandLock:
         except ApiError as error:
             if error.code == 409:
                 return f"{locked} another command."
-            if "nonexistent namespace" in error.body:
+            if error.has_code("no-namespace"):
                 self._needs_namespace = True
-            elif error.code == 403 or "quota" in error.body:
+            elif error.code == 403 or error.has_code("over-quota"):
                 cause = (
                     "this token cannot write" if error.code == 403 else "the quota has no space for"
                 )

@@ -8,13 +8,12 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from nomadpy.api_client.client import Client, Query
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import CliError
 from nomadpy.runtime.clock import SystemClock
 
 AWAY_S = 60.0
 """How long to keep retrying an unresponsive agent."""
 _PAUSE_S = 1.0
-_PASSING = (502, 503, 504)
 _T = TypeVar("_T")
 
 
@@ -39,7 +38,7 @@ class SteadyReader:
             try:
                 result = read()
             except CliError as error:
-                if not passes(error):
+                if not error.is_temporary:
                     raise
                 now_s = self._now()
                 if since_s is None:
@@ -60,6 +59,4 @@ class SteadyReader:
 
 def passes(error: CliError) -> bool:
     """Return whether an error is likely to be temporary."""
-    if isinstance(error, ApiError):
-        return error.code in _PASSING or error.body == "No cluster leader"
-    return error.away
+    return error.is_temporary

@@ -13,8 +13,7 @@ from nomadpy.api_client.settings import proposed
 from nomadpy.cli.commands import chaos_cluster
 from nomadpy.cli.commands.chaos_options import options_of, service_faults, tests_application
 from nomadpy.cli.commands.node.faults import LEADER, parse_fault
-from nomadpy.cli.core import flags
-from nomadpy.cli.core.command import GENERAL, Call, Command
+from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.core.output import agreed, warn
 from nomadpy.cli.core.terminal import wants_color
@@ -118,29 +117,25 @@ def _project_services(call: Call) -> Services:
 @contextlib.contextmanager
 def _preview(call: Call, options: Options) -> Iterator[str]:
     from nomadpy.cli.commands.importing import sources_of
-    from nomadpy.cli.commands.up import down, up
-    from nomadpy.stacks.building.previews import preview_stack
+    from nomadpy.cli.commands.up import deploy_preview
+    from nomadpy.stacks.building.previews import preview_stack, remove_preview
 
     if call.options.on("dry-run"):
         raise UsageError("-dry-run cannot plan a -preview, which would have to be deployed first")
     if any(fault.own_timer for fault in options.faults.values()):
         raise UsageError("-preview takes no node faults, because they affect more than the copy")
     branch = f"chaos-{SystemEntropy().uuid()[:8]}"
-    stack = preview_stack(sources_of(call, application_files(call.options.many("f")), ""), branch)
-    shared = {"f", *(flag.name for flag in GENERAL)}
-    given = {name: value for name, value in call.options.given.items() if name in shared}
-
-    def invoke(command: Command, **more: str) -> int:
-        return command.function(Call(flags.Options({**given, "preview": branch, **more}), []))
-
+    sources = sources_of(call, application_files(call.options.many("f")), "")
+    stack = preview_stack(sources, branch)
     length_s = max([options.time_limit_s, *(step.end_s for step in options.steps)])
     try:
-        if invoke(up, ttl=f"{PREVIEW_TTL_S + length_s:.0f}s"):
+        if deploy_preview(call, sources, branch, round(PREVIEW_TTL_S + length_s) * 10**9):
             raise CliError("The preview did not deploy, so no faults were started.")
         yield stack
     finally:
         try:
-            invoke(down)
+            remove_preview(call.client, stack, branch)
+            warn(f'Preview "{stack}" is down.')
         except CliError as error:
             warn(f'{error}\nThe servers delete preview "{stack}" when it expires.')
 

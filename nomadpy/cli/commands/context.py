@@ -9,7 +9,7 @@ from typing import Any
 from nomadpy.api_client import contexts
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.contexts import Context
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.failover import Failover
 from nomadpy.api_client.known_servers import KnownServers
 from nomadpy.cli.core.command import GENERAL, JSON, Call, command
@@ -188,7 +188,7 @@ def verify_and_save(
         path = "/v1/acl/token/self" if context.token else "/v1/status/leader"
         client.get(path, doing="checking the context")
     except CliError as error:
-        if not (isinstance(error, ApiError) and error.body == "ACL support disabled"):
+        if not error.has_code("acl-disabled"):
             raise CliError(f"{error}\nThe context was not saved.") from error
     finally:
         client.close()

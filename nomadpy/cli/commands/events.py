@@ -53,7 +53,7 @@ def stream(call: Call) -> int:
                 index = frame.get("Index", index - 1) + 1
             reason = "the agent closed the stream"
         except ApiError as error:
-            if error.code < 500 or remaining == RETRIES:
+            if error.is_rejection or remaining == RETRIES:
                 raise
             reason = str(error)
         except ConnectionError as error:

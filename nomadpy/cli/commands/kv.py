@@ -45,7 +45,7 @@ def get(call: Call) -> int:
     try:
         entry = call.client.get("/v1/kv/entry", {"key": key}, doing="reading key")
     except ApiError as error:
-        if error.code == 404 and error.body == "key not found":
+        if error.code == 404 and error.body.strip() and error.has_code("not-found"):
             hint = proposed(call.client.settings, "kv list")
             raise CliError(f'Key "{key}" not found. To list keys, run: {hint}') from error
         raise

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
 from nomadpy.cli.core.hints import proposed
@@ -156,7 +156,7 @@ def _follow(client: Client, status: Row, *, quiet: bool) -> Row:
         except CliError as error:
             # A leader election or a restart of this agent does not stop the rotation.
             failures += 1
-            if failures > MAX_FAILED_POLLS or (isinstance(error, ApiError) and error.code < 500):
+            if failures > MAX_FAILED_POLLS or error.is_rejection:
                 raise CliError(
                     f"{error}\nThe rotation continues on the servers. To check on it, run: "
                     "nomadpy cluster rotate-ca -status"

@@ -26,6 +26,7 @@ from nomadpy.cli.progress.stacks import (
 from nomadpy.local.application import application_files
 from nomadpy.stacks.building import previews
 from nomadpy.stacks.building.project import identify, plan_project
+from nomadpy.stacks.building.sources import Sources
 from nomadpy.stacks.jobs import stack_jobs
 from nomadpy.stacks.operations.removal import take_down
 from nomadpy.stacks.plan import StackPlan
@@ -96,16 +97,22 @@ def up(call: Call) -> int:
     paths = application_files(options.many("f"))
     sources = sources_of(call, paths, options.text("name"), call.operands)
     if "preview" in options.given:
-        single_namespace(call)
-        name = previews.preview_stack(sources, branch)
-        previews.require_compose(paths)
-        ttl_ns = parse_duration(options.text("ttl", "72h")) or 0
-        with previews.expiring(call.client, name, branch, ttl_ns), deploy_lock(call) as lock:
-            return _deploy(call, plan_project(call.client, sources, name, lock))
+        return deploy_preview(
+            call, sources, branch, parse_duration(options.text("ttl", "72h")) or 0
+        )
     if "ttl" in options.given:
         raise UsageError("-ttl requires -preview")
     with deploy_lock(call) as lock:
         return _deploy(call, plan_project(call.client, sources, lock=lock))
+
+
+def deploy_preview(call: Call, sources: Sources, branch: str, ttl_ns: int) -> int:
+    """Deploy a branch's preview, show its progress, and return the exit code."""
+    single_namespace(call)
+    name = previews.preview_stack(sources, branch)
+    previews.require_compose(sources.paths)
+    with previews.expiring(call.client, name, branch, ttl_ns), deploy_lock(call) as lock:
+        return _deploy(call, plan_project(call.client, sources, name, lock))
 
 
 def _deploy(call: Call, plan: StackPlan) -> int:

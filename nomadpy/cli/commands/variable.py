@@ -75,7 +75,7 @@ def get(call: Call) -> int:
     try:
         variable = call.client.get(path_of(call.operand()), doing="retrieving variable")
     except ApiError as error:
-        if error.code == 404 and error.body == "variable not found":
+        if error.code == 404 and error.body.strip() and error.has_code("not-found"):
             hint = proposed(call.client.settings, "var list")
             raise CliError(
                 f'Variable "{call.operand()}" not found. To list variables, run: {hint}'

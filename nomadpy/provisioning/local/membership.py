@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.progress import Listener, log_event
 from nomadpy.config.addresses import is_any, join_host_port, split_host_port
 from nomadpy.config.interfaces import host_network
@@ -143,8 +143,8 @@ def wait_for_leader(
 
 def wait_until(look: Callable[[], bool], failure: str, timeout_s: float = START_S) -> None:
     """Poll `look` until it returns True. On timeout, raises CliError with `failure` and the last error."""
-    deadline, reason = time.monotonic() + timeout_s, ""  # noqa: TID251 - waits for another process
-    while True:
+    reason = ""
+    for _ in poll(timeout_s, PAUSE_S):
         try:
             if look():
                 return
@@ -152,9 +152,7 @@ def wait_until(look: Callable[[], bool], failure: str, timeout_s: float = START_
             raise
         except CliError as error:
             reason = str(error).partition("\n")[0]
-        if time.monotonic() > deadline:  # noqa: TID251
-            raise CliError(f"{failure}\nLast error: {reason}\n{_RERUN}")
-        time.sleep(PAUSE_S)  # noqa: TID251
+    raise CliError(f"{failure}\nLast error: {reason}\n{_RERUN}")
 
 
 def how_it_runs(machine: Machine, *, as_service: bool) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from dataclasses import dataclass, field
@@ -11,6 +10,7 @@ from typing import Generic, TypeVar
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.command_lock import CommandLock
+from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.provisioning import inventory
 from nomadpy.provisioning.progress import LOGGED, Progress
 from nomadpy.provisioning.remote.hosts import Connections, SshAccess
@@ -74,14 +74,13 @@ def indented(title: str, steps: Iterable[str]) -> list[str]:
 
 def lasting_problem(find_problem: Callable[[], str], timeout_s: float) -> str:
     """Poll until there is no problem and return "", or return the last one on timeout. API failures count as problems."""
-    deadline = time.monotonic() + timeout_s  # noqa: TID251
-    while True:
+    for _ in poll(timeout_s, _POLL_S):
         try:
             problem = find_problem()
         except CliError as error:
             if isinstance(error, ApiError) and error.code == 403:
                 raise
             problem = str(error).partition("\n")[0].rstrip(".")
-        if not problem or time.monotonic() > deadline:  # noqa: TID251
-            return problem
-        time.sleep(_POLL_S)  # noqa: TID251
+        if not problem:
+            break
+    return problem

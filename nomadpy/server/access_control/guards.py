@@ -40,7 +40,7 @@ def registration(services: Services) -> Register:
     """Return a function that registers handlers that respond with 400 when ACLs are disabled."""
 
     async def reject(_context: CallContext, _request: msgspec.Struct) -> msgspec.Struct:
-        raise InvalidRequestError("ACL support disabled")
+        raise InvalidRequestError("ACL support disabled", subcode="acl-disabled")
 
     def register(method: Method[Q, R], handler: Handler[Q, R]) -> None:
         enabled = services.core.settings.acl_enabled

@@ -220,7 +220,9 @@ class AlertEndpoints:
 
     def _require_format(self) -> None:
         if (current := self._core.log_format()) < ALERTS_FORMAT:
-            raise InvalidRequestError(needs_finalization("alerting", ALERTS_FORMAT, current))
+            raise InvalidRequestError(
+                needs_finalization("alerting", ALERTS_FORMAT, current), subcode="log-format"
+            )
 
     @contextlib.contextmanager
     def _exclusive(self, namespace: str) -> Iterator[None]:

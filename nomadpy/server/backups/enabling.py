@@ -29,6 +29,7 @@ from nomadpy.server.endpoint_base import Services, written
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.cluster_settings import settings_index
 from nomadpy.state.tables.restore_mode import is_rehearsal
+from nomadpy.state.tables.trust import is_revoked
 
 _SHOWN_HOSTS = 5
 _HOST_TIMEOUT_S = CHECK_TIMEOUT_S + 5
@@ -131,7 +132,9 @@ class Enabling:
         peers = [
             member.hello
             for member in self._members.all()
-            if member.hello.id != core.settings.id and member.status != "left"
+            if member.hello.id != core.settings.id
+            and member.status != "left"
+            and not is_revoked(core.snapshot(), member.hello.id)
         ]
         nodes = [node for node in core.snapshot().nodes() if node.status != "down"]
         call_peer = partial(router.call_at, timeout_s=_HOST_TIMEOUT_S)

@@ -5,6 +5,7 @@ The first blocker wins, in this order: operator action, capacity, a download, he
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 
 import msgspec
@@ -15,6 +16,7 @@ from nomadpy.models.allocations.download_status import IMAGE, fetch_of
 from nomadpy.models.allocations.terminal_status import server_terminal, stopping, terminal
 from nomadpy.models.jobs.job import Job, find_group
 from nomadpy.models.scheduling.deployment import Deployment, DeploymentState
+from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE, DEPLOYMENT_WAITING
 from nomadpy.server.deployments.progress import (
     grouped,
@@ -111,7 +113,28 @@ def _placement_failure(snapshot: Snapshot, deployment: Deployment, group: str) -
     if not evaluations:
         return ""
     newest = max(evaluations, key=lambda evaluation: (evaluation.create_index, evaluation.id))
-    return f"no node fits: {no_room_text((newest.failed_tg_allocs or {})[group])}"
+    stranded = stranded_volume(snapshot, newest, group)
+    return stranded or f"no node fits: {no_room_text((newest.failed_tg_allocs or {})[group])}"
+
+
+def stranded_volume(snapshot: Snapshot, evaluation: Evaluation, group: str) -> str:
+    """Explain a failed placement if every volume that matches one of the group's requests is on a dead host."""
+    job = snapshot.job(evaluation.namespace, evaluation.job_id)
+    if job is None or group not in (evaluation.failed_tg_allocs or {}):
+        return ""
+    specs = [spec for spec in job.task_groups or () if spec.name == group]
+    requests = [request for spec in specs for request in (spec.volumes or {}).values()]
+    for name in sorted(request.source for request in requests if request.type == "host"):
+        nodes = [
+            snapshot.node(v.node_id) for v in snapshot.host_volumes(job.namespace) if v.name == name
+        ]
+        dead = [node.name for node in nodes if node and node.status in ("down", "disconnected")]
+        if dead and len(dead) == len(nodes):
+            return (
+                f'its volume "{name}" is on {dead[0]}, which is down; start that host, '
+                f"or run `nomadpy cluster replace {shlex.quote(dead[0])} USER@NEW`"
+            )
+    return ""
 
 
 def no_room_text(metrics: AllocationMetric) -> str:

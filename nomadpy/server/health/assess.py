@@ -16,7 +16,7 @@ from nomadpy.models.jobs.job import Job, proxied_services_of
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
-from nomadpy.server.deployments.waits import waits_for
+from nomadpy.server.deployments.waits import stranded_volume, waits_for
 from nomadpy.server.health import lost_disks
 from nomadpy.server.health.allocations import Cause, Inspector, end_of
 from nomadpy.server.health.groups import GroupHealth, Placement, assess_group
@@ -187,7 +187,11 @@ def _groups(
             job,
             group,
             by_group.get(group.name, ()),
-            Placement(blocked, counts[group.name].queued if group.name in counts else 0),
+            Placement(
+                blocked,
+                counts[group.name].queued if group.name in counts else 0,
+                stranded_volume(snapshot, blocked[0], group.name) if blocked else "",
+            ),
             inspector,
         )
         for group in job.task_groups or ()

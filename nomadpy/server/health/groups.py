@@ -38,6 +38,8 @@ class Placement(NamedTuple):
 
     blocked: Sequence[Evaluation]
     queued: int
+    stranded: str = ""
+    """See `stranded_volume`."""
 
 
 def assess_group(
@@ -169,7 +171,7 @@ def _unplaced(
         metrics = (evaluation.failed_tg_allocs or {}).get(group.name)
         if metrics is not None:
             text = f"{_displaced(job, allocs)}no node fits: {no_room_text(metrics)}"
-            return states.BLOCKED, Cause(text, evaluation.create_time)
+            return states.BLOCKED, Cause(placement.stranded or text, evaluation.create_time)
         waits = [wait for wait in evaluation.waits_for or () if wait.group in ("", group.name)]
         if any(wait.condition == "place" for wait in waits):
             return states.DEPLOYING, Cause(QUEUED, evaluation.create_time)

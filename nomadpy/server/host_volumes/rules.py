@@ -238,7 +238,8 @@ def place(
     if not chosen:
         raise InvalidRequestError(
             f'no node is available for volume "{volume.name}": '
-            f"{_describe_reasons(reasons, snapshot.nodes(), volume)}"
+            f"{_describe_reasons(reasons, snapshot.nodes(), volume)}",
+            subcode="no-node",
         )
     return min(chosen, key=lambda candidate: candidate[:2])[2]
 

@@ -323,7 +323,8 @@ class JobWrites:
         earlier = snapshot.job_version(job.namespace, job.id, version)
         if earlier is None:
             raise ValidationError(
-                f'job "{job.id}" in namespace "{job.namespace}" at version {version} not found'
+                f'job "{job.id}" in namespace "{job.namespace}" at version {version} not found',
+                subcode="no-version",
             )
         prior = request.enforce_prior_version
         _require_version(job, prior)

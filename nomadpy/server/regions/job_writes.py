@@ -199,7 +199,9 @@ class MultiregionWrites:
             if region == self._region or f'region "{region}"' in error.message:
                 raise
             text = f'{error.message.rstrip()} (region "{region}")'
-            raise type(error)(text, status=error.status, **error.details) from error
+            raise type(error)(
+                text, status=error.status, subcode=error.subcode, **error.details
+            ) from error
 
 
 def _copies(request: JobWrite, checks: dict[str, CheckedCopy]) -> dict[str, JobWrite]:

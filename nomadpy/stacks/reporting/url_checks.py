@@ -8,7 +8,6 @@ from __future__ import annotations
 import contextlib
 import ipaddress
 import re
-import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import NamedTuple
@@ -16,6 +15,7 @@ from urllib.parse import urlsplit
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
 from nomadpy.models.network.certificates import IngressCertificate
@@ -144,9 +144,9 @@ def _check_port(client: Client, namespace: str, job: str, url: str) -> UrlCheck:
 
 
 def _settled(attempt: Callable[[], Probe]) -> Probe:
-    deadline_s = _CLOCK.monotonic() + SETTLE_S
-    while (probe := attempt()).error and _CLOCK.monotonic() < deadline_s:
-        time.sleep(_RETRY_S)  # noqa: TID251 - waits for the nodes
+    for _ in poll(SETTLE_S, _RETRY_S):
+        if not (probe := attempt()).error:
+            break
     return probe
 
 
@@ -190,14 +190,13 @@ def _is_loopback(host: str) -> bool:
 def _certificate(
     client: Client, namespace: str, host: str, wait_s: float
 ) -> IngressCertificate | None:
-    deadline_s = _CLOCK.monotonic() + wait_s
-    while True:
+    for _ in poll(wait_s, _RETRY_S):
         listed = readable(client, "/v1/ingress/certificates", namespace=namespace)
         rows = (row for row in views(IngressCertificate, listed) if row.status != "unused")
         row = next((row for row in rows if row.name == host), None)
-        if row is None or row.status != "pending" or _CLOCK.monotonic() >= deadline_s:
-            return row
-        time.sleep(_RETRY_S)  # noqa: TID251 - waits for the CA
+        if row is None or row.status != "pending":
+            break
+    return row
 
 
 def _route_problems(client: Client, namespace: str, job: str, host: str) -> tuple[bool, list[str]]:

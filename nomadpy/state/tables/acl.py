@@ -18,7 +18,8 @@ def bootstrap(tx: Transaction, token: Token, *, reset: int = 0) -> None:
         raise InvalidRequestError("the cluster has no id yet; try again", status=500)
     if cluster.acl_bootstrap and cluster.acl_bootstrap != reset:
         raise InvalidRequestError(
-            f"ACL bootstrap already done (reset index: {cluster.acl_bootstrap})"
+            f"ACL bootstrap already done (reset index: {cluster.acl_bootstrap})",
+            subcode="acl-bootstrapped",
         )
     upsert_tokens(tx, [token])
     tx.put(schema.CLUSTER, schema.ONLY, msgspec.structs.replace(cluster, acl_bootstrap=tx.index))

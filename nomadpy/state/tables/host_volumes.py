@@ -283,6 +283,7 @@ def in_use(volume: HostVolume, users: Sequence[str]) -> ConflictError:
     """Return the error for a volume that allocations are using."""
     return ConflictError(
         f"volume {volume.id} is in use by allocations: {', '.join(sorted(users))}. To remove it, which can delete its data, stop their job first",
+        subcode="volume-in-use",
         status=400,
     )
 

@@ -237,25 +237,27 @@ def _existing(tx: Transaction, namespace: str, job_id: str) -> Job:
 
 def _no_version(namespace: str, job_id: str, version: int) -> NotFoundError:
     return NotFoundError(
-        f'job "{job_id}" in namespace "{namespace}" at version {version} not found', status=500
+        f'job "{job_id}" in namespace "{namespace}" at version {version} not found',
+        subcode="no-version",
+        status=500,
     )
 
 
 def enforce(existing: Job | None, index: int | None) -> None:
     """Raise ConflictError unless the job has this JobModifyIndex. 0 means that it must not exist, and None skips the check."""
-    if index is None:
+    if index is None or (existing is None and not index):
         return
-    prefix = f"Enforcing job modify index {index}"
     if existing is None:
-        if index:
-            raise ConflictError(f"{prefix}: job does not exist", status=500)
+        problem = "job does not exist"
     elif index == 0:
-        raise ConflictError(f"{prefix}: job already exists", status=500)
+        problem = "job already exists"
     elif index != existing.job_modify_index:
-        raise ConflictError(
-            f"{prefix}: job exists with conflicting job modify index: {existing.job_modify_index}",
-            status=500,
-        )
+        problem = f"job exists with conflicting job modify index: {existing.job_modify_index}"
+    else:
+        return
+    raise ConflictError(
+        f"Enforcing job modify index {index}: {problem}", status=500, subcode="stale-index"
+    )
 
 
 def _check_namespace_and_pool(tx: Transaction, job: Job) -> None:

@@ -59,7 +59,8 @@ def check(tx: Reads, namespace: str, more: Use, what: str, replaced: Use | None 
     if exceeded:
         raise InvalidRequestError(
             f'{what} does not fit into quota "{quota.name}" of namespace "{namespace}": '
-            f"{', '.join(map(str, exceeded))}"
+            f"{', '.join(map(str, exceeded))}",
+            subcode="over-quota",
         )
 
 

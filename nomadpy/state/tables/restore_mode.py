@@ -43,7 +43,8 @@ def check_backups_writable(state: Reads) -> None:
     """Raise ConflictError in a rehearsal."""
     if is_rehearsal(state):
         raise ConflictError(
-            "this cluster is a rehearsal, which never changes the original's backups"
+            "this cluster is a rehearsal, which never changes the original's backups",
+            subcode="rehearsal",
         )
 
 

@@ -126,7 +126,9 @@ def _conflict(
 
 def _check(tx: Transaction, namespace: str, path: str, sealed: Sealed) -> None:
     if tx.namespace(namespace) is None:
-        raise InvalidRequestError(f'variable "{path}" is in nonexistent namespace "{namespace}"')
+        raise InvalidRequestError(
+            f'variable "{path}" is in nonexistent namespace "{namespace}"', subcode="no-namespace"
+        )
     key = tx.root_key(sealed.key_id)
     if key is None or key.state == "rekeying":
         # Otherwise the last pass of a rotation could miss it, and the key could be removed under it.

@@ -26,7 +26,7 @@ def enabled_backups(site):
             for name, value in (s3.environment | {"AWS_CA_BUNDLE": ca_file}).items()
         ]
         bucket = s3.new_bucket()
-        site.laptop.type_in(
+        site.backup_setup_output = site.laptop.type_in(
             f"{shlex.join(variables)} nomadpy backup enable -recovery-file {RECOVERY_FILE} s3://{bucket}/notes"
         )
 

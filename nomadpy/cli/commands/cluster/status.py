@@ -23,15 +23,34 @@ MAX_CLIENTS = 20
 @command(
     "cluster status [options]",
     "Show the versions of servers and clients, whether an upgrade is waiting to be finalized, when certificates\n"
-    "expire, the last scheduled snapshot, and alerts. Requires operator:read, and node:read to list clients.",
+    "expire, the last scheduled snapshot, and alerts. Requires operator:read, and node:read to list clients.\n"
+    "Exits with 1 if the cluster has no leader.",
     flags=(JSON, Flag("verbose", "List every client, with full IDs.")),
     examples=("nomadpy cluster status", "nomadpy cluster status -t '{{.Upgrade.State}}'"),
 )
 def status(call: Call) -> int:
     """Print the status."""
     cluster = _fetch(call)
-    if call.formatted(cluster):
-        return 0
+    if not call.formatted(cluster):
+        _show(call, cluster)
+    if not cluster["Leader"]:
+        raise CliError(_why_no_leader(cluster["Servers"]))
+    return 0
+
+
+def _why_no_leader(servers: list[Json]) -> str:
+    voters = [server for server in servers if server["Voter"]]
+    down = [server["Name"] for server in voters if server["Status"] != "alive"]
+    if not down or 2 * len(down) < len(voters):
+        return "The cluster has no leader. An election takes a few seconds. If this lasts, run: nomadpy doctor"
+    return (
+        f"The cluster has lost its quorum, because {len(down)} of {len(voters)} servers do not respond: {', '.join(down)}.\n"
+        "Running tasks continue, but nothing can be deployed or rescheduled. Start those hosts, or run `systemctl restart nomadpy` on them.\n"
+        'If they will not return, follow "Lost quorum" in docs/how-to/repair.md, or run `nomadpy cluster restore` with new hosts.'
+    )
+
+
+def _show(call: Call, cluster: Json) -> None:
     if notice := cluster.get("RestoreNotice"):
         say(f"{notice}.\n")
     agents = [*cluster["Servers"], *(cluster["Clients"] or [])]
@@ -56,7 +75,10 @@ def status(call: Call) -> int:
         [s["Name"], s["Address"] or "-", "failed", "removed from Raft", "-", "-"] for s in missing
     ]
     section("Servers", table("Name|Address|Status|Role|Version|Certificate Expiry", rows))
-    section("Clients", _clients(call, cluster["Clients"]))
+    clients = cluster["Clients"]
+    if clients and not cluster["Leader"]:  # Only a leader notices that a client has gone.
+        clients = [client | {"Status": "unknown"} for client in clients]
+    section("Clients", _clients(call, clients))
     backups = "\n\n".join(map(_backup, cluster["Backups"]))
     section(
         "Backups",
@@ -70,7 +92,6 @@ def status(call: Call) -> int:
         if cluster["Leader"]
         else "Unknown, because the cluster has no leader.",
     )
-    return 0
 
 
 @command(

@@ -92,7 +92,7 @@ def run(call: Call) -> int:
     try:
         response = call.client.put("/v1/jobs", body, query, doing="submitting job")
     except ApiError as error:
-        if error.body.startswith("Enforcing job modify index"):
+        if error.has_code("stale-index"):
             words = [*repeated(options), *as_given(options), call.operand()]
             plan_command = proposed(
                 settings, "job plan", words, usual=str(file.job.get("Namespace") or "")
@@ -305,7 +305,7 @@ def revert(call: Call) -> int:
     try:
         response = call.client.put(path, body, in_namespace(stub), doing="reverting job")
     except ApiError as error:
-        if "not found" not in error.body:
+        if not error.has_code("no-version"):
             raise
         raise CliError(f"{error}\nTo list the job's versions, run: {hint}") from error
     _show_warnings(response)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 from nomadpy.api_client.client import Client, Query, Settings, escaped
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import CliError
 from nomadpy.runtime.entropy import SystemEntropy
 
 ANSWER_S = 20.0
@@ -93,7 +93,7 @@ class FaultApi:
             try:
                 return send(self._clients[0])
             except CliError as error:
-                if isinstance(error, ApiError) and error.code < 500:
+                if error.is_rejection:
                     raise
                 self._clients.append(self._clients.pop(0))
         return send(self._clients[0])
