@@ -10,7 +10,8 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
-from nomadpy.api_client.views import view, views
+from nomadpy.api_client.routes.volumes import list_volumes
+from nomadpy.api_client.views import view
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeStub
 from nomadpy.models.nodes.volume_replica import ReplicationPolicy, ReplicationStatus
 from nomadpy.runtime.units import duration_in_words
@@ -59,8 +60,7 @@ def wait_for_copy(client: Client, volume: Volume, before: ReplicationStatus) -> 
 
 def wait_for_replicas_to_leave(client: Client, node_id: str) -> None:
     """Wait until other nodes have taken over a drained node's replicas, and warn about those that none can."""
-    rows = client.get("/v1/volumes", {"type": "host", "namespace": "*"}, doing="listing volumes")
-    for volume in views(HostVolumeStub, rows or []):
+    for volume in list_volumes(client, "*"):
         while (status := _steady_status(client, volume)).node_id == node_id:
             if volume.state == "unavailable" and status.is_stalled:
                 raise CliError(

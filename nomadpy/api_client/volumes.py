@@ -7,6 +7,7 @@ from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError
+from nomadpy.api_client.routes.lookups import find
 
 _WAITS = 7
 _WAIT = "10s"
@@ -47,11 +48,5 @@ def wait_until_offered(client: Client, volume: dict[str, Any]) -> bool:
 
 def default_pool(client: Client, namespace: str) -> str:
     """Return the node pool of the volumes for jobs that do not specify one."""
-    path = f"/v1/namespace/{escaped(namespace)}"
-    try:
-        row = client.get(path, {"namespace": namespace}, doing=f"reading {path}")
-    except ApiError as error:
-        if error.code != HTTPStatus.NOT_FOUND:
-            raise
-        return "default"
+    row = find(client, f"/v1/namespace/{escaped(namespace)}", namespace) or {}
     return str((row.get("NodePoolConfiguration") or {}).get("Default") or "default")

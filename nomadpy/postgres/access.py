@@ -10,12 +10,13 @@ from msgspec.structs import replace
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.monitoring.polling import poll
-from nomadpy.api_client.views import view, views
+from nomadpy.api_client.routes.jobs import job_allocations
+from nomadpy.api_client.routes.lookups import find
+from nomadpy.api_client.views import view
 from nomadpy.models.access.variable import Variable
-from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.gotime import to_ns
 from nomadpy.postgres import control, members, record, sessions, urls
-from nomadpy.postgres.record import APP, SECOND_LOGIN, Account, Database, Login, find, put_variable
+from nomadpy.postgres.record import APP, SECOND_LOGIN, Account, Database, Login, put_variable
 from nomadpy.runtime.printable import in_sentence, one_line
 
 MAX_ACCOUNTS = 50
@@ -193,7 +194,7 @@ def _update_urls(client: Client, database: Database, name: str) -> dict[str, Var
 def _obstacle(client: Client, database: Database, user: str, variables: dict[str, Variable]) -> str:
     """A task that has no connection now may still open one with the password that it started with."""
     for job, variable in variables.items():
-        for alloc in views(AllocationListStub, find(client, f"/v1/job/{job}/allocations")):
+        for alloc in job_allocations(client, job):
             starts = [to_ns(state.started_at) for state in (alloc.task_states or {}).values()]
             is_old = alloc.create_index < variable.modify_index
             is_live = alloc.client_status in ("pending", "running", "unknown")

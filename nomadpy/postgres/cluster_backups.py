@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.polling import poll
+from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.views import view
 from nomadpy.models.cluster.backups import RELAY_ENDPOINT, BackupOverview, DatabaseRepository
 from nomadpy.postgres import members, record
@@ -26,7 +27,7 @@ def is_relayed(database: Database) -> bool:
 def relayed(client: Client, database: Database, *, required: bool) -> Database | None:
     """Return a copy that uses the cluster's storage. Unless it is `required`, return None if the policy does not cover it."""
     try:
-        document = record.find(client, "/v1/backup/database", name=database.name)
+        document = find(client, "/v1/backup/database", name=database.name)
     except ApiError as error:
         # During an upgrade, the leader may not know this request yet.
         if error.code != 501:

@@ -8,6 +8,8 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.routes.jobs import read_health
+from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view
 from nomadpy.models.jobs.health import JobHealth
@@ -15,7 +17,7 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.postgres import job, members, record
 from nomadpy.postgres.members import Member
-from nomadpy.postgres.record import Database, find
+from nomadpy.postgres.record import Database
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import one_line
 
@@ -175,7 +177,7 @@ def _wait_for_checks(client: Client, name: str) -> None:
     """The job's health trails the members' reports by one interval of its checks."""
     health = JobHealth()
     for _ in poll(12):
-        health = view(JobHealth, find(client, f"/v1/job/{name}/health") or {})
+        health = read_health(client, name) or JobHealth()
         if health.state == "healthy":
             return
     reason = f": {health.reason}" if health.reason else ""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.views import views
-from nomadpy.models.jobs.job import DATABASE_META, JobListStub
+from nomadpy.api_client.routes.jobs import job_stubs
+from nomadpy.models.jobs.job import DATABASE_META
 from nomadpy.postgres import control, members
 from nomadpy.postgres.record import Database
 
@@ -39,9 +39,8 @@ class Replicated(NamedTuple):
 
 def replicated_databases(client: Client) -> list[Replicated]:
     """Return the running databases that have a replica."""
-    jobs = client.get("/v1/jobs", {"namespace": "*", "meta": "true"}, doing="listing jobs")
     databases = []
-    for job in views(JobListStub, jobs):
+    for job in job_stubs(client, "*"):
         if DATABASE_META in (job.meta or ()) and not job.stop:
             scoped = Client(
                 client.settings._replace(namespace=job.namespace), listener=client.listener

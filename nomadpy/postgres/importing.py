@@ -12,12 +12,11 @@ import zlib
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.views import views
-from nomadpy.models.allocations.allocation import AllocationListStub
+from nomadpy.api_client.routes.jobs import job_allocations
 from nomadpy.postgres import access, control, sessions
-from nomadpy.postgres.record import Database, find
+from nomadpy.postgres.record import Database
 from nomadpy.runtime.printable import one_line
 
 _CHUNK_BYTES = 32 << 10
@@ -134,7 +133,7 @@ def load(client: Client, database: Database, account: str, source: Source, local
 
 
 def _find_server(client: Client, job_id: str) -> tuple[str, str]:
-    allocs = views(AllocationListStub, find(client, f"/v1/job/{escaped(job_id)}/allocations"))
+    allocs = job_allocations(client, job_id)
     running = [alloc for alloc in allocs if alloc.client_status == "running"]
     if len(running) != 1:
         raise CliError(

@@ -10,6 +10,8 @@ from datetime import UTC, datetime
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.polling import poll
+from nomadpy.api_client.routes.jobs import deregister
+from nomadpy.api_client.routes.volumes import remove_volume
 from nomadpy.postgres import control, job, members, record, tls, volumes
 from nomadpy.postgres.changes import Changes, renew_for_restore
 from nomadpy.postgres.record import Database
@@ -93,7 +95,7 @@ def _start(client: Client, database: Database) -> None:
 def stop(client: Client, database: Database) -> None:
     """Stop the job, and wait for its members. Raises CliError."""
     if job.deployed(client, database):
-        client.delete(f"/v1/job/{database.name}", doing="stopping the database")
+        deregister(client, database.name)
     for _ in poll(_STOP_S):
         if not members.allocations(client, database.name):
             return
@@ -116,4 +118,4 @@ def revert(client: Client, database: Database, retired_nodes: str) -> None:
     _start(client, database)
     control.wait_until_ready(client, database)
     for volume in volumes.named(client, abandoned):
-        client.delete(f"/v1/volume/host/{volume.id}/delete", doing="deleting an empty volume")
+        remove_volume(client, volume)

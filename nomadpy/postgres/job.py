@@ -7,11 +7,12 @@ from pathlib import Path
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.routes.jobs import job_document
 from nomadpy.api_client.views import view
 from nomadpy.config.cluster_defaults import quoted
 from nomadpy.models.jobs.job import DATABASE_META, Job, TaskGroup
 from nomadpy.models.jobs.task import Task
-from nomadpy.postgres.record import Database, Row, find
+from nomadpy.postgres.record import Database, Row
 
 IMAGE_CONTEXT = Path(__file__).with_name("image")
 TASK = "postgres"
@@ -94,7 +95,7 @@ def parse(client: Client, database: Database) -> Row:
 
 def deployed(client: Client, database: Database) -> Row | None:
     """Return the database's job. Raises CliError if another job has its name."""
-    job: Row | None = find(client, f"/v1/job/{database.name}")
+    job = job_document(client, database.name)
     ids = (database.id, *database.former_ids)
     if job is not None and (view(Job, job).meta or {}).get(DATABASE_META) not in ids:
         raise CliError(f'The job "{database.name}" already exists, and is not this database.')

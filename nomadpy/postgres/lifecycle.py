@@ -12,6 +12,8 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError, UsageError
 from nomadpy.api_client.kv import transact
 from nomadpy.api_client.monitoring.polling import poll
+from nomadpy.api_client.routes.lookups import find
+from nomadpy.api_client.routes.volumes import remove_volume
 from nomadpy.api_client.volumes import default_pool
 from nomadpy.postgres import (
     access,
@@ -33,7 +35,7 @@ from nomadpy.postgres.changes import (
 )
 from nomadpy.postgres.control import Runner
 from nomadpy.postgres.image.member.archive import stamp
-from nomadpy.postgres.record import APP, Account, Database, Login, find
+from nomadpy.postgres.record import APP, Account, Database, Login
 
 _INHERITED = """replication image built_image base_image packages cpu memory_mb node_pool members backup
     backup_passphrase retention_days s3_endpoint s3_region s3_key s3_secret s3_ca""".split()
@@ -229,13 +231,11 @@ def _remove_job(client: Client, database: Database) -> None:
 
 def _delete_volumes(client: Client, database: Database, *, force: bool = False) -> list[ApiError]:
     errors: list[ApiError] = []
-    query = {"force": force or None}
     for _ in poll(60):
         errors.clear()
         for volume in volumes.named(client, database.id):
             try:
-                path = f"/v1/volume/host/{volume.id}/delete"
-                client.delete(path, query, doing="deleting volume")
+                remove_volume(client, volume, force=force)
             except ApiError as error:
                 errors.append(error)
         # A node reports that an allocation has stopped before it releases the volume.

@@ -10,12 +10,11 @@ import msgspec
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.views import views
+from nomadpy.api_client.routes.jobs import job_allocations
 from nomadpy.models.allocations.allocation import AllocationListStub, TaskState
 from nomadpy.models.nodes.host_volume import index_of
 from nomadpy.postgres.image.member.local import REVISION
 from nomadpy.postgres.job import TASK
-from nomadpy.postgres.record import find
 
 _TIMEOUT_S = 5
 
@@ -73,7 +72,7 @@ class Member(msgspec.Struct, kw_only=True):
 
 def allocations(client: Client, name: str) -> list[AllocationListStub]:
     """Return the allocations that may be running, by index."""
-    allocs = views(AllocationListStub, find(client, f"/v1/job/{name}/allocations"))
+    allocs = job_allocations(client, name)
     live = [
         alloc
         for alloc in allocs

@@ -9,6 +9,7 @@ import msgspec
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.routes.lookups import find
 from nomadpy.runtime.entropy import SystemEntropy
 
 Row = dict[str, Any]
@@ -141,16 +142,6 @@ class Database(msgspec.Struct, kw_only=True):
 def new(name: str, namespace: str) -> Database:
     """Return an unsaved database."""
     return Database(name=name, namespace=namespace, id=f"{name}-{SystemEntropy().uuid()[:8]}")
-
-
-def find(client: Client, path: str, *, optional: bool = False, **query: Any) -> Any:
-    """Return the response to a GET, or None if the object does not exist. optional: also if the token cannot read it."""
-    try:
-        return client.get(path, query, doing=f"reading {path}")
-    except ApiError as error:
-        if error.code == 404 or (optional and error.code == 403):
-            return None
-        raise
 
 
 def route(name: str) -> str:

@@ -11,15 +11,17 @@ import msgspec
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.routes.jobs import read_health
+from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.settings import proposed
-from nomadpy.api_client.views import view, views
+from nomadpy.api_client.views import views
 from nomadpy.models.access.variable import Variable
 from nomadpy.models.base import Wire
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import DATABASE_META, JobListStub
 from nomadpy.postgres import catalog, control, members, record, volumes
 from nomadpy.postgres.members import Member, Replica
-from nomadpy.postgres.record import Database, find
+from nomadpy.postgres.record import Database
 from nomadpy.runtime.clock import SystemClock
 
 _FAILOVER_NS = 60 * 10**9
@@ -201,8 +203,7 @@ def _failover_advice(client: Client, current: list[Member], replication: str) ->
 
 def _health(client: Client, database: Database) -> JobHealth:
     without_job = "deleted (data kept)" if database.state == "ready" else database.state
-    document = find(client, f"/v1/job/{database.name}/health")
-    return view(JobHealth, document or JobHealth(state=without_job))
+    return read_health(client, database.name) or JobHealth(state=without_job)
 
 
 def _summary(database: Database, health: JobHealth) -> Summary:

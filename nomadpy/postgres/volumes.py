@@ -12,12 +12,13 @@ import msgspec
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.views import views
+from nomadpy.api_client.routes import nodes as node_routes
+from nomadpy.api_client.routes.volumes import list_volumes
 from nomadpy.api_client.volumes import finish_creation, wait_until_offered
 from nomadpy.models.nodes.host_volume import HostVolumeStub
 from nomadpy.models.nodes.node import NodeListStub
 from nomadpy.postgres.job import NODE_ID
-from nomadpy.postgres.record import Database, Row, find
+from nomadpy.postgres.record import Database, Row
 
 _UID = "5432"
 _NO_VOLUME = "00000000-0000-0000-0000-000000000000"
@@ -30,7 +31,7 @@ _REQUIREMENTS = (
 
 def named(client: Client, name: str) -> list[HostVolumeStub]:
     """Return the dynamic host volumes with a name, oldest first."""
-    volumes = views(HostVolumeStub, find(client, "/v1/volumes", type="host"))
+    volumes = list_volumes(client)
     return sorted((v for v in volumes if v.name == name), key=lambda v: v.create_index)
 
 
@@ -45,7 +46,7 @@ def require_delete_permission(client: Client) -> None:
 
 def list_nodes(client: Client) -> list[NodeListStub]:
     """Return the nodes, or none if the token cannot list them."""
-    return views(NodeListStub, find(client, "/v1/nodes", optional=True))
+    return node_routes.list_nodes(client, optional=True)
 
 
 def unusable_nodes(client: Client) -> set[str]:

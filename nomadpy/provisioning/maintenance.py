@@ -5,10 +5,12 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
-from nomadpy.api_client.views import view, views
+from nomadpy.api_client.routes.jobs import job_document, job_stubs
+from nomadpy.api_client.routes.nodes import list_nodes, node_allocations, read_node
+from nomadpy.api_client.views import view
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.handover import has_local_data
 from nomadpy.models.allocations.interruptions import FAIL, RECOVER, policy_of
@@ -16,7 +18,7 @@ from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.cluster.alerts import AGENT_RESTART, MAX_GRACE_S, RESTART, SETTLE_S
 from nomadpy.models.cluster.hosts import HostSurvey
 from nomadpy.models.jobs.health import FAILED, FINISHED, HEALTHY, STOPPED, JobHealth
-from nomadpy.models.jobs.job import Job, JobListStub, find_group
+from nomadpy.models.jobs.job import Job, find_group
 from nomadpy.models.network.ingress import FLOATING_ATTRIBUTE
 from nomadpy.models.nodes.node import (
     REBOOT_DRAIN_KEY,
@@ -97,20 +99,9 @@ def announced_restart(
             announce_restart(client, name, SETTLE_S)
 
 
-def read_node(client: Client, node_id: str) -> Node:
-    """Return a node. Raises CliError."""
-    return view(Node, client.get(f"/v1/node/{node_id}", doing="querying the node"))
-
-
 def live_allocations(client: Client, node_id: str) -> list[Allocation]:
     """Return the allocations that should be running on a node."""
-    allocs = client.get(f"/v1/node/{node_id}/allocations", doing="querying allocations")
-    return [alloc for alloc in views(Allocation, allocs) if not terminal(alloc)]
-
-
-def list_nodes(client: Client) -> list[NodeListStub]:
-    """Return every node."""
-    return views(NodeListStub, client.get("/v1/nodes", doing="listing nodes"))
+    return [alloc for alloc in node_allocations(client, node_id) if not terminal(alloc)]
 
 
 def rebooting_nodes(client: Client) -> list[Node]:
@@ -203,13 +194,7 @@ def service_dependencies(client: Client) -> dict[JobKey, set[JobKey]]:
     """Return the jobs that each running job names in `depends_on`, except for those that only have to complete."""
     needs = {}
     for namespace, job_id in service_health(client):
-        try:
-            document = client.get(
-                f"/v1/job/{escaped(job_id)}", {"namespace": namespace}, doing="reading a job"
-            )
-        except ApiError as error:
-            if error.code != 404:
-                raise
+        if (document := job_document(client, job_id, namespace)) is None:
             continue
         job = view(Job, document)
         blocks = [job.depends_on, *(group.depends_on for group in job.task_groups or ())]
@@ -267,7 +252,7 @@ def can_hold_floating_ip(node: Node) -> bool:
 
 def service_health(client: Client) -> dict[JobKey, JobHealth]:
     """Return the health of each job that should be running. A Compose service without ports is a batch job."""
-    jobs = views(JobListStub, client.get("/v1/jobs", _EVERYWHERE, doing="listing jobs"))
+    jobs = job_stubs(client, "*")
     return {
         (job.namespace, job.id): job.health
         for job in jobs
@@ -291,7 +276,7 @@ def failed_jobs(client: Client, jobs: Collection[JobKey]) -> list[str]:
     """Describe those of these jobs that have failed permanently. `jobs_problem` does not wait for a finished batch job."""
     return [
         f"{job_name((job.namespace, job.id))} ({job.health.reason})"
-        for job in views(JobListStub, client.get("/v1/jobs", _EVERYWHERE, doing="listing jobs"))
+        for job in job_stubs(client, "*")
         if (job.namespace, job.id) in jobs and job.health and job.health.state == FAILED
     ]
 

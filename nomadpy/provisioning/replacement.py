@@ -7,7 +7,8 @@ from typing import NamedTuple
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.views import view, views
+from nomadpy.api_client.routes.volumes import list_volumes, volume_details
+from nomadpy.api_client.views import view
 from nomadpy.models.cluster.hosts import HostAgent
 from nomadpy.models.cluster.trust import RevocationStub
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeStub
@@ -115,16 +116,13 @@ def find_old_host(
 
 def volumes_of(client: Client, old: OldHost) -> list[HostVolumeStub]:
     """Return the dynamic host volumes that are still on the old host, in every namespace."""
-    rows = client.get("/v1/volumes", {"type": "host", "namespace": "*"}, doing="listing volumes")
-    return [volume for volume in views(HostVolumeStub, rows) if volume.node_id in old.ids]
+    return [volume for volume in list_volumes(client, "*") if volume.node_id in old.ids]
 
 
 def move_problem(client: Client, old: OldHost) -> str:
     """Describe a move that keeps one of the old host's volumes from being recovered, or return ""."""
     for stub in volumes_of(client, old):
-        path, query = f"/v1/volume/host/{stub.id}", {"namespace": stub.namespace}
-        volume = view(HostVolume, client.get(path, query, doing="querying the volume"))
-        operation = volume.operation
+        operation = (volume := volume_details(client, stub)).operation
         if operation and volume.is_busy and operation.node_id and operation.kind != "recover":
             return f"a {operation.kind} of the volume {stub.namespace}/{stub.name} is in progress"
     return ""
@@ -133,7 +131,7 @@ def move_problem(client: Client, old: OldHost) -> str:
 def plan_recovery(client: Client, stub: HostVolumeStub) -> Recovery:
     """Ask the servers how they would recover a volume now."""
     path, query = f"/v1/volume/host/{stub.id}", {"namespace": stub.namespace}
-    volume = view(HostVolume, client.get(path, query, doing="querying the volume"))
+    volume = volume_details(client, stub)
     if volume.operation and volume.operation.kind == "recover" and volume.is_busy:
         return Recovery(volume)
     try:

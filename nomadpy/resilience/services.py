@@ -7,6 +7,8 @@ from typing import NamedTuple
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.api_client.routes.jobs import job_allocations
+from nomadpy.api_client.routes.lookups import readable
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.model import slug
 from nomadpy.models.allocations.allocation import AllocationListStub
@@ -14,7 +16,7 @@ from nomadpy.models.jobs.health import STOPPED, SUCCEEDED
 from nomadpy.models.jobs.job import Job, JobListStub
 from nomadpy.models.jobs.preview import is_preview
 from nomadpy.stacks.jobs import listed_jobs, stack_name, task_names
-from nomadpy.stacks.requests import Row, readable
+from nomadpy.stacks.requests import Row
 
 MAX_SERVICES = 100
 
@@ -119,8 +121,7 @@ class Services:
 
 def allocations(client: Client, service: Service) -> list[AllocationListStub]:
     """Return a service's allocations, newest first. Raises CliError."""
-    rows = client.get(f"/v1/job/{escaped(service.job.id)}/allocations", doing="listing allocations")
-    return sorted(views(AllocationListStub, rows), key=lambda alloc: -alloc.create_index)
+    return sorted(job_allocations(client, service.job.id), key=lambda alloc: -alloc.create_index)
 
 
 def is_running(alloc: AllocationListStub) -> bool:

@@ -13,14 +13,16 @@ import msgspec
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.routes.jobs import job_document, job_stubs
+from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
-from nomadpy.models.jobs.job import DATABASE_META, Job, JobListStub
+from nomadpy.models.jobs.job import DATABASE_META, Job
 from nomadpy.models.nodes.host_volume import HostVolumeStub, host_requests, index_of, source_of
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.postgres import control, in_place, lifecycle
 from nomadpy.postgres import volumes as database_volumes
-from nomadpy.postgres.record import Database, Row, find, put_variable
+from nomadpy.postgres.record import Database, Row, put_variable
 from nomadpy.restore import jobs, volumes
 from nomadpy.restore.journal import Part, pending, timestamp
 from nomadpy.runtime.clock import SystemClock
@@ -69,7 +71,7 @@ def plan_application(
         lock.acquire(namespace, name if stack.jobs else restore_key(name))
         stack = read_stack(client, namespace, name)
     documents = dict(stack.jobs)
-    if not documents and (document := find(client, f"/v1/job/{escaped(name)}")):
+    if not documents and (document := job_document(client, name)):
         documents[name] = document
     specs = [job for job in views(Job, documents.values()) if DATABASE_META not in (job.meta or {})]
     earlier, warnings = _load(client, name), _release_warnings(client, stack, until_ns)
@@ -249,16 +251,14 @@ def _stop(client: Client, plan: ApplicationPlan) -> None:
     names = {part.name for part in pending(plan.progress.parts, "job")}
     stubs = [
         stub
-        for stub in views(JobListStub, find(client, "/v1/jobs"))
+        for stub in job_stubs(client)
         if stub.id in names or (stub.parent_id in names and stub.status != "dead")
     ]
     client.report(f'Stopping "{plan.name}"')
     if unfinished := stop_in_order(client, stubs):
         raise CliError(f"These jobs did not stop: {', '.join(unfinished)}. Check their nodes.")
     plan.progress.revisions = {
-        stub.id: stub.job_modify_index
-        for stub in views(JobListStub, find(client, "/v1/jobs"))
-        if stub.id in plan.documents
+        stub.id: stub.job_modify_index for stub in job_stubs(client) if stub.id in plan.documents
     }
 
 

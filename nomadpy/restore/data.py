@@ -8,6 +8,8 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.routes.lookups import find
+from nomadpy.api_client.routes.volumes import remove_volume
 from nomadpy.api_client.views import view, views
 from nomadpy.backups import recovery_file
 from nomadpy.backups.s3 import StorageError
@@ -18,7 +20,6 @@ from nomadpy.models.images import ImageStub
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.postgres import control, in_place, job
 from nomadpy.postgres import volumes as database_volumes
-from nomadpy.postgres.record import find
 from nomadpy.restore import jobs, volumes
 from nomadpy.restore.journal import Journal, Part, pending, scoped
 from nomadpy.runtime.clock import SystemClock
@@ -241,11 +242,7 @@ class DataRestore:
         for former_id in database.former_ids:
             for volume in database_volumes.named(client, former_id):
                 if volume.node_id not in node_ids:
-                    client.delete(
-                        f"/v1/volume/host/{volume.id}/delete",
-                        {"force": True},
-                        doing="removing a lost volume",
-                    )
+                    remove_volume(client, volume, force=True)
         part.is_done = True
         if not (part.note or journal.until_ns):
             # An older image reports no time, and stops at a gap in the archive.

@@ -11,10 +11,11 @@ from urllib.parse import urlsplit
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError
+from nomadpy.api_client.routes.lookups import readable
 from nomadpy.models.network.addresses import is_host_local
 from nomadpy.models.network.middleware import REFUSE_ALL
 from nomadpy.models.network.overlay import FORWARDED_ATTRIBUTE, NAT_ATTRIBUTE, PUBLIC_ATTRIBUTE
-from nomadpy.stacks.requests import Row, readable
+from nomadpy.stacks.requests import Row
 
 if TYPE_CHECKING:
     from nomadpy.importers.jobs.stack import JobText, Stack

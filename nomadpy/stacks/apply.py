@@ -12,6 +12,8 @@ import msgspec
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.progress import ProgressEvent
+from nomadpy.api_client.routes.lookups import find, readable
+from nomadpy.api_client.routes.nodes import list_nodes
 from nomadpy.api_client.views import view, views
 from nomadpy.api_client.volume_replicas import describe_policy, replication_status, set_replication
 from nomadpy.api_client.volumes import default_pool, finish_creation, wait_until_offered
@@ -23,7 +25,6 @@ from nomadpy.importers.model import Rule
 from nomadpy.models.jobs.job import Job, JobListStub
 from nomadpy.models.jobs.preview import is_preview
 from nomadpy.models.nodes.host_volume import HostVolumeStub, index_of
-from nomadpy.models.nodes.node import NodeListStub
 from nomadpy.models.nodes.volume_replica import FAILOVER_COST, ReplicationPolicy
 from nomadpy.models.replies import JobRegisterResponse
 from nomadpy.runtime.printable import one_line
@@ -31,14 +32,7 @@ from nomadpy.stacks.cluster import check_nodes, warn_of_short_grace
 from nomadpy.stacks.jobs import listed_jobs, stack_name
 from nomadpy.stacks.release_files import release_variables
 from nomadpy.stacks.reporting.job_warnings import combined_warnings
-from nomadpy.stacks.requests import (
-    Row,
-    create_namespace,
-    find,
-    host_volumes,
-    job_versions,
-    readable,
-)
+from nomadpy.stacks.requests import Row, create_namespace, host_volumes, job_versions
 from nomadpy.stacks.stored_inputs import inputs_path
 
 Report = Callable[[ProgressEvent], object]
@@ -302,8 +296,7 @@ def _create_volumes(client: Client, volume_set: VolumeSet, report: Report) -> No
     present = [(stub.name, stub.node_id) for stub in stubs if stub.name in volume_set.names]
     nodes = [present[0][1] if present else ""]
     if volume_set.everywhere:
-        cluster = views(NodeListStub, client.get("/v1/nodes", doing="listing nodes"))
-        nodes = [stub.id for stub in cluster if stub.status == "ready"]
+        nodes = [stub.id for stub in list_nodes(client) if stub.status == "ready"]
     for stub, volume in zip(stubs, listed, strict=True):
         if stub.name in volume_set.names and stub.node_id in nodes:
             finish_creation(client, volume)

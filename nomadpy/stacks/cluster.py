@@ -8,6 +8,8 @@ from collections.abc import Callable, Collection
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.polling import poll
+from nomadpy.api_client.routes.lookups import readable
+from nomadpy.api_client.routes.nodes import node_attributes
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.docker import MAX_KILL_TIMEOUT_S
 from nomadpy.importers.docker_needs import (
@@ -34,7 +36,7 @@ from nomadpy.models.nodes.node import (
 )
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.jobs import job_tasks
-from nomadpy.stacks.requests import Row, readable
+from nomadpy.stacks.requests import Row
 
 _REJOIN_WAIT_S = 30
 
@@ -136,8 +138,7 @@ def may_mount(client: Client, namespace: str, volumes: Collection[str]) -> bool:
 def node_architecture(client: Client) -> str:
     """Return the CPU architecture of a node that runs Docker, or amd64 if the token cannot tell."""
     nodes = _docker_nodes(client)
-    node = readable(client, f"/v1/node/{nodes[0].id}") if nodes else None
-    return str(((node or {}).get("Attributes") or {}).get("cpu.arch", "amd64"))
+    return (node_attributes(client, nodes[0].id) if nodes else {}).get("cpu.arch", "amd64")
 
 
 def all_nodes_have(client: Client, feature: str) -> bool:
@@ -160,7 +161,7 @@ def warn_of_short_grace(client: Client, stack: Stack) -> None:
     if max(graces.values(), default=0) <= MAX_KILL_TIMEOUT_S:
         return
     for stub in _docker_nodes(client) or ():
-        attributes = (readable(client, f"/v1/node/{stub.id}") or {}).get("Attributes") or {}
+        attributes = node_attributes(client, stub.id)
         is_current = LONG_GRACE_PERIODS in attributes.get(FEATURES_ATTRIBUTE, "").split(",")
         limit_s = float(
             attributes.get(KILL_TIMEOUT_ATTRIBUTE, "inf" if is_current else MAX_KILL_TIMEOUT_S)

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JOB_FILE_KEY
 from nomadpy.importers.model import identifier
@@ -21,7 +22,7 @@ from nomadpy.models.replies import JobPlanResponse
 from nomadpy.stacks.deployed import StackState, mounts_of
 from nomadpy.stacks.record import Record, WrittenMounts, mount_key
 from nomadpy.stacks.release_files import imported_paths
-from nomadpy.stacks.requests import Row, find, live_allocations
+from nomadpy.stacks.requests import Row, live_allocations
 
 _EXEC_TIMEOUT_S = 20
 

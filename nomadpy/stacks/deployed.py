@@ -8,13 +8,14 @@ from typing import NamedTuple
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError
+from nomadpy.api_client.routes.lookups import readable
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.stack_storage import INCOMPLETE, Backing, Deployed, base_name
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.nodes.host_volume import HostVolumeStub
 from nomadpy.stacks.jobs import job_tasks, stack_jobs
 from nomadpy.stacks.record import Record, load_record
-from nomadpy.stacks.requests import Row, host_volumes, readable
+from nomadpy.stacks.requests import Row, host_volumes
 
 
 class StackState(NamedTuple):

@@ -11,6 +11,7 @@ import msgspec
 
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.routes.lookups import readable
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JobText, Stack
@@ -41,7 +42,7 @@ from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.record import warn_of_unfinished_restore
 from nomadpy.stacks.release_files import FileChange, changed_files
 from nomadpy.stacks.reporting.images import image_notes
-from nomadpy.stacks.requests import job_versions, readable
+from nomadpy.stacks.requests import job_versions
 
 _RELEASE = re.compile(r"/~[0-9a-f]{12}(`|$)")
 _HIDDEN = ("env[", "args", "command", "entrypoint", "labels", "embeddedtmpl")

@@ -11,16 +11,16 @@ import hashlib
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.views import view, views
-from nomadpy.models.allocations.allocation import AllocationListStub
+from nomadpy.api_client.routes.jobs import deregister, job_allocations
+from nomadpy.api_client.views import view
 from nomadpy.models.image_pins import PIN_KEY, changes_image, pin_of
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.task import Task
 from nomadpy.stacks.jobs import job_tasks
 from nomadpy.stacks.plan import StackPlan
-from nomadpy.stacks.requests import Row, find
+from nomadpy.stacks.requests import Row
 from nomadpy.stacks.seed_job import image_job, run_to_completion
 
 _IMAGE_ERRORS = ("Failed to pull", "Failed to load")
@@ -36,10 +36,9 @@ def prefetch_images(client: Client, plan: StackPlan) -> None:
     """Raises CliError if an image is unavailable. Any other problem only makes the update slower, and is a warning."""
     for replacement in _replacements(plan):
         job, group, task = replacement
-        allocs = find(client, f"/v1/job/{escaped(job.id)}/allocations", job.namespace)
         nodes = {
             alloc.node_id: alloc.node_name
-            for alloc in views(AllocationListStub, allocs)
+            for alloc in job_allocations(client, job.id, job.namespace)
             if alloc.task_group == group.name and alloc.client_status == "running"
         }
         for node_id, name in nodes.items():
@@ -79,7 +78,7 @@ def _prefetch(client: Client, replacement: _Replacement, node_id: str) -> None:
         problem = str(error)
     finally:
         with contextlib.suppress(CliError):
-            client.delete(f"/v1/job/{job['ID']}", {"namespace": job["Namespace"], "purge": True})
+            deregister(client, job["ID"], job["Namespace"], purge=True)
     if any(text in problem for text in _IMAGE_ERRORS):
         raise CliError(
             f"Error {operation}: {problem}\nNo service was changed. Check the image's name, and that the node can reach its registry."

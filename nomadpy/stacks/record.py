@@ -10,12 +10,13 @@ import msgspec
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.routes.lookups import find, readable
 from nomadpy.importers.jobs.stack import MAX_VARIABLE_BYTES
 from nomadpy.importers.service_inputs import MountDefinition, ProjectIdentity
 from nomadpy.importers.stack_storage import Backing
 from nomadpy.models.image_pins import ImagePin
 from nomadpy.models.jobs.stack_meta import KEPT_IMAGES_ITEM, RECORD_PREFIX
-from nomadpy.stacks.requests import Row, find, readable
+from nomadpy.stacks.requests import Row
 
 SUBMITTED, DEPLOYED, FAILED, ROLLED_BACK = "submitted", "deployed", "failed", "rolled back"
 _ITEM = "record"

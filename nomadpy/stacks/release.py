@@ -10,6 +10,8 @@ import msgspec
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.routes.jobs import deregister
+from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.service_inputs import ServiceInputs
@@ -37,7 +39,7 @@ from nomadpy.stacks.record import (
 )
 from nomadpy.stacks.release_files import delete_unused_variables
 from nomadpy.stacks.reporting.declared_ports import closed_ports, open_ports
-from nomadpy.stacks.requests import Row, find, job_versions
+from nomadpy.stacks.requests import Row, job_versions
 from nomadpy.stacks.seeding import Seeding
 from nomadpy.stacks.stopping import await_migrations, stop_in_order
 from nomadpy.stacks.stored_inputs import JobInputs, save_inputs
@@ -297,8 +299,7 @@ class Deployer:
 def rerun_exited(client: Client, plan: StackPlan) -> None:
     """Stop the unchanged jobs that have exited, so that registering them runs them again."""
     for job in plan.exited_jobs():
-        query = {"namespace": job.namespace}
-        client.delete(f"/v1/job/{escaped(job.id)}", query, doing=f'resetting job "{job.id}"')
+        deregister(client, job.id, job.namespace)
 
 
 def remember_pins(record: Record, jobs: Sequence[Job]) -> None:

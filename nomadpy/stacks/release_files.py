@@ -19,6 +19,7 @@ import msgspec
 from nomadpy.acl.workload import RELEASE_SUFFIX
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError
+from nomadpy.api_client.routes.lookups import find, readable
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JOB_FILE_KEY, JobText, Stack
 from nomadpy.importers.jobs.tasks import Variables
@@ -27,7 +28,7 @@ from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.task import Task
 from nomadpy.stacks.jobs import job_tasks
-from nomadpy.stacks.requests import Row, find, job_versions, live_allocations, readable, tasks_of
+from nomadpy.stacks.requests import Row, job_versions, live_allocations, tasks_of
 
 _TEMPLATE = re.compile(r"\{\{ with nomadVar `([^`]+)` \}\}\{\{ \(index \. `([^`]+)`\)")
 _VALUE = re.compile(r"\$\{secret\.imported\.((env|entrypoint|command|healthcheck)_\w+)\}")

@@ -6,32 +6,12 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from nomadpy.api_client.client import Client, escaped
-from nomadpy.api_client.errors import ApiError
+from nomadpy.api_client.routes.lookups import find, readable
 
 if TYPE_CHECKING:
     from nomadpy.models.nodes.host_volume import HostVolumeStub
 
 Row = dict[str, Any]
-
-
-def find(client: Client, path: str, namespace: str, **query: Any) -> Any:
-    """Return the response to a GET, or None if the object does not exist."""
-    try:
-        return client.get(path, {"namespace": namespace, **query}, doing=f"reading {path}")
-    except ApiError as error:
-        if error.code != 404:
-            raise
-        return None
-
-
-def readable(client: Client, path: str, **query: Any) -> Any:
-    """Return the response to a GET, or None if the object does not exist or the token cannot read it."""
-    try:
-        return client.get(path, query, doing=f"reading {path}")
-    except ApiError as error:
-        if error.code not in (403, 404):
-            raise
-        return None
 
 
 def job_versions(client: Client, namespace: str, job_id: str) -> list[Row]:
@@ -54,12 +34,11 @@ def host_volumes(client: Client, namespace: str) -> list[Row]:
 def delete_volume(client: Client, volume: HostVolumeStub | Row) -> None:
     """Delete a listed host volume and its data."""
     # `job status` imports this module, and starts faster without the models.
+    from nomadpy.api_client.routes.volumes import remove_volume
     from nomadpy.api_client.views import view
     from nomadpy.models.nodes.host_volume import HostVolumeStub
 
-    volume = view(HostVolumeStub, volume)
-    path, query = f"/v1/volume/host/{volume.id}/delete", {"namespace": volume.namespace}
-    client.delete(path, query, doing=f'deleting volume "{volume.name}"')
+    remove_volume(client, view(HostVolumeStub, volume))
 
 
 def create_namespace(client: Client, name: str) -> bool:

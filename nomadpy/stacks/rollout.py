@@ -14,6 +14,8 @@ from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.placement import waits
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.routes.jobs import deregister, read_health
+from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import View, view, views
 from nomadpy.importers.jobs.stack import JobText
@@ -27,7 +29,7 @@ from nomadpy.models.statuses import EVAL_TERMINAL
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import each_line, one_line
 from nomadpy.stacks.reporting.verdict import RECOVERY_S, HealthWatch, Verdict
-from nomadpy.stacks.requests import Row, find
+from nomadpy.stacks.requests import Row
 from nomadpy.stacks.selection import waits_of
 
 STOP_TIMEOUT_S = 60
@@ -77,8 +79,7 @@ class Rollout(ABC):
 def stop_and_wait(client: Client, jobs: list[JobListStub]) -> None:
     """Stop listed jobs, and wait up to STOP_TIMEOUT_S for their tasks to exit."""
     for job in jobs:
-        scope = {"namespace": job.namespace}
-        client.delete(f"/v1/job/{escaped(job.id)}", scope, doing="stopping job")
+        deregister(client, job.id, job.namespace)
     deadline_ns = SystemClock.now_ns() + STOP_TIMEOUT_S * 10**9
     for job in jobs:
         for rows in watch_job(client, AllocationListStub, job, "allocations"):
@@ -154,9 +155,8 @@ def _confirm(rollout: Rollout, registered: list[tuple[JobText, Row]]) -> int:
 
 def _health(client: Client, job: JobText) -> JobHealth | None:
     """Return None if the job has been purged, or the servers are too old to report health."""
-    read = partial(find, client, f"/v1/job/{escaped(job.id)}/health", job.namespace)
-    document = SteadyReader(client, client.warn).retry(read)
-    return view(JobHealth, document) if document else None
+    read = partial(read_health, client, job.id, job.namespace)
+    return SteadyReader(client, client.warn).retry(read)
 
 
 def _describe(job: JobText, health: JobHealth) -> str:

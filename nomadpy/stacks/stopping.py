@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.routes.jobs import deregister, job_document
 from nomadpy.api_client.views import views
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.jobs.job import Job, JobListStub
@@ -13,7 +14,6 @@ from nomadpy.runtime.printable import one_line
 from nomadpy.runtime.units import SECOND
 from nomadpy.stacks.jobs import job_tasks
 from nomadpy.stacks.lock import DeployLock
-from nomadpy.stacks.requests import readable
 from nomadpy.stacks.rollout import STOP_TIMEOUT_S, watch_job
 from nomadpy.stacks.selection import dependencies, waits_of
 
@@ -34,15 +34,14 @@ def stop_order(jobs: Sequence[Job]) -> list[list[Job]]:
 def stop_in_order(client: Client, stubs: Sequence[Job | JobListStub]) -> list[str]:
     """Stop jobs and wait for their tasks. Returns the IDs of those that outlast their grace period. Raises CliError."""
     documents = (
-        readable(client, f"/v1/job/{escaped(stub.id)}", namespace=stub.namespace)
+        job_document(client, stub.id, stub.namespace, optional=True)
         or {"ID": stub.id, "Namespace": stub.namespace}
         for stub in stubs
     )
     unfinished = []
     for batch in stop_order(views(Job, documents)):
         for job in batch:
-            query = {"namespace": job.namespace}
-            client.delete(f"/v1/job/{escaped(job.id)}", query, doing="stopping job")
+            deregister(client, job.id, job.namespace)
         start_ns = SystemClock.now_ns()
         unfinished += [job.id for job in batch if not _has_stopped(client, job, start_ns)]
     return unfinished

@@ -9,10 +9,11 @@ import msgspec
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.routes.lookups import find, readable
 from nomadpy.importers.jobs.stack import MAX_VARIABLE_BYTES
 from nomadpy.importers.service_inputs import NOT_STORED, ServiceInputs
 from nomadpy.stacks.history import MAX_RELEASES, digest
-from nomadpy.stacks.requests import Row, find, job_versions, readable
+from nomadpy.stacks.requests import Row, job_versions
 
 _ITEM = "inputs"
 _ATTEMPTS = 20

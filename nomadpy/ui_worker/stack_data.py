@@ -9,11 +9,12 @@ import msgspec
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.views import view, views
+from nomadpy.api_client.routes.volumes import list_volumes
+from nomadpy.api_client.views import view
 from nomadpy.models.base import Wire
 from nomadpy.models.cluster.backups import BackupItem, BackupOverview
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeStub
+from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_replica import ONLY_NODE, ReplicationStatus
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.stacks.reporting import protection
@@ -59,7 +60,7 @@ def read_stack_data(client: Client, namespace: str, jobs: Sequence[Job]) -> Stac
     """Check the jobs' volumes and databases. Whatever cannot be read is reported as unknown."""
     storage, databases, unchecked = protection.Storage([], []), [], []
     try:
-        storage = protection.read_storage(client, jobs, lambda: _list_volumes(client, namespace))
+        storage = protection.read_storage(client, jobs, lambda: list_volumes(client, namespace))
     except CliError as error:
         unchecked.append(f"Could not check its volumes: {_reason(error)}")
     try:
@@ -159,11 +160,6 @@ def _unmanaged(name: str) -> Store:
         backup=Check("warning", "none", detail="nomadpy copies and backs up only its own volumes"),
         restore=Check("warning", "never"),
     )
-
-
-def _list_volumes(client: Client, namespace: str) -> list[HostVolumeStub]:
-    query = {"namespace": namespace, "type": "host"}
-    return views(HostVolumeStub, client.get("/v1/volumes", query, doing="listing volumes"))
 
 
 def _reason(error: CliError) -> str:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 
-from nomadpy.api_client.client import Client, escaped
-from nomadpy.api_client.views import view, views
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.routes.jobs import job_document, job_stubs
+from nomadpy.api_client.views import view
 from nomadpy.jobspec.vault_paths import builtin_path
-from nomadpy.models.jobs.job import Job, JobListStub
+from nomadpy.models.jobs.job import Job
 from nomadpy.stacks.jobs import job_tasks
-from nomadpy.stacks.requests import Row, readable
+from nomadpy.stacks.requests import Row
 
 MAX_JOBS = 500
 _READ = re.compile(r'\b(nomadVar|secret)\s+["`]([^"`]{1,512})["`]')
@@ -17,11 +18,10 @@ _READ = re.compile(r'\b(nomadVar|secret)\s+["`]([^"`]{1,512})["`]')
 
 def variable_users(client: Client, path: str) -> Row:
     """Return the live jobs in the client's namespace that read a variable, and how many were not searched."""
-    listed = views(JobListStub, client.get("/v1/jobs"))
-    stubs = [stub for stub in listed if stub.status != "dead" and not stub.parent_id]
+    stubs = [stub for stub in job_stubs(client) if stub.status != "dead" and not stub.parent_id]
     users = []
     for stub in stubs[:MAX_JOBS]:
-        job = readable(client, f"/v1/job/{escaped(stub.id)}")
+        job = job_document(client, stub.id, optional=True)
         if job and (modes := change_modes(view(Job, job), path)):
             users.append(
                 {key: job[key] for key in ("ID", "Name", "Namespace", "Type")}

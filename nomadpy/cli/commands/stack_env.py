@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nomadpy.api_client.routes.lookups import find
 from nomadpy.cli.commands.importing import single_namespace
 from nomadpy.cli.commands.variable import described
 from nomadpy.cli.core.command import JSON, Call, command
@@ -9,7 +10,6 @@ from nomadpy.cli.core.flags import Flag, UsageError, many
 from nomadpy.cli.core.output import each_line, say, warn
 from nomadpy.importers.model import slug
 from nomadpy.stacks.building.sources import read_env_files
-from nomadpy.stacks.requests import find
 from nomadpy.stacks.stored_inputs import change_variables, variables_path
 
 _PREVIEWS = Flag("previews", "Use the variables of the stack's previews, which do not get its own.")

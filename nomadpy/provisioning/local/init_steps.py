@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from nomadpy.agent.overlay.host import networks_in_use
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.routes.nodes import read_node
 from nomadpy.config.addresses import split_host_port
 from nomadpy.config.cluster_defaults import new_cluster_settings
 from nomadpy.models.access.root_key import RootKey
@@ -127,7 +128,7 @@ def _wait_for_own_node(node: Member, secret: str, progress: Progress) -> None:
 
     def is_ready() -> bool:
         node_id = client.get("/v1/agent/self")["stats"]["client"]["node_id"]
-        return bool(client.get(f"/v1/node/{node_id}")["Status"] == "ready")
+        return read_node(client, node_id).status == "ready"
 
     try:
         wait_until(is_ready, "This host's node is not ready yet. Check `nomadpy node status`.")

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.routes.nodes import list_nodes, read_node
 from nomadpy.models.cluster.alerts import MAX_GRACE_S
 from nomadpy.models.cluster.hosts import HostAgent
 from nomadpy.models.cluster.operator import ServerHealth
@@ -181,7 +182,7 @@ class Reboot(ClusterOperation[RebootOptions]):
 
     def _inspect(self, hosts: Sequence[Host]) -> Iterator[HostReboot]:
         client = self.client
-        nodes, databases = maintenance.list_nodes(client), replicated_databases(client)
+        nodes, databases = list_nodes(client), replicated_databases(client)
         needs = maintenance.service_dependencies(client)
         for host in hosts:
             reboot = HostReboot(host.facts, host.call("check_boot") == power.boot_id())
@@ -240,7 +241,7 @@ class Reboot(ClusterOperation[RebootOptions]):
 
     def _node(self, host: Host) -> Node | None:
         node_id = host.agent.node_id
-        return maintenance.read_node(self.client, node_id) if node_id else None
+        return read_node(self.client, node_id) if node_id else None
 
     def _obstacle(self, host: Host) -> str:
         """Return why the cluster cannot spare the host now, or ""."""
@@ -260,7 +261,7 @@ class Reboot(ClusterOperation[RebootOptions]):
 
     def _evacuate(self, host: Host, node: Node, out_of_service: contextlib.ExitStack) -> None:
         client = self.client
-        if maintenance.should_drain(node, maintenance.list_nodes(client)):
+        if maintenance.should_drain(node, list_nodes(client)):
             host.report("Moving its work to other hosts")
             out_of_service.enter_context(maintenance.drained(client, node))
             self._wait(
@@ -326,12 +327,12 @@ class Reboot(ClusterOperation[RebootOptions]):
             return ""
         # After a quick reboot, the node's status may still be from before it. Only the new agent can answer this.
         self.client.get("/v1/client/stats", {"node_id": node.id}, doing="contacting its agent")
-        return maintenance.node_problem(node, maintenance.read_node(self.client, node.id))
+        return maintenance.node_problem(node, read_node(self.client, node.id))
 
     def _ingress_problem(self, before: Node | None) -> str:
         if before is None or not maintenance.can_hold_floating_ip(before):
             return ""
-        is_ready = maintenance.can_hold_floating_ip(maintenance.read_node(self.client, before.id))
+        is_ready = maintenance.can_hold_floating_ip(read_node(self.client, before.id))
         return "" if is_ready else "it cannot take over the floating IP"
 
     def _wait(

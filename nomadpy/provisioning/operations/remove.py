@@ -10,6 +10,8 @@ from nomadpy.api_client import contexts
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.volume_operations import move_volumes
+from nomadpy.api_client.routes.nodes import list_nodes, node_allocations, read_node
+from nomadpy.api_client.routes.volumes import list_volumes
 from nomadpy.api_client.volume_replicas import wait_for_replicas_to_leave
 from nomadpy.models.cluster.operator import ServerHealth
 from nomadpy.models.cluster.trust import RevocationStub
@@ -228,7 +230,7 @@ class Remove(ClusterOperation[RemoveOptions]):
         client, node_id = self.client, host.agent.node_id
         volumes = _volumes(client, node_id) if node_id else []
         cluster = Surroundings(
-            server_health(client), maintenance.list_nodes(client), volumes, serves_sites(client)
+            server_health(client), list_nodes(client), volumes, serves_sites(client)
         )
         return make_plan(self.options, host, roles, cluster)
 
@@ -236,7 +238,7 @@ class Remove(ClusterOperation[RemoveOptions]):
         client, must_move, reported = self.client, not self.options.leaves_volumes, {""}
 
         def draining() -> str:
-            if maintenance.read_node(client, node_id).drain_strategy is None:
+            if read_node(client, node_id).drain_strategy is None:
                 return ""
             if (waiting := one_line(maintenance.drain_problem(client, node_id))) not in reported:
                 reported.add(waiting)
@@ -244,11 +246,9 @@ class Remove(ClusterOperation[RemoveOptions]):
             return waiting
 
         def remaining() -> str:
-            allocs = client.get(f"/v1/node/{node_id}/allocations", doing="querying allocations")
+            allocs = node_allocations(client, node_id)
             return ", ".join(
-                f"{a['Name']} is running"
-                for a in allocs
-                if a["ClientStatus"] not in CLIENT_TERMINAL
+                f"{a.name} is running" for a in allocs if a.client_status not in CLIENT_TERMINAL
             )
 
         def check_volumes(reason: str) -> None:
@@ -313,9 +313,7 @@ def _stranded(volumes: Sequence[str], reason: str) -> CliError:
 
 
 def _volumes(client: Client, node_id: str) -> list[str]:
-    query = {"type": "host", "namespace": "*", "node_id": node_id}
-    volumes = client.get("/v1/volumes", query, doing="listing volumes") or []
-    return [f"{volume['Namespace']}/{volume['Name']}" for volume in volumes]
+    return [f"{volume.namespace}/{volume.name}" for volume in list_volumes(client, "*", node_id)]
 
 
 def _successor(

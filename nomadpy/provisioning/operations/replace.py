@@ -13,6 +13,7 @@ import msgspec
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.volume_operations import follow_operation
+from nomadpy.api_client.routes.nodes import read_node
 from nomadpy.config.addresses import split_host_port
 from nomadpy.models.nodes.host_volume import HostVolumeStub
 from nomadpy.models.nodes.node import Node, is_rebooting, is_suspect
@@ -327,7 +328,7 @@ def _require_dead(
     """Return the old host's node if it is still registered. Raises CliError if the host shows any sign of life."""
     roles = [member for member in members if member.id in old.ids]
     has_node = any(not member.is_server for member in roles)
-    node = maintenance.read_node(client, old.node_id) if has_node else None
+    node = read_node(client, old.node_id) if has_node else None
     if any(member.is_up and (member.is_server or not is_suspect(node)) for member in roles):
         raise _still_running(old)
     login = connections.login(roles[0]) if roles else inventory.saved_login(old.ids[0])
@@ -340,7 +341,7 @@ def _require_dead(
             )
 
     def still_ready() -> str:
-        is_ready = maintenance.read_node(client, old.node_id).status == "ready"
+        is_ready = read_node(client, old.node_id).status == "ready"
         return f"the servers have not marked {old.name} as down" if is_ready else ""
 
     if node and (problem := lasting_problem(still_ready, _DOWN_S)):

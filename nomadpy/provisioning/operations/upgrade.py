@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.routes.nodes import read_node
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view
 from nomadpy.local.snapshots import save_snapshot
@@ -256,8 +257,8 @@ class Upgrade(ClusterOperation[UpgradeOptions]):
     def _healthy_drivers(self, host: Host) -> set[str]:
         if not host.agent.node_id:
             return set()
-        node = self.client.get(f"/v1/node/{host.agent.node_id}", doing="querying the node")
-        return {name for name, driver in (node["Drivers"] or {}).items() if driver["Healthy"]}
+        node = read_node(self.client, host.agent.node_id)
+        return {name for name, driver in (node.drivers or {}).items() if driver.healthy}
 
     def _allocations(self, host: Host) -> dict[str, str]:
         """Return the status of each long-running allocation. Batch work can fail at any time, for its own reasons."""

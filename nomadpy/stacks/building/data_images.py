@@ -16,13 +16,14 @@ from typing import IO
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.routes.lookups import readable
 from nomadpy.importers.compose.binds import PLACEHOLDERS
 from nomadpy.importers.stack_storage import Tree
 from nomadpy.local.images import push_archive
 from nomadpy.models.images import DATA_DIRECTORY, MAX_IMAGE_BYTES
 from nomadpy.runtime.printable import one_line, size
 from nomadpy.stacks.cluster import node_architecture
-from nomadpy.stacks.requests import create_namespace, readable
+from nomadpy.stacks.requests import create_namespace
 
 MAX_ENTRIES = 500_000
 WHITEOUT = ".wh."

@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.routes.lookups import readable
 from nomadpy.importers.jobs.stack import NETWORK_KEY
 from nomadpy.stacks.cluster import has_network
 from nomadpy.stacks.jobs import stack_name
-from nomadpy.stacks.requests import readable
 
 
 def uses_network(

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.routes.lookups import readable
 from nomadpy.api_client.views import views
 from nomadpy.importers.compose.storage import anonymous_volume
 from nomadpy.importers.stack_storage import base_name
@@ -18,7 +19,7 @@ from nomadpy.stacks.data_changes import discarded
 from nomadpy.stacks.deployed import StackState, attached_volumes, read_stack
 from nomadpy.stacks.record import Record, update_record
 from nomadpy.stacks.release import remember_generations, remember_pins
-from nomadpy.stacks.requests import delete_volume, host_volumes, readable
+from nomadpy.stacks.requests import delete_volume, host_volumes
 from nomadpy.stacks.stopping import stop_in_order
 
 _NO_VOLUME = "00000000-0000-0000-0000-000000000000"

@@ -10,6 +10,7 @@ import msgspec
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view
 from nomadpy.importers.jobs.stack import JobText, Stack
@@ -24,7 +25,7 @@ from nomadpy.stacks.operations.status import require_history
 from nomadpy.stacks.plan import Scope, StackPlan, plan_stack
 from nomadpy.stacks.record import Release
 from nomadpy.stacks.release_files import edited_variables, imported_paths
-from nomadpy.stacks.requests import Row, find, tasks_of
+from nomadpy.stacks.requests import Row, tasks_of
 from nomadpy.stacks.selection import dependencies, job_of_service
 
 

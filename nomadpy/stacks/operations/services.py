@@ -10,11 +10,12 @@ import msgspec
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.monitoring.task_failure import troubles
+from nomadpy.api_client.routes.jobs import job_document, read_health
+from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.model import slug
 from nomadpy.models.allocations.allocation import AllocationListStub
-from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import Job, JobListStub, TaskGroup
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
@@ -22,7 +23,7 @@ from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.jobs import job_tasks, listed_jobs
 from nomadpy.stacks.one_off import Overrides, Service, exclusive_mounts, one_off_job
 from nomadpy.stacks.operations.status import require_jobs
-from nomadpy.stacks.requests import Row, find, tasks_of
+from nomadpy.stacks.requests import Row, tasks_of
 from nomadpy.stacks.rollout import watch_job
 
 _STOP_WAIT_NS = 120_000_000_000
@@ -37,7 +38,7 @@ def list_services(client: Client, stack: str) -> list[Service]:
     if client.settings.namespace == "*":
         raise UsageError("Specify a single namespace instead of *")
     stubs = (stub for stub in require_jobs(client, stack) if not stub.parent_id)
-    jobs = [find(client, f"/v1/job/{escaped(stub.id)}", stub.namespace) for stub in stubs]
+    jobs = [job_document(client, stub.id, stub.namespace) for stub in stubs]
     if not any(jobs):
         raise CliError(f'Stack "{stack}" has no services. Deploy it again.')
     return [Service(job, group, task) for job in jobs if job for group, task in tasks_of(job)]
@@ -154,8 +155,8 @@ def _wait_until_ready(client: Client, job: Job) -> str:
             )
             break
         if elapsed_ns > _QUIET_NS:
-            health = find(client, f"/v1/job/{escaped(job.id)}/health", job.namespace)
-            reason = view(JobHealth, health).reason if health else "its job was removed"
+            health = read_health(client, job.id, job.namespace)
+            reason = health.reason if health else "its job was removed"
             if not allocs and elapsed_ns > _PLACEMENT_NS:
                 break
             if reason and reason != reported:

@@ -10,11 +10,12 @@ import re
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.routes.lookups import readable
 from nomadpy.api_client.views import views
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.jobs.service import AllocCheckStatus
 from nomadpy.models.network.service_tags import PORT_UNUSED
-from nomadpy.stacks.requests import live_allocations, readable
+from nomadpy.stacks.requests import live_allocations
 
 _GATE = re.compile(r"port \d+")
 

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.routes.volumes import volume_details
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
 from nomadpy.api_client.volume_replicas import replication_status
@@ -145,10 +146,7 @@ def summarize(
 
 
 def _read(client: Client, stub: HostVolumeStub) -> Protection:
-    row = client.get(
-        f"/v1/volume/host/{stub.id}", {"namespace": stub.namespace}, doing="querying a volume"
-    )
-    return Protection(view(HostVolume, row), replication_status(client, stub))
+    return Protection(volume_details(client, stub), replication_status(client, stub))
 
 
 def _replica_clauses(volumes: Sequence[Protection], now_ns: int) -> list[str]:

@@ -16,8 +16,10 @@ from urllib.parse import urlsplit
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.polling import poll
+from nomadpy.api_client.routes.lookups import readable
+from nomadpy.api_client.routes.nodes import list_nodes, node_attributes
 from nomadpy.api_client.settings import proposed
-from nomadpy.api_client.views import view, views
+from nomadpy.api_client.views import views
 from nomadpy.models.network.certificates import IngressCertificate
 from nomadpy.models.network.ingress import (
     FLOATING_ATTRIBUTE,
@@ -26,11 +28,9 @@ from nomadpy.models.network.ingress import (
     IngressRoute,
 )
 from nomadpy.models.network.overlay import PUBLIC_ATTRIBUTE
-from nomadpy.models.nodes.node import Node, NodeListStub
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.stacks.reporting.declared_ports import closed_ports
 from nomadpy.stacks.reporting.probes import Probe, in_background, probe_port, probe_url, resolve
-from nomadpy.stacks.requests import readable
 
 SETTLE_S = 2.0
 """How long nodes get to load a new route or certificate."""
@@ -157,10 +157,10 @@ def _entrances(client: Client) -> Entrances:
         f"//{settings.ssh.removeprefix('ssh://')}" if settings.ssh else settings.address
     )
     reached = resolve(host.hostname or "") or []
-    stubs = [stub for stub in views(NodeListStub, readable(client, "/v1/nodes")) if stub.address]
+    stubs = [stub for stub in list_nodes(client, optional=True) if stub.address]
     floating, serving, conflicting = list[str](), [], set[str]()
     for stub in [stub for stub in stubs if stub.status == "ready"][:_MAX_NODES]:
-        attributes = view(Node, readable(client, f"/v1/node/{stub.id}") or {}).attributes or {}
+        attributes = node_attributes(client, stub.id)
         address = attributes.get(PUBLIC_ATTRIBUTE, stub.address)
         floating += attributes.get(FLOATING_ATTRIBUTE, "").split()[:1]
         if "cannot listen on 0.0.0.0" in attributes.get(PROBLEMS_ATTRIBUTE, ""):

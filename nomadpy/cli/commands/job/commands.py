@@ -243,7 +243,7 @@ def scale(call: Call) -> int:
 
 def _add_instance_volumes(call: Call, stub: dict[str, Any], group: str, count: int) -> None:
     """Give a stack's new instances their volumes."""
-    from nomadpy.stacks.requests import readable
+    from nomadpy.api_client.routes.lookups import readable
 
     try:
         job = readable(call.client, f"/v1/job/{escaped(stub['ID'])}", **in_namespace(stub)) or {}

@@ -1,0 +1,28 @@
+"""The routes of host volumes."""
+
+from __future__ import annotations
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.views import view, views
+from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeStub
+
+
+def list_volumes(
+    client: Client, namespace: str | None = None, node_id: str | None = None
+) -> list[HostVolumeStub]:
+    """List volumes."""
+    query = {"type": "host", "namespace": namespace, "node_id": node_id}
+    return views(HostVolumeStub, client.get("/v1/volumes", query, doing="listing volumes"))
+
+
+def volume_details(client: Client, stub: HostVolumeStub) -> HostVolume:
+    """Return a listed volume."""
+    path, query = f"/v1/volume/host/{stub.id}", {"namespace": stub.namespace}
+    return view(HostVolume, client.get(path, query, doing="querying the volume"))
+
+
+def remove_volume(client: Client, volume: HostVolumeStub, *, force: bool = False) -> None:
+    """Delete a volume and its data. force: also if its node is gone."""
+    query = {"namespace": volume.namespace, "force": force or None}
+    path = f"/v1/volume/host/{volume.id}/delete"
+    client.delete(path, query, doing=f'deleting volume "{volume.name}"')
