@@ -40,6 +40,7 @@ from nomadpy.agent.node.pressure import Pressure
 from nomadpy.agent.node.registration import Fingerprint, Registration, load_identity
 from nomadpy.agent.orphans.sweep import OrphanSweep
 from nomadpy.agent.orphans.volume_guard import wait_for_stale_writers
+from nomadpy.agent.protection.guard import MemoryGuard
 from nomadpy.agent.proxy.listen_addresses import peer_attribute
 from nomadpy.agent.rpc_registry import AfterRestore, UntilStop
 from nomadpy.agent.runner.alloc_runner import AllocRunner
@@ -82,6 +83,8 @@ from nomadpy.models.nodes.node import (
     PRESSURE_ATTRIBUTE,
     VERSION_ATTRIBUTE,
     Node,
+    NodeReservedMemoryResources,
+    NodeReservedResources,
 )
 from nomadpy.models.nodes.stats import HostStats
 from nomadpy.rpc.caller import Caller
@@ -127,6 +130,7 @@ class Extensions(msgspec.Struct, frozen=True, kw_only=True):
     retained_logs: RetainedLogs | None = None
     on_reply: Callable[[NodeReply], None] = lambda _: None
     vault_listeners: Callable[[], VaultListeners] | None = None
+    memory: MemoryGuard | None = None
 
 
 class Agent:
@@ -155,6 +159,7 @@ class Agent:
         self._drivers = drivers
         self._host_stats = host_stats
         self._on_reply = extensions.on_reply
+        self.memory = extensions.memory
         self._is_stopping = False
         self.loaded = asyncio.Event()
         self._attributes_by_source: dict[str, dict[str, str]] = {}
@@ -550,6 +555,11 @@ class Agent:
                 await self.devices.ready()
                 if self._pressure is not None:
                     await self._pressure.look()
+                if self.memory is not None:
+                    await self.memory.check(self._allocated_mb)
+                    group.create_task(
+                        self.memory.run(self._allocated_mb, self._changed), name="memory-guard"
+                    )
                 self.registration.refresh()
                 if self._pressure is not None:
                     group.create_task(self._pressure.run(), name="pressure")
@@ -618,7 +628,7 @@ class Agent:
             http_addr=config.http_addr,
             tls_enabled=config.tls_enabled,
             meta=dict(self.metadata.merged),
-            reserved_resources=config.reserved,
+            reserved_resources=self._reserved(),
             attributes={
                 **(fingerprint.attributes or {}),
                 **self.volumes.attributes(),
@@ -651,6 +661,18 @@ class Agent:
         )
         runners = self.sync.runners.values()
         return with_compute_for(described, [r.alloc for r in runners if not r.is_terminal])
+
+    def _reserved(self) -> NodeReservedResources:
+        if not (self.memory and self.memory.platform_mb):
+            return self.config.reserved
+        memory = NodeReservedMemoryResources(memory_mb=self.memory.platform_mb)
+        return msgspec.structs.replace(self.config.reserved, memory=memory)
+
+    def _allocated_mb(self) -> int:
+        held = (
+            r.alloc.allocated_resources for r in self.sync.runners.values() if not r.is_terminal
+        )
+        return sum(t.memory.memory_mb for each in held if each for t in (each.tasks or {}).values())
 
     def _full(self) -> dict[str, str]:
         text = self._pressure.text if self._pressure is not None else ""

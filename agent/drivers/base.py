@@ -137,6 +137,8 @@ class TaskConfig(msgspec.Struct, frozen=True, kw_only=True):
     kill_timeout_s: float = 5.0
     kill_signal: str = ""
     pinned_image: str = ""
+    default_pids_limit: int = 0
+    """Applies if neither the task nor the driver sets a limit."""
 
 
 class TaskHandle(msgspec.Struct, frozen=True, kw_only=True):

@@ -75,6 +75,8 @@ class Host(NamedTuple):
     user: tuple[int, int] | None
     max_connections: int
     supports_middleware: bool = True
+    max_per_address: int = 0
+    """Keeps one client from taking all of a small host's connections. 0 is no limit."""
 
 
 class Site(msgspec.Struct, frozen=True, kw_only=True):
@@ -125,7 +127,8 @@ def configuration(site: Site, settings: IngressSettings, host: Host) -> Configur
         )
         for name, own in auth_backends(site.routes).items()
     ]
-    lines = [*_global(settings, host), *writer.scripts, *_defaults(), *writer.frontends()]
+    lines = [*_global(settings, host), *writer.scripts, *_defaults()]
+    lines += _limit_addresses(writer.frontends(), settings, host)
     lines += writer.builtin_backends()
     static, servers = list(lines), {}
     for backend, own in backends:
@@ -148,7 +151,7 @@ def configuration(site: Site, settings: IngressSettings, host: Host) -> Configur
 def _global(settings: IngressSettings, host: Host) -> Iterator[str]:
     yield "global"
     yield f"stats socket unix@../{STATS_SOCKET} mode 600 level admin expose-fd listeners"
-    yield f"maxconn {host.max_connections}"
+    yield f"maxconn {settings.max_connections or host.max_connections}"
     yield "no strict-limits"
     yield f"tune.bufsize {(settings.max_header_kb + _REWRITE_KB) * 1024}"
     yield f"tune.maxrewrite {_REWRITE_KB * 1024}"
@@ -160,6 +163,24 @@ def _global(settings: IngressSettings, host: Host) -> Iterator[str]:
         yield "log stdout len 2048 format raw local0 info info"
     if host.user is not None:
         yield from ("chroot .", f"uid {host.user[0]}", f"gid {host.user[1]}")
+
+
+def _limit_addresses(
+    frontends: Iterator[str], settings: IngressSettings, host: Host
+) -> Iterator[str]:
+    """Add the limit per address to the frontends that clients connect to."""
+    if settings.max_connections or not host.max_per_address:
+        yield from frontends
+        return
+    for line in frontends:
+        yield line
+        if line in ("frontend web", "frontend tls-port"):
+            for network in settings.trusted_proxies:
+                yield f"tcp-request connection accept if {{ src {network} }}"
+            yield "tcp-request connection track-sc2 src table addresses"
+            yield f"tcp-request connection reject if {{ sc2_conn_cur gt {host.max_per_address} }}"
+    yield "backend addresses"
+    yield f"stick-table type ipv6 size {host.max_connections} expire 10s store conn_cur"
 
 
 def _defaults() -> Iterator[str]:

@@ -20,12 +20,15 @@ from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.ingress.backends import FILES
 from nomadpy.agent.ingress.configuration import Configuration, Host, Place
 from nomadpy.agent.ingress.runtime_api import HaproxyError, RuntimeApi, Worker
+from nomadpy.agent.protection.share import host_memory_mb
 from nomadpy.runtime import programs
 from nomadpy.runtime.atomic_file import ensure_file, replace_file, sync_path
 
 OLDEST = (2, 6)
 """The first version that adds servers without a reload."""
 MAX_CONNECTIONS = 50_000
+_CONNECTIONS_PER_MB = 3
+"""A TLS connection takes about 45 KiB, so they use at most 13% of the host's memory."""
 START_S, STOP_S = 30.0, 5.0
 RESIGNAL_S = 2.0
 """When to repeat a reload request that an idle master has not acted on."""
@@ -60,8 +63,11 @@ def find_program(path: str) -> Program | None:
     if version_match is None or (int(version_match[2]), int(version_match[3])) < OLDEST:
         raise HaproxyError(f"{path} is not HAProxy 2.6 or later; upgrade it")
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    most, affordable = min(MAX_CONNECTIONS, files // 3), host_memory_mb() * _CONNECTIONS_PER_MB
+    # A connection counts twice if it passes through two frontends.
+    per_address = affordable // 3 if affordable < most else 0
     host = Host(
-        _worker_user(), min(MAX_CONNECTIONS, files // 3), "+LUA" in build and "+PCRE" in build
+        _worker_user(), min(most, affordable), "+LUA" in build and "+PCRE" in build, per_address
     )
     return Program(os.path.abspath(path), version_match[1], host)
 

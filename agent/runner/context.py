@@ -16,7 +16,7 @@ from nomadpy.agent.state.local_state import LocalState
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls.images import RegistryLogin
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY, MAX_GRACE_PERIOD_S, STACK_KEY
+from nomadpy.models.jobs.stack_meta import MAX_GRACE_PERIOD_S, is_converted
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.nodes.node import Node
 from nomadpy.runtime.clock import Clock
@@ -59,7 +59,6 @@ class RunnerContext:
 
     def kill_timeout_ns(self, task: Task, job: Job | None = None) -> int:
         """How long the task has to exit after its kill signal."""
-        meta = (job.meta if job else None) or {}
-        is_exempt = STACK_KEY in meta and JOB_FILE_KEY not in meta and not self.limits_imported_jobs
+        is_exempt = is_converted(job.meta if job else None) and not self.limits_imported_jobs
         limit_s = MAX_GRACE_PERIOD_S if is_exempt else self.max_kill_timeout_s
         return min(task.kill_timeout, int(limit_s * 1_000_000_000))

@@ -1,12 +1,13 @@
-"""The interface for components that follow tasks without affecting them: usage and traces."""
+"""The interface for components that follow tasks from outside: usage, traces and the memory guard."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 import msgspec
 
+from nomadpy.agent.drivers.base import ExitResult
 from nomadpy.agent.runner.task_machine import Phase, TaskRecord
 from nomadpy.agent.runner.task_messages import Event
 from nomadpy.models.allocations.allocation import Allocation
@@ -39,4 +40,13 @@ class TaskObserver(Protocol):
 
         Must return immediately.
         """
+        ...
+
+
+@runtime_checkable
+class ExplainsExits(Protocol):
+    """An observer that can know more about an exit than the driver does."""
+
+    async def explain_exit(self, alloc_id: str, name: str, result: ExitResult) -> ExitResult:
+        """Return the result to record for the task with this name."""
         ...

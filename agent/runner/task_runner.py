@@ -35,7 +35,7 @@ from nomadpy.agent.hooks.executor import HookWalk
 from nomadpy.agent.runner import events, restarts
 from nomadpy.agent.runner import task_messages as messages
 from nomadpy.agent.runner.context import RunnerContext
-from nomadpy.agent.runner.observers import TaskChange
+from nomadpy.agent.runner.observers import ExplainsExits, TaskChange
 from nomadpy.agent.runner.task_machine import LIVE, Phase, TaskMachine, TaskRecord, TaskSpec
 from nomadpy.agent.runner.task_removal import abort_start, purge_task, remove_task
 from nomadpy.agent.runner.task_setup import TaskSetup
@@ -534,6 +534,11 @@ class TaskRunner:
             result = await self._setup.driver().wait(self.task_id)
         except NomadError as cause:
             result = ExitResult(exit_code=-1, error=cause.message)
+        for observer in self._context.observers:
+            if isinstance(observer, ExplainsExits):
+                result = await observer.explain_exit(
+                    self._setup.alloc.id, self._setup.task.name, result
+                )
         await self._pause_if_departing()
         self._needs_server_contact = result.interrupted
         self._log.info("task exited", exit_code=result.exit_code, signal=result.signal)

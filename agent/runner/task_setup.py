@@ -32,6 +32,7 @@ from nomadpy.agent.drivers.base import (
 )
 from nomadpy.agent.hooks.base import HookedAlloc, HookNetwork, Prepared, SetupError, combined
 from nomadpy.agent.hooks.executor import HookWalk
+from nomadpy.agent.protection.share import default_process_limit
 from nomadpy.agent.runner import events
 from nomadpy.agent.runner import task_messages as messages
 from nomadpy.agent.runner.context import RunnerContext
@@ -45,6 +46,7 @@ from nomadpy.models.calls.images import RegistryLogin
 from nomadpy.models.envelope import Answer, QueryOptions
 from nomadpy.models.image_pins import pin_of
 from nomadpy.models.images import LoadPlan
+from nomadpy.models.jobs.stack_meta import is_converted
 from nomadpy.models.jobs.task import Task
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import variables
@@ -314,6 +316,9 @@ class TaskSetup:
             kill_timeout_s=self._context.kill_timeout_ns(task, alloc.job) / 1_000_000_000,
             kill_signal=task.kill_signal,
             pinned_image=pin.reference if pin else "",
+            default_pids_limit=default_process_limit()
+            if alloc.job and is_converted(alloc.job.meta)
+            else 0,
         )
 
 

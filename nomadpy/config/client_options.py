@@ -138,6 +138,8 @@ ENFORCE_DISKS = Option("ephemeral_disk.enforce", _matching("(?i)true|false|1|0|p
 FINGERPRINT_BLACKLIST = Option("fingerprint.blacklist", str, "", "An older name of `fingerprint.denylist`")
 FINGERPRINT_DENYLIST = Option("fingerprint.denylist", str, "", "With `env_aws`, do not query the EC2 metadata service")
 MANAGE_FIREWALL = Option("firewall.manage", switch, "true", "Let task traffic through ufw and firewalld")
+PROTECT_HOST = Option("host.protect", lambda text: switch(text) if text else None, "",
+                      "Reserve memory for the platform, and limit all tasks together. The default is the value of `tls.auto_renew`")
 ENFORCE_VOLUMES = Option("host_volumes.enforce", switch, "false", "Enforce the capacity of host volumes", "false")
 REPLICA_RATE = Option("host_volumes.replica_rate", parse_size, "50MiB", "The bytes per second that a node sends to volume replicas, or 0 for no limit")
 ACCESS_LOG = Option("ingress.access_log", switch, "true", "Log each ingress request")
@@ -146,6 +148,8 @@ FLOATING_IP_HOOK = Option("ingress.floating_ip_hook", _matching(r"(/[\w./+-]+)?"
                           "A program that claims the floating IP from the provider")
 HAPROXY = Option("ingress.haproxy", _matching("(/.*|off)?", 'an absolute path or "off"'), "", "The path of HAProxy, or `off`")
 HTTP_PORT = _port("ingress.http_port", "80", "The port for plain HTTP to ingress routes")
+MAX_CONNECTIONS = Option("ingress.max_connections", lambda text: _number(text, 0, 1_000_000, "a number"), "0",
+                         "The limit on open connections, with none per address. 0 sizes both by the host's memory")
 MAX_HEADER_KB = Option("ingress.max_header_kb", lambda text: _number(text, 16, 256, "a number"), "32", "The size limit of request headers")
 TRUSTED_PROXIES = Option("ingress.trusted_proxies", _listed(lambda text: str(ipaddress.ip_network(text))), "",
                          "The CIDRs whose forwarded headers are kept")

@@ -1,4 +1,4 @@
-"""Integrate with systemd: readiness, the watchdog, and a unit that stops tasks when the host shuts down.
+"""Integrate with systemd: readiness, the watchdog, the tasks' limits, and a unit that stops tasks when the host shuts down.
 
 Source: sd_notify(3) and systemd-run(1). Outside systemd, nothing here has an effect.
 """
@@ -16,7 +16,9 @@ from pathlib import Path
 
 from nomadpy.agent.drivers import shutdown
 from nomadpy.agent.drivers.isolation import cgroups
+from nomadpy.agent.protection.share import Share
 from nomadpy.runtime import logs, programs
+from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.errors import DefiniteError
 
 log = logs.get(__name__)
@@ -140,6 +142,41 @@ def start_tasks_unit(service: str, alloc_dir: str) -> None:
         log.warning("tasks will not stop gracefully at shutdown", unit=unit, error=str(error))
 
 
+def limit_tasks(share: Share | None) -> None:
+    """Have systemd enforce a share, or none. Blocking; logs a failure.
+
+    These are runtime drop-ins that sort first, so each version brings its own, and the operator's drop-ins override them.
+    """
+    if own_service():
+        try:
+            _write_limits(share)
+        except OSError as error:
+            log.warning("cannot set the limits of the tasks' slice", error=str(error))
+
+
+def _write_limits(share: Share | None) -> None:
+    texts = {
+        cgroups.DEFAULT_PARENT: share
+        and f"MemoryMax={share.ceiling_mb}M\nTasksMax=75%\nIOWeight=50",
+        # This keeps the code of the agent, Docker and SSH in memory while a task fills the page cache.
+        "system.slice": share and f"MemoryLow={share.total_mb - share.ceiling_mb}M",
+    }
+    has_changed = False
+    for unit, settings in texts.items():
+        file = Path(cgroups.RUNTIME_UNITS, f"{unit}.d", "00-nomadpy.conf")
+        text = f"[Slice]\n{settings}\n" if settings else ""
+        if text == (file.read_text(encoding="ascii") if file.exists() else ""):
+            continue
+        has_changed = True
+        if text:
+            file.parent.mkdir(exist_ok=True)
+            replace_file(file, text.encode(), 0o644)
+        else:
+            file.unlink()
+    if has_changed:
+        _run("systemctl", "daemon-reload")
+
+
 def stop_tasks_units(alloc_dir: str) -> None:
     """Remove the units that `start_tasks_unit` created for this directory. Blocking. Raises DefiniteError."""
     if not os.path.isdir(cgroups.RUNTIME_UNITS):
@@ -156,6 +193,7 @@ def stop_tasks_units(alloc_dir: str) -> None:
         if not users and _slice_file().exists():
             _run("systemctl", "stop", cgroups.DEFAULT_PARENT)
             _slice_file().unlink()
+            _write_limits(None)
     except OSError as error:
         raise DefiniteError(
             f"failed to stop the systemd unit nomadpy-tasks.service: {error}"

@@ -96,6 +96,11 @@ def check_hosts(get: Get) -> Iterator[Finding]:
     if reasons := [f"{name} ({reason})" for name, reason in survey.need_reboot.items()]:
         fix = "Run `nomadpy cluster reboot -if-needed`."
         yield Finding("hosts", "warn", f"Hosts need a reboot: {_names(reasons)}", fix)
+    for name, reason in list(survey.unreserved.items())[:_MAX_NAMES]:
+        fix = "A leak can stall that host. Move work away or add memory, and it reserves some an hour later. `client.reserved.memory` sets the amount."
+        yield Finding(
+            "memory", "warn", f"{name} reserves no memory for the platform, because {reason}", fix
+        )
     by_groups: dict[str, list[str]] = {}
     for difference in survey.differences:
         groups = " and ".join(f"[{_names(group)}]" for group in difference.groups[:_MAX_NAMES])

@@ -80,6 +80,8 @@ class Deployed:
     has_record: bool = False
     reserved_mb: Mapping[str, int] = field(default_factory=dict)
     """The memory that each current task reserves."""
+    limits_mb: Mapping[str, int] = field(default_factory=dict)
+    """The `memory_hard_limit` of each current task."""
 
     def generation(self, volume: str) -> str:
         """Return the name under which a volume's current data is stored, or "" if it has none."""

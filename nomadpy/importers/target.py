@@ -19,6 +19,8 @@ class Cluster(NamedTuple):
     borrow_mb: int = 0
     allowed_paths: frozenset[str] = frozenset()
     """The host directories in the nodes' `allowed_paths`."""
+    former_borrow_mb: int = 0
+    """What earlier releases chose. A running stack keeps that limit, because a change would replace its containers."""
 
 
 class ImageSource(NamedTuple):

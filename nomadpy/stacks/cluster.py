@@ -94,10 +94,18 @@ def describe(client: Client, namespace: str, report: Callable[[str], None]) -> C
         or not sizes
     ):
         return Cluster(bool(network), allowed_paths=paths)
-    # A power of two, so that small differences between nodes do not change the jobs.
-    return Cluster(
-        bool(network), borrow_mb=1 << max(0, min(sizes).bit_length() - 2), allowed_paths=paths
-    )
+    former_mb = 1 << max(0, min(sizes).bit_length() - 2)
+    return Cluster(bool(network), half_of(min(sizes)), paths, former_mb)
+
+
+def half_of(memory_mb: int) -> int:
+    """Return about half of a node's memory, in steps, so that small differences between nodes do not change the jobs.
+
+    A host reports less than its nominal size, which is a power of two or halfway between two.
+    """
+    nominal_mb = memory_mb * 6 // 5
+    step = max(0, nominal_mb.bit_length() - 2)
+    return (nominal_mb >> step << step) * 15 // 32
 
 
 def supports_release_files(client: Client, namespace: str) -> bool:

@@ -60,6 +60,11 @@ class StackState(NamedTuple):
                 for job in self.specs
                 for _, task in job_tasks(job)
             },
+            limits_mb={
+                task.name: (task.config or {}).get("memory_hard_limit", 0)
+                for job in self.specs
+                for _, task in job_tasks(job)
+            },
             has_record=bool(self.record.paths),
         )
 

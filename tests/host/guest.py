@@ -1,7 +1,8 @@
-"""A QEMU guest with no route out. Its SSH and API ports are forwarded to this machine's loopback address."""
+"""A QEMU guest with no route out. Its SSH, API and HTTPS ports are forwarded to this machine's loopback address."""
 
 from __future__ import annotations
 
+import base64
 import http.client
 import json
 import os
@@ -32,9 +33,9 @@ def free_port():
 class Guest:
     """Boots the disk that image.sh built in `cache`."""
 
-    def __init__(self, cache: Path, disk="disk", options=()):
+    def __init__(self, cache: Path, disk="disk", options=(), memory_mb=2048):
         """options: more arguments for QEMU."""
-        self._options = options
+        self._options, self._memory_mb, self.web_port = options, memory_mb, free_port()
         self.cache, self._disk = cache, cache / f"{disk}.img"
         self._ssh_port, self._api_port = free_port(), free_port()
         self._qemu = None
@@ -48,9 +49,10 @@ class Guest:
     def power_on(self):
         accel = os.environ.get("NOMADPY_HOST_ACCEL", "tcg")
         forwards = f"hostfwd=tcp:127.0.0.1:{self._ssh_port}-:22,hostfwd=tcp:127.0.0.1:{self._api_port}-:4646"
+        forwards += f",hostfwd=tcp:127.0.0.1:{self.web_port}-:443"
         self._qemu = subprocess.Popen(
             [
-                *("qemu-system-x86_64", "-accel", accel, "-smp", "2", "-m", "2048"),
+                *("qemu-system-x86_64", "-accel", accel, "-smp", "2", "-m", str(self._memory_mb)),
                 *(
                     "-cpu",
                     "host" if accel == "kvm" else "Nehalem",
@@ -98,6 +100,14 @@ class Guest:
         if done.returncode:
             raise NotYetError(f"{script}: exit code {done.returncode}\n{done.stdout}{done.stderr}")
         return done.stdout.strip()
+
+    def upload(self, directory):
+        """Move a directory's contents to root's home directory."""
+        if names := [path.name for path in Path(directory).iterdir()]:
+            archive = subprocess.check_output(
+                ["tar", "-C", directory, "--remove-files", "-c", *names]
+            )
+            self.run("base64 -d | tar -x", base64.b64encode(archive).decode())
 
     def log_in(self):
         """Use the CA and the token that `cluster init` created."""

@@ -1,6 +1,6 @@
 #!/bin/bash
 # Builds the Debian 13 guest of `./run test-host`. Run as root.
-# Usage: unshare -m image.sh CACHE CHECKOUT [fresh | released | site WHEEL NAME]
+# Usage: unshare -m image.sh CACHE CHECKOUT [fresh | released | small | site WHEEL NAME]
 # CACHE/base holds Debian and is reused. CACHE/disk.img is rebuilt, with CHECKOUT installed as docs/reference/installation.md describes.
 # A later run with a third argument builds CACHE/fresh.img or CACHE/released.img, for ssh_checks.py, or CACHE/site.img for two_sites.py.
 set -euo pipefail
@@ -159,6 +159,15 @@ site() {
     disk site
 }
 
+# The checkout with the ingress, for small_host.py.
+small() {
+    overlay guest
+    cp --remove-destination /etc/resolv.conf /etc/hosts "$root/etc/"
+    inside "$root" sh -ec 'apt-get update; apt-get install -y --no-install-recommends conntrack haproxy rsync; systemctl disable haproxy'
+    install_by_hand "$cache/wheels"
+    disk small
+}
+
 disk() {
     inside "$root" sh -ec '
         systemctl enable systemd-networkd systemd-resolved ssh
@@ -188,6 +197,7 @@ case ${3:-} in
     fresh) fresh ;;
     site) site "$4" "$5" ;;
     released) released ;;
+    small) small ;;
     *)
         base
         wheels

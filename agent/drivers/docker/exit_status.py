@@ -21,6 +21,7 @@ from nomadpy.agent.drivers.docker.image.progress import size_text
 from nomadpy.agent.drivers.supervised import notes_of
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.models.allocations import interruptions
+from nomadpy.models.allocations.task_failure import RAISE_MEMORY
 from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.clock import SystemClock
@@ -178,8 +179,7 @@ def _exit_result(code: int, state: dict[str, Any], memory_limit: int) -> ExitRes
         oom_killed=bool(state.get("OOMKilled")) and code != 0,
         error=str(state.get("Error") or ""),
         limits_met=(
-            f"A process in the container ran out of memory (limit: {size_text(memory_limit)}): raise "
-            "memory or memory_max in the task's resources."
+            f"A process in the container ran out of memory (limit: {size_text(memory_limit)}): {RAISE_MEMORY}."
         )
         if state.get("OOMKilled") and memory_limit
         else "",

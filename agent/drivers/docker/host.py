@@ -41,10 +41,16 @@ def was_oom_killed(container: str) -> bool:
 
     With cgroup v2, systemd can remove the cgroup before containerd reads its events, and Docker then reports no OOM kill.
     """
+    return bool(oom_record(container))
+
+
+def oom_record(cgroup: str) -> str:
+    """Return the kernel's last record of an OOM kill in a cgroup with this name, or "". Blocking."""
+    last = ""
     try:
         fd = os.open(KERNEL_LOG, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     except OSError:
-        return False
+        return last
     try:
         while True:
             try:
@@ -53,11 +59,11 @@ def was_oom_killed(container: str) -> bool:
                 # The ring buffer overwrote the next record.
                 continue
             except OSError:
-                return False
+                return last
             if not record:
-                return False
-            if b"oom-kill:" in record and container.encode() in record.partition(b"task_memcg=")[2]:
-                return True
+                return last
+            if b"oom-kill:" in record and cgroup.encode() in record.partition(b"task_memcg=")[2]:
+                last = record.decode(errors="replace")
     finally:
         os.close(fd)
 

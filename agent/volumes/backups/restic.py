@@ -27,6 +27,7 @@ import msgspec
 import psutil
 
 from nomadpy.agent.alloc_dir.safe_directories import remove_tree
+from nomadpy.agent.protection.helpers import go_environment, wait_or_kill
 from nomadpy.agent.volumes.backups.confine import MOUNTS_VARIABLE
 from nomadpy.agent.volumes.backups.errors import UNDECRYPTABLE, BackupError
 from nomadpy.config.integrations.cluster_settings import CA_VARIABLE
@@ -111,6 +112,7 @@ class Repository:
         self._lock = lock
         self._host = ("--host", hashlib.sha256(name.encode()).hexdigest()[:32])
         self._environment = {
+            **go_environment(),
             **{name: os.environ[name] for name in _INHERITED if name in os.environ},
             **block.environment,
             "RESTIC_REPOSITORY": f"{_location(block).rstrip('/')}/{namespace}",
@@ -442,8 +444,9 @@ async def _execute(
     assert process.stdout is not None
     assert process.stderr is not None
     try:
-        output, errors = await asyncio.gather(process.stdout.read(), _errors(process.stderr))
-        code = await process.wait()
+        output, errors, code = await asyncio.gather(
+            process.stdout.read(), _errors(process.stderr), wait_or_kill(process)
+        )
     finally:
         if process.returncode != 0:
             _failed_pids.append(process.pid)

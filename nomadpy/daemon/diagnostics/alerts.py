@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from nomadpy.agent.volumes.usage import VolumeUsage
 
 DELIVERY_TIMEOUT_S = 30.0
+_RESCAN_S = 3.0
 _NAMED_USERS = 3
 _MIN_NAMED_BYTES = 10 << 20
 
@@ -52,6 +54,13 @@ class _DiskUsers(NamedTuple):
         ]
         return f", with the most used by {', '.join(named)}" if named else ""
 
+    def volume_fix(self, path: str, used_bytes: int) -> str:
+        """Return the next step if volumes hold most of a disk's data, or else ""."""
+        device = _device_of(path)
+        if 2 * sum(v.used_bytes for v in self.volumes if v.disk.device == device) <= used_bytes:
+            return ""
+        return "Delete data from the largest volume, move it with `nomadpy volume move`, or grow the file system."
+
 
 def _device_of(path: str) -> int | None:
     try:
@@ -68,10 +77,27 @@ class HostChecks:
         self._config = config
         self._clock = clock
         self._run: asyncio.Future[HostReport] | None = None
+        self._full: set[tuple[str, str]] = set()
 
     async def handle(self, _: CallContext, request: HostCheckRequest) -> HostReport:
         """Serve Server.CheckHost and Client.CheckHost. Requests share a run, so a stuck disk holds only one thread."""
         now_ns = self._clock.now_ns()
+        report = await self._measure(request, now_ns)
+        known, self._full = (
+            self._full,
+            {(d.path, d.status) for d in report.disks if d.status != "ok"},
+        )
+        if self._agent is not None and self._full - known:
+            # The volume that has just filled the disk was smaller at its last scan.
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._agent.volumes.meter.refresh(), _RESCAN_S)
+            report = await self._measure(request, now_ns)
+        if self._agent is None or (guard := self._agent.memory) is None:
+            return report
+        obstacle = guard.reservation.obstacle if guard.reservation else ""
+        return replace(report, memory=guard.findings(), unreserved_reason=obstacle)
+
+    async def _measure(self, request: HostCheckRequest, now_ns: int) -> HostReport:
         if self._run is None or self._run.done():
             self._run = asyncio.get_running_loop().run_in_executor(
                 None, self._check, request, now_ns, self._disk_users()
@@ -107,7 +133,8 @@ class HostChecks:
                     status=finding.status,
                     message=finding.message
                     + (users.largest_on(path) if "GiB free" in finding.message else ""),
-                    fix=finding.fix,
+                    fix=("GiB free" in finding.message and users.volume_fix(path, used))
+                    or finding.fix,
                     path=path,
                     used_bytes=used,
                     free_bytes=free,

@@ -74,6 +74,7 @@ from nomadpy.daemon.setup.client_settings import (
 )
 from nomadpy.daemon.setup.devices import build_devices, driver_plugins
 from nomadpy.daemon.setup.held_allocations import HeldAllocations
+from nomadpy.daemon.setup.host_protection import memory_guard
 from nomadpy.daemon.setup.observability import usage_recorder
 from nomadpy.daemon.setup.private_paths import private_paths
 from nomadpy.models.cluster.backup_calls import RelayGrant
@@ -206,7 +207,8 @@ class ClientParts:
         usage = self.usage = usage_recorder(
             config, self._calls, self._clock, state_dir=settings.data_dir, core_mhz=speed
         )
-        observers: list[TaskObserver] = [] if usage is None else [usage]
+        memory = memory_guard(config, self._clock)
+        observers: list[TaskObserver] = [memory] if usage is None else [memory, usage]
         if self._spans is not None:
             observers.append(TaskSpans(self._spans.emit, self._clock))
         self.policy: PolicyEnforcer = PolicyEnforcer(
@@ -247,6 +249,7 @@ class ClientParts:
                 inside=residents.inside_of,
                 local_addresses=host_ip_addresses,
                 observers=observers,
+                memory=memory,
                 vault_listeners=self._vault_listeners,
                 before_removal=self.task_logs.retain,
                 retained_logs=self.task_logs.read_retained,

@@ -121,9 +121,10 @@ def _resources(service: Field, container: Container, *, swarm: bool) -> None:
         service,
         report=swarm,
     )
-    container.options["pids_limit"] = max(
-        0, (limits["pids"] or service["pids_limit"]).integer(least=-1)
-    )
+    pids = limits["pids"] or service["pids_limit"]
+    container.options["pids_limit"] = max(0, pids.integer(least=-1))
+    if pids.integer(least=-1) < 0:
+        pids.differs("the node's default limit applies; set a number to raise it")
     for device in reserved["devices"]:
         device.accept(driver="nvidia")
         if "gpu" not in device["capabilities"].texts():

@@ -24,7 +24,7 @@ DEFAULT_RESERVATION_MB = 300
 """A deployed service that reserves this much keeps doing so, because a change would replace it."""
 _IDLE_RESERVATION_MB = 64
 _BORROWER_OOM_SCORE = 1000
-"""When a node runs out of memory, the kernel kills these tasks before any that has a limit."""
+"""The kernel kills these tasks first, until their node has ranked them; see agent/protection/ranking.py."""
 _STARTUP_S = 5
 """How long a new instance without a health check runs before it replaces the old one."""
 
@@ -163,6 +163,11 @@ def limit_memory(project: Project, workloads: dict[str, Workload]) -> None:
     borrow_mb = project.inputs.cluster.borrow_mb
     containers = (container for job in workloads.values() for container in job.groups[0].containers)
     unlimited = [container for container in containers if container.memory_limit_mb < 0]
+    former_mb = project.inputs.cluster.former_borrow_mb
+    if former_mb and any(
+        project.storage.deployed.limits_mb.get(c.name) == former_mb for c in unlimited
+    ):
+        borrow_mb = former_mb
     for container in unlimited:
         if borrow_mb:
             deployed_mb = project.storage.deployed.reserved_mb.get(container.name)
@@ -174,7 +179,7 @@ def limit_memory(project: Project, workloads: dict[str, Workload]) -> None:
             container.memory_mb = container.memory_limit_mb = max(RESERVED_MB, container.memory_mb)
     if unlimited:
         note = (
-            f"can use up to {borrow_mb} MiB, and is killed first if its node runs out of memory"
+            f"can use up to {borrow_mb} MiB, and can be killed if its node runs out of memory"
             if borrow_mb
             else f"reserves {RESERVED_MB} MiB and is limited to that"
         )

@@ -12,6 +12,9 @@ from typing import NamedTuple
 from nomadpy.models.allocations.allocation import TaskEvent, TaskState
 from nomadpy.models.allocations.health_events import OUT_OF_RETRIES
 
+HOST_SHORTAGE = "its host ran short of memory"
+RAISE_MEMORY = "raise memory or memory_max in the task's resources"
+RAISE_MEM_LIMIT = "raise the service's mem_limit"
 _START_ERRORS = frozenset(
     ("Driver Failure", "Setup Failure", "Task hook failed", "Failed Validation")
 )
@@ -123,11 +126,16 @@ def _cause(events: Sequence[TaskEvent]) -> Failure | None:
 
 def _exit_text(event: TaskEvent) -> str:
     if (event.details or {}).get("oom_killed") == "true":
+        if HOST_SHORTAGE in event.message:
+            return f"was killed because {event.message[event.message.index(HOST_SHORTAGE) :]}"
         text = "ran out of memory (OOM killed)"
         if limit := _MEMORY_LIMIT.search(event.message):
-            text += (
-                f" at its limit of {limit[1]}; raise memory or memory_max in its resources block"
+            advice = (
+                RAISE_MEM_LIMIT
+                if RAISE_MEM_LIMIT in event.message
+                else "raise memory or memory_max in its resources block"
             )
+            text += f" at its limit of {limit[1]}; {advice}"
         return text
     detail = f": {event.message}" if event.message else ""
     if event.signal:

@@ -31,6 +31,8 @@ KINDS = {
     "volume-not-backed-up": "namespace:host-volume-read",
     "volume-full": "namespace:host-volume-read",
     "image-backup-failed": "namespace:read-job",
+    "out-of-memory": "namespace:read-job",
+    "memory-pressure": "namespace:read-job",
     "deployment-failed": "namespace:read-job",
     "job-failed-over": "namespace:read-job",
     "job-unhealthy": "namespace:read-job",
@@ -209,6 +211,16 @@ class HostFinding(Call, frozen=True, kw_only=True, omit_defaults=True):
     free_bytes: int = 0
 
 
+class MemoryFinding(Call, frozen=True, kw_only=True):
+    """A job that a host has killed for lack of memory, or is about to. kind: the alert's."""
+
+    kind: str
+    namespace: str
+    job_id: str
+    message: str
+    fix: str
+
+
 class HostReport(Call, frozen=True, kw_only=True, omit_defaults=True):
     """An agent's local measurements. time: when the request arrived. unreachable: the subnets that did not respond.
 
@@ -220,6 +232,8 @@ class HostReport(Call, frozen=True, kw_only=True, omit_defaults=True):
     certificates: tuple[HostFinding, ...] = ()
     unreachable: tuple[str, ...] = ()
     reboot_reason: str = ""
+    memory: tuple[MemoryFinding, ...] = ()
+    unreserved_reason: str = ""
     settings: dict[str, dict[str, str]] = always(dict)
 
 

@@ -30,9 +30,13 @@ class SettingDifference(Wire, frozen=True, kw_only=True):
 
 
 class HostSurvey(Wire, frozen=True, kw_only=True):
-    """NeedReboot has the reason by host name. Unchecked lists the online hosts that sent no report."""
+    """NeedReboot has the reason by host name, as does Unreserved for hosts that keep no memory for the platform.
+
+    Unchecked lists the online hosts that sent no report.
+    """
 
     agents: list[HostAgent] = always(list)
     need_reboot: dict[str, str] = always(dict)
+    unreserved: dict[str, str] = always(dict)
     differences: list[SettingDifference] = always(list)
     unchecked: list[str] = always(list)

@@ -10,3 +10,8 @@ RECORD_PREFIX = "nomad/jobs/~stack-"
 """Starts the path of the variable that holds a stack's record."""
 KEPT_IMAGES_ITEM = "images"
 """The item of that variable that lists the registry images of earlier releases, which the servers keep."""
+
+
+def is_converted(meta: dict[str, str] | None) -> bool:
+    """Return whether a job's metadata says that it came from another format, such as Compose."""
+    return meta is not None and STACK_KEY in meta and JOB_FILE_KEY not in meta

@@ -81,7 +81,9 @@ def _without_fault_symptoms(
 def _current_symptoms(state: Reads, now_ns: int) -> Iterator[tuple[str, str, str]]:
     """Yield the kind, namespace and subject of each alert that a fault explains."""
     for namespace, job_id in jobs_under_test(state, now_ns):
-        yield "job-unhealthy", namespace, f"job/{job_id}"
+        yield from (
+            (kind, namespace, f"job/{job_id}") for kind in ("job-unhealthy", "out-of-memory")
+        )
         for service in services_of(job) if (job := state.job(namespace, job_id)) else ():
             yield "ingress-errors", namespace, f"service/{service.name}"
     if hosts := faulted_hosts(state, now_ns):

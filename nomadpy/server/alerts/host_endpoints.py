@@ -52,6 +52,11 @@ class HostEndpoints:
         survey = HostSurvey(
             agents=[HostAgent(id=a.id, name=a.name, role=a.role, online=a.online) for a in agents],
             need_reboot={name: reason for name, reason in reasons.items() if reason},
+            unreserved={
+                name: reason
+                for name in sorted(checked)
+                if (reason := hosts[name].report.unreserved_reason)
+            },
             differences=differences(hosts),
             unchecked=sorted({agent.name for agent in agents if agent.online} - checked),
         )

@@ -16,6 +16,7 @@ from nomadpy.server.alerts.problems import (
     Condition,
     Facts,
     Results,
+    Unknown,
     command,
     timestamp,
 )
@@ -24,6 +25,7 @@ from nomadpy.state.engine.table import select, values
 
 UNHEALTHY_S = 60
 MIN_ERROR_RATIO = 0.05
+_MEMORY_WAITS_S = {"out-of-memory": 0, "memory-pressure": 120}
 _LATE_NS = 5 * MINUTE
 
 
@@ -55,6 +57,26 @@ def health(facts: Facts) -> Results:
             _inspect(job),
             wait_s=wait_s,
             group=_group(job),
+        )
+
+
+def memory(facts: Facts) -> Results:
+    """Report the kills and shortages that hosts have seen. A job often recovers too quickly for `health` to report it."""
+    problems = {}
+    for name, host in sorted(facts.hosts.items()):
+        for found in host.report.memory:
+            job = facts.state.job(found.namespace, found.job_id)
+            if job and not job.stop and found.kind in _MEMORY_WAITS_S:
+                condition, wait_s = _condition(found.kind, job), _MEMORY_WAITS_S[found.kind]
+                cause = f"{found.message} (on {name})"
+                problems[condition.id] = condition.found(
+                    "warning", cause, found.fix, wait_s=wait_s, group=_group(job)
+                )
+    yield from problems.values()
+    if any(node.status == "ready" and node.name not in facts.hosts for node in facts.state.nodes()):
+        stored = values(facts.state.rows(schema.ALERTS))
+        yield from (
+            Unknown(a.id) for a in stored if a.kind in _MEMORY_WAITS_S and a.id not in problems
         )
 
 

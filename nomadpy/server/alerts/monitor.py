@@ -49,6 +49,7 @@ CHECKS: dict[Check, TableSpec[Any, Any] | None] = {
     host_checks.lost_servers: None,
     host_checks.hosts: schema.NODES,
     host_checks.tunnels: schema.NODES,
+    job_checks.memory: schema.NODES,
     data_checks.snapshots: None,
     data_checks.volumes: schema.HOST_VOLUMES,
     copy_checks.replicas: schema.HOST_VOLUMES,

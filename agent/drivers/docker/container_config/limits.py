@@ -90,7 +90,7 @@ def resource_limits(
     config: DockerTaskConfig, task: TaskConfig, policy: DockerPolicy, core_mhz: float
 ) -> dict[str, Any]:
     result: dict[str, Any] = {
-        "PidsLimit": config.pids_limit or policy.pids_limit,
+        "PidsLimit": config.pids_limit or policy.pids_limit or task.default_pids_limit,
         "OomScoreAdj": policy.oom_score_adj
         if config.oom_score_adj is None
         else config.oom_score_adj,

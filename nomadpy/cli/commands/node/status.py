@@ -151,7 +151,7 @@ def _show(call: Call, identity: str) -> int:
         ]
         section("Node Events", table("Time|Subsystem|Message", rows))
     allocs = call.client.get(f"/v1/node/{node['ID']}/allocations", doing="querying allocations")
-    section("Allocated Resources", _allocated(node, allocs))
+    section("Allocated Resources", _allocated(node, allocs) + _memory_split(node))
     if call.options.on("stats"):
         host_stats = call.client.get(
             "/v1/client/stats", {"node_id": node["ID"]}, doing="querying host stats"
@@ -257,6 +257,15 @@ def _allocated(node: Row, allocs: list[Row]) -> str:
             ]
         ],
     )
+
+
+def _memory_split(node: Row) -> str:
+    total, reserved = (
+        (((node.get(part) or {}).get("Memory") or {}).get("MemoryMB") or 0) << 20
+        for part in ("NodeResources", "ReservedResources")
+    )
+    text = f"\n\nOf the host's {size(total)} of memory, {size(reserved)} is reserved for the system, the agent and Docker."
+    return text if reserved else ""
 
 
 def _host(stats: Row) -> str:

@@ -1,0 +1,242 @@
+"""Measure the node's tasks, rank them for the kernel, and kill one before a shortage stalls the host.
+
+The kernel acts only when it has no page cache left, which can take minutes of thrashing, and it knows nothing about growth or volumes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from nomadpy.agent import task_env
+from nomadpy.agent.drivers.base import ExitResult
+from nomadpy.agent.drivers.docker.host import oom_record
+from nomadpy.agent.drivers.supervisor import process
+from nomadpy.agent.protection import ranking
+from nomadpy.agent.protection.reservation import Reservation
+from nomadpy.agent.protection.share import LOW_MB, available_mb
+from nomadpy.agent.runner.observers import TaskChange
+from nomadpy.agent.runner.task_machine import LIVE
+from nomadpy.agent.runner.task_messages import Launched
+from nomadpy.agent.usage.counters import CgroupCounters
+from nomadpy.models.allocations.task_failure import HOST_SHORTAGE, RAISE_MEM_LIMIT, RAISE_MEMORY
+from nomadpy.models.cluster.alerts import MemoryFinding
+from nomadpy.models.jobs.stack_meta import is_converted
+from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
+
+log = logs.get(__name__)
+
+REPORT_S = 600
+"""How long a kill is reported, so that a repeating one is a single alert."""
+_CALM_S, _ALERT_S, _PER_TASK_S = 5.0, 0.25, 0.02
+_EXIT_S = 5.0
+_MAX_FINDINGS = 50
+_BORROWER_SCORE = 1000
+
+
+@dataclass(kw_only=True, eq=False)
+class _Task(ranking.Consumer):
+    """is_ranked: the guard sets its score. oom_kills: the kernel's count. verdict: why the guard killed it."""
+
+    cgroups: list[str]
+    counters: CgroupCounters
+    is_ranked: bool
+    oom_kills: int
+    applied_score: int = 0
+    verdict: str = ""
+
+
+class MemoryGuard:
+    """A TaskObserver. Without a reservation, it only ranks Compose services and explains kills.
+
+    scored_drivers: those for which the operator has set `oom_score_adj`.
+    """
+
+    def __init__(
+        self, clock: Clock, reservation: Reservation | None, scored_drivers: Collection[str] = ()
+    ) -> None:
+        self._clock, self.reservation, self._scored_drivers = clock, reservation, scored_drivers
+        self._tasks: dict[tuple[str, str], _Task] = {}
+        self._kills: dict[tuple[str, str], tuple[float, MemoryFinding]] = {}
+        self._available_mb = available_mb()
+        self._killed_s = float("-inf")
+
+    @property
+    def platform_mb(self) -> int:
+        """The memory that is reserved now."""
+        reservation = self.reservation
+        return reservation.share.platform_mb if reservation and reservation.is_active else 0
+
+    def task_changed(self, change: TaskChange) -> None:
+        """See TaskObserver."""
+        key = change.alloc.id, change.task.name
+        if change.phase not in LIVE:
+            self._tasks.pop(key, None)
+        elif change.phase_before not in LIVE and (task := self._new_task(change)):
+            self._tasks[key] = task
+            if isinstance(change.event, Launched):
+                task.trend.add(self._clock.monotonic(), 0)
+
+    async def run(self, reserved_mb: Callable[[], int], changed: Callable[[], None]) -> None:
+        """Check until canceled. changed: called when `platform_mb` changes."""
+        while True:
+            await asyncio.sleep(self._pause_s())
+            before_mb = self.platform_mb
+            await self.check(reserved_mb)
+            if self.platform_mb != before_mb:
+                changed()
+
+    async def check(self, reserved_mb: Callable[[], int]) -> None:
+        """Measure and act once. reserved_mb: returns what the node's allocations reserve."""
+        try:
+            if tasks := list(self._tasks.values()):
+                await self._measure(tasks)
+            if self.reservation and not self.reservation.is_active:
+                now_s = self._clock.monotonic()
+                await self.reservation.update(now_s, reserved_mb(), ranking.used_by(tasks))
+            await self._relieve()
+        except (OSError, RuntimeError) as error:  # The host is out of files or threads.
+            log.warning("failed to check the tasks' memory", error=str(error))
+
+    async def explain_exit(self, alloc_id: str, name: str, result: ExitResult) -> ExitResult:
+        """See ExplainsExits."""
+        task = self._tasks.get((alloc_id, name))
+        if task is None or result.successful or not (task.verdict or result.oom_killed):
+            return result
+        text = task.verdict or await self._record_kernel_kill(task) or result.limits_met
+        text = text.replace(RAISE_MEMORY, RAISE_MEM_LIMIT) if task.is_compose else text
+        return replace(result, oom_killed=True, limits_met=text)
+
+    def findings(self) -> tuple[MemoryFinding, ...]:
+        """Return the recent kills, or else the job that a shortage is about to kill."""
+        since_s, tasks = self._clock.monotonic() - REPORT_S, list(self._tasks.values())
+        kills = tuple(finding for at_s, finding in self._kills.values() if at_s > since_s)
+        if kills or not (tasks and self.reservation):
+            return kills
+        if not ranking.is_tight(tasks, self.reservation.share, self._available_mb):
+            return ()
+        task = max(tasks, key=ranking.by_blame)
+        message = f"The host is low on memory: {ranking.describe_usage(task, tasks)}"
+        return (_finding("memory-pressure", task, message, _shortage_fix(task)),)
+
+    def _new_task(self, change: TaskChange) -> _Task | None:
+        alloc, spec, directories = change.alloc, change.task, change.cgroups()
+        resources = task_env.task_resources(alloc, spec.name)
+        # A cgroup that the job chose can contain other processes.
+        is_shared = any(spec.config.get(f"cgroup_v{n}_override") for n in (1, 2) if spec.config)
+        if is_shared or not (
+            alloc.job and resources and (counters := CgroupCounters.find(directories))
+        ):
+            return None
+        config = spec.config or {}
+        groups = [group for group in alloc.job.task_groups or () if group.name == alloc.task_group]
+        score, is_compose = config.get("oom_score_adj"), is_converted(alloc.job.meta)
+        has_default_score = score is None and spec.driver not in self._scored_drivers
+        return _Task(
+            namespace=alloc.namespace,
+            job_id=alloc.job.parent_id or alloc.job_id,
+            reserved_mb=resources.memory.memory_mb,
+            writes_volume=any(not mount.read_only for mount in spec.volume_mounts or ()),
+            is_replicated=any(group.count > 1 for group in groups),
+            is_compose=is_compose,
+            cgroups=directories,
+            counters=counters,
+            is_ranked=(is_compose and score == _BORROWER_SCORE)
+            or (has_default_score and self.reservation is not None),
+            oom_kills=process.oom_kills(directories),
+        )
+
+    def _pause_s(self) -> float:
+        tasks = list(self._tasks.values())
+        is_near = self.reservation is not None and (
+            ranking.used_by(tasks) > 0.75 * self.reservation.share.tasks_mb
+            or self._available_mb < 3 * LOW_MB
+        )
+        is_urgent = is_near and any(task.trend.growth_mb for task in tasks)
+        return max(_ALERT_S if is_urgent else _CALM_S, len(tasks) * _PER_TASK_S)
+
+    async def _measure(self, tasks: list[_Task]) -> None:
+        self._available_mb, readings = await asyncio.to_thread(
+            lambda: (
+                available_mb(),
+                [(t.counters.read(), process.oom_kills(t.cgroups)) for t in tasks],
+            )
+        )
+        for task, (reading, oom_kills) in zip(tasks, readings, strict=True):
+            if oom_kills > task.oom_kills:  # A task can survive the loss of one process.
+                task.oom_kills = oom_kills
+                await self._record_kernel_kill(task)
+            task.trend.add(self._clock.monotonic(), reading.memory_bytes / 2**20 if reading else 0)
+            if task.is_ranked and task.score != task.applied_score:
+                task.applied_score = task.score
+                await asyncio.to_thread(_set_score, task.cgroups, task.applied_score)
+
+    async def _relieve(self) -> None:
+        tasks, now_s = [t for t in self._tasks.values() if not t.verdict], self._clock.monotonic()
+        is_freeing = len(tasks) < len(self._tasks) and now_s - self._killed_s < _EXIT_S
+        if is_freeing or not (self.reservation and self.reservation.is_active):
+            return
+        victim = ranking.choose_victim(tasks, self.reservation.share, self._available_mb)
+        # An explicit score leaves the decision to the kernel.
+        if isinstance(victim, _Task) and victim.is_ranked:
+            victim.verdict, self._killed_s = self._record_shortage(victim), now_s
+            log.warning("killing a task to free memory", job=victim.job_id, reason=victim.verdict)
+            await asyncio.to_thread(_kill, victim.cgroups)
+
+    async def _record_kernel_kill(self, task: _Task) -> str:
+        """Return the explanation if the host was short, or "" if the task reached its own limit."""
+        name = os.path.basename(task.cgroups[0])
+        record = await asyncio.to_thread(oom_record, name)
+        if record and name not in record.partition("oom_memcg=")[2].partition(",")[0]:
+            return self._record_shortage(task)
+        advice = RAISE_MEM_LIMIT if task.is_compose else RAISE_MEMORY
+        self._record(
+            task, "A process was killed at its task's memory limit", f"Fix its leak, or {advice}."
+        )
+        return ""
+
+    def _record_shortage(self, task: _Task) -> str:
+        usage = ranking.describe_usage(task, list(self._tasks.values()))
+        self._record(task, f"It was killed because {HOST_SHORTAGE}: {usage}", _shortage_fix(task))
+        return f"{HOST_SHORTAGE}: {usage}"
+
+    def _record(self, task: _Task, message: str, fix: str) -> None:
+        key = task.namespace, task.job_id
+        self._kills.pop(key, None)
+        self._kills[key] = self._clock.monotonic(), _finding("out-of-memory", task, message, fix)
+        if len(self._kills) > _MAX_FINDINGS:
+            del self._kills[next(iter(self._kills))]
+
+
+def _finding(kind: str, task: _Task, message: str, fix: str) -> MemoryFinding:
+    return MemoryFinding(
+        kind=kind, namespace=task.namespace, job_id=task.job_id, message=message, fix=fix
+    )
+
+
+def _shortage_fix(task: _Task) -> str:
+    limit, reservation = (
+        ("mem_limit", "mem_reservation") if task.is_compose else ("memory_max", "memory")
+    )
+    return f"Set {limit} on a service that leaks. If it needs the memory, raise its {reservation}, and add memory or a host."
+
+
+def _set_score(cgroups: list[str], score: int) -> None:
+    for pid in process.cgroup_pids(cgroups):
+        with contextlib.suppress(OSError):  # It has exited, or the agent is not root.
+            Path(f"/proc/{pid}/oom_score_adj").write_text(str(score), encoding="ascii")
+
+
+def _kill(cgroups: list[str]) -> None:
+    # A process in another PID namespace is listed as 0.
+    for pid in filter(None, process.cgroup_pids(cgroups)):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)

@@ -1,0 +1,58 @@
+"""Divide a host's memory and process IDs between the platform and its tasks."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import NamedTuple
+
+import psutil
+
+LOW_MB = 48
+"""With less available memory than this, the kernel evicts the code of running programs, and the host stalls."""
+_SERVER_MB, _CLIENT_MB, _MAX_MB = 400, 320, 1024
+_MIN_PROCESSES, _MAX_PROCESSES = 1024, 32768
+
+
+class Share(NamedTuple):
+    """platform_mb: the memory for the kernel, the agent, Docker and the ingress."""
+
+    total_mb: int
+    platform_mb: int
+
+    @property
+    def tasks_mb(self) -> int:
+        """The memory for all tasks together."""
+        return self.total_mb - self.platform_mb
+
+    @property
+    def ceiling_mb(self) -> int:
+        """The kernel's limit for the tasks' slice, which also contains the supervisors, the proxy and the ingress."""
+        return self.tasks_mb + self.platform_mb // 5
+
+
+def default_share(total_mb: int, *, is_server: bool) -> Share:
+    """A larger host runs more tasks, and the platform needs memory for each. Pure."""
+    needed_mb = (_SERVER_MB if is_server else _CLIENT_MB) + max(0, total_mb - 1024) // 32
+    return Share(total_mb, min(needed_mb, _MAX_MB, total_mb // 2))
+
+
+def host_memory_mb() -> int:
+    """Return the host's memory."""
+    return int(psutil.virtual_memory().total) >> 20
+
+
+def available_mb() -> int:
+    """Return the memory that the host can still provide. Swap is read only when it can matter."""
+    available = int(psutil.virtual_memory().available) >> 20
+    return available + (int(psutil.swap_memory().free) >> 20 if available < 4 * LOW_MB else 0)
+
+
+def default_process_limit() -> int:
+    """Return a container's limit on processes and threads: 15% of the host's, as systemd gives a service."""
+    try:
+        most = min(
+            int(Path("/proc/sys/kernel", n).read_bytes()) for n in ("pid_max", "threads-max")
+        )
+    except OSError:  # Docker runs in a virtual machine.
+        return _MAX_PROCESSES
+    return min(max(most * 15 // 100, _MIN_PROCESSES), _MAX_PROCESSES)
