@@ -13,8 +13,8 @@ import msgspec
 from nomadpy.config.autoscaler import AutoscalerBlock
 from nomadpy.config.cluster_network import ClientNetworkBlock, ServerNetworkBlock
 from nomadpy.config.devices import Device, DevicePlugin
-from nomadpy.config.health_webhook import HealthWebhookBlock
 from nomadpy.config.integrations.acme import AcmeBlock
+from nomadpy.config.integrations.health_webhook import HealthWebhookBlock
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.config.server_options import POSITIVE, Rule, ServerOptions, between, not_negative
 from nomadpy.config.task_logs import TaskLogs

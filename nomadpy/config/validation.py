@@ -15,9 +15,9 @@ from nomadpy.config.audit import audit_errors
 from nomadpy.config.autoscaler import autoscaler_errors
 from nomadpy.config.cluster_network import client_network_errors
 from nomadpy.config.devices import device_errors, plugin_errors
-from nomadpy.config.health_webhook import health_webhook_errors
 from nomadpy.config.integrations.acme import acme_errors
 from nomadpy.config.integrations.consul import consul_errors
+from nomadpy.config.integrations.health_webhook import health_webhook_errors
 from nomadpy.config.integrations.restic import volume_backups_errors
 from nomadpy.config.keyring import keyring_errors
 from nomadpy.config.model import Config

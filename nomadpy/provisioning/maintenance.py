@@ -161,7 +161,10 @@ def drain_problem(client: Client, node_id: str) -> str:
         return "" if is_drained(node) else "someone else canceled its drain"
     progress = client.get(f"/v1/node/{node_id}/drain", doing="querying the drain")
     waiting = [f"{row['Name']}: {row['Description']}" for row in progress["Allocations"] or ()]
-    return "; ".join(waiting[:3]) or "it is passing on the floating IP"
+    return (
+        "; ".join(waiting[:3])
+        or "it is finishing the drain, which includes passing on a floating IP"
+    )
 
 
 def interruptions(

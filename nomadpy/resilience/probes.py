@@ -21,7 +21,7 @@ from nomadpy.pki.pem import plain_path, verifying_context
 from nomadpy.resilience.services import Service, Services
 from nomadpy.stacks.addresses import job_urls
 from nomadpy.stacks.jobs import stack_name
-from nomadpy.stacks.reporting.url_checks import _entrances, _is_local, _is_loopback
+from nomadpy.stacks.reporting.url_checks import find_entrances, is_local, is_loopback
 
 MAX_REQUEST = 100_000
 _REQUEST = re.compile(r"(GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS) +(\S+)(?: +(.*))?", re.DOTALL)
@@ -182,10 +182,10 @@ class Probes:
             if (
                 url.startswith("http")
                 and "*" not in host
-                and (_is_local(client) or not _is_loopback(host))
+                and (is_local(client) or not is_loopback(host))
             ):
                 urls.append(url if urlsplit(url).path else f"{url}/")
-            elif not _is_loopback(host) and _has_front(service):
+            elif not is_loopback(host) and _has_front(service):
                 self.notes.append(f"{url} is not probed. To check it, add -probe-command.")
         if _has_front(service) or not all(urlsplit(url).port for url in urls):
             return [
@@ -223,10 +223,10 @@ class Probes:
 
     @functools.cached_property
     def _ingress(self) -> list[str]:
-        addresses = _entrances(self._services.client).preferred
+        addresses = find_entrances(self._services.client).preferred
         if not addresses:
             raise CliError("Cannot find the ingress's address. Use a token that can read nodes.")
-        addresses = [address for address in addresses if not _is_loopback(address)] or addresses
+        addresses = [address for address in addresses if not is_loopback(address)] or addresses
         return [f"[{address}]" if ":" in address else address for address in addresses]
 
 

@@ -108,7 +108,7 @@ def test_a_database_is_not_ready_without_its_primary_replicas_and_backups(
         control.wait_until_ready(Client(Settings(address=agent.address)), database, backups=True)
 
 
-def poll_twice(_seconds):
+def poll_twice(_seconds=0):
     """Stand in for `poll`, so that a wait ends without sleeping."""
     return range(2)
 

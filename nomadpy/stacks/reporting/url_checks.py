@@ -65,7 +65,7 @@ def check_urls(client: Client, namespace: str, urls: Sequence[tuple[str, str]]) 
     """Check the result of `addresses_of`, concurrently. An error becomes a note, because the stack is deployed."""
     has_routes = any(_is_route(url) for _, url in urls)
     try:
-        entrances = _entrances(client) if has_routes else Entrances([], set())
+        entrances = find_entrances(client) if has_routes else Entrances([], set())
     except CliError as error:
         return [UrlCheck(job, url, None, [f"It was not checked: {error}"]) for job, url in urls]
 
@@ -131,7 +131,7 @@ def _check_port(client: Client, namespace: str, job: str, url: str) -> UrlCheck:
     if url.startswith("udp:") or " " in url:
         return UrlCheck(job, url)
     parts = urlsplit(url)
-    if _is_loopback(parts.hostname or "") and not _is_local(client):
+    if is_loopback(parts.hostname or "") and not is_local(client):
         return UrlCheck(job, url)
     is_http = parts.scheme == "http"
     probe = _settled(partial(probe_port, parts.hostname or "", parts.port or 0, is_http=is_http))
@@ -150,7 +150,8 @@ def _settled(attempt: Callable[[], Probe]) -> Probe:
     return probe
 
 
-def _entrances(client: Client) -> Entrances:
+def find_entrances(client: Client) -> Entrances:
+    """Return the addresses at which this machine can reach the ingress."""
     settings = client.locate()
     # Behind NAT, only the user's own route to the cluster has its public address.
     host = urlsplit(
@@ -169,21 +170,22 @@ def _entrances(client: Client) -> Entrances:
             serving.append(address)
     preferred = sorted(
         dict.fromkeys([*floating, *reached, *serving]),
-        key=lambda address: (_is_loopback(address), address in conflicting),
+        key=lambda address: (is_loopback(address), address in conflicting),
     )
     known = {*preferred, *(stub.address for stub in stubs)}
-    if not _is_local(client):
-        known = {address for address in known if not _is_loopback(address)}
+    if not is_local(client):
+        known = {address for address in known if not is_loopback(address)}
     return Entrances([address for address in preferred if address in known], known)
 
 
-def _is_local(client: Client) -> bool:
+def is_local(client: Client) -> bool:
     """Whether the cluster's loopback addresses are this machine's."""
     host = urlsplit(client.settings.address).hostname or ""
-    return not client.settings.ssh and _is_loopback(host)
+    return not client.settings.ssh and is_loopback(host)
 
 
-def _is_loopback(host: str) -> bool:
+def is_loopback(host: str) -> bool:
+    """Return whether a name or an address means this machine."""
     return host in ("localhost", "::1") or host.startswith("127.")
 
 

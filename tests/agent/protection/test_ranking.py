@@ -85,7 +85,11 @@ def test_the_default_limit_is_about_half_of_a_rented_host(sizes, half):
     ],
 )
 def test_explicit_settings_win(tls, client, platform_mb):
-    share = share_of(load_text(f"tls {{ {tls} }}\nclient {{\nmemory_total_mb = 960\n{client}\n}}"))
+    share = share_of(
+        load_text(
+            f'data_dir = "/d"\ntls {{ {tls} }}\nclient {{\nenabled = true\nmemory_total_mb = 960\n{client}\n}}'
+        )
+    )
     assert (share and share.platform_mb) == platform_mb
 
 
