@@ -77,6 +77,7 @@ def deploy(guest):
             guest.run(script)
 
         build_stock_images(SimpleNamespace(home=Path(directory), run=run))
+    guest.run("cd images/postgres; echo 1 > version; docker build -qt postgres:local .")
     guest.run("mkdir -p /etc/nomadpy /srv/backups; cat > /etc/nomadpy/own.hcl", CONFIG)
     guest.run("nomadpy cluster init")
     guest.log_in()
