@@ -42,7 +42,13 @@ def test_a_real_agent_sends_the_codes():
             }
         ],
     }
-    volume = {"Name": "v", "PluginID": "absent"}
+    volume = {
+        "Name": "v",
+        "PluginID": "absent",
+        "RequestedCapabilities": [
+            {"AccessMode": "single-node-writer", "AttachmentMode": "file-system"}
+        ],
+    }
     with dev_agent() as sdk:
         client = Client(sdk.settings)
         client.put("/v1/jobs", {"Job": job})

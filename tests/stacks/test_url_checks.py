@@ -72,7 +72,9 @@ def check(tmp_path, monkeypatch):
                 server.shutdown()
         return result
 
-    monkeypatch.setattr(url_checks, "find_entrances", lambda _: url_checks.Entrances([HERE], {HERE}))
+    monkeypatch.setattr(
+        url_checks, "find_entrances", lambda _: url_checks.Entrances([HERE], {HERE})
+    )
     return check
 
 

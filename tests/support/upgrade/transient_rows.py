@@ -84,6 +84,7 @@ def fill(api):
     )
     urllib.request.urlopen(register, timeout=30).close()
     until(lambda: api.get("/v1/alerts/channels")[0]["Error"], seconds=400, what="a message")
+    api.put("/v1/faults", {"Fault": "dns", "Job": "live", "Duration": 60 * 10**9})
     _release_lock(api)
     _submit(api, _QUEUE)
     for _ in range(2):
