@@ -186,6 +186,9 @@ class Client:
                     raise self._unreachable(error) from error
                 may_retry = False
                 continue
+            except KeyboardInterrupt:
+                self.close()  # The caller's cleanup cannot use a connection with a response pending.
+                raise
             if answer.status >= 500 and self._can_fail_over():
                 self.close()  # This server may be cut off from the leader.
             return answer

@@ -23,3 +23,17 @@ def test_a_write_uses_a_new_connection_if_the_idle_one_was_closed():
                 closed = select.poll()
                 closed.register(client._connection.sock, select.POLLIN)
                 assert closed.poll(60_000)
+
+
+def test_a_command_can_clean_up_after_an_interrupted_request(monkeypatch):
+    def interrupt(_connection):
+        raise KeyboardInterrupt
+
+    with HTTPServer(("127.0.0.1", 0), ClosesWithoutNotice) as server:
+        client = Client(Settings(f"http://127.0.0.1:{server.server_port}"))
+        with monkeypatch.context() as patch, contextlib.suppress(KeyboardInterrupt):
+            patch.setattr("http.client.HTTPConnection.getresponse", interrupt)
+            client.put("/")
+        with server.get_request()[0], contextlib.closing(client):
+            threading.Thread(target=server.handle_request, daemon=True).start()
+            assert client.put("/") is True

@@ -91,7 +91,7 @@ def test_an_upgrade_steps_down_and_announces_a_restart_until_it_ends(hosts, clus
         (row["Subject"], row["Kind"], row["Duration"] / SECOND, row["Comment"] == AGENT_RESTART)
         for row in hosts.silences
     ] == [
-        ("host/h2", "restart", 200, True),
+        ("host/h2", "restart", 300, True),
         ("host/h2", "restart", SETTLE_S, False),
     ]
 

@@ -335,6 +335,8 @@ class ChaosRun:
             if not (unsteady or is_stale or health.unhealthy or health.error):
                 if not (is_final and health.restarted):
                     return True
+                if not self._activity.startswith("confirming"):
+                    self._report("Waiting about a minute, to rule out a crash loop")
                 self._activity = f"confirming that {', '.join(health.restarted)} stays up"
                 if now_ns > deadline_ns + CONFIRMATION_S * 1e9:
                     self._record_outages(health.restarted)

@@ -220,8 +220,8 @@ class Upgrade(ClusterOperation[UpgradeOptions]):
         # Step down first, because the next leader is already upgraded and supports the announcement.
         step_down(client, host)
         name = host.agent.name
-        # The grace period leaves time for a rollback.
-        with announced_restart(client, name, 2 * timeout_s, keeps_tasks=True) as is_recorded:
+        # The restart, the health check and a rollback can each take the whole timeout.
+        with announced_restart(client, name, 3 * timeout_s, keeps_tasks=True) as is_recorded:
             if host.agent.node_id and not is_recorded:
                 host.report(
                     "The current leader cannot wait for this restart. If it takes over 10 seconds, tasks may be rescheduled"

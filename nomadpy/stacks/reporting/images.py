@@ -57,7 +57,9 @@ def image_notes(old: Job, new: Job) -> Iterator[str]:
             if backing.kind in ("volume", "host") and not backing.read_only
             if not backing.source.endswith((".sock", "/localtime"))
         ]
-        if data and (previous is None or previous.digest != pin.digest):
+        if data and previous and pin.created and pin.created < previous.created:
+            yield f"OLDER IMAGE ON EXISTING DATA at {in_sentence(data)}: it may not read what the newer one wrote"
+        elif data and (previous is None or previous.digest != pin.digest):
             yield (
                 f"NEW IMAGE ON EXISTING DATA at {in_sentence(data)}: if it migrates the data, "
                 "a rollback does not undo that"

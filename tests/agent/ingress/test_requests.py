@@ -284,3 +284,19 @@ async def test_a_dead_instance_is_skipped_and_a_removed_one_finishes_its_request
         await node.serve(route("web", new))
         assert await node.names(PLAIN, 4) == {"new": 4}
         assert (await slow).seen["name"] == "old"
+
+
+async def test_one_address_cannot_take_all_of_a_small_hosts_connections(tmp_path, monkeypatch):
+    monkeypatch.setattr("nomadpy.agent.ingress.haproxy.host_memory_mb", lambda: 20)
+    async with ingress_node(tmp_path, trusted_proxies=("127.0.0.8/32",)) as node:
+        await node.serve(route("web", await node.instance("one")))
+        sources = ["127.0.0.7"] * 100 + ["127.0.0.8"] * 25
+        idle = [
+            await asyncio.open_connection("127.0.0.1", node.https, local_addr=(source, 0))
+            for source in sources
+        ]
+        for source in ("127.0.0.8", "127.0.0.9"):
+            assert (await node.get(PLAIN, "--interface", source)).status == 200
+        assert sum(not (reader.at_eof() or reader.exception()) for reader, _ in idle) <= 20 + 25
+        for _, writer in idle:
+            writer.close()
