@@ -147,7 +147,8 @@ def limit_tasks(share: Share | None) -> None:
 
     These are runtime drop-ins that sort first, so each version brings its own, and the operator's drop-ins override them.
     """
-    if own_service():
+    # On cgroup v1, systemd can move containers out of their cgroups when it reconfigures a slice.
+    if own_service() and cgroups.detect().version == "2":
         try:
             _write_limits(share)
         except OSError as error:
@@ -156,8 +157,7 @@ def limit_tasks(share: Share | None) -> None:
 
 def _write_limits(share: Share | None) -> None:
     texts = {
-        cgroups.DEFAULT_PARENT: share
-        and f"MemoryMax={share.ceiling_mb}M\nTasksMax=75%\nIOWeight=50",
+        cgroups.DEFAULT_PARENT: share and f"MemoryMax={share.ceiling_mb}M\nTasksMax=75%",
         # This keeps the code of the agent, Docker and SSH in memory while a task fills the page cache.
         "system.slice": share and f"MemoryLow={share.total_mb - share.ceiling_mb}M",
     }

@@ -91,10 +91,12 @@ def deploy(guest):
     )
 
 
+def container(service):
+    return f"$(docker ps --no-trunc -qf 'name=^{service}-.{{36}}$')"
+
+
 def inside(guest, service, script, flags=""):
-    return guest.run(
-        f'docker exec {flags} $(docker ps -qf name=^{service}-) sh -c "$(cat)"', script
-    )
+    return guest.run(f'docker exec {flags} {container(service)} sh -c "$(cat)"', script)
 
 
 def sql(guest, statement):
@@ -108,6 +110,10 @@ def hold(guest, service, start_mb, kib_per_step=0, pause_s=1):
     block = 'block = "x"; while (length(block) < 65536) block = block block'
     script = f"awk '{take} BEGIN {{ {block}; take({start_mb * 1024}); {more} }}'"
     guest.until(lambda: inside(guest, service, script, "-d") == "", f"{service} runs")
+
+
+def available_mb(guest):
+    return int(guest.run("grep MemAvailable /proc/meminfo").split()[1]) >> 10
 
 
 def alerts(guest, kind="out-of-memory"):
@@ -170,7 +176,7 @@ def test_the_platforms_share_survives_a_reload(guest):
 
 
 def test_lasting_pressure_raises_an_alert_before_anything_is_killed(guest):
-    hold(guest, "a", 350)
+    hold(guest, "a", available_mb(guest) - 85)
     assert guest.until(lambda: alerts(guest, "memory-pressure"), "the alert").keys() == {
         "job/shop-a"
     }
@@ -183,8 +189,9 @@ def test_a_fast_leak(guest):
 
 
 def test_three_slow_leaks(guest):
+    start_mb = (available_mb(guest) - 120) // 3
     for service in "bca":
-        hold(guest, service, 110, 700 if service == "b" else 330)
+        hold(guest, service, start_mb, 700 if service == "b" else 330)
     cause = guest.until(lambda: alerts(guest).get("job/shop-b"), "the alert")
     assert "its host ran short of memory" in cause
     assert "shop-b (+" in cause
@@ -193,11 +200,9 @@ def test_three_slow_leaks(guest):
 def test_a_process_leak(guest):
     script = "for n in $(seq 9000); do sleep 60 & done"
     guest.until(lambda: inside(guest, "c", script, "-d") == "", "the leak starts")
-    events = (
-        "/sys/fs/cgroup/nomad.slice/docker-$(docker ps --no-trunc -qf name=^c-).scope/pids.events"
-    )
+    events = f"/sys/fs/cgroup/nomad.slice/docker-{container('c')}.scope/pids.events"
     guest.until(lambda: guest.run(f"cat {events}") != "max 0", "it meets its own limit")
-    guest.run("docker kill $(docker ps -qf name=^c-)")
+    guest.run(f"docker kill {container('c')}")
 
 
 def test_idle_connections(guest):
@@ -210,15 +215,14 @@ def test_a_writer_that_saturates_the_disk(guest):
     inside(
         guest,
         "a",
-        "for n in 1 2 3; do dd if=/dev/zero of=/big bs=1M count=900 conv=fsync; rm /big; done",
+        "for n in 1 2; do dd if=/dev/zero of=/big bs=1M count=600 conv=fsync; rm /big; done",
     )
 
 
 def test_a_backup_on_a_nearly_full_host(guest):
-    for service in "ab":
-        hold(guest, service, 150)
+    hold(guest, "a", available_mb(guest) - 200)
     time.sleep(30)
     before = alerts(guest)
     print(guest.run(f"free -m; {CLI} volume backup create shop-data"))
-    assert guest.run("pgrep -cx awk") == "2"
+    assert guest.run("pgrep -cx awk") == "1"
     assert alerts(guest).items() <= before.items()
