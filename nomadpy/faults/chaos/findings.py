@@ -108,7 +108,7 @@ class _Evidence:
         ]
 
     def result(self, ledger: Result | None, bad_writes: set[int]) -> FaultResult:
-        """Combine the findings and the figures. bad_writes: this fault's share of a refuted ledger's moments."""
+        """Combine the findings and the numbers. bad_writes: this fault's share of a refuted ledger's moments."""
         strike = self._strike
         findings = [
             *self._findings(),

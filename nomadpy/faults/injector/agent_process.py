@@ -39,7 +39,7 @@ async def ended(order: Order) -> AsyncIterator[Measure]:
     if is_alive(order):
         _signal(order, signal.SIGKILL)
         await _await_lock(order, free=True)
-    # A supervisor may restart the agent at once, and a process releases its locks before it has fully exited.
+    # A supervisor may restart the agent immediately, and a process releases its locks before it has fully exited.
     yield lambda: int(_is_free(order) or not is_alive(order))
 
 

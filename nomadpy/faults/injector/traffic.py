@@ -113,7 +113,7 @@ def _proxy_matches(kind: str, traffic: Traffic) -> Iterator[str]:
     """The proxy connects from inside the namespace for Connect, and to preserve a client's address."""
     no_resets = "-p tcp --tcp-flags RST NONE"
     for port in traffic.mesh_ports:
-        # The proxy treats a local handshake that does not complete at once as refused.
+        # The proxy treats a local handshake that does not complete immediately as refused.
         yield f"OUTPUT -o lo -p tcp --tcp-flags SYN,RST NONE --sport {port}"
         if kind in ("cut", "reset"):
             yield f"INPUT -i lo {no_resets} --dport {port}"

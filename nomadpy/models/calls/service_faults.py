@@ -27,7 +27,7 @@ class FaultDestination(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ServiceFaultOrder(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Tells a node to keep a fault in effect for `remaining_s`. With 0, the node undoes it for good. It is idempotent.
+    """Tells a node to keep a fault in effect for `remaining_s`. With 0, the node undoes it permanently. It is idempotent.
 
     is_repeated: the node has confirmed the fault before.
     """
