@@ -38,7 +38,7 @@ THIRD_RELEASE = Path(__file__).parent / "recorded/d3f5f84.tar.xz"
 # These have `full/`, with a row in every table.
 WITH_EVERY_TABLE = [
     Path(__file__).parent / f"recorded/{commit}.tar.xz"
-    for commit in ("f042360", "2b10440", "2f6839c", "221f390")
+    for commit in ("a8e1baa", "f042360", "2b10440", "2f6839c", "221f390")
 ]
 
 pytestmark = pytest.mark.real_time
