@@ -50,5 +50,5 @@ def test_backup_run_waits_for_a_backup_that_resumes(monkeypatch):
         overview(False, backup_time=1),
     ]
     monkeypatch.setattr(backups, "overview", Mock(side_effect=overviews))
-    monkeypatch.setattr(backups, "time", Mock())
+    monkeypatch.setattr(backups, "poll", lambda: range(9))
     assert backups.wait(Mock(), backups=True, tests=False) == overviews[-1]

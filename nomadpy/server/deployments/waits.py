@@ -113,13 +113,14 @@ def _placement_failure(snapshot: Snapshot, deployment: Deployment, group: str) -
     if not evaluations:
         return ""
     newest = max(evaluations, key=lambda evaluation: (evaluation.create_index, evaluation.id))
-    stranded = stranded_volume(snapshot, newest, group)
+    stranded = stranded_volume(
+        snapshot, snapshot.job(newest.namespace, newest.job_id), newest, group
+    )
     return stranded or f"no node fits: {no_room_text((newest.failed_tg_allocs or {})[group])}"
 
 
-def stranded_volume(snapshot: Snapshot, evaluation: Evaluation, group: str) -> str:
+def stranded_volume(snapshot: Snapshot, job: Job | None, evaluation: Evaluation, group: str) -> str:
     """Explain a failed placement if every volume that matches one of the group's requests is on a dead host."""
-    job = snapshot.job(evaluation.namespace, evaluation.job_id)
     if job is None or group not in (evaluation.failed_tg_allocs or {}):
         return ""
     specs = [spec for spec in job.task_groups or () if spec.name == group]

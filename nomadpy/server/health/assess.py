@@ -190,7 +190,7 @@ def _groups(
             Placement(
                 blocked,
                 counts[group.name].queued if group.name in counts else 0,
-                stranded_volume(snapshot, blocked[0], group.name) if blocked else "",
+                stranded_volume(snapshot, job, blocked[0], group.name) if blocked else "",
             ),
             inspector,
         )

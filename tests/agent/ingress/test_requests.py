@@ -1,6 +1,7 @@
 """What a real HAProxy does with requests, as curl, aiohttp and grpc see it."""
 
 import asyncio
+import contextlib
 
 import aiohttp
 import grpc
@@ -291,10 +292,12 @@ async def test_one_address_cannot_take_all_of_a_small_hosts_connections(tmp_path
     async with ingress_node(tmp_path, trusted_proxies=("127.0.0.8/32",)) as node:
         await node.serve(route("web", await node.instance("one")))
         sources = ["127.0.0.7"] * 100 + ["127.0.0.8"] * 25
-        idle = [
-            await asyncio.open_connection("127.0.0.1", node.https, local_addr=(source, 0))
-            for source in sources
-        ]
+        idle = []
+        for source in sources:
+            with contextlib.suppress(ConnectionResetError):
+                idle.append(
+                    await asyncio.open_connection("127.0.0.1", node.https, local_addr=(source, 0))
+                )
         for source in ("127.0.0.8", "127.0.0.9"):
             assert (await node.get(PLAIN, "--interface", source)).status == 200
         assert sum(not (reader.at_eof() or reader.exception()) for reader, _ in idle) <= 20 + 25
