@@ -102,8 +102,10 @@ class Pinner:
 
     def _adopt(self, row: ImageRequest, running: list[ImagePin]) -> ImagePin:
         if len(running) > 1:
-            words, namespace = [self._state.name, row.task], self._state.namespace
-            hint = proposed(self._client.settings, "stack restart", words, namespace=namespace)
+            job = next(
+                j for j in self._state.specs for _, task in job_tasks(j) if task.name == row.task
+            )
+            hint = proposed(self._client.settings, "job restart", [job.id], namespace=job.namespace)
             self._warn(
                 f'The replicas of "{row.task}" run different images of {row.tag}: '
                 f"{in_sentence(pin.label for pin in running)}. The release uses the newest, {running[0].label}. "
