@@ -15,6 +15,7 @@ from nomadpy.agent.hooks.disk_limit import COUNT_EVERY_S, DiskLimitHook
 from nomadpy.agent.node import container_files
 from nomadpy.agent.node.pressure import Pressure, PressureLimits
 from nomadpy.agent.volumes import usage
+from nomadpy.agent.volumes.usage import VolumeMeter
 from nomadpy.config.model import Config
 from nomadpy.daemon.diagnostics.alerts import HostChecks
 from nomadpy.models.cluster.alerts import HostCheckRequest
@@ -240,7 +241,8 @@ async def test_a_full_engine_disk_stops_placements_and_its_report_names_the_larg
         config=SimpleNamespace(alloc_dir="/"),
         disk_limits=host.hook,
         container_files=host.files,
-        volumes=SimpleNamespace(meter=SimpleNamespace(usages=list)),
+        volumes=SimpleNamespace(meter=VolumeMeter(list, lambda: None)),
+        memory=None,
     )
     async with host.running():
         await until(lambda: host.large.messages)
