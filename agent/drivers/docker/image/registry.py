@@ -327,8 +327,8 @@ def _tls_context(endpoint: _Endpoint) -> ssl.SSLContext | bool:
     context, directory = ssl.create_default_context(), CERTIFICATES / urlsplit(endpoint.url).netloc
     # Docker accepts private CAs that Python 3.13's strict mode rejects.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    for authority in sorted(directory.glob("*.crt")):
-        context.load_verify_locations(authority)
+    for ca_file in sorted(directory.glob("*.crt")):
+        context.load_verify_locations(ca_file)
     for certificate in sorted(directory.glob("*.cert")):
         context.load_cert_chain(certificate, certificate.with_suffix(".key"), password="")
     return context
