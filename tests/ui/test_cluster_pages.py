@@ -231,7 +231,10 @@ def test_alert_channels_and_silences_are_managed(stage: Stage, page: Page) -> No
     _confirm(page, "Silence")
     page.get_by_role("button", name="End the silence of host/db1").click()
     _confirm(page, "End")
-    page.get_by_text("Nothing is silenced").wait_for()
+    # A fault that another test injected keeps its own silence until the host has settled.
+    expect(page.get_by_role("dialog")).to_have_count(0)
+    expect(page.get_by_role("button", name="End the silence of host/db1")).to_have_count(0)
+    assert "host/db1" not in [row["Subject"] for row in stage.api.get("/v1/alerts/silences")]
 
 
 def test_a_policy_cannot_be_edited_before_its_rules_arrive(stage, page):
