@@ -12,6 +12,7 @@ _TEMPORARY = ("connection-lost", "not-leader", "proposal-timeout")
 _FORMER_TEXT = {
     "acl-bootstrapped": "^ACL bootstrap already done",
     "acl-disabled": "^ACL support disabled$",
+    "claim-conflict": 'of job "',
     "log-format": "requires log format",
     "no-leader": "^No cluster leader$",
     "no-namespace": "nonexistent namespace",

@@ -15,6 +15,7 @@ from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.routes.jobs import job_document, job_stubs
 from nomadpy.api_client.routes.lookups import find
+from nomadpy.api_client.routes.variables import read_items, write_items
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
 from nomadpy.models.jobs.job import DATABASE_META, Job
@@ -22,7 +23,7 @@ from nomadpy.models.nodes.host_volume import HostVolumeStub, host_requests, inde
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.postgres import control, in_place, lifecycle
 from nomadpy.postgres import volumes as database_volumes
-from nomadpy.postgres.record import Database, Row, put_variable
+from nomadpy.postgres.record import Database, Row
 from nomadpy.restore import jobs, volumes
 from nomadpy.restore.journal import Part, pending, timestamp
 from nomadpy.runtime.clock import SystemClock
@@ -340,19 +341,18 @@ def _start(client: Client, plan: ApplicationPlan) -> None:
 
 
 def _load(client: Client, name: str) -> Progress | None:
-    if (variable := find(client, f"/v1/var/nomad/jobs/{restore_key(name)}")) is None:
+    if not (items := read_items(client, path := f"nomad/jobs/{restore_key(name)}")):
         return None
     try:
-        return msgspec.json.decode(variable["Items"].get("progress", ""), type=Progress)
+        return msgspec.json.decode(items.get("progress", ""), type=Progress)
     except msgspec.DecodeError as error:
         raise CliError(
-            f'The variable "{variable["Path"]}" does not describe a restore ({error}). Delete it.'
+            f'The variable "{path}" does not describe a restore ({error}). Delete it.'
         ) from error
 
 
 def _undo_times(client: Client, name: str) -> list[str]:
-    variable = find(client, f"/v1/var/nomad/jobs/{restore_key(name)}/undo")
-    return str(variable["Items"].get("times", "")).split() if variable else []
+    return read_items(client, f"nomad/jobs/{restore_key(name)}/undo").get("times", "").split()
 
 
 def _save(client: Client, name: str, progress: Progress | None) -> None:
@@ -364,5 +364,4 @@ def _save(client: Client, name: str, progress: Progress | None) -> None:
 
 
 def _put(client: Client, key: str, items: dict[str, str]) -> None:
-    path = f"/v1/var/nomad/jobs/{key}"
-    put_variable(client, path, items, (find(client, path) or {}).get("ModifyIndex", 0))
+    write_items(client, f"nomad/jobs/{key}", items)

@@ -12,8 +12,9 @@ import msgspec
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.progress import ProgressEvent
-from nomadpy.api_client.routes.lookups import find, readable
+from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.routes.nodes import list_nodes
+from nomadpy.api_client.routes.variables import read_items, read_variable, write_items
 from nomadpy.api_client.views import view, views
 from nomadpy.api_client.volume_replicas import describe_policy, replication_status, set_replication
 from nomadpy.api_client.volumes import default_pool, finish_creation, wait_until_offered
@@ -154,7 +155,7 @@ def remove(client: Client, jobs: Sequence[JobListStub | Row], report: Report) ->
         denial = None
         try:
             for variable in variables:
-                client.delete(f"/v1/var/{variable}", scope, doing="removing secrets")
+                write_items(client, variable, {}, stub.namespace)
         except ApiError as error:
             if error.code != 403:
                 raise
@@ -210,7 +211,7 @@ def _imported_variables(client: Client, stub: JobListStub) -> list[str]:
         path = Variables(stub.namespace, stub.id, group.name).imported_path
         if path in msgspec.json.encode(group.tasks).decode():
             paths.add(path)
-    if readable(client, f"/v1/var/{inputs_path(stub.id)}", namespace=stub.namespace):
+    if read_variable(client, inputs_path(stub.id), stub.namespace, optional=True):
         paths.add(inputs_path(stub.id))
     return sorted(paths)
 
@@ -232,13 +233,11 @@ def _left_over(stack: Stack, present: list[JobListStub]) -> list[JobListStub]:
 def _check_secrets(client: Client, stack: Stack, new_namespaces: list[str]) -> None:
     commands = []
     for variable in (variable for variable in stack.variables if variable.supplied):
-        stored = find(client, f"/v1/var/{variable.supplied_path}", variable.namespace)
-        if stored is None or not variable.supplied <= set(stored["Items"]):
+        stored = read_items(client, variable.supplied_path, variable.namespace)
+        if not variable.supplied <= set(stored):
             if variable.namespace in new_namespaces:
                 commands.append(f"nomadpy namespace apply {shlex.quote(variable.namespace)}")
-            missing = dataclasses.replace(
-                variable, supplied=variable.supplied - set((stored or {}).get("Items", ()))
-            )
+            missing = dataclasses.replace(variable, supplied=variable.supplied - set(stored))
             commands.append(supply_command(missing))
     if commands:
         head = (
@@ -258,7 +257,8 @@ def _plan(client: Client, job: JobText, pruned: list[JobListStub]) -> Row:
         )
     except ApiError as error:
         # A renamed service requests the same port as the job that is about to be removed.
-        if not any(f'of job "{stub.id}"' in error.body for stub in pruned):
+        names_pruned_job = any(f'"{stub.id}"' in error.body for stub in pruned)
+        if not (error.has_code("claim-conflict") and names_pruned_job):
             raise CliError(f"{error}\nNo changes were made.") from error
         return {}
     return plan
@@ -274,12 +274,7 @@ def _prepare(client: Client, stack: Stack, new_namespaces: Sequence[str], report
         _create_csi_volume(client, needed, report)
     for variable in stack.variables:
         if variable.imported:
-            client.put(
-                f"/v1/var/{variable.imported_path}",
-                {"Items": variable.imported},
-                {"namespace": variable.namespace},
-                doing="storing secrets",
-            )
+            write_items(client, variable.imported_path, variable.imported, variable.namespace)
             report(
                 ProgressEvent(
                     f'Stored variable "{variable.imported_path}"',

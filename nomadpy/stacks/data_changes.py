@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.routes.lookups import find
+from nomadpy.api_client.routes.variables import read_items
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JOB_FILE_KEY
 from nomadpy.importers.model import identifier
@@ -166,7 +166,7 @@ def _is_unchanged(client: Client, job: Job, loss: Discarded, directory: str) -> 
     """Whether every file in a copied directory is as it was uploaded."""
     uploaded: dict[str, str] = {}
     for path in imported_paths(job):
-        uploaded |= (find(client, f"/v1/var/{path}", job.namespace) or {}).get("Items", {})
+        uploaded |= read_items(client, path, job.namespace)
 
     def query(relative: str) -> dict[str, str]:
         return {"namespace": job.namespace, "path": f"{loss.task}/{directory}/{relative}"}

@@ -9,18 +9,16 @@ from collections.abc import Callable
 import msgspec
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.routes.lookups import find, readable
+from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.routes.variables import read_items, update_items
 from nomadpy.importers.jobs.stack import MAX_VARIABLE_BYTES
 from nomadpy.importers.service_inputs import MountDefinition, ProjectIdentity
 from nomadpy.importers.stack_storage import Backing
 from nomadpy.models.image_pins import ImagePin
 from nomadpy.models.jobs.stack_meta import KEPT_IMAGES_ITEM, RECORD_PREFIX
-from nomadpy.stacks.requests import Row
 
 SUBMITTED, DEPLOYED, FAILED, ROLLED_BACK = "submitted", "deployed", "failed", "rolled back"
 _ITEM = "record"
-_ATTEMPTS = 5
 
 
 class JobRelease(msgspec.Struct, frozen=True, array_like=True):
@@ -94,33 +92,23 @@ def record_path(stack: str) -> str:
 
 def load_record(client: Client, namespace: str, stack: str) -> Record | None:
     """Return the record, or None if the stack has none. Raises CliError."""
-    variable = find(client, f"/v1/var/{record_path(stack)}", namespace)
-    return None if variable is None else _decode(variable)
+    items = read_items(client, record_path(stack), namespace)
+    return _decode(record_path(stack), items) if items else None
 
 
 def update_record(
     client: Client, namespace: str, stack: str, change: Callable[[Record], object]
 ) -> Record:
     """Apply `change` to the latest record, retrying if someone else writes it first. Raises CliError."""
-    path, operation = f"/v1/var/{record_path(stack)}", "saving the stack's record"
-    for _ in range(_ATTEMPTS):
-        variable = find(client, path, namespace)
-        record = _decode(variable) if variable else Record()
-        change(record)
-        if record == (_decode(variable) if variable else Record()):
-            return record
-        query = {"namespace": namespace, "cas": str(variable["ModifyIndex"] if variable else 0)}
-        try:
-            if record == Record():
-                client.delete(path, query, doing=operation)
-            else:
-                client.put(path, {"Items": _items(record)}, query, doing=operation)
-        except ApiError as error:
-            if error.code != 409:
-                raise
-        else:
-            return record
-    raise CliError(f'Another command keeps changing stack "{stack}". Try again when it finishes.')
+    path = record_path(stack)
+
+    def change_items(items: dict[str, str]) -> dict[str, str]:
+        change(record := _decode(path, items))
+        if record == _decode(path, items):
+            return items
+        return {} if record == Record() else _items(record)
+
+    return _decode(path, update_items(client, path, change_items, namespace))
 
 
 def drop_oldest_release(record: Record) -> None:
@@ -162,13 +150,13 @@ def _items(record: Record) -> dict[str, str]:
         drop_oldest_release(record)
 
 
-def _decode(variable: Row) -> Record:
+def _decode(path: str, items: dict[str, str]) -> Record:
     try:
-        return msgspec.json.decode(variable["Items"].get(_ITEM, ""), type=Record)
+        return msgspec.json.decode(items.get(_ITEM, ""), type=Record) if items else Record()
     except msgspec.DecodeError as error:
         raise CliError(
-            f'The variable "{variable["Path"]}" is not a valid stack record: {error}. Delete it with '
-            f"`nomadpy var purge {shlex.quote(variable['Path'])}`; the stack loses its history, and running services keep their mounts."
+            f'The variable "{path}" is not a valid stack record: {error}. Delete it with '
+            f"`nomadpy var purge {shlex.quote(path)}`; the stack loses its history, and running services keep their mounts."
         ) from error
 
 
@@ -179,7 +167,7 @@ def restore_key(name: str) -> str:
 
 def warn_of_unfinished_restore(client: Client, namespace: str, name: str) -> None:
     """Warn before a deployment starts services on volumes of which only some were restored."""
-    if readable(client, f"/v1/var/nomad/jobs/{restore_key(name)}", namespace=namespace):
+    if read_items(client, f"nomad/jobs/{restore_key(name)}", namespace, optional=True):
         client.warn(
             f'Warning: a restore of "{name}" did not finish, so its data may be from different times. '
             "To finish it, run `nomadpy backup restore` again."

@@ -19,7 +19,8 @@ import msgspec
 from nomadpy.acl.workload import RELEASE_SUFFIX
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError
-from nomadpy.api_client.routes.lookups import find, readable
+from nomadpy.api_client.routes.lookups import readable
+from nomadpy.api_client.routes.variables import read_items, read_variable, write_items
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JOB_FILE_KEY, JobText, Stack
 from nomadpy.importers.jobs.tasks import Variables
@@ -95,8 +96,8 @@ def with_revealed_values(client: Client, job: Row) -> Row:
     job, items = copy.deepcopy(job), dict[str, str]()
     for group, task in tasks_of(job):
         path = values_path(view(Job, job), view(TaskGroup, group), view(Task, task))
-        if path and (variable := readable(client, f"/v1/var/{path}", namespace=job["Namespace"])):
-            items |= variable["Items"]
+        if path and (stored := read_items(client, path, job["Namespace"], optional=True)):
+            items |= stored
             task["Secrets"] = [block for block in task["Secrets"] if block["Path"] != path] or None
 
     def value(match: re.Match[str]) -> str:
@@ -110,13 +111,12 @@ def with_revealed_values(client: Client, job: Row) -> Row:
 def uploaded_files(client: Client, job: Job) -> dict[tuple[str, str], bytes]:
     """Return the small files and secrets that the token can read, by task and container path. Raises CliError."""
     documents = {
-        path: readable(client, f"/v1/var/{path}", namespace=job.namespace)
-        for path in imported_paths(job)
+        path: read_items(client, path, job.namespace, optional=True) for path in imported_paths(job)
     }
     templates = msgspec.json.encode([task.templates for _, task in job_tasks(job)]).decode()
     files = {}
     for mount, (path, item) in _imported_files(job).items():
-        if (text := (documents[path] or {}).get("Items", {}).get(item)) is not None:
+        if (text := documents[path].get(item)) is not None:
             is_binary = f"`{item}`).Value | base64Decode" in templates
             files[mount] = base64.b64decode(text) if is_binary else text.encode()
     return files
@@ -130,8 +130,7 @@ def changed_files(
     before, after = _imported_files(old), _imported_files(new)
     stored: dict[str, dict[str, str]] = {}
     for path in dict.fromkeys([*imported_paths(old), *imported_paths(new)]):
-        variable = readable(client, f"/v1/var/{path}", namespace=old.namespace)
-        stored[path] = view(Variable, variable or {}).items or {}
+        stored[path] = read_items(client, path, old.namespace, optional=True)
     planned = stored | (unsaved or {})
     changes = []
     for mount in sorted(before | after):
@@ -179,9 +178,8 @@ def edited_variables(client: Client, old: Job | Row, new: Job | Row) -> list[str
     """Return the release variables that someone has rewritten, and that `new` would stop using."""
     dropped = [path for path in imported_paths(old) if path not in imported_paths(new)]
     namespace = view(Job, old).namespace
-    documents = (readable(client, f"/v1/var/{path}", namespace=namespace) for path in dropped)
-    variables = views(Variable, filter(None, documents))
-    return [stored.path for stored in variables if stored.modify_index != stored.create_index]
+    variables = (read_variable(client, path, namespace, optional=True) for path in dropped)
+    return [var.path for var in variables if var and var.modify_index != var.create_index]
 
 
 def release_variables(client: Client, job: Job | Row) -> list[Row]:
@@ -208,8 +206,7 @@ def delete_unused_variables(client: Client, job: Job | Row, now_ns: int) -> None
     text = json.dumps(versions)
     for variable in old:
         if variable.path not in text:
-            query = {"namespace": job.namespace}
-            client.delete(f"/v1/var/{variable.path}", query, doing="removing old secrets")
+            write_items(client, variable.path, {}, job.namespace)
 
 
 def _choose(client: Client, requested: Variables, new_id: Callable[[], str]) -> Variables:
@@ -219,8 +216,8 @@ def _choose(client: Client, requested: Variables, new_id: Callable[[], str]) -> 
     paths = [*(path for job in versions for path in imported_paths(job)), fresh.imported_path]
     for path in dict.fromkeys(paths):
         if RELEASE_SUFFIX.sub("", path) == requested.imported_path:
-            variable = find(client, f"/v1/var/{path}", requested.namespace)
-            if variable and view(Variable, variable).items == requested.imported:
+            variable = read_variable(client, path, requested.namespace)
+            if variable and variable.items == requested.imported:
                 suffix = path.removeprefix(requested.imported_path)
                 return dataclasses.replace(requested, suffix=suffix, imported={})
     return fresh

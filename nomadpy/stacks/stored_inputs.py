@@ -8,15 +8,14 @@ from collections.abc import Mapping
 import msgspec
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.routes.lookups import find, readable
+from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.routes.variables import read_items, update_items, write_items
 from nomadpy.importers.jobs.stack import MAX_VARIABLE_BYTES
 from nomadpy.importers.service_inputs import NOT_STORED, ServiceInputs
 from nomadpy.stacks.history import MAX_RELEASES, digest
 from nomadpy.stacks.requests import Row, job_versions
 
 _ITEM = "inputs"
-_ATTEMPTS = 20
 _NAME = re.compile(r"[\w.\[\]-]+")
 
 JobInputs = dict[str, ServiceInputs]
@@ -36,7 +35,7 @@ def variables_path(stack: str, *, previews: bool = False) -> str:
 
 def read_variables(client: Client, namespace: str, path: str) -> dict[str, str]:
     """Return a stack's variables, or none if the token cannot read them. Raises CliError."""
-    return (readable(client, f"/v1/var/{path}", namespace=namespace) or {}).get("Items") or {}
+    return read_items(client, path, namespace, optional=True)
 
 
 def change_variables(
@@ -48,24 +47,13 @@ def change_variables(
         _NAME.fullmatch(name) and "\0" not in (value or "") for name, value in changes.items()
     ):
         raise CliError("Use names such as DB_PASSWORD, and values without null characters.")
-    for _ in range(_ATTEMPTS):
-        stored = find(client, f"/v1/var/{path}", namespace) or {}
-        before = stored.get("Items") or {}
+
+    def change(before: dict[str, str]) -> dict[str, str]:
         if unknown := [name for name in changes if changes[name] is None and name not in before]:
             raise CliError(f"No changes were made: the stack has no variable {', '.join(unknown)}.")
-        items = {name: value for name, value in {**before, **changes}.items() if value is not None}
-        query = {"namespace": namespace, "cas": str(stored.get("ModifyIndex", 0))}
-        try:
-            if items:
-                client.put(f"/v1/var/{path}", {"Items": items}, query, doing="storing variables")
-            else:
-                client.delete(f"/v1/var/{path}", query, doing="removing variables")
-        except ApiError as error:
-            if error.code != 409:
-                raise
-        else:
-            return
-    raise CliError(f'The variable "{path}" is locked or keeps changing. Try again.')
+        return {name: value for name, value in {**before, **changes}.items() if value is not None}
+
+    update_items(client, path, change, namespace)
 
 
 def inputs_path(job_id: str) -> str:
@@ -99,11 +87,8 @@ def save_inputs(client: Client, job: Row, tasks: JobInputs) -> None:
         del versions[0]
     if not _fits(versions):
         new.tasks = _without_values(tasks)
-    body = {"Items": {_ITEM: msgspec.json.encode(versions).decode()}}
-    query = {"namespace": job["Namespace"]}
-    client.put(
-        f"/v1/var/{inputs_path(job['ID'])}", body, query, doing="recording the service's inputs"
-    )
+    items = {_ITEM: msgspec.json.encode(versions).decode()}
+    write_items(client, inputs_path(job["ID"]), items, job["Namespace"])
 
 
 def _versions(client: Client, job: Row) -> list[_Version]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nomadpy.api_client.routes.lookups import find
+from nomadpy.api_client.routes.variables import read_items
 from nomadpy.cli.commands.importing import single_namespace
 from nomadpy.cli.commands.variable import described
 from nomadpy.cli.core.command import JSON, Call, command
@@ -68,7 +68,7 @@ def unset(call: Call) -> int:
 def list_(call: Call) -> int:
     """List a stack's variables, without their values."""
     namespace, path = _location(call)
-    names = sorted((find(call.client, f"/v1/var/{path}", namespace) or {}).get("Items") or ())
+    names = sorted(read_items(call.client, path, namespace))
     if not call.formatted(names):
         say(each_line(names) or "No variables")
     return 0

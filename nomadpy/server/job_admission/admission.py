@@ -177,7 +177,7 @@ def admit(
         snapshot, job, namespace_row, settings.ingress_tags, may_read
     )
     if clashes:
-        raise ValidationError(format_errors(clashes))
+        raise ValidationError(format_errors(clashes), subcode="claim-conflict")
     has_acme = bool(settings.acme or snapshot.rows(CLUSTER_SETTINGS).get("acme.accept_terms"))
     job, dropped = without_newer_settings(job, log_format)
     job, ignored_policy = without_interruption_policy(job, log_format)

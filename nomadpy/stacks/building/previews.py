@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.api_client.routes.variables import write_items
 from nomadpy.importers.compose.project import project_name
 from nomadpy.importers.model import slug
 from nomadpy.local.application import is_compose
@@ -71,9 +72,7 @@ def expiring(client: Client, stack: str, branch: str, ttl_ns: int) -> Iterator[N
 def set_expiry(client: Client, stack: str, branch: str, expiry_ns: int) -> str:
     """Store a preview's expiry time, and return it as text. Raises CliError."""
     expiry = f"{datetime.fromtimestamp(expiry_ns / 1e9, UTC):%Y-%m-%dT%H:%M:%SZ}"
-    items = {EXPIRES: expiry, "branch": branch}
-    path = f"/v1/var/{MARKER_PREFIX}{stack}"
-    client.put(path, {"Items": items}, doing="setting the preview's expiry")
+    write_items(client, MARKER_PREFIX + stack, {EXPIRES: expiry, "branch": branch})
     return expiry
 
 

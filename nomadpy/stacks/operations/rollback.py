@@ -11,6 +11,7 @@ import msgspec
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.lookups import find
+from nomadpy.api_client.routes.variables import read_variable
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view
 from nomadpy.importers.jobs.stack import JobText, Stack
@@ -115,7 +116,7 @@ def _obstacles(client: Client, state: StackState, job: Row) -> list[str]:
     problems += [
         f'its files in the variable "{path}" have been deleted'
         for path in imported_paths(job)
-        if find(client, f"/v1/var/{path}", state.namespace) is None
+        if read_variable(client, path, state.namespace) is None
     ]
     return problems
 
