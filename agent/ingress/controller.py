@@ -297,6 +297,8 @@ class IngressController:
             self._withheld = set()
         elif self._installed != config.text:
             await asyncio.to_thread(haproxy.install, program, config, check=False)
+        else:
+            haproxy.release_memory(worker)
         self._installed, self._loaded, self._served = config.text, site.routes, site
 
     async def _withhold(

@@ -29,6 +29,8 @@ OLDEST = (2, 6)
 MAX_CONNECTIONS = 50_000
 _CONNECTIONS_PER_MB = 3
 """A TLS connection takes about 45 KiB, so they use at most 13% of the host's memory."""
+_TRIMMED_PEAKS = range(200, 12_000)
+"""Fewer connections leave little behind. Trimming the heap of many more can stall a worker until its watchdog kills it."""
 START_S, STOP_S = 30.0, 5.0
 RESIGNAL_S = 2.0
 """When to repeat a reload request that an idle master has not acted on."""
@@ -138,6 +140,18 @@ class Haproxy:
         await self._until_closed(signal.SIGUSR1 if gracefully else signal.SIGTERM)
         (self.directory / CONFIG).unlink(missing_ok=True)
         shutil.rmtree(self.directory / FILES, ignore_errors=True)
+
+    def release_memory(self, worker: Worker) -> None:
+        """After a surge of connections, have the worker return their memory. Unlike a reload, this keeps its rate limits."""
+        api, peak = self.api, self.api.peak_connections
+        if api.connections > peak // 4:
+            return
+        api.peak_connections = api.connections
+        if peak in _TRIMMED_PEAKS:
+            # The signal also prints the worker's memory pools.
+            (self.directory / OUTPUT).write_bytes(b"")
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(worker.pid, signal.SIGQUIT)
 
     def reap(self) -> None:
         """Collect the exit status of a master that this agent started."""

@@ -51,6 +51,8 @@ class RuntimeApi:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
+        self.connections = self.peak_connections = 0
+        """The open connections at the last call of `worker`, and the most that it has seen."""
 
     async def command(self, line: str) -> str:
         """Run a command, such as `show stat`, and return its output."""
@@ -76,6 +78,8 @@ class RuntimeApi:
         info = dict(line.split(": ", 1) for line in lines if ": " in line)
         if "Pid" not in info:
             raise HaproxyError("HAProxy closed its statistics socket without a response")
+        self.connections = int(info.get("CurrConns", 0))
+        self.peak_connections = max(self.peak_connections, self.connections)
         return Worker(int(info["Pid"]), info.get("description", ""))
 
     async def set_servers(self, wanted: Servers) -> bool:

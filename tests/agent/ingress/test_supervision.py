@@ -1,6 +1,7 @@
 """HAProxy's life cycle, and how it shares the work with the built-in proxy."""
 
 import asyncio
+import contextlib
 import os
 import signal
 import socket
@@ -195,3 +196,33 @@ async def test_an_idle_controller_checks_haproxy_without_rebuilding_its_site(tmp
         ):
             await until(lambda: checks.call_count >= 60)
         assert sites.call_count < checks.call_count / 5
+
+
+async def test_the_worker_returns_the_memory_of_closed_connections(tmp_path, monkeypatch):
+    monkeypatch.setattr(controller, "_CHECKS_PER_RECONCILE", 1)
+    async with ingress_node(tmp_path) as node:
+        await node.serve(route("web", await node.instance("one")))
+        await node.certify(HOST)
+        worker = await node.haproxy.api.worker()
+        memory = psutil.Process(worker.pid).memory_info
+        before = memory().rss
+
+        async def accepted():
+            return node.haproxy.api.connections >= 800
+
+        async def returned():
+            return memory().rss - before < grown / 2
+
+        with contextlib.ExitStack() as stack:
+            idle = [
+                stack.enter_context(socket.create_connection(("127.0.0.1", node.https)))
+                for _ in range(800)
+            ]
+            await until(accepted)
+            grown = memory().rss - before
+            # The newest connections keep the heap from shrinking by itself.
+            for connection in idle[:-20]:
+                connection.close()
+            await until(returned)
+        assert await node.haproxy.api.worker() == worker
+        assert (await node.get(SECURE)).seen["name"] == "one"
