@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import os
 import signal
 from collections.abc import Callable, Collection
@@ -44,12 +45,13 @@ _BORROWER_SCORE = 1000
 
 @dataclass(kw_only=True, eq=False)
 class _Task(ranking.Consumer):
-    """is_ranked: the guard sets its score. oom_kills: the kernel's count. verdict: why the guard killed it."""
+    """is_ranked: the guard sets its score. oom_kills, rejected_forks: the kernel's counts. verdict: why the guard killed it."""
 
     cgroups: list[str]
     counters: CgroupCounters
     is_ranked: bool
     oom_kills: int
+    rejected_forks: int
     applied_score: int = 0
     verdict: str = ""
 
@@ -65,7 +67,8 @@ class MemoryGuard:
     ) -> None:
         self._clock, self.reservation, self._scored_drivers = clock, reservation, scored_drivers
         self._tasks: dict[tuple[str, str], _Task] = {}
-        self._kills: dict[tuple[str, str], tuple[float, MemoryFinding]] = {}
+        self._incidents: dict[tuple[str, str, str], tuple[float, MemoryFinding]] = {}
+        self._suspect: ranking.Consumer | None = None
         self._available_mb = available_mb()
         self._killed_s = float("-inf")
 
@@ -116,16 +119,18 @@ class MemoryGuard:
         return replace(result, oom_killed=True, limits_met=text)
 
     def findings(self) -> tuple[MemoryFinding, ...]:
-        """Return the recent kills, or else the job that a shortage is about to kill."""
+        """Return the recent kills and rejected forks, and the job that a shortage is about to kill."""
         since_s, tasks = self._clock.monotonic() - REPORT_S, list(self._tasks.values())
-        kills = tuple(finding for at_s, finding in self._kills.values() if at_s > since_s)
-        if kills or not (tasks and self.reservation):
-            return kills
-        if not ranking.is_tight(tasks, self.reservation.share, self._available_mb):
-            return ()
-        task = max(tasks, key=ranking.by_blame)
-        message = f"The host is low on memory: {ranking.describe_usage(task, tasks)}"
-        return (_finding("memory-pressure", task, message, _shortage_fix(task)),)
+        recent = {key: found for key, (at_s, found) in self._incidents.items() if at_s > since_s}
+        findings, reservation = list(recent.values()), self.reservation
+        if tasks and reservation and ranking.is_tight(tasks, reservation.share, self._available_mb):
+            task = self._suspect = ranking.choose_suspect(tasks, self._suspect)
+            if ("out-of-memory", task.namespace, task.job_id) not in recent:
+                message = (
+                    f"The host is running out of memory: {ranking.describe_usage(task, tasks)}"
+                )
+                findings.append(_finding("memory-pressure", task, message, _shortage_fix(task)))
+        return tuple(findings)
 
     def _new_task(self, change: TaskChange) -> _Task | None:
         alloc, spec, directories = change.alloc, change.task, change.cgroups()
@@ -140,10 +145,12 @@ class MemoryGuard:
         groups = [group for group in alloc.job.task_groups or () if group.name == alloc.task_group]
         score, is_compose = config.get("oom_score_adj"), is_converted(alloc.job.meta)
         has_default_score = score is None and spec.driver not in self._scored_drivers
+        limits = config.get("memory_hard_limit"), resources.memory.memory_max_mb
         return _Task(
             namespace=alloc.namespace,
             job_id=alloc.job.parent_id or alloc.job_id,
             reserved_mb=resources.memory.memory_mb,
+            limit_mb=max((mb for mb in limits if isinstance(mb, int) and mb > 0), default=math.inf),
             writes_volume=any(not mount.read_only for mount in spec.volume_mounts or ()),
             is_replicated=any(group.count > 1 for group in groups),
             is_compose=is_compose,
@@ -152,6 +159,7 @@ class MemoryGuard:
             is_ranked=(is_compose and score == _BORROWER_SCORE)
             or (has_default_score and self.reservation is not None),
             oom_kills=process.oom_kills(directories),
+            rejected_forks=process.rejected_forks(directories),
         )
 
     def _pause_s(self) -> float:
@@ -167,13 +175,24 @@ class MemoryGuard:
         self._available_mb, readings = await asyncio.to_thread(
             lambda: (
                 available_mb(),
-                [(t.counters.read(), process.oom_kills(t.cgroups)) for t in tasks],
+                [
+                    (
+                        t.counters.read(),
+                        process.oom_kills(t.cgroups),
+                        process.rejected_forks(t.cgroups),
+                    )
+                    for t in tasks
+                ],
             )
         )
-        for task, (reading, oom_kills) in zip(tasks, readings, strict=True):
+        for task, (reading, oom_kills, rejected_forks) in zip(tasks, readings, strict=True):
             if oom_kills > task.oom_kills:  # A task can survive the loss of one process.
                 task.oom_kills = oom_kills
                 await self._record_kernel_kill(task)
+            if rejected_forks > task.rejected_forks:
+                task.rejected_forks = rejected_forks
+                message = "It failed to start a process or thread, because it reached a limit on their number"
+                self._record("process-limit", task, message, "Fix its leak, or raise pids_limit.")
             task.trend.add(self._clock.monotonic(), reading.memory_bytes / 2**20 if reading else 0)
             if task.is_ranked and task.score != task.applied_score:
                 task.applied_score = task.score
@@ -198,31 +217,31 @@ class MemoryGuard:
         if record and name not in record.partition("oom_memcg=")[2].partition(",")[0]:
             return self._record_shortage(task)
         advice = RAISE_MEM_LIMIT if task.is_compose else RAISE_MEMORY
-        self._record(
-            task, "A process was killed at its task's memory limit", f"Fix its leak, or {advice}."
-        )
+        message = "A process was killed at its task's memory limit"
+        self._record("out-of-memory", task, message, f"Fix its leak, or {advice}.")
         return ""
 
     def _record_shortage(self, task: _Task) -> str:
         usage = ranking.describe_usage(task, list(self._tasks.values()))
-        self._record(task, f"It was killed because {HOST_SHORTAGE}: {usage}", _shortage_fix(task))
+        message = f"It was killed because {HOST_SHORTAGE}: {usage}"
+        self._record("out-of-memory", task, message, _shortage_fix(task))
         return f"{HOST_SHORTAGE}: {usage}"
 
-    def _record(self, task: _Task, message: str, fix: str) -> None:
-        key = task.namespace, task.job_id
-        self._kills.pop(key, None)
-        self._kills[key] = self._clock.monotonic(), _finding("out-of-memory", task, message, fix)
-        if len(self._kills) > _MAX_FINDINGS:
-            del self._kills[next(iter(self._kills))]
+    def _record(self, kind: str, task: _Task, message: str, fix: str) -> None:
+        key = kind, task.namespace, task.job_id
+        self._incidents.pop(key, None)
+        self._incidents[key] = self._clock.monotonic(), _finding(kind, task, message, fix)
+        if len(self._incidents) > _MAX_FINDINGS:
+            del self._incidents[next(iter(self._incidents))]
 
 
-def _finding(kind: str, task: _Task, message: str, fix: str) -> MemoryFinding:
+def _finding(kind: str, task: ranking.Consumer, message: str, fix: str) -> MemoryFinding:
     return MemoryFinding(
         kind=kind, namespace=task.namespace, job_id=task.job_id, message=message, fix=fix
     )
 
 
-def _shortage_fix(task: _Task) -> str:
+def _shortage_fix(task: ranking.Consumer) -> str:
     limit, reservation = (
         ("mem_limit", "mem_reservation") if task.is_compose else ("memory_max", "memory")
     )

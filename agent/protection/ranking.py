@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import math
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -13,6 +14,8 @@ _STEPS_S = (5, 60, 900, 6 * 3600)
 _SAMPLES = 5
 _JUMP_MB = 16
 _NAMED = 3
+_FORECAST_S = 300
+"""Long enough for the leader to poll the host twice and send an alert."""
 
 
 class Trend:
@@ -42,6 +45,19 @@ class Trend:
                 growth_mb = max(growth_mb, gain_mb)
         return growth_mb
 
+    @property
+    def mb_per_s(self) -> float:
+        """The rate that it has kept up between all readings of some time scale, or 0."""
+        rates = (
+            min(
+                (b_mb - a_mb) / (b_s - a_s)
+                for (a_s, a_mb), (b_s, b_mb) in itertools.pairwise(series)
+            )
+            for series in self._series.values()
+            if len(series) == _SAMPLES
+        )
+        return max([0.0, *rates])
+
 
 @dataclass(kw_only=True, eq=False)
 class Consumer:
@@ -50,6 +66,7 @@ class Consumer:
     namespace: str
     job_id: str
     reserved_mb: int
+    limit_mb: float = math.inf
     writes_volume: bool = False
     is_replicated: bool = False
     is_compose: bool = False
@@ -59,6 +76,12 @@ class Consumer:
     def excess_mb(self) -> float:
         """The memory that it uses beyond its reservation."""
         return max(0, self.trend.used_mb - self.reserved_mb)
+
+    @property
+    def forecast_mb(self) -> float:
+        """How much more it will use in a few minutes, if its growth takes it beyond its reservation."""
+        size_mb = min(self.trend.used_mb + self.trend.mb_per_s * _FORECAST_S, self.limit_mb)
+        return max(0, size_mb - self.trend.used_mb) if size_mb > self.reserved_mb else 0
 
     @property
     def score(self) -> int:
@@ -96,7 +119,17 @@ def choose_victim(tasks: Sequence[Consumer], share: Share, available_mb: int) ->
 def is_tight(tasks: Sequence[Consumer], share: Share, available_mb: int) -> bool:
     """Return whether a kill is near. A host that is full of tasks within their reservations is working as planned."""
     is_nearly_over = used_by(tasks) > 0.85 * share.tasks_mb and any(t.excess_mb for t in tasks)
-    return is_nearly_over or available_mb < 2 * LOW_MB
+    spare_mb = min(share.tasks_mb - used_by(tasks), available_mb - LOW_MB)
+    will_run_out = sum(task.forecast_mb for task in tasks) > max(0, spare_mb)
+    return is_nearly_over or will_run_out or available_mb < 2 * LOW_MB
+
+
+def choose_suspect(tasks: Sequence[Consumer], previous: Consumer | None) -> Consumer:
+    """Return the task that a warning names. Similar leaks do not take turns, which would restart the alert's wait."""
+    leaks = [task for task in tasks if task.forecast_mb and task.trend.growth_mb]
+    if not leaks:
+        return max(tasks, key=by_blame)
+    return max(leaks, key=lambda task: task.forecast_mb * (1.5 if task is previous else 1))
 
 
 def describe_usage(task: Consumer, tasks: Sequence[Consumer]) -> str:

@@ -9,8 +9,13 @@ import psutil
 
 LOW_MB = 48
 """With less available memory than this, the kernel evicts the code of running programs, and the host stalls."""
-_SERVER_MB, _CLIENT_MB, _MAX_MB = 400, 320, 1024
+SMALL_HOST_MB = 2048
+_SERVER_MB, _CLIENT_MB, _MAX_MB = 448, 368, 1024
+"""These include LOW_MB, and about 16 MiB of Docker's for each of eight services."""
 _MIN_PROCESSES, _MAX_PROCESSES = 1024, 32768
+_HUGE_PAGES = Path("/sys/kernel/mm/transparent_hugepage/enabled")
+_KERNEL_OPTIONS = Path("/proc/cmdline")
+_ZFS_STATS = Path("/proc/spl/kstat/zfs/arcstats")
 
 
 class Share(NamedTuple):
@@ -32,7 +37,7 @@ class Share(NamedTuple):
 
 def default_share(total_mb: int, *, is_server: bool) -> Share:
     """A larger host runs more tasks, and the platform needs memory for each. Pure."""
-    needed_mb = (_SERVER_MB if is_server else _CLIENT_MB) + max(0, total_mb - 1024) // 32
+    needed_mb = (_SERVER_MB if is_server else _CLIENT_MB) + max(0, total_mb - 1024) // 8
     return Share(total_mb, min(needed_mb, _MAX_MB, total_mb // 2))
 
 
@@ -43,8 +48,32 @@ def host_memory_mb() -> int:
 
 def available_mb() -> int:
     """Return the memory that the host can still provide. Swap is read only when it can matter."""
-    available = int(psutil.virtual_memory().available) >> 20
+    available = (int(psutil.virtual_memory().available) + _zfs_cache_bytes()) >> 20
     return available + (int(psutil.swap_memory().free) >> 20 if available < 4 * LOW_MB else 0)
+
+
+def _zfs_cache_bytes() -> int:
+    """Return what ZFS's cache gives up on demand, which the kernel does not count as available."""
+    try:
+        rows = (line.split() for line in _ZFS_STATS.read_text(encoding="ascii").splitlines())
+        stats = {row[0]: row[-1] for row in rows if row}
+        return max(0, int(stats["size"]) - int(stats["c_min"]))
+    except (OSError, KeyError, ValueError):
+        return 0
+
+
+def disable_huge_pages() -> bool:
+    """Turn off transparent huge pages on a small host, and return whether that changed anything. Raises OSError.
+
+    The kernel holds back about 120 MiB for them. A choice on its command line wins.
+    """
+    if host_memory_mb() > SMALL_HOST_MB or not _HUGE_PAGES.exists():
+        return False
+    is_chosen = b"transparent_hugepage=" in _KERNEL_OPTIONS.read_bytes()
+    if is_chosen or b"[never]" in _HUGE_PAGES.read_bytes():
+        return False
+    _HUGE_PAGES.write_bytes(b"never")
+    return True
 
 
 def default_process_limit() -> int:

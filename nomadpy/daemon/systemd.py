@@ -16,7 +16,7 @@ from pathlib import Path
 
 from nomadpy.agent.drivers import shutdown
 from nomadpy.agent.drivers.isolation import cgroups
-from nomadpy.agent.protection.share import Share
+from nomadpy.agent.protection.share import Share, disable_huge_pages
 from nomadpy.runtime import logs, programs
 from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.errors import DefiniteError
@@ -153,6 +153,11 @@ def limit_tasks(share: Share | None) -> None:
             _write_limits(share)
         except OSError as error:
             log.warning("cannot set the limits of the tasks' slice", error=str(error))
+        try:
+            if share and disable_huge_pages():
+                log.info("turned off transparent huge pages to save memory")
+        except OSError as error:
+            log.warning("cannot turn off transparent huge pages", error=str(error))
 
 
 def _write_limits(share: Share | None) -> None:
@@ -175,6 +180,10 @@ def _write_limits(share: Share | None) -> None:
             file.unlink()
     if has_changed:
         _run("systemctl", "daemon-reload")
+        # A reload does not apply limits to a running slice. Setting any of its properties does, and these are defaults.
+        accounting = ("MemoryAccounting=yes", "TasksAccounting=yes")
+        for unit in texts:
+            _run("systemctl", "set-property", "--runtime", unit, *accounting)
 
 
 def stop_tasks_units(alloc_dir: str) -> None:

@@ -368,10 +368,13 @@ def limit_facts(cgroups: list[str]) -> dict[str, int]:
             ),
             default=0,
         ),
-        "forks_refused": max(
-            (_first_number(f"{cgroup}/pids.events") for cgroup in cgroups), default=0
-        ),
+        "forks_refused": rejected_forks(cgroups),
     }
+
+
+def rejected_forks(cgroups: list[str]) -> int:
+    """Return how often a limit has kept these cgroups from starting a process or thread."""
+    return max((_first_number(f"{cgroup}/pids.events") for cgroup in cgroups), default=0)
 
 
 def _first_number(path: str) -> int:

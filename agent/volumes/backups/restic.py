@@ -447,6 +447,10 @@ async def _execute(
         output, errors, code = await asyncio.gather(
             process.stdout.read(), _errors(process.stderr), wait_or_kill(process)
         )
+    except MemoryError as error:
+        raise BackupError(
+            f"restic was stopped because {error}; free up or add memory, and try again"
+        ) from error
     finally:
         if process.returncode != 0:
             _failed_pids.append(process.pid)

@@ -25,7 +25,8 @@ from nomadpy.state.engine.table import select, values
 
 UNHEALTHY_S = 60
 MIN_ERROR_RATIO = 0.05
-_MEMORY_WAITS_S = {"out-of-memory": 0, "memory-pressure": 120}
+_MEMORY_WAITS_S = {"out-of-memory": 0, "process-limit": 0, "memory-pressure": 40}
+"""Pressure must show in two of a host's reports, which are 30 seconds apart."""
 _LATE_NS = 5 * MINUTE
 
 
@@ -69,8 +70,10 @@ def memory(facts: Facts) -> Results:
             if job and not job.stop and found.kind in _MEMORY_WAITS_S:
                 condition, wait_s = _condition(found.kind, job), _MEMORY_WAITS_S[found.kind]
                 cause = f"{found.message} (on {name})"
+                # The warning is an incident of its own, so that it does not absorb the message about the kill.
+                group = "" if found.kind == "memory-pressure" else _group(job)
                 problems[condition.id] = condition.found(
-                    "warning", cause, found.fix, wait_s=wait_s, group=_group(job)
+                    "warning", cause, found.fix, wait_s=wait_s, group=group
                 )
     yield from problems.values()
     if any(node.status == "ready" and node.name not in facts.hosts for node in facts.state.nodes()):

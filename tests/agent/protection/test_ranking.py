@@ -1,13 +1,17 @@
 """Which task a shortage kills, and when a host starts to reserve memory."""
 
+from types import SimpleNamespace
+
+import psutil
 import pytest
 
 from nomadpy.agent.protection import ranking
 from nomadpy.agent.protection.reservation import SETTLE_S, Reservation
-from nomadpy.agent.protection.share import Share
+from nomadpy.agent.protection.share import Share, available_mb, default_share, disable_huge_pages
 from nomadpy.config.load import load_text
 from nomadpy.daemon.setup.host_protection import share_of
 from nomadpy.stacks.cluster import half_of
+from tests.support.docs.doc_blocks import ROOT
 
 SHARE = Share(960, 400)
 HOUR = 3600
@@ -59,6 +63,68 @@ def test_growth(size_at, is_growing):
     assert bool(trend.growth_mb) == is_growing
 
 
+@pytest.mark.parametrize("mb_per_s", [0.05, 1, 2])
+def test_a_leak_is_reported_at_least_three_polls_before_its_kill(mb_per_s):
+    leak, warned_s = task("leak", 65), 0
+    tasks = [task("db", 200, writes_volume=True), leak]
+    for second in range(5, 2 * HOUR, 5):
+        leak.trend.add(second, 65 + second * mb_per_s)
+        if ranking.choose_victim(tasks, SHARE, 900):
+            break
+        warned_s += 5 * ranking.is_tight(tasks, SHARE, 900)
+    assert warned_s > 90
+
+
+def test_growth_that_will_not_exhaust_the_host_is_no_pressure():
+    started = task("app", 0)
+    started.trend.add(5, 200)
+    limited, slow = task("a", 100, mb_per_s=1.6, limit_mb=128), task("b", 100, mb_per_s=0.1)
+    assert not ranking.is_tight([started, limited, slow], SHARE, 900)
+
+
+def test_a_warning_keeps_naming_the_same_one_of_similar_leaks():
+    first, similar, fast = (task("leak", 300, mb_per_s=rate) for rate in (1, 1.1, 3))
+    assert ranking.choose_suspect([first, similar], first) is first
+    assert ranking.choose_suspect([first, fast], first) is fast
+    assert ranking.choose_suspect([similar], first) is similar
+
+
+def test_a_warning_names_a_leak_that_is_still_within_its_reservation():
+    leak = task("leak", 60, mb_per_s=1)
+    assert ranking.is_tight([DB, leak], SHARE, 900)
+    assert ranking.choose_suspect([DB, leak], DB) is leak
+
+
+def test_the_cache_of_zfs_counts_as_available(tmp_path, monkeypatch):
+    stats = tmp_path / "arcstats"
+    stats.write_text(f"name type data\nc_min 4 {64 << 20}\nsize 4 {564 << 20}\n")
+    monkeypatch.setattr("nomadpy.agent.protection.share._ZFS_STATS", stats)
+    monkeypatch.setattr(psutil, "virtual_memory", lambda: SimpleNamespace(available=10 << 20))
+    assert available_mb() == 510
+
+
+@pytest.mark.parametrize(
+    ("total_mb", "options", "is_disabled"),
+    [(960, "quiet", True), (3900, "quiet", False), (960, "transparent_hugepage=always", False)],
+)
+def test_huge_pages_are_off_on_a_small_host_unless_its_owner_chose(
+    tmp_path, monkeypatch, total_mb, options, is_disabled
+):
+    for name, text in (("_HUGE_PAGES", "[always] madvise never"), ("_KERNEL_OPTIONS", options)):
+        (tmp_path / name).write_text(text)
+        monkeypatch.setattr(f"nomadpy.agent.protection.share.{name}", tmp_path / name)
+    monkeypatch.setattr(psutil, "virtual_memory", lambda: SimpleNamespace(total=total_mb << 20))
+    assert disable_huge_pages() == is_disabled
+    assert ((tmp_path / "_HUGE_PAGES").read_text() == "never") == is_disabled
+
+
+@pytest.mark.parametrize("total_mb", [960, 1950, 3900])
+def test_the_capacity_page_states_the_default_share(total_mb):
+    tasks_mb = default_share(total_mb, is_server=True).tasks_mb
+    row = f"| {total_mb:,} MiB | {tasks_mb:,} MiB | {half_of(total_mb):,} MiB | {tasks_mb // 64} |"
+    assert row in (ROOT / "docs/concepts/capacity.md").read_text()
+
+
 def test_a_message_names_no_job_of_another_namespace():
     tasks = [DB, task("ours", 99, mb_per_s=1), task("theirs", 99, mb_per_s=1, namespace="b")]
     text = ranking.describe_usage(DB, tasks)
@@ -77,11 +143,11 @@ def test_the_default_limit_is_about_half_of_a_rented_host(sizes, half):
     ("tls", "client", "platform_mb"),
     [
         ("", "", None),
-        ("auto_renew = true", "", 320),
+        ("auto_renew = true", "", 368),
         ("auto_renew = true", "reserved { memory = 100 }", 100),
         ("auto_renew = true", "reserved { memory = 0 }", None),
         ("auto_renew = true", 'options { "host.protect" = "false" }', None),
-        ("", 'options { "host.protect" = "true" }', 320),
+        ("", 'options { "host.protect" = "true" }', 368),
     ],
 )
 def test_explicit_settings_win(tls, client, platform_mb):

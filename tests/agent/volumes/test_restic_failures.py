@@ -9,6 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from nomadpy.agent.protection import helpers
 from nomadpy.agent.volumes.backups import restic, stale_locks
 from nomadpy.agent.volumes.backups.errors import BackupError
 from nomadpy.agent.volumes.backups.stale_locks import HeldLock, Host
@@ -156,3 +157,20 @@ async def test_warnings_are_logged_without_secrets(tmp_path, monkeypatch):
     monkeypatch.setattr(restic, "log", Mock(warning=lambda _, **fields: logged.append(fields)))
     await replace_restic(tmp_path, monkeypatch, "echo retrying with $KEY >&2").prune()
     assert logged == [{"repository": "default", "warning": "retrying with <redacted>"}]
+
+
+async def test_a_shortage_of_memory_stops_a_backup_and_the_next_one_works(
+    repository, tmp_path, monkeypatch
+):
+    data = tmp_path / "data"
+    # Reading this sparse file keeps restic busy.
+    os.truncate(data / "file", 20 << 30)
+    with monkeypatch.context() as patch:
+        patch.setattr(helpers, "available_mb", lambda: 55 if locks(tmp_path) else 500)
+        with pytest.raises(BackupError, match="stopped because the host had only 55 MiB"):
+            await repository.back_up(str(data), "v", "manual")
+    os.truncate(data / "file", 1)
+    await repository.back_up(str(data), "v", "manual")
+    await repository.prune()
+    assert len(await repository.backups()) == 2
+    assert not locks(tmp_path)

@@ -16,6 +16,9 @@ from nomadpy.agent.hooks import disk_limit
 from nomadpy.agent.hooks.base import HookState
 from nomadpy.agent.state.local_state import SQLiteState, VolumeRecord
 from nomadpy.agent.volumes.usage import VolumeMeter
+from nomadpy.config.model import Config
+from nomadpy.daemon.diagnostics import alerts
+from nomadpy.models.cluster.alerts import HostCheckRequest
 from nomadpy.models.jobs.job import EphemeralDisk, TaskGroup, VolumeRequest
 from nomadpy.models.jobs.task import Task, VolumeMount
 from tests.agent.hooks.test_disk_limit import MIB, Subject, nothing
@@ -169,3 +172,21 @@ async def test_a_volume_that_filled_the_disk_can_be_deleted(disk):
     assert not path.exists()
     assert await node.state.volumes() == []
     await node.state.close()
+
+
+async def test_the_disk_alert_names_a_volume_that_has_grown_since_its_last_scan(disk, monkeypatch):
+    monkeypatch.setattr(alerts, "_RESCAN_S", 60)
+    write(disk / "data", 11)
+    async with metered(disk / "data") as meter:
+        agent = SimpleNamespace(
+            config=SimpleNamespace(alloc_dir=str(disk)),
+            disk_limits=SimpleNamespace(users=lambda _: {"other": 15 * MIB}),
+            container_files=SimpleNamespace(separate_disks=list),
+            volumes=SimpleNamespace(meter=meter),
+            memory=None,
+        )
+        write(disk / "data", 80)
+        checks = alerts.HostChecks(Config(data_dir=str(disk)), LoopClock(), agent)
+        (finding,) = (await checks.handle(None, HostCheckRequest())).disks
+    assert finding.message.endswith("by volume data (80 MiB), allocation other (15 MiB)")
+    assert finding.fix.startswith("Delete data from the largest volume")
