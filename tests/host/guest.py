@@ -33,8 +33,9 @@ def free_port():
 class Guest:
     """Boots the disk that image.sh built in `cache`."""
 
-    def __init__(self, cache: Path, disk="disk", options=(), memory_mb=2048):
-        """options: more arguments for QEMU."""
+    def __init__(self, cache: Path, disk="disk", options=(), memory_mb=2048, write_mb_per_s=0):
+        """options: more arguments for QEMU. write_mb_per_s: the disk's limit, or 0."""
+        self._throttle = f"throttling.bps-write={write_mb_per_s << 20}"
         self._options, self._memory_mb, self.web_port = options, memory_mb, free_port()
         self.cache, self._disk = cache, cache / f"{disk}.img"
         self._ssh_port, self._api_port = free_port(), free_port()
@@ -64,7 +65,7 @@ class Guest:
                 *("-serial", "chardev:console", "-device", "virtio-rng-pci"),
                 *("-kernel", self.cache / "vmlinuz", "-initrd", self.cache / "initrd"),
                 *("-append", KERNEL_OPTIONS),
-                *("-drive", f"file={self._disk},format=raw,if=virtio"),
+                *("-drive", f"file={self._disk},format=raw,if=virtio,{self._throttle}"),
                 *("-netdev", f"user,id=lan,restrict=on,ipv6=off,{forwards}"),
                 *("-device", "virtio-net-pci,netdev=lan,mac=52:54:00:00:00:01,romfile="),
                 *self._options,
@@ -73,9 +74,12 @@ class Guest:
         )
         self.until(self.boot_id, "SSH answers")
 
+    def disconnect(self):
+        self._ssh("-O", "exit")
+
     def cut_power(self):
         if self._qemu is not None:
-            self._ssh("-O", "exit")
+            self.disconnect()
             self._qemu.kill()
             self._qemu.wait()
             self._qemu = None
@@ -84,7 +88,7 @@ class Guest:
         before = self.boot_id()
         # The connection may drop before the command returns.
         self._ssh("--", "systemctl reboot")
-        self._ssh("-O", "exit")
+        self.disconnect()
         self.until(lambda: self.boot_id() != before, "the guest has rebooted")
 
     def boot_id(self):
@@ -136,9 +140,9 @@ class Guest:
             raise NotYetError(f"{path}: {response.status} {data.decode()}")
         return json.loads(data)
 
-    def until(self, check, what):
+    def until(self, check, what, timeout_s=TIMEOUT_S):
         """The first true result of `check`."""
-        deadline, last = time.monotonic() + TIMEOUT_S, None
+        deadline, last = time.monotonic() + timeout_s, None
         while time.monotonic() < deadline:
             assert self._qemu.poll() is None, f"QEMU exited; see {self.cache}/console.log"
             try:
