@@ -21,6 +21,7 @@ from nomadpy.agent.drivers.base import ExitResult
 from nomadpy.agent.drivers.docker.host import oom_record
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.agent.protection import ranking
+from nomadpy.agent.protection.disk import DiskWatch
 from nomadpy.agent.protection.reservation import Reservation
 from nomadpy.agent.protection.share import LOW_MB, available_mb
 from nomadpy.agent.runner.observers import TaskChange
@@ -70,6 +71,7 @@ class MemoryGuard:
         self._incidents: dict[tuple[str, str, str], tuple[float, MemoryFinding]] = {}
         self._suspect: ranking.Consumer | None = None
         self._available_mb = available_mb()
+        self._disk = DiskWatch()
         self._killed_s = float("-inf")
 
     @property
@@ -119,7 +121,7 @@ class MemoryGuard:
         return replace(result, oom_killed=True, limits_met=text)
 
     def findings(self) -> tuple[MemoryFinding, ...]:
-        """Return the recent kills and rejected forks, and the job that a shortage is about to kill."""
+        """Return the recent incidents, and the job that a shortage is about to kill."""
         since_s, tasks = self._clock.monotonic() - REPORT_S, list(self._tasks.values())
         recent = {key: found for key, (at_s, found) in self._incidents.items() if at_s > since_s}
         findings, reservation = list(recent.values()), self.reservation
@@ -172,9 +174,11 @@ class MemoryGuard:
         return max(_ALERT_S if is_urgent else _CALM_S, len(tasks) * _PER_TASK_S)
 
     async def _measure(self, tasks: list[_Task]) -> None:
-        self._available_mb, readings = await asyncio.to_thread(
+        now_s, by_cgroup = self._clock.monotonic(), {task.cgroups[0]: task for task in tasks}
+        self._available_mb, busiest, readings = await asyncio.to_thread(
             lambda: (
                 available_mb(),
+                self._disk.busiest(now_s, list(by_cgroup)),
                 [
                     (
                         t.counters.read(),
@@ -185,6 +189,10 @@ class MemoryGuard:
                 ],
             )
         )
+        if busiest:
+            message = f"It saturated the host's disk at {busiest[1]:.0f} MiB/s, which slows down every other service"
+            fix = "If this is not a one-time job, reduce its I/O, or give it another disk or host."
+            self._record("disk-saturated", by_cgroup[busiest[0]], message, fix)
         for task, (reading, oom_kills, rejected_forks) in zip(tasks, readings, strict=True):
             if oom_kills > task.oom_kills:  # A task can survive the loss of one process.
                 task.oom_kills = oom_kills

@@ -14,6 +14,7 @@ _SERVER_MB, _CLIENT_MB, _MAX_MB = 448, 368, 1024
 """These include LOW_MB, and about 16 MiB of Docker's for each of eight services."""
 _MIN_PROCESSES, _MAX_PROCESSES = 1024, 32768
 _HUGE_PAGES = Path("/sys/kernel/mm/transparent_hugepage/enabled")
+_DIRTY_RATIO = Path("/proc/sys/vm/dirty_ratio")
 _KERNEL_OPTIONS = Path("/proc/cmdline")
 _ZFS_STATS = Path("/proc/spl/kstat/zfs/arcstats")
 
@@ -73,6 +74,17 @@ def disable_huge_pages() -> bool:
     if is_chosen or b"[never]" in _HUGE_PAGES.read_bytes():
         return False
     _HUGE_PAGES.write_bytes(b"never")
+    return True
+
+
+def limit_dirty_pages() -> bool:
+    """Lower the kernel's default limit on unwritten data on a small host, and return whether it changed. Raises OSError.
+
+    Every fsync, including Raft's, can wait behind the data that a busy writer has queued.
+    """
+    if host_memory_mb() > SMALL_HOST_MB or _DIRTY_RATIO.read_bytes().strip() != b"20":
+        return False
+    _DIRTY_RATIO.write_bytes(b"5")
     return True
 
 

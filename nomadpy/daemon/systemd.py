@@ -16,7 +16,7 @@ from pathlib import Path
 
 from nomadpy.agent.drivers import shutdown
 from nomadpy.agent.drivers.isolation import cgroups
-from nomadpy.agent.protection.share import Share, disable_huge_pages
+from nomadpy.agent.protection.share import Share, disable_huge_pages, limit_dirty_pages
 from nomadpy.runtime import logs, programs
 from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.errors import DefiniteError
@@ -156,8 +156,10 @@ def limit_tasks(share: Share | None) -> None:
         try:
             if share and disable_huge_pages():
                 log.info("turned off transparent huge pages to save memory")
+            if share and limit_dirty_pages():
+                log.info("lowered vm.dirty_ratio so that a busy writer delays others less")
         except OSError as error:
-            log.warning("cannot turn off transparent huge pages", error=str(error))
+            log.warning("cannot tune the kernel for a small host", error=str(error))
 
 
 def _write_limits(share: Share | None) -> None:

@@ -297,6 +297,14 @@ def test_a_writer_that_saturates_the_disk(guest, flags):
     assert busy_s() - before_s > 0.8 * 1200 / DISK_MB_PER_S
 
 
+def test_an_alert_names_a_lasting_writer(guest):
+    assert guest.run("sysctl -n vm.dirty_ratio") == "5"
+    inside(guest, "a", "while dd if=/dev/zero of=/big bs=4M count=75 conv=fsync; do :; done", "-d")
+    assert guest.until(lambda: alerts(guest, "disk-saturated"), "the alert").keys() == {
+        "job/shop-a"
+    }
+
+
 def test_a_backup_on_a_nearly_full_host(guest):
     inside(guest, "db", "head -c 200000000 /dev/urandom > /var/lib/postgresql/changed")
     hold(guest, "a", available_mb(guest) - 200)

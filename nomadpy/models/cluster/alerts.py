@@ -34,6 +34,7 @@ KINDS = {
     "out-of-memory": "namespace:read-job",
     "memory-pressure": "namespace:read-job",
     "process-limit": "namespace:read-job",
+    "disk-saturated": "namespace:read-job",
     "deployment-failed": "namespace:read-job",
     "job-failed-over": "namespace:read-job",
     "job-unhealthy": "namespace:read-job",
@@ -213,7 +214,7 @@ class HostFinding(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class MemoryFinding(Call, frozen=True, kw_only=True):
-    """A job that has run out of memory or processes on a host, or is about to. kind: the alert's."""
+    """A job that has exhausted memory, processes or disk bandwidth on a host, or is about to. kind: the alert's."""
 
     kind: str
     namespace: str

@@ -25,7 +25,12 @@ from nomadpy.state.engine.table import select, values
 
 UNHEALTHY_S = 60
 MIN_ERROR_RATIO = 0.05
-_MEMORY_WAITS_S = {"out-of-memory": 0, "process-limit": 0, "memory-pressure": 40}
+_MEMORY_WAITS_S = {
+    "out-of-memory": 0,
+    "process-limit": 0,
+    "disk-saturated": 0,
+    "memory-pressure": 40,
+}
 """Pressure must show in two of a host's reports, which are 30 seconds apart."""
 _LATE_NS = 5 * MINUTE
 

@@ -435,7 +435,8 @@ async def test_a_failover_is_announced_once_and_apart_from_the_jobs_other_alerts
 def test_every_kind_has_a_scenario_here_or_in_the_drill():
     # tests/simulation/test_replicas.py and tests/server/volume_operations/test_replica_rules.py raise these.
     copies = {"volume-failed-over", "volume-replica-behind", "volume-backup-inconsistent"}
-    memory = {"out-of-memory", "memory-pressure", "process-limit"}  # tests/host/small_host.py
+    # tests/host/small_host.py raises these.
+    memory = {"out-of-memory", "memory-pressure", "process-limit", "disk-saturated"}
     assert KINDS.keys() - {kind for _, kind, _, _ in CASES} == {"disk-full", *copies, *memory}
 
 
