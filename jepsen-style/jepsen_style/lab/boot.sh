@@ -52,4 +52,6 @@ hash -r
 umount -l /mnt
 mount --make-rshared /
 echo isolated
-exec env -i --default-signal container=lab $RESTRICT /lib/systemd/systemd </dev/null >>/dev/lab.log 2>&1
+# Debian 13's systemd boots with cgroup v1 only if it is forced to.
+[ -e /sys/fs/cgroup/cgroup.controllers ] || set -- systemd.unified_cgroup_hierarchy=0 SYSTEMD_CGROUP_ENABLE_LEGACY_FORCE=1
+exec env -i --default-signal container=lab $RESTRICT /lib/systemd/systemd "$@" </dev/null >>/dev/lab.log 2>&1

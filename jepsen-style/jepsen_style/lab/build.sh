@@ -9,10 +9,11 @@ base="systemd systemd-sysv dbus libpam-systemd openssh-server sudo python3 iprou
 # These are installed on provisioned.img. All but busybox are what `cluster init` would install.
 installed="docker.io runc containernetworking-plugins iptables nftables conntrack wireguard-tools haproxy keepalived restic
     rsync python3-pip-whl busybox-static"
-case $(apt-cache depends docker.io) in *docker-cli*) installed="$installed docker-cli" ;; esac
+# Since Debian 13, Docker's CLI is a separate package. This pattern matches nothing in other releases.
+installed="$installed ?exact-name(docker-cli)"
 available="$installed python3-venv ufw nginx-light needrestart apparmor"
 
-download="apt-get install -qqy --download-only --no-install-recommends -o Dir::Cache::archives=/srv/apt $(echo $available)"
+download="apt-get install -qqy --download-only --no-install-recommends -o Dir::Cache::archives=/srv/apt $(printf '%q ' $available)"
 mmdebstrap --quiet --variant=minbase --include="$base" \
     --customize-hook="mkdir -p \"\$1/srv/apt/partial\" && chroot \"\$1\" $download" "$suite" "$root" "$@"
 mv "$root/srv/apt" "$out/apt"

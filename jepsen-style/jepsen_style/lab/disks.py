@@ -1,7 +1,7 @@
 """Build and cache the hosts' disk images.
 
-Hosts run the same Debian or Ubuntu release as this machine, so its kernel suits their systemd and its virtual
-environments work on them.
+By default, hosts run the same Debian or Ubuntu release as this machine, so its virtual environments work on them. A
+`suite` is the codename of another release of the same distribution.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ Image = Literal["fresh", "provisioned"]
 
 CACHE = Path(os.environ.get("NOMADPY_LAB_CACHE", "/var/cache/nomadpy-test-lab"))
 _BUILD = Path(__file__).with_name("build.sh")
+_UPGRADE = Path(__file__).with_name("upgrade.sh")
 
 
 def cached(name: str, inputs: bytes, build: Callable[[Path], object]) -> Path:
@@ -40,29 +41,48 @@ def cached(name: str, inputs: bytes, build: Callable[[Path], object]) -> Path:
     return directory
 
 
-def images() -> Path:
+def images(suite: str = "") -> Path:
     """Return the directory with each `Image` and the apt repository. The first call downloads packages."""
-    return cached("images", _BUILD.read_bytes(), _build)
+    suite = suite or _suite()
+    name = "images" if suite == _suite() else f"{suite}-images"
+    return cached(
+        name, _BUILD.read_bytes(), lambda out: _run(_BUILD, out, suite, *_apt_sources(suite))
+    )
+
+
+def upgrade_repository(old: str, new: str) -> Path:
+    """Return an apt repository that upgrades a provisioned host from one suite to another."""
+    image = images(old) / "provisioned.img"
+    inputs = _UPGRADE.read_bytes() + bytes(image)
+    return cached(
+        f"{new}-upgrade", inputs, lambda out: _run(_UPGRADE, out, str(image), *_apt_sources(new))
+    )
+
+
+def python_version(suite: str = "") -> str:
+    """Return the version of a suite's `python3`, such as "3.13"."""
+    (package,) = (images(suite) / "apt").glob("python3.*-venv_*")
+    return package.name.removeprefix("python").partition("-")[0]
 
 
 def _suite() -> str:
     return platform.freedesktop_os_release()["VERSION_CODENAME"]
 
 
-def _apt_sources() -> list[str]:
+def _apt_sources(suite: str) -> list[str]:
     origin = platform.freedesktop_os_release()["ID"].capitalize()
     query = ["apt-get", "indextargets", "--format", "deb $(REPO_URI) $(RELEASE) $(COMPONENT)"]
     listed = subprocess.check_output([*query, f"Origin: {origin}"], text=True)
     sources = {line for line in listed.splitlines() if line.split()[2].startswith(_suite())}
     if not sources:
         raise RuntimeError(f"apt has no source for {origin} {_suite()}: run `apt-get update`")
-    return sorted(sources)
+    return sorted(line.replace(f" {_suite()}", f" {suite}") for line in sources)
 
 
-def _build(directory: Path) -> None:
-    log = CACHE / "images.log"
-    command = ["unshare", "--mount", str(_BUILD), str(directory), _suite(), *_apt_sources()]
+def _run(script: Path, directory: Path, *arguments: str) -> None:
+    log = directory.with_suffix(".log")
+    command = ["unshare", "--mount", str(script), str(directory), *arguments]
     with log.open("w") as output:
         if subprocess.run(command, stdout=output, stderr=output).returncode:
             tail = "\n".join(log.read_text().splitlines()[-20:])
-            raise RuntimeError(f"cannot build the lab's disk images; {log} ends with:\n{tail}")
+            raise RuntimeError(f"the lab's {script.name} failed; {log} ends with:\n{tail}")

@@ -58,13 +58,15 @@ class Lab:
         image: disks.Image = "provisioned",
         read_only: Mapping[str, Path] | None = None,
         writable: Mapping[str, Path] | None = None,
+        suite: str = "",
     ) -> Host:
         """Create and boot a host.
 
         number: the last part of its address, by default 11, 12 and so on.
         read_only, writable: directories of this machine to mount, by their path on the host.
+        suite: a release other than this machine's, such as "trixie".
         """
-        images = disks.images()
+        images = disks.images(suite)
         disk, home = self._directory / "disks" / name / "root.img", self.shared / name
         disk.parent.mkdir(parents=True, mode=0o700)
         home.mkdir()
