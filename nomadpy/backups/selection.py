@@ -6,6 +6,10 @@ from collections.abc import Collection, Mapping, Sequence
 
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.nodes.volume_backup import VolumeBackup
+from nomadpy.runtime.units import SECOND
+
+_MAX_SETBACK_NS = 2 * 3600 * SECOND
+"""How much of a volume's newer data a restore gives up in favor of a set."""
 
 
 def preferred(backups: Sequence[VolumeBackup]) -> Sequence[VolumeBackup]:
@@ -35,6 +39,27 @@ def choose_together(
         chosen |= captures[best]
         remaining = {key: rows for key, rows in remaining.items() if key not in chosen}
     return chosen
+
+
+def choose_set(
+    backups: Mapping[str, Sequence[VolumeBackup]], required: Collection[str] = ()
+) -> dict[str, VolumeBackup]:
+    """Return the newest set that has a backup of each of a stack's volumes, or nothing if there is no recent one.
+
+    backups: by volume ID. required: the sets that its other volumes were restored from.
+    """
+    sets: dict[str, dict[str, VolumeBackup]] = {}
+    for key, rows in backups.items():
+        usable = preferred(rows)
+        for backup in usable:
+            if backup.set_id and usable[-1].time - backup.time <= _MAX_SETBACK_NS:
+                sets.setdefault(backup.set_id, {})[key] = backup
+    complete = (
+        members
+        for name, members in sets.items()
+        if len(members) == len(backups) and {name}.issuperset(required)
+    )
+    return max(complete, key=lambda members: min(row.time for row in members.values()), default={})
 
 
 def is_same_moment(backup: VolumeBackup, other: VolumeBackup) -> bool:

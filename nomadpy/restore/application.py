@@ -25,7 +25,7 @@ from nomadpy.postgres import control, in_place, lifecycle
 from nomadpy.postgres import volumes as database_volumes
 from nomadpy.postgres.record import Database, Row
 from nomadpy.restore import jobs, volumes
-from nomadpy.restore.journal import Part, pending, timestamp
+from nomadpy.restore.journal import Part, is_within, pending, timestamp
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.units import SECOND
 from nomadpy.stacks.deployed import StackState, read_stack, volume_sources
@@ -115,6 +115,7 @@ def plan_application(
         raise CliError(
             f'"{name}" has no volumes or databases with backups. See `nomadpy backup status`.'
         )
+    _warn_of_newer_databases(client, name, parts, until_ns)
     progress = msgspec.structs.replace(earlier or Progress(0, []), until_ns=until_ns, parts=parts)
     if has_run:
         progress.undo_ns, progress.is_changing = 0, False
@@ -140,7 +141,10 @@ def _volume_parts(client: Client, stack: StackState, specs: list[Job], until_ns:
         )
     created_ns = {stub.id: stub.create_time for stub in stubs}
     counts = Counter(stub.name for stub in stubs)
-    parts = [Part("volume", stub.namespace, stub.name, stub.id) for stub in stubs]
+    parts = [
+        Part("volume", stub.namespace, stub.name, stub.id, stack=stack.name if stack.jobs else "")
+        for stub in stubs
+    ]
     stored = {part.id: volumes.backups(client, part) for part in parts}
     is_undo = str(until_ns) in _undo_times(client, stack.name)
     for part in parts:
@@ -161,17 +165,29 @@ def _volume_parts(client: Client, stack: StackState, specs: list[Job], until_ns:
                 part, volume_backups, until_ns, any_volume=counts[part.name] == 1, is_undo=is_undo
             )
     parts = [part for part in parts if part.backup_id]
+    for ids in _used_together(specs, stubs):
+        for part in (part for part in parts if part.id in ids):
+            part.set_id = min(ids)
     # The application was stopped for the backups that an undo uses, so they match in any case.
-    for ids in () if is_undo else _used_together(specs, stubs):
-        together = [part for part in parts if part.id in ids]
-        if warning := volumes.choose_shared_capture(together, stored, until_ns):
-            client.warn(warning)
+    for warning in () if is_undo else volumes.align_backups(parts, stored, until_ns):
+        client.warn(warning)
     for part in parts:
         if warning := volumes.newer_backup_warning(
             client.settings, part, stored[part.id], until_ns
         ):
             client.warn(warning)
     return parts
+
+
+def _warn_of_newer_databases(client: Client, name: str, parts: list[Part], until_ns: int) -> None:
+    """A database can return to any second, but a volume only to a backup."""
+    newest_ns = max((part.time_ns for part in pending(parts, "volume")), default=until_ns)
+    if not pending(parts, "database") or is_within(until_ns, newest_ns):
+        return
+    if str(until_ns) not in _undo_times(client, name):
+        client.warn(
+            f"{volumes.mismatch_warning(parts)} To avoid that, use -to {timestamp(newest_ns)}."
+        )
 
 
 def _used_together(specs: list[Job], stubs: list[HostVolumeStub]) -> list[set[str]]:
@@ -236,6 +252,27 @@ def apply(client: Client, plan: ApplicationPlan, run: control.Runner) -> None:
     jobs.wait_until_healthy(
         client, [part for part in pending(progress.parts, "job") if not part.error]
     )
+    _back_up_result(client, progress.parts)
+
+
+def _back_up_result(client: Client, parts: list[Part]) -> None:
+    """Until this is done, the newest backups have the data that the restore replaced. A failure is a warning."""
+    restored, problem = [part for part in parts if part.kind == "volume"], ""
+    try:
+        if restored:
+            client.report("Backing up the restored data")
+        volumes.back_up_together(client, restored)
+        problem = max((volumes.read(client, part).backup_warning for part in restored), default="")
+    except CliError as error:
+        if isinstance(error, ApiError) and error.has_code("rehearsal"):
+            return
+        problem = str(error)
+    if problem or any(part.kind == "database" for part in parts):
+        reason = problem or "the cluster's state has yet to record the restored database"
+        client.warn(
+            f"A backup of the result is pending: {reason.rstrip('.')}. Until it is done, losing the cluster would undo "
+            f"this restore. To finish it, run: {proposed(client.settings, 'backup run')}"
+        )
 
 
 def _how_to_continue(plan: ApplicationPlan) -> str:

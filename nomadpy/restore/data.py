@@ -206,6 +206,16 @@ class DataRestore:
             ):
                 return
 
+    def _warn_of_older_volumes(self, database: Part, users: list[str]) -> None:
+        parts = [part for part in self._journal.parts if part.stack]
+        stacks = {(p.namespace, p.stack) for p in parts if f"{p.namespace}/{p.name}" in users}
+        if older := [
+            part
+            for part in parts
+            if (part.namespace, part.stack) in stacks and 0 < part.time_ns < database.time_ns
+        ]:
+            self._client.warn(volumes.mismatch_warning([*older, database]))
+
     def _restore_database(self, client: Client, part: Part) -> None:
         journal, database = self._journal, control.load(client, part.name)
         if database is None or database.state == "deleting":
@@ -239,6 +249,7 @@ class DataRestore:
             in_place.prepare(client, database)
         else:
             part.time_ns = in_place.finish(client, database)
+            self._warn_of_older_volumes(part, database.allow_from.split())
         for former_id in database.former_ids:
             for volume in database_volumes.named(client, former_id):
                 if volume.node_id not in node_ids:

@@ -22,7 +22,7 @@ class Part(msgspec.Struct, omit_defaults=True):
     """Something to restore. id: a volume's ID, a database's former ID, or an image's digest.
 
     time_ns: the time that it is restored to, or 0 if unknown. error: why the latest attempt failed.
-    set_id: the same for volumes that a service uses together.
+    set_id: the same for volumes that a service uses together. backup_set: the `set_id` of the chosen backup.
     """
 
     kind: Kind
@@ -36,6 +36,8 @@ class Part(msgspec.Struct, omit_defaults=True):
     note: str = ""
     error: str = ""
     set_id: str = ""
+    stack: str = ""
+    backup_set: str = ""
 
     @contextlib.contextmanager
     def attempt(self) -> Iterator[None]:

@@ -28,6 +28,8 @@ from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import CorruptionError
 from nomadpy.server.backups.policy import is_member_volume
 from nomadpy.server.host_volumes.sets import VolumeSets
+from nomadpy.stacks.deployed import volume_sources
+from nomadpy.stacks.jobs import stack_name
 from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
@@ -139,14 +141,21 @@ def parts_of(state: Snapshot, saved_ns: int) -> Iterator[Part]:
             )
     databases: dict[tuple[str, str], None] = {}
     sets = VolumeSets(state)
+    stacks = {
+        (job.namespace, source): stack_name(job) for job in jobs for source in volume_sources(job)
+    }
     for volume in sorted(state.host_volumes(), key=lambda row: (row.namespace, row.name)):
         if is_member_volume(state, volume):
             databases[volume.namespace, volume.name.rpartition("-")[0]] = None
         elif not volume.deleting and volume.state != PENDING:
             set_id = min(member.id for member in sets.of(volume))
-            yield Part("volume", volume.namespace, volume.name, volume.id, set_id=set_id)
+            stack = stacks.get((volume.namespace, volume.name.partition("[")[0]), "")
+            yield Part(
+                "volume", volume.namespace, volume.name, volume.id, set_id=set_id, stack=stack
+            )
     yield from (Part("database", *key) for key in databases)
     for job in jobs:
         if not job.parent_id and (job.namespace, job.id) not in databases:
             places = " and ".join(dict.fromkeys(rewrite.host_data(state, job)))
-            yield Part("job", job.namespace, job.id, note=places and f"no backup covers {places}")
+            note = places and f"no backup covers {places}"
+            yield Part("job", job.namespace, job.id, note=note, stack=stack_name(job))

@@ -10,10 +10,15 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
-from nomadpy.backups.selection import choose_together, preferred, why_skipped
+from nomadpy.backups.selection import choose_set, choose_together, preferred, why_skipped
+from nomadpy.hcl.durations import format_duration
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import VolumeBackup
 from nomadpy.restore.journal import Part, is_within, timestamp
+from nomadpy.runtime.units import SECOND
+
+_MAX_SET = 100
+"""The IDs must fit in a URL."""
 
 
 def read(client: Client, part: Part) -> HostVolume:
@@ -90,21 +95,59 @@ def choose_shared_capture(
 def align_backups(
     parts: list[Part], stored: dict[str, list[VolumeBackup]], until_ns: int
 ) -> list[str]:
-    """Apply `choose_shared_capture` to each set of a cluster's volumes, and return the warnings."""
-    sets: dict[str, list[Part]] = {}
+    """Give each stack's volumes one set of backups, or failing that, each service's one capture. Return the warnings."""
+    stacks: dict[tuple[str, str], list[Part]] = {}
     for part in parts:
         if part.id in stored or (part.backup_id and part.time_ns):
-            sets.setdefault(part.set_id or part.id, []).append(part)
-    warnings = (choose_shared_capture(members, stored, until_ns) for members in sets.values())
-    return list(filter(None, warnings))
+            stacks.setdefault((part.namespace, part.stack or part.set_id or part.id), []).append(
+                part
+            )
+    warnings = (_align_stack(members, stored, until_ns) for members in stacks.values())
+    return [warning for group in warnings for warning in group if warning]
+
+
+def _align_stack(
+    parts: list[Part], stored: dict[str, list[VolumeBackup]], until_ns: int
+) -> list[str]:
+    services: dict[str, list[Part]] = {}
+    for part in parts:
+        services.setdefault(part.set_id or part.id, []).append(part)
+    if len(services) > 1:
+        chosen = choose_set(
+            {
+                part.id: _candidates(part, stored[part.id], until_ns)
+                for part in parts
+                if part.id in stored
+            },
+            {part.backup_set for part in parts if part.id not in stored},
+        )
+        for part in (part for part in parts if part.id in chosen):
+            _select(part, chosen[part.id])
+            stored = stored | {part.id: [chosen[part.id]]}
+    warnings = [choose_shared_capture(members, stored, until_ns) for members in services.values()]
+    is_one_set = parts[0].backup_set and len({part.backup_set for part in parts}) == 1
+    return warnings if is_one_set or len(services) == 1 else [*warnings, mismatch_warning(parts)]
+
+
+def mismatch_warning(parts: list[Part]) -> str:
+    """Describe how far apart two or more of an application's volumes and databases are."""
+    oldest, *_, newest = sorted(parts, key=lambda part: part.time_ns)
+    gap = format_duration(max(1, round((newest.time_ns - oldest.time_ns) / SECOND)) * SECOND)
+    return (
+        f'Warning: the data is from different times. The {oldest.kind} "{oldest.name}" is {gap} older than the '
+        f'{newest.kind} "{newest.name}", so records from that period can refer to files or rows that are missing.'
+    )
 
 
 def _candidates(part: Part, stored: list[VolumeBackup], until_ns: int) -> list[VolumeBackup]:
-    return [row for row in stored if row.volume_id == part.id and is_within(row.time, until_ns)]
+    """Once a former volume with the same name is chosen, its other backups are the alternatives."""
+    source = next((row.volume_id for row in stored if row.id == part.backup_id), part.id)
+    return [row for row in stored if row.volume_id == source and is_within(row.time, until_ns)]
 
 
 def _select(part: Part, backup: VolumeBackup) -> None:
     part.backup_id, part.capture_id, part.time_ns = backup.id, backup.capture_id, backup.time
+    part.backup_set = backup.set_id
     part.note = "" if backup.consistent else "restored, but not from a point-in-time copy"
 
 
@@ -164,9 +207,17 @@ def run(client: Client, part: Part, kind: str, **flags: str) -> HostVolume:
 
 
 def back_up_together(client: Client, parts: list[Part]) -> None:
-    """Back up idle volumes. Backups that start together share a capture."""
-    for part in parts:
-        start(client, part, "backup")
+    """Back up volumes as one set."""
+    while busy := [part for part in parts if read(client, part).is_busy]:
+        wait_until_idle(client, busy[0])
+    if parts:
+        start(
+            client, parts[0], "backup", **{"with": ",".join(part.id for part in parts[1:_MAX_SET])}
+        )
+    for part in parts[1:]:
+        # An older server starts only the first.
+        if not read(client, part).is_busy:
+            start(client, part, "backup")
     for part in parts:
         operation = wait_until_idle(client, part).operation
         if operation is None or operation.scheduled or operation.step or operation.error:

@@ -158,6 +158,33 @@ def test_a_volume_without_a_shared_capture_causes_a_warning_and_the_others_still
     assert (backup_ids, warning.endswith("same moment: data, wal, logs")) == ("112", True)
 
 
+@pytest.mark.parametrize(
+    ("db", "uploads", "until_s", "expected", "gap"),
+    [
+        ({10: "a", 50: "b"}, {12: "a", 52: "b"}, 0, ["50", "52"], ""),
+        ({10: "a", 50: "b"}, {12: "a", 52: "b"}, 51, ["10", "12"], ""),
+        ({10: "a", 50: ""}, {12: "a"}, 0, ["10", "12"], ""),
+        ({50: ""}, {19: ""}, 0, ["50", "19"], "31s"),
+        ({10: "a", 86412: "b"}, {12: "a"}, 0, ["86412", "12"], "24h"),
+    ],
+)
+@pytest.mark.parametrize("suffix", ["", "-deleted"])
+def test_a_stack_gets_one_recent_set_or_a_warning(db, uploads, until_s, expected, gap, suffix):
+    stored = {
+        name: [
+            VolumeBackup(id=str(s), time=s * 10**9, volume_id=name + suffix, reason="", set_id=key)
+            for s, key in rows.items()
+        ]
+        for name, rows in {"db": db, "uploads": uploads}.items()
+    }
+    parts = [Part("volume", "default", name, name, stack="shop") for name in stored]
+    for part in parts:
+        choose_backup(part, stored[part.id], until_s * 10**9, any_volume=True)
+    warnings = align_backups(parts, stored, until_s * 10**9)
+    assert [part.backup_id for part in parts] == expected
+    assert f'"uploads" is {gap}' in warnings[0] if gap else not warnings
+
+
 def test_the_volumes_of_one_old_node_stay_together_and_those_of_others_spread():
     successors = {"old-1": "new-1"}
     assert rank_targets("old-1", ["new-2", "new-1"], successors)[0] == "new-1"

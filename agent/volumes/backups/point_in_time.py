@@ -32,6 +32,8 @@ class SharedCapture:
         self, group: asyncio.TaskGroup, captures: Captures, records: list[VolumeRecord]
     ) -> None:
         self.awaited = {record.id for record in records}
+        self.is_final = False
+        """Whether later writes can no longer end up in the backups."""
         self._group = group
         self._captures = captures
         self._records = records
@@ -62,9 +64,15 @@ class SharedCapture:
         if self._error:
             raise BackupError(self._error)
 
-    async def back_up(self, repository: Repository, volume_id: str, reason: str) -> tuple[str, str]:
-        """Return the backup's ID, and why it is inconsistent, or "". Raises BackupError."""
+    def start(self) -> None:
+        """Start capturing, unless that has begun. Call this within `joined`."""
         self._task = self._task or self._group.create_task(self._run(), name="volume capture")
+
+    async def back_up(
+        self, repository: Repository, volume_id: str, reason: str, set_id: str = ""
+    ) -> tuple[str, str]:
+        """Return the backup's ID, and why it is inconsistent, or "". Raises BackupError."""
+        self.start()
         await self._ready.wait()
         if not self._views:
             raise BackupError(self._error)
@@ -77,6 +85,7 @@ class SharedCapture:
             mounts=view.mounts,
             capture_id=self._id,
             time_ns=view.time_ns,
+            set_id=set_id,
         )
         if view.inconsistent or not view.is_live:
             return backup_id, view.inconsistent
@@ -89,7 +98,7 @@ class SharedCapture:
         await self._finish()
         self._task, self._copy_bytes, self._views = None, None, {}
         self._ready, self._finished = asyncio.Event(), asyncio.Event()
-        result = await self.back_up(repository, volume_id, reason)
+        result = await self.back_up(repository, volume_id, reason, set_id)
         with contextlib.suppress(BackupError):
             await repository.delete([backup_id])
         return result
@@ -113,6 +122,7 @@ class SharedCapture:
                 await hooks.enter_async_context(quiesced(tasks))
                 self._views = await self._capture(staged)
                 if self._is_detached():
+                    self.is_final = True
                     try:
                         await hooks.aclose()
                     except BackupError as error:

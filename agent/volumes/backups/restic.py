@@ -185,6 +185,7 @@ class Repository:
         mounts: str = "",
         capture_id: str = "",
         time_ns: int = 0,
+        set_id: str = "",
     ) -> str:
         """Back up a directory, and return the backup's ID. An unreadable file fails the backup, unless it was deleted during the backup.
 
@@ -198,6 +199,8 @@ class Repository:
             tags += ["--tag", _CONSISTENT]
         if capture_id:
             tags += ["--tag", f"capture={capture_id}"]
+        if set_id:
+            tags += ["--tag", f"set={set_id}"]
         stamp = ["--time", _restic_time(time_ns)] if time_ns else []
 
         async def created() -> list[str]:
@@ -416,6 +419,7 @@ def _backup_of(snapshot: _Snapshot) -> VolumeBackup:
         reason=tags.get("reason", ""),
         consistent=_CONSISTENT in tags,
         capture_id=tags.get("capture", ""),
+        set_id=tags.get("set", ""),
     )
 
 

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
 log = logs.get(__name__)
 
 REPLY_WAIT_S = 20.0
+_CAPTURE_POLLS = 100
 CONCURRENCY = 2
 SEARCH_S = 60.0
 SETTINGS_WAIT_S = 20.0
@@ -70,6 +71,7 @@ class BackupTasks:
         self._lock = lock
         self._captures = captures
         self._shared: dict[str, SharedCapture] = {}
+        self._running: dict[str, SharedCapture] = {}
         self._publish = publish
         self._tasks: dict[str, tuple[str, asyncio.Task[VolumeTaskReply]]] = {}
         self._images: ImageBackups | None = None
@@ -127,7 +129,12 @@ class BackupTasks:
             work = self._group.create_task(self._work(record, request), name=f"volume {record.id}")
             self._tasks[record.id] = (request.id, work)
         work = self._tasks[record.id][1]
-        await asyncio.wait([work], timeout=REPLY_WAIT_S)
+        polls = _CAPTURE_POLLS if request.set_id else 1
+        for _ in range(polls):
+            if (await asyncio.wait([work], timeout=REPLY_WAIT_S / polls))[0]:
+                break
+            if request.set_id and (capture := self._running.get(record.id)) and capture.is_final:
+                return VolumeTaskReply(captured=True)
         return work.result() if work.done() and not work.cancelled() else VolumeTaskReply()
 
     async def backups(self, _context: object, request: VolumeBackupsRequest) -> VolumeBackupsReply:
@@ -184,9 +191,12 @@ class BackupTasks:
     async def _work(self, record: VolumeRecord, request: VolumeTask) -> VolumeTaskReply:
         try:
             if request.kind == "backup":
-                capture = self._capture_for(record, request)
-                async with capture.joined(record.id), self._slots.slot(record.namespace):
-                    return await self._back_up(record, capture, request)
+                capture = self._running[record.id] = self._capture_for(record, request)
+                async with capture.joined(record.id):
+                    if request.is_urgent:
+                        capture.start()
+                    async with self._slots.slot(record.namespace):
+                        return await self._back_up(record, capture, request)
             async with self._slots.slot(record.namespace):
                 path = await asyncio.to_thread(_checked_path, record.path)
                 # The volume holds both the current and the restored files until they are swapped.
@@ -197,6 +207,8 @@ class BackupTasks:
             log.error("volume operation failed", volume_id=record.id, error=str(error))
             incomplete = await asyncio.to_thread(replace_files.is_incomplete, Path(record.path))
             return VolumeTaskReply(done=True, error=str(error), incomplete=incomplete)
+        finally:
+            self._running.pop(record.id, None)
 
     def _capture_for(self, record: VolumeRecord, request: VolumeTask) -> SharedCapture:
         from nomadpy.agent.volumes.backups.point_in_time import SharedCapture
@@ -238,7 +250,9 @@ class BackupTasks:
                 str(path), record.id, request.reason, consistent=True
             )
         else:
-            backup_id, inconsistent = await capture.back_up(repository, record.id, request.reason)
+            backup_id, inconsistent = await capture.back_up(
+                repository, record.id, request.reason, request.set_id
+            )
         if inconsistent:
             log.warning(
                 "backup is not a point-in-time copy", volume_id=record.id, cause=inconsistent

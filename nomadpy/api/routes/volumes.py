@@ -61,7 +61,7 @@ def _operation(method: Method[calls.Write, Answer], *switches: str) -> Handler:
         call = calls.Write(
             id=request.match_info["id"],
             options=write_options(api, request),
-            flags=flags(request, switches=switches, words=_QUERY_PARAMETERS),
+            flags=flags(request, switches=switches, words=(*_QUERY_PARAMETERS, "with")),
         )
         response = await api.caller.call(method, call, timeout_s=NODE_WAIT_S)
         return await write_response(request, response)

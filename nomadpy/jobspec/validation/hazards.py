@@ -94,6 +94,16 @@ def _has_canaries(job: Job, group: TaskGroup) -> bool:
     return bool(job.type == "service" and group.update and group.update.canary)
 
 
+def has_database_volume(job: Job) -> bool:
+    """Whether a job mounts a volume where a well-known database keeps its files."""
+    return any(
+        _is_database_directory(task, mount.destination or "")
+        for group in job.task_groups or ()
+        for task in group.tasks or ()
+        for mount in task.volume_mounts or ()
+    )
+
+
 def _is_database_directory(task: Task, destination: str) -> bool:
     path, image = posixpath.normpath(destination), str((task.config or {}).get("image", ""))
     return path in _DATABASE_DIRECTORIES or (path == "/data" and bool(_REDIS_IMAGE.search(image)))

@@ -34,6 +34,7 @@ class VolumeTask(Call, frozen=True, kw_only=True, omit_defaults=True):
     unused: wait until no allocation uses the volume.
     companions: the IDs of other volumes to capture at the same moment. Backups with one `capture_id` share that capture,
     if they are requested within 5 minutes of it.
+    set_id: label the backup with this, and reply as soon as it is captured. is_urgent: capture it before waiting for other uploads.
     """
 
     id: str
@@ -47,6 +48,8 @@ class VolumeTask(Call, frozen=True, kw_only=True, omit_defaults=True):
     backup_id: str = ""
     companions: list[str] = []
     capture_id: str = ""
+    set_id: str = ""
+    is_urgent: bool = False
 
 
 class VolumeTaskReply(Call, frozen=True, kw_only=True, omit_defaults=True):
@@ -60,6 +63,7 @@ class VolumeTaskReply(Call, frozen=True, kw_only=True, omit_defaults=True):
     error: str = ""
     incomplete: bool = False
     inconsistent: str = ""
+    captured: bool = False
 
 
 class VolumeBackupsRequest(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -74,7 +74,8 @@ class VolumeOperation(Wire, frozen=True, kw_only=True, omit_defaults=True):
 class VolumeBackup(Wire, frozen=True, kw_only=True):
     """A restic snapshot of a volume. `time` is in Unix nanoseconds. `consistent`: it is known to be a point-in-time copy.
 
-    Backups of several volumes that were captured together have the same `capture_id`.
+    Backups of several volumes that were captured together have the same `capture_id`. Those of a stack that were captured in
+    dependency order have the same `set_id`.
     """
 
     id: str
@@ -83,6 +84,7 @@ class VolumeBackup(Wire, frozen=True, kw_only=True):
     reason: str
     consistent: bool = False
     capture_id: str = ""
+    set_id: str = ""
 
 
 class VolumePlan(Wire, frozen=True, kw_only=True):

@@ -51,7 +51,7 @@ def record_of(state: Snapshot, item: BackupItem) -> BackupRecord:
 
 
 class Inventory:
-    """`items` starts with the state. `contents` changes when a restore would need a newer snapshot to find some data.
+    """`items` starts with the state. `contents` changes when a restore would need a newer snapshot to find some data or servers.
 
     `databases` has the variable of each database that should be taking backups.
     """
@@ -63,6 +63,7 @@ class Inventory:
         now_ns: int,
         image_errors: Mapping[ImageKey, str],
         copy_problems: Mapping[Origin, str] | None = None,
+        servers: Sequence[str] = (),
     ) -> None:
         self.state, self.now_ns, self.policy = state, now_ns, policy_of(state)
         self.databases: dict[ItemKey, Mapping[str, str]] = {}
@@ -70,7 +71,9 @@ class Inventory:
         data.sort(key=lambda item: (item.namespace, item.kind, item.name))
         saved_images = [image.key for image in values(state.rows(IMAGES)) if image.backup_time]
         known = [(item.key, bool(item.backup_time)) for item in data if item.is_covered]
-        self.contents = hashlib.sha256(repr((known, saved_images)).encode()).hexdigest()[:16]
+        self.contents = hashlib.sha256(repr((known, saved_images, servers)).encode()).hexdigest()[
+            :16
+        ]
         items = [self._cluster_state(), *data, *_repositories(data), *self._unsupported()]
         items += self._uncopied_images(copy_problems or {})
         self.items = [self._assessed(item) for item in items]

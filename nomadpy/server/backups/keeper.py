@@ -87,6 +87,7 @@ class BackupKeeper(Duty):
             core.clock.now_ns(),
             self._image_errors,
             self._copy_problems,
+            sorted(f"{peer.id} {peer.address}" for peer, _ in core.raft.peers()),
         )
 
     async def run(self) -> None:

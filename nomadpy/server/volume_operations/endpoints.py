@@ -88,8 +88,14 @@ class VolumeOperationEndpoints:
         return Answer()
 
     async def back_up(self, _: CallContext, request: calls.Write) -> Answer:
-        """Start a backup. If its jobs also use other volumes, the operation is returned with `Warnings`."""
+        """Start a backup. If its jobs also use other volumes, the operation is returned with `Warnings`.
+
+        The `with` flag lists the IDs of other volumes to back up as one set, separated by commas.
+        """
         volume = self._volumes.to_back_up(request)
+        if ids := set(request.flags.get("with", "").split(",")) - {"", volume.id}:
+            others = (self._volumes.to_back_up(replace(request, id=key)) for key in sorted(ids))
+            return await self._back_up_set([volume, *others])
         warning = lone_backup_warning(self._core.snapshot(), volume)
         operation = VolumeOperation(id="", kind="backup", step="backup")
         return await self._start(volume, operation, warning)
@@ -198,6 +204,15 @@ class VolumeOperationEndpoints:
         if warning:
             return written(msgspec.to_builtins(operation) | {"Warnings": warning}, applied.index)
         return written(operation, applied.index)
+
+    async def _back_up_set(self, volumes: list[HostVolume]) -> Answer:
+        changes = []
+        for volume in volumes:
+            check_idle(volume)
+            operation = VolumeOperation(id=self._core.entropy.uuid(), kind="backup", step="backup")
+            changes.append(progress.change(volume, operation))
+        applied = await self._core.propose(progress.as_command(changes))
+        return written(changes[0].after, applied.index)
 
     async def _wait_for_policy_backups(self, request: calls.Write) -> None:
         """A relocation does not cancel a backup on the node, so give it time to finish."""

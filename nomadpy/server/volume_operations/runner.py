@@ -22,10 +22,10 @@ from nomadpy.runtime.units import SECOND
 from nomadpy.server.core import Core
 from nomadpy.server.forward import Router
 from nomadpy.server.host_volumes.endpoints import NODE_TIMEOUT_S, create_on_node, delete_on_node
-from nomadpy.server.host_volumes.sets import VolumeSets
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.volume_operations import progress, schedule
+from nomadpy.server.volume_operations.backup_sets import BackupSets
 from nomadpy.server.volume_operations.progress import WaitingError
 from nomadpy.server.volume_operations.relocation import Relocation
 from nomadpy.server.volume_operations.users import evaluations_of_users, stop_users
@@ -38,7 +38,7 @@ log = logs.get(__name__)
 
 RETRY_S = 2.0
 _STOP_POLL_S = 0.2
-_SAME_CAPTURE_NS = 2 * SECOND
+_SET_WAIT_NS = 120 * SECOND
 MAX_SLEEP_S = 600.0
 """Bounds how long a jump of the wall clock can delay a backup."""
 MAX_ERROR = 1000
@@ -55,12 +55,13 @@ class VolumeOperations(Duty):
     def __init__(self, core: Core, router: Router) -> None:
         self._core = core
         self._router = router
+        self._sets = BackupSets(core)
         self._wakes: dict[VolumeKey, asyncio.Event] = {}
         self._new: asyncio.Queue[VolumeKey] = asyncio.Queue()
 
     def restore(self, snapshot: Snapshot) -> None:
         """Find the volumes that need attention."""
-        self._wakes, self._new = {}, asyncio.Queue()
+        self._wakes, self._new, self._sets = {}, asyncio.Queue(), BackupSets(self._core)
         for volume in snapshot.host_volumes():
             self._watch(volume)
 
@@ -109,13 +110,15 @@ class VolumeOperations(Duty):
         now_ns, due_ns = self._core.clock.now_ns(), schedule.due_ns(self._core.snapshot(), volume)
         if due_ns is None or due_ns > now_ns:
             return min(MAX_SLEEP_S, (due_ns - now_ns) / 1e9) if due_ns else MAX_SLEEP_S
-        if not schedule.can_start(self._core.snapshot(), volume):
+        snapshot = self._core.snapshot()
+        others, late = schedule.started_with(snapshot, volume, now_ns)
+        if not schedule.can_start(snapshot, volume) or (late and now_ns < due_ns + _SET_WAIT_NS):
             # Volumes that wait for the same node start at the same moment.
             return RETRY_S - self._core.clock.monotonic() % RETRY_S
         operation = VolumeOperation(id="", kind="backup", step="backup", scheduled=True)
         changes = [
             progress.change(member, replace(operation, id=self._core.entropy.uuid()))
-            for member in (volume, *schedule.retried_with(self._core.snapshot(), volume, now_ns))
+            for member in (volume, *others)
         ]
         await self._core.propose(progress.as_command(changes))
         return RETRY_S
@@ -135,6 +138,7 @@ class VolumeOperations(Duty):
         except (WaitingError, NomadError) as error:
             reason, incomplete = str(error)[:MAX_ERROR], operation.step == "restore"
             if isinstance(error, WaitingError) or error.code not in _FAILURES:
+                self._sets.release(volume)
                 changes = [progress.waiting(member, reason) for member in members]
             else:
                 changes = [
@@ -185,24 +189,6 @@ class VolumeOperations(Duty):
                 "volume_backups repository"
             )
 
-    async def _with_companions(self, volume: HostVolume, request: VolumeTask) -> VolumeTask:
-        """Let the backups of a service's volumes share one capture, if they start together."""
-        assert volume.operation is not None
-        if len(VolumeSets(self._core.snapshot()).of(volume)) == 1:
-            return request
-        await asyncio.sleep(_SAME_CAPTURE_NS / SECOND)
-        started = {
-            member.id: member.operation.id
-            for member in VolumeSets(self._core.snapshot()).of(volume)
-            if member.operation
-            and member.operation.kind == "backup"
-            and abs(member.operation.start_time - volume.operation.start_time) <= _SAME_CAPTURE_NS
-        }
-        companions = sorted(started.keys() - {volume.id})
-        return replace(
-            request, companions=companions, capture_id=min(started.values()) if companions else ""
-        )
-
     async def _run_task(
         self, volume: HostVolume, operation: VolumeOperation, on_node: HostVolume, node_pool: str
     ) -> HostVolumeOperationSet:
@@ -222,8 +208,13 @@ class VolumeOperations(Duty):
             backup_id=operation.backup_id,
         )
         if operation.kind == "backup":
-            request = await self._with_companions(volume, request)
+            if (prepared := await self._sets.prepare(volume, request)) is None:
+                return progress.change(volume, operation)
+            request = prepared
         reply = await self._router.call(client.RUN_VOLUME_TASK, request, timeout_s=NODE_TIMEOUT_S)
+        if reply.captured:
+            self._sets.release(volume)
+            return await self._run_task(volume, operation, on_node, node_pool)
         if not reply.done:
             return progress.change(volume, replace(operation, waiting=""))
         if reply.error:

@@ -9,7 +9,7 @@ from nomadpy.models.nodes.volume_backup import DEFAULT_KEEP, MAX_KEEP
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.backups.policy import covers, has_current_settings, next_multiple, policy_of
 from nomadpy.server.host_volumes.rules import backup_problem
-from nomadpy.server.host_volumes.sets import VolumeSets
+from nomadpy.server.volume_operations.backup_sets import backed_up_with
 from nomadpy.server.volume_operations.progress import CANCELED, next_backup_ns, restore_time
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.reads import Reads
@@ -71,22 +71,30 @@ def due_ns(state: Reads, volume: HostVolume) -> int | None:
     return first_ns
 
 
+def started_with(
+    state: Snapshot, volume: HostVolume, now_ns: int
+) -> tuple[list[HostVolume], list[HostVolume]]:
+    """Return the volumes that join the policy's backup of this one to make a set, and those that cannot join yet."""
+    ready: list[HostVolume] = []
+    late: list[HostVolume] = []
+    for other in backed_up_with(state, volume) if covers(state, volume) else ():
+        node, last = state.node(other.node_id), other.operation
+        if (
+            covers(state, other)
+            and node
+            and node.status == "ready"
+            and not other.restore_incomplete
+        ):
+            # Whoever follows a requested operation must see its result first.
+            is_seen = last is None or last.scheduled or last.end_time + RESULT_NS <= now_ns
+            can_join = is_seen and not other.is_busy and can_start(state, other)
+            (ready if can_join else late).append(other)
+    return ready, late
+
+
 def retried_with(state: Snapshot, volume: HostVolume, now_ns: int) -> list[HostVolume]:
-    """Return the volumes that join the policy's retry of a failed backup, so that the service gets a shared capture."""
-    if not (failure(volume) and covers(state, volume)):
-        return []
-    return [
-        other
-        for other in VolumeSets(state).of(volume)[1:]
-        if covers(state, other)
-        and not (other.is_busy or other.restore_incomplete)
-        # Whoever follows a requested operation must see its result first.
-        and (
-            (last := other.operation) is None
-            or last.scheduled
-            or last.end_time + RESULT_NS <= now_ns
-        )
-    ]
+    """Return the volumes that join the policy's retry of a failed backup."""
+    return started_with(state, volume, now_ns)[0] if failure(volume) else []
 
 
 def can_start(state: Reads, volume: HostVolume) -> bool:

@@ -53,6 +53,19 @@ async def test_a_new_leader_continues_to_back_up_the_state_and_a_later_volume(bu
         assert volume["ClusterBackupInterval"] == 20 * SECOND
 
 
+async def test_the_state_is_backed_up_when_the_servers_change(bucket):
+    async with storage(servers=3) as store:
+        world = store.world
+        await bucket.connect(store)
+        await enable(world, interval=2000 * 3600 * SECOND)
+        await store.until(lambda: statuses(world)["state"] == "ok")
+        count, raft = len(bucket.saved_by), world.leader.server.core.raft
+        follower = next(server for server in world.servers if server is not world.leader)
+        peer = next(peer for peer, _ in raft.peers() if peer.address == follower.address)
+        await raft.remove_server(peer.id)
+        await store.until(lambda: len(bucket.saved_by) > count)
+
+
 async def test_failed_backups_are_retried_long_before_the_next_scheduled_ones(bucket):
     async with storage() as store:
         world = store.world
