@@ -19,8 +19,11 @@ def reboot_reason(root: Path = Path("/"), running: str = "") -> str:
 
 
 def _flavor(release: str) -> list[str]:
-    return re.findall(r"[a-z]+", release)
+    """A suffix of the version, such as "+deb13", changes with the distribution and is not part of the flavor."""
+    return re.findall(r"[a-z]+", re.sub(r"\+(deb|bpo)", "", release))
 
 
-def _version(release: str) -> list[int]:
-    return [int(number) for number in re.findall(r"[0-9]+", release)]
+def _version(release: str) -> list[list[int]]:
+    """Keep dotted numbers together, so that the 1 of "deb13.1-amd64" is not compared with the 64 of "deb13-amd64"."""
+    groups = re.findall(r"[0-9]+(?:[.+][0-9]+)*", release)
+    return [[int(number) for number in re.split(r"[.+]", group)] for group in groups]

@@ -25,6 +25,10 @@ server {
     [
         ("6.1.0-9-amd64", "boot/vmlinuz-6.1.0-10-amd64", True),
         ("6.12.38+deb13-amd64", "boot/vmlinuz-6.12.41+deb13-amd64", True),
+        ("6.12.115+deb13-cloud-amd64", "boot/vmlinuz-6.12.115+deb13.1-cloud-amd64", True),
+        ("6.12.115+deb13.1-cloud-amd64", "boot/vmlinuz-6.12.115+deb13-cloud-amd64", False),
+        ("6.12.74+deb13-arm64", "boot/vmlinuz-6.12.74+deb13+1-arm64", True),
+        ("6.1.0-40-amd64", "boot/vmlinuz-6.12.41+deb13-amd64", True),
         ("6.8.0-45-generic", "run/reboot-required", True),
         ("6.1.0-10-amd64", "boot/vmlinuz-6.1.0-9-amd64", False),
         ("6.1.0-9-cloud-amd64", "boot/vmlinuz-6.1.0-10-amd64", False),
