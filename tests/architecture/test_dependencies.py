@@ -9,7 +9,7 @@ import pytest
 from packaging.markers import Marker
 from packaging.requirements import Requirement
 from packaging.specifiers import SpecifierSet
-from packaging.tags import compatible_tags, cpython_tags
+from packaging.tags import compatible_tags, cpython_tags, mac_platforms
 from packaging.utils import canonicalize_name, parse_wheel_filename
 
 from nomadpy.runtime.python_versions import RANGE, SUPPORTED
@@ -43,37 +43,46 @@ def test_every_imported_package_is_a_declared_dependency(import_graph):
     assert undeclared == set()
 
 
-def locked_dependencies(version, machine):
+def locked_dependencies(version, machine, system="linux"):
+    entries = tomllib.loads((ROOT / "uv.lock").read_text())["package"]
+    # A dependency names a version only if several are locked.
     packages = {
-        entry["name"]: entry for entry in tomllib.loads((ROOT / "uv.lock").read_text())["package"]
+        (entry["name"], key): entry for entry in entries for key in (None, entry.get("version"))
     }
     environment = {
         "python_version": "{}.{}".format(*version),
         "python_full_version": "{}.{}.0".format(*version),
         "platform_machine": machine,
+        "sys_platform": system,
     }
-    project = packages["nomadpy"]
+    project = packages["nomadpy", None]
     resolved, pending = {}, [*project["dependencies"], *project["optional-dependencies"]["tracing"]]
     while pending:
         dependency = pending.pop()
         if "marker" in dependency and not Marker(dependency["marker"]).evaluate(environment):
             continue
         if dependency["name"] not in resolved:
-            package = resolved[dependency["name"]] = packages[dependency["name"]]
+            package = packages[dependency["name"], dependency.get("version")]
+            resolved[dependency["name"]] = package
             pending += package.get("dependencies", [])
     return resolved
 
 
-@pytest.mark.parametrize("machine", ["x86_64", "aarch64"])
+@pytest.mark.parametrize(
+    "platform", ["linux-x86_64", "linux-aarch64", "darwin-x86_64", "darwin-arm64"]
+)
 @pytest.mark.parametrize("version", SUPPORTED, ids=lambda version: "{}.{}".format(*version))
-def test_every_supported_python_installs_without_a_compiler(version, machine):
+def test_every_supported_python_installs_without_a_compiler(version, platform):
+    system, machine = platform.split("-")
     platforms = [f"manylinux_2_{minor}_{machine}" for minor in range(5, GLIBC_MINOR + 1)]
     platforms.append(f"manylinux2014_{machine}")
+    if system == "darwin":
+        platforms = list(mac_platforms((15, 0), machine))
     abi = "cp{}{}".format(*version)
     usable = {*cpython_tags(version, [abi], platforms), *compatible_tags(version, abi, platforms)}
     without_wheel = {
         name
-        for name, package in locked_dependencies(version, machine).items()
+        for name, package in locked_dependencies(version, machine, system).items()
         if not any(
             usable & parse_wheel_filename(wheel["url"].rpartition("/")[2])[3]
             for wheel in package.get("wheels", [])
