@@ -26,7 +26,9 @@ class Key(msgspec.Struct, frozen=True, kw_only=True):
 
 def generate(entropy: Entropy, now_ns: int) -> Key:
     """Return a new Curve25519 key pair."""
-    private = entropy.token_bytes(32)
+    # Clamp the key as `wg genkey` does (RFC 7748, section 5), so that it equals the one that the kernel reports.
+    first, *middle, last = entropy.token_bytes(32)
+    private = bytes([first & 248, *middle, last & 127 | 64])
     public = X25519PrivateKey.from_private_bytes(private).public_key().public_bytes_raw()
     return Key(
         private=base64.b64encode(private).decode(),

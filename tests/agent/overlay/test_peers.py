@@ -1,8 +1,11 @@
 """The node's copy of the subnet table, and the tunnel that it chooses for each peer."""
 
+import base64
+from types import SimpleNamespace
+
 from msgspec.structs import replace
 
-from nomadpy.agent.overlay import plan
+from nomadpy.agent.overlay import keys, plan
 from nomadpy.agent.overlay.membership import VXLAN, WIREGUARD, Member
 from nomadpy.agent.overlay.peers import Journal, PeerTable
 from nomadpy.models.calls import NetworkChanges
@@ -54,3 +57,10 @@ def test_a_rotated_key_replaces_the_old_one_and_an_unchanged_peer_keeps_its_lear
     ]
     [renamed] = plan.batch_for(BOTH, [(row(1, "k"), row(1, "k", node_name="x"))], keepalive=True).wg
     assert "endpoint" not in renamed
+
+
+def test_a_private_key_is_clamped_and_has_the_public_key_from_rfc_7748():
+    secret = bytes.fromhex("77076d0a7318a57d3c16c17251b26645df4c2f87ebc0992ab177fba51db92c2a")
+    key = keys.generate(SimpleNamespace(token_bytes=lambda _: secret), 0)
+    assert base64.b64decode(key.private) == b"\x70" + secret[1:-1] + b"\x6a"
+    assert base64.b64decode(key.public).hex().startswith("8520f0098930a754748b7ddcb43ef75a")
