@@ -33,6 +33,7 @@ from nomadpy.pki.pem import plain_pem
 from nomadpy.runtime import logs
 from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.event_loop.ticks import until_tick_s
+from nomadpy.runtime.programs import replaced_files
 
 if TYPE_CHECKING:
     from nomadpy.agent.ingress.floating_ip import FloatingIp
@@ -43,7 +44,7 @@ CHECK_S = 1.0
 """How often a running HAProxy is checked."""
 _CHECKS_PER_RECONCILE = 30
 SEARCH_S = 30.0
-"""How often to look for HAProxy while it is not installed."""
+"""How often to look for HAProxy while it is not installed, and for updates to it afterward."""
 RETRY_S = 5.0
 """The delay before a rejected configuration is tried again."""
 
@@ -83,6 +84,8 @@ class IngressController:
         self._built: tuple[Site, Configuration] | None = None
         self._installed = ""
         self._synced: tuple[Worker, str] | None = None
+        self._outdated: Worker | None = None
+        """The last worker whose program or libraries were updated."""
         self._rejected: tuple[str, float, str] = ("", 0.0, "")
         self._loaded: list[Route] = []
         self._served = Site()
@@ -198,9 +201,22 @@ class IngressController:
             self._searched.set()
             self._changed.set()
             if self._program is not None:
-                return
+                await self._follow_updates(self._program.path)
             await asyncio.sleep(SEARCH_S)
         self._searched.set()
+
+    async def _follow_updates(self, path: str) -> NoReturn:
+        """Request a reload after a package update, which restarts only the package's own service."""
+        while True:
+            await asyncio.sleep(until_tick_s(SEARCH_S))
+            worker = self._synced and self._synced[0]
+            if worker and (files := await asyncio.to_thread(replaced_files, worker.pid)):
+                log.info("HAProxy was updated", files=files)
+                # If the new program is unusable, the reload reports that, and the old one keeps serving.
+                with contextlib.suppress(HaproxyError):
+                    self._program = await asyncio.to_thread(find_program, path)
+                self._outdated, self._built = worker, None
+                self._changed.set()
 
     async def _supervise(self, group: asyncio.TaskGroup) -> NoReturn:
         await self._searched.wait()
@@ -235,8 +251,9 @@ class IngressController:
         # The operator's certificate file can change at any time.
         if not desired or not self._built or (desired.proxy.web_certificate and desired.named):
             return False
+        text = self._built[1].text
         try:
-            running = (await haproxy.api.worker(), self._built[1].text)
+            running = (await haproxy.api.worker(), text)
             return running == self._synced and not haproxy.is_log_full
         except (HaproxyError, OSError):
             return False
@@ -300,6 +317,10 @@ class IngressController:
         else:
             haproxy.release_memory(worker)
         self._installed, self._loaded, self._served = config.text, site.routes, site
+        if self._outdated is not None:
+            if self._outdated == await haproxy.api.worker():
+                await self._load(program, config, self._outdated)
+            self._outdated = None
 
     async def _withhold(
         self, worker: Worker, config: Configuration, routes: list[Route], problems: list[str]

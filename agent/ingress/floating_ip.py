@@ -31,6 +31,7 @@ log = logs.get(__name__)
 _CHECK_S = 1.0
 _CHECKS_WITHOUT_PEERS = 15
 """After a boot, the servers get this long to list the peers. Then the election runs with the last known ones."""
+_CHECKS_PER_UPDATE = 30
 _QUIESCE_S = 2.0
 """How long requests in progress get to finish. TCP retries a new connection after 1 and 3 seconds."""
 _TABLE = "nomadpy_handover"
@@ -167,6 +168,11 @@ class FloatingIp:
             if (installed := keepalived.installed()) and (lacks_servers or keepalived.is_running()):
                 await keepalived.apply(installed)
         elif not (self.is_drained and self._has_successor(source)):
+            # The holder keeps its process, because moving the address would break open connections.
+            is_due = self._checks % _CHECKS_PER_UPDATE == 0
+            if is_due and (files := keepalived.replaced_files()) and not self._is_held():
+                log.info("restarting keepalived after an update", files=files)
+                await keepalived.release()
             hook = self._settings.floating_ip_hook
             await keepalived.apply(
                 configuration(self._address, interface, source, peers, port=ports[0], hook=hook)

@@ -20,6 +20,7 @@ from nomadpy.agent.ingress.settings import KEEPALIVED_CONFIG
 from nomadpy.agent.overlay import host
 from nomadpy.config.interfaces import FLOATING_LABEL
 from nomadpy.runtime.atomic_file import replace_file
+from nomadpy.runtime.programs import replaced_files
 
 _WAIT_S = 10.0
 _STARTUP_DELAY_S = 2
@@ -102,6 +103,11 @@ class Keepalived:
     def is_running(self) -> bool:
         """Whether its main process exists."""
         return self._process() is not None
+
+    def replaced_files(self) -> list[str]:
+        """Return the program and libraries that were updated since it started."""
+        process = self._process()
+        return replaced_files(process.pid) if process else []
 
     async def apply(self, text: str) -> None:
         """Run with this configuration. A reload keeps the address."""

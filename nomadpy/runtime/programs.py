@@ -1,4 +1,4 @@
-"""Run a program to completion and capture its output as text."""
+"""Run a program to completion and capture its output as text, or find out whether a running one is outdated."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 _SHOWN_WORDS = 6
 _SHOWN_CHARACTERS = 1000
 _KILL_WAIT_S = 1.0
+_DELETED = " (deleted)\n"
 
 
 def run(
@@ -97,3 +98,17 @@ async def run_async(
                 process.kill()
                 await asyncio.wait_for(process.wait(), _KILL_WAIT_S)
     return subprocess.CompletedProcess(command, process.returncode or 0, stdout, stderr)
+
+
+def replaced_files(pid: int) -> list[str]:
+    """Return the program and libraries of a process that were replaced or deleted since it loaded them.
+
+    The list is empty if the process has exited or cannot be inspected.
+    """
+    try:
+        with open(f"/proc/{pid}/maps", errors="replace") as file:
+            deleted = [line.split(maxsplit=5) for line in file if line.endswith(_DELETED)]
+    except OSError:
+        return []
+    paths = {fields[5].removesuffix(_DELETED) for fields in deleted if fields[1] == "r-xp"}
+    return sorted(path for path in paths if not path.startswith(("/memfd:", "/dev/")))

@@ -15,6 +15,7 @@ from nomadpy.agent.proxy import control
 from nomadpy.agent.proxy.messages import SOCKET, Request, Status, code_version
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import DefiniteError
+from nomadpy.runtime.programs import replaced_files
 
 log = logs.get(__name__)
 
@@ -54,6 +55,12 @@ class ProxyClient:
     async def ensure(self) -> Status:
         """Ensure that a process with the current code is running. Raises ProxyError if it fails to start."""
         status = await self._ensure()
+        # Restarting the agent also applies updates of Python and its libraries to the proxy.
+        if not self._moved and await asyncio.to_thread(replaced_files, status.pid):
+            try:
+                status = await self._replace(status)
+            except ProxyError as error:
+                log.warning("the service proxy still runs outdated libraries", error=error.message)
         if status.pid != self._moved:
             # Like tasks, the proxy outlives the agent's systemd service.
             await asyncio.to_thread(
@@ -69,6 +76,11 @@ class ProxyClient:
             status = None
         if status is not None and status.version == self._version:
             return status
+        return await self._replace(status)
+
+    async def _replace(self, old: Status | None) -> Status:
+        """Start a process, which takes over the old one's listeners."""
+        old_pid = old.pid if old else 0
         await asyncio.to_thread(self._start)
         try:
             async with asyncio.timeout(START_S):
@@ -78,11 +90,11 @@ class ProxyClient:
                         started = await self.ask(Request(op="status"))
                     except ProxyError:
                         continue
-                    if started.version == self._version:
+                    if started.version == self._version and started.pid != old_pid:
                         break
         except TimeoutError as error:
             raise ProxyError(f"the service proxy failed to start: {self._log_tail()}") from error
-        log.info("service proxy started", pid=started.pid, replaces=status.pid if status else 0)
+        log.info("service proxy started", pid=started.pid, replaces=old_pid)
         return started
 
     def _start(self) -> None:

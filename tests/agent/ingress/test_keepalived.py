@@ -1,6 +1,7 @@
 """Two real keepalived instances, each in its own network namespace, elect one holder."""
 
 import asyncio
+import os
 import socket
 import subprocess
 import sys
@@ -10,9 +11,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from nomadpy.agent.ingress import floating_ip
 from nomadpy.agent.ingress.floating_ip import FloatingIp, IngressSettings
 from nomadpy.agent.ingress.keepalived import configuration
 from tests.support.network_namespaces import own_network
+from tests.support.package_updates import install_copy
 
 pytestmark = pytest.mark.real_time
 
@@ -193,3 +196,35 @@ def test_a_returning_host_registers_as_a_peer_and_waits_until_the_others_know_it
         ip(f"address add {source}/24 dev eth0")
         with socket.create_server(("0.0.0.0", 80)):
             asyncio.run(boot())
+
+
+@pytest.mark.slow
+def test_an_updated_keepalived_restarts_unless_it_holds_the_address(tmp_path, monkeypatch):
+    source, program = "192.0.2.1", install_copy("keepalived", tmp_path / "keepalived")
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    monkeypatch.setattr(floating_ip, "_CHECKS_PER_UPDATE", 1)
+    haproxy = SimpleNamespace(directory=tmp_path, bound=lambda: [("0.0.0.0", 80)])
+
+    async def update():
+        node = FloatingIp(haproxy, IngressSettings(floating_ip=ADDRESS), lambda: source, str)
+        node.peers = [SimpleNamespace(address=source, floating_ip=ADDRESS, available=True)]
+        try:
+            async with asyncio.timeout(60):
+                with socket.create_server(("0.0.0.0", 80)):
+                    while " active " not in (await node._check())[0]:
+                        await asyncio.sleep(0.1)
+                    install_copy("keepalived", program)
+                    await node._check()
+                    assert node._keepalived.replaced_files() == [program]
+                while node._keepalived.replaced_files():
+                    await node._check()
+                    await asyncio.sleep(0.1)
+            assert node._keepalived.is_running()
+        finally:
+            await node._keepalived.stop()
+
+    with own_network():
+        ip("link add eth0 up type veth peer name eth1")
+        ip("link set eth1 up")
+        ip(f"address add {source}/24 dev eth0")
+        asyncio.run(update())

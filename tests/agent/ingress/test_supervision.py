@@ -14,6 +14,7 @@ import pytest
 from nomadpy.agent.ingress import controller
 from nomadpy.models.nodes.proxy import ProxiedService
 from tests.support.agent.ingress_world import HOST, ingress_node, route
+from tests.support.package_updates import install_copy
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
@@ -83,6 +84,28 @@ async def test_reloads_lose_no_request(tmp_path):
             loads = (node.names(url, 50, "-dx") for url in (PLAIN, SECURE))
             assert await asyncio.gather(*loads) == [{"one": 50}] * 2
         await reloading
+
+
+async def test_an_updated_program_takes_over_without_losing_a_request(tmp_path, monkeypatch):
+    monkeypatch.setattr(controller, "SEARCH_S", 0.2)
+    monkeypatch.setattr(controller, "RETRY_S", 0.2)
+    program = install_copy("haproxy", tmp_path / "haproxy")
+    async with ingress_node(tmp_path, program=program) as node:
+        await node.serve(route("web", await node.instance("one")))
+        await node.certify(HOST)
+        install_copy("false", program)
+        await reported(node, "haproxy -c failed")
+        await node.serve(route("web", await node.instance("two")))
+
+        async def is_current():
+            assert await node.names(SECURE, 50, "-dx") == {"two": 50}
+            worker = psutil.Process((await node.haproxy.api.worker()).pid)
+            paths = {os.readlink(f"/proc/{pid}/exe") for pid in (worker.pid, worker.ppid())}
+            return paths == {program} and PROBLEMS not in node.attributes
+
+        for _ in range(2):
+            install_copy("haproxy", program)
+            await until(is_current)
 
 
 async def test_a_busy_port_is_reported_and_taken_once_it_is_free(tmp_path):

@@ -291,6 +291,20 @@ async def test_a_new_version_takes_over_without_refusing_a_connection(
     assert (await world.stats()).connections >= sum(client.result() for client in clients)
 
 
+async def test_a_restarted_agent_replaces_a_proxy_whose_libraries_were_updated(
+    world: World, backends: list[Backend], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await world.serve(backends[0])
+    old = await world.client.ensure()
+    assert (await ProxyClient(world.directory).ensure()).pid == old.pid
+    monkeypatch.setattr(f"{ProxyClient.__module__}.replaced_files", lambda _: ["libssl.so.3"])
+    with monkeypatch.context() as broken:
+        broken.setattr("sys.executable", "/bin/false")
+        assert (await ProxyClient(world.directory).ensure()).pid == old.pid
+    assert (await ProxyClient(world.directory).ensure()).pid != old.pid
+    assert await world.greeting() == "a"
+
+
 async def test_the_proxy_restarts_if_killed_and_exits_without_its_directory(
     world: World, backends: list[Backend]
 ) -> None:
