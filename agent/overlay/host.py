@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 import socket
 import sys
@@ -61,6 +62,17 @@ def routes() -> Iterator[tuple[str, IPv4Network]]:
         fields = [field.decode(errors="replace") for field in line.split()]
         address, mask = (int(fields[n], 16).to_bytes(4, sys.byteorder) for n in (1, 7))
         yield fields[0], IPv4Network((address, int.from_bytes(mask).bit_count()), strict=False)
+
+
+def policy_routes() -> list[str]:
+    """Return the IPv4 destinations in other routing tables than the main one, such as Tailscale's."""
+    try:
+        listed = json.loads(
+            run("ip", "-4", "-json", "route", "show", "table", "all", "type", "unicast")
+        )
+    except (OverlayError, ValueError):
+        return []  # The node reports a missing `ip` when it joins the cluster network.
+    return [route["dst"] for route in listed if "table" in route and route["dst"] != "default"]
 
 
 def networks_in_use() -> list[tuple[str, str]]:

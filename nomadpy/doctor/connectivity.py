@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import ipaddress
+import itertools
 import json
 import os
 import socket
@@ -21,7 +22,7 @@ import psutil
 
 from nomadpy.agent.drivers.shutdown import running_tasks
 from nomadpy.agent.host_firewall.access import DOCKER_BRIDGE, MANAGE
-from nomadpy.agent.overlay.host import routes
+from nomadpy.agent.overlay.host import OverlayError, routes, run
 from nomadpy.agent.overlay.membership import BRIDGE
 from nomadpy.config.addresses import is_loopback, split_host_port
 from nomadpy.config.interfaces import HostNetwork
@@ -38,6 +39,8 @@ from nomadpy.runtime.errors import ConfigError
 MAX_NODES = 10
 MAX_TASKS = 3
 """Per bridge. One success is enough, because a job's network policy may block its own task."""
+_MAX_POLICY_CHECKS = 10
+"""Per node, in the search for two tasks that may connect."""
 _MAX_ERRORS = 4
 _AGENT_RULES = (
     f'The agent allows this in the host firewall while it runs, unless "{MANAGE}" is "false". '
@@ -51,6 +54,27 @@ class _Target(NamedTuple):
     label: str
     probe: Callable[[str], str]
     is_tunnel: bool = False
+
+
+class _Nodes(NamedTuple):
+    """The nodes on this host, and some ready ones on other hosts."""
+
+    local: list[Any]
+    peers: list[Any]
+
+
+class _TaskPath(NamedTuple):
+    """attempts: source namespaces with destination addresses. One success is enough, because a task may have just exited."""
+
+    label: str
+    attempts: list[tuple[str, str]]
+
+    def probe(self) -> str:
+        error = ""
+        for namespace, address in self.attempts[:MAX_TASKS]:
+            if not (error := packets.ping(namespace, address)):
+                return ""
+        return f"{self.label} ({error})"
 
 
 class _Bridge(NamedTuple):
@@ -73,7 +97,11 @@ def check_connectivity(host: HostNetwork, get: Get | None) -> list[Finding]:
     if os.geteuid() != 0:
         return [Finding("packets", "skip", "Cannot send test packets", "Run this as root.")]
     bridges = _task_bridges(host)
-    targets = [*(_node_targets(host, get) or _server_targets(host)), *_tunnel_targets()]
+    nodes = _list_nodes(host, get)
+    targets = [
+        *(_node_targets(host, get, nodes.peers) or _server_targets(host)),
+        *_tunnel_targets(),
+    ]
     with ThreadPoolExecutor(32) as pool:
         errors = list(pool.map(lambda target: target.probe(HOST), targets))
         results = list(zip(targets, errors, strict=True))
@@ -81,6 +109,8 @@ def check_connectivity(host: HostNetwork, get: Get | None) -> list[Finding]:
             _check_dns(bridges, pool),
             *_check_nodes(results),
             *_check_tasks(bridges, [target for target, error in results if not error], pool),
+            *check_routes(),
+            *_check_forwarding(list(_task_paths(host, get, nodes)), pool),
         ]
 
 
@@ -134,6 +164,77 @@ def _check_tasks(
         yield Finding("task-to-node", "ok", f"Tasks on {names} reach other nodes")
 
 
+def check_routes() -> Iterator[Finding]:
+    """Report a route that takes precedence over the cluster network's, as those in Tailscale's table do."""
+    own = [(name, subnet) for name, subnet in routes() if name in (BRIDGE, *TUNNEL_PORTS)]
+    for name, subnet in own[: MAX_NODES + 1]:
+        try:
+            [route] = json.loads(
+                run("ip", "-json", "route", "get", str(subnet.network_address + 2))
+            )
+            if route["dev"] == name:
+                continue
+            reason = f"routing table {route.get('table', 'main')} sends it to {route['dev']}"
+        except OverlayError as error:
+            reason = error.message
+        fix = "Remove the overlapping route, which a VPN may have added, or choose a free range with `nomadpy network enable -cidr`."
+        yield Finding("network", "warn", f"Traffic for {subnet} bypasses {name}: {reason}", fix)
+        return
+
+
+def _check_forwarding(paths: Sequence[_TaskPath], pool: ThreadPoolExecutor) -> Iterator[Finding]:
+    """Unlike a ping between the tunnel's ends, these packets pass the hosts' forward rules."""
+    if errors := list(filter(None, pool.map(_TaskPath.probe, paths))):
+        message = f"The cluster network does not deliver packets {_summary(errors)}"
+        fix = f"{_AGENT_RULES}, in the forward chains of both hosts."
+        yield Finding("network-path", "warn", message, fix)
+    elif paths:
+        labels = [path.label for path in paths]
+        yield Finding("network-path", "ok", f"Delivered packets {_summary(labels)}")
+    elif _tunnel_targets():
+        message = "Found no task on another node to send packets to"
+        fix = "Run this again while a job is running there, with a token that can read it."
+        yield Finding("network-path", "skip", message, fix)
+
+
+def _task_paths(host: HostNetwork, get: Get | None, nodes: _Nodes) -> Iterator[_TaskPath]:
+    """Yield the paths to each peer's tasks: from the host, and from a task that network policy lets through."""
+    subnets = [subnet for name, subnet in routes() if name in TUNNEL_PORTS]
+    if not subnets:
+        return
+    alloc_dir = host.config.client.alloc_dir
+    namespaces = {
+        directory.name: f"/proc/{task.pid}/ns/net"
+        for directory in Path(alloc_dir).glob("*")
+        for _, task in running_tasks(alloc_dir, directory.name)
+    }
+    own = (alloc for node in nodes.local for alloc in _running(get, node))
+    local = [alloc for alloc in own if alloc["ID"] in namespaces]
+    for peer in nodes.peers:
+        remote = {
+            address: alloc
+            for alloc in _running(get, peer)
+            if (address := (alloc.get("NetworkStatus") or {}).get("Address"))
+            and any(ipaddress.ip_address(address) in subnet for subnet in subnets)
+        }
+        destination = f"to tasks on {peer['Name']}"
+        if remote:
+            yield _TaskPath(f"from the host {destination}", [(HOST, address) for address in remote])
+        # The tasks of one job are the most likely to be allowed, and then those of one namespace.
+        pairs = sorted(
+            ([alloc[key] != other[key] for key in ("Namespace", "JobID")], alloc["ID"], address)
+            for alloc in local
+            for address, other in remote.items()
+        )
+        allowed = (
+            (namespaces[alloc_id], address)
+            for _, alloc_id, address in pairs[:_MAX_POLICY_CHECKS]
+            if (_fetch(get, f"/v1/network/check?from={alloc_id}&to={address}") or {}).get("Allowed")
+        )
+        if attempts := list(itertools.islice(allowed, MAX_TASKS)):
+            yield _TaskPath(f"from tasks {destination}", attempts)
+
+
 def _task_bridges(host: HostNetwork) -> list[_Bridge]:
     """Return the bridges that have running tasks of this agent."""
     client = host.config.client
@@ -160,13 +261,24 @@ def _default_gateway(pid: int) -> str:
     return ""
 
 
-def _node_targets(host: HostNetwork, get: Get | None) -> list[_Target]:
+def _running(get: Get | None, node: Any) -> list[Any]:
+    allocs = _fetch(get, f"/v1/node/{node['ID']}/allocations") or ()
+    return [alloc for alloc in allocs if alloc["ClientStatus"] == "running"]
+
+
+def _list_nodes(host: HostNetwork, get: Get | None) -> _Nodes:
     nodes = _fetch(get, "/v1/nodes") or []
-    peers = [node for node in nodes if _is_remote(host, node["Address"])]
-    if len(peers) == len(nodes):
-        return []  # The API belongs to another cluster, or the token cannot list nodes.
+    local = [node for node in nodes if not _is_remote(host, node["Address"])]
+    if not local:
+        # The API belongs to another cluster, or the token cannot list nodes.
+        return _Nodes([], [])
+    peers = [node for node in nodes if node["Status"] == "ready" and node not in local]
+    return _Nodes(local[:MAX_NODES], peers[:MAX_NODES])
+
+
+def _node_targets(host: HostNetwork, get: Get | None, peers: Sequence[Any]) -> list[_Target]:
     targets = []
-    for stub in [node for node in peers if node["Status"] == "ready"][:MAX_NODES]:
+    for stub in peers:
         if node := _fetch(get, f"/v1/node/{stub['ID']}"):
             targets.append(_tcp_target(node["Name"], *split_host_port(node["HTTPAddr"])))
             address, proxy_port = split_host_port(node["Attributes"].get(PEER_ATTRIBUTE, ""))

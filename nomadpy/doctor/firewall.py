@@ -46,6 +46,11 @@ _LOCAL_RULES = re.compile(
     r'^.*(nomadpy-|(-i |iif(name)? ")(lo|docker0|nomad|nomadpy0|virbr\d+)[ "]).*$', re.MULTILINE
 )
 """Rules that admit nothing from other hosts, including the agent's own exceptions."""
+_TRACKED_ONLY = re.compile(
+    r"^(?!.*untracked).*(ct state|--ctstate|--state) [^!\n]*\bnew\b.*$",
+    re.MULTILINE | re.IGNORECASE,
+)
+"""Rules that VXLAN's packets never match, because they skip connection tracking."""
 _IPTABLES_DROPS = re.compile(r"^((:|-P )INPUT DROP|-A INPUT -j (DROP|REJECT))\b", re.MULTILINE)
 _IPTABLES_PORTS = r" .*--dports? ([\d,:]+) .*-j ACCEPT"
 _IPTABLES_TRUSTED = re.compile(
@@ -345,6 +350,8 @@ def _iptables_input(rules: str) -> str:
 
 
 def _is_accepted(port: PortRange, rules: str) -> bool:
+    if (port.protocol, port.first) == ("udp", VXLAN_PORT):
+        rules = _TRACKED_ONLY.sub("", rules)
     accepted = re.findall(f"-p {port.protocol}{_IPTABLES_PORTS}", rules)
     accepted += re.findall(f"(?:{port.protocol}|th){_NFT_PORTS}", rules)
     return not _not_listed({port.first, port.last}, accepted)

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
 import sys
+from collections.abc import Iterator
+from pathlib import Path
 
 from nomadpy.agent.alloc_dir.host_layout import is_noexec, noexec_fix
+from nomadpy.agent.ingress.keepalived import Keepalived
 from nomadpy.config.interfaces import HostNetwork
 from nomadpy.config.model import Config
 from nomadpy.doctor import disks, firewall, network, runtimes
 from nomadpy.doctor.findings import Finding
 from nomadpy.runtime import libc
+from nomadpy.runtime.data_dir_lock import LOCK_FILE, is_locked
+from nomadpy.runtime.programs import replaced_files
 from nomadpy.runtime.python_versions import SUPPORTED
 
 MIN_FREE_BYTES = disks.MIN_FREE_BYTES
@@ -35,7 +41,20 @@ def check_host(host: HostNetwork) -> list[Finding]:
         *firewall.firewall_findings(host),
         check_clock(libc.clock_state()),
         *check_disks(config),
+        *check_updates(config),
     ]
+
+
+def check_updates(config: Config) -> Iterator[Finding]:
+    """Report the processes that do not pick up installed updates on their own."""
+    with contextlib.suppress(OSError, ValueError):  # `check_ports` reports missing permissions.
+        pid = int(Path(config.data_dir, LOCK_FILE).read_text())
+        if is_locked(config.data_dir) and (files := replaced_files(pid)):
+            fix = "Run `systemctl restart nomadpy`, on one host at a time. Tasks keep running."
+            yield Finding("updates", "warn", f"The agent runs an outdated {files[0]}", fix)
+        if files := Keepalived(Path(config.client.state_dir, "ingress")).replaced_files():
+            fix = "It restarts once this node does not hold the floating IP. Drain the node, or run `nomadpy cluster reboot`."
+            yield Finding("updates", "warn", f"keepalived runs an outdated {files[0]}", fix)
 
 
 def check_python(version: tuple[int, ...]) -> Finding:

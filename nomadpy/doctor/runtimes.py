@@ -19,6 +19,7 @@ from nomadpy.agent.network.plugins import search_path
 from nomadpy.agent.network.settings import PACKAGED, NetworkSettings
 from nomadpy.config.model import Config
 from nomadpy.doctor.findings import Finding
+from nomadpy.runtime import programs
 
 CONTROLLERS = ("cpu", "cpuset", "memory", "pids")
 DOCKER_TIMEOUT_S = 10
@@ -26,12 +27,13 @@ DOCKER_TIMEOUT_S = 10
 
 def check_runtimes(config: Config) -> list[Finding]:
     """Run the checks of this module."""
-    docker = check_docker(config.plugins.get("docker", {}))
+    docker = check_docker(config.plugins.get("docker", {}), config.client.alloc_dir)
     return [
         check_cgroups(cgroups.detect()),
         check_oci_runtime(search_path("")),
         docker,
         *(check_nomad_agent(Path("/proc")) if docker.status == "ok" else ()),
+        *(check_open_files(Path("/etc/docker/daemon.json")) if docker.status == "ok" else ()),
         check_cni(config, search_path("")),
     ]
 
@@ -65,7 +67,7 @@ def check_oci_runtime(path: str) -> Finding:
     return Finding("exec", "warn", message, "Run `apt-get install runc`.")
 
 
-def check_docker(settings: Mapping[str, Any]) -> Finding:
+def check_docker(settings: Mapping[str, Any], alloc_dir: str = "") -> Finding:
     """Query the Docker daemon. settings: the `config` block of the docker plugin."""
     endpoint = (
         settings.get("endpoint") or os.environ.get("DOCKER_HOST") or "unix:///var/run/docker.sock"
@@ -84,15 +86,43 @@ def check_docker(settings: Mapping[str, Any]) -> Finding:
     try:
         is_local = socket_path != endpoint
         info = _local_info(socket_path) if is_local else _remote_info(endpoint, settings.get("tls"))
+        hidden = _hidden_directory(socket_path, alloc_dir) if is_local and alloc_dir else ""
     except (OSError, ValueError, http.client.HTTPException) as error:
         message = f"Docker at {endpoint} does not respond, {unavailable}: {error}"
         return Finding("docker", "warn", message, "Check `journalctl -u docker`.")
+    if hidden:
+        message = f"Docker cannot see {hidden}, so it cannot mount the tasks' directories"
+        fix = "Run Docker and the agent with the same view of that directory, or move data_dir."
+        if str(info.get("DockerRootDir")).startswith("/var/snap/"):
+            fix = (
+                "Docker's snap is confined. Save any images and volumes that you need, "
+                "then run `snap remove docker && apt-get install docker.io`."
+            )
+        return Finding("docker", "warn", message, fix)
     if "nvidia" in str(info.get("DefaultRuntime")):
         message = "Docker's default runtime is NVIDIA's, so any container can use every GPU without reserving it"
         fix = "Remove `default-runtime` from /etc/docker/daemon.json, and restart Docker."
         return Finding("docker", "warn", message, fix)
     driver = info.get("CgroupDriver", "unknown")
     return Finding("docker", "ok", f"Docker {info.get('ServerVersion')}, {driver} cgroup driver")
+
+
+def check_open_files(daemon_config: Path) -> list[Finding]:
+    """Report a low limit, which containers inherit from containerd. Docker 29's packages no longer raise it."""
+    with contextlib.suppress(OSError):
+        if b'"nofile"' in daemon_config.read_bytes():
+            return []
+    command = ("systemctl", "show", "--property=ActiveState,LimitNOFILESoft", "containerd.service")
+    try:
+        properties = set(programs.run(command, DOCKER_TIMEOUT_S).stdout.split())
+    except OSError:
+        return []  # The low limit is systemd's default.
+    if properties != {"ActiveState=active", "LimitNOFILESoft=1024"}:
+        return []
+    message = "Containers can open only 1,024 files and connections, unless they set a ulimit"
+    setting = '"default-ulimits": {"nofile": {"Name": "nofile", "Soft": 65536, "Hard": 524288}}'
+    fix = f"Add `{setting}` to {daemon_config}, and restart Docker."
+    return [Finding("docker", "warn", message, fix)]
 
 
 def check_nomad_agent(proc: Path) -> list[Finding]:
@@ -110,17 +140,38 @@ def check_nomad_agent(proc: Path) -> list[Finding]:
     return []
 
 
+def _hidden_directory(socket_path: str, alloc_dir: str) -> str:
+    """Return the directory, or its closest existing parent, if the daemon cannot see it. Otherwise return "".
+
+    Docker checks a container's mounts before it looks for the image, so this request creates and pulls nothing.
+    """
+    path = Path(os.path.realpath(alloc_dir))
+    source = str(next(filter(os.path.exists, (path, *path.parents))))
+    mount = {"Type": "bind", "Source": source, "Target": "/alloc"}
+    spec = {"Image": f"sha256:{'0' * 64}", "HostConfig": {"Mounts": [mount]}}
+    _, body = _local_request(socket_path, "POST", "/containers/create", json.dumps(spec))
+    is_hidden = b"path does not exist" in body or b"permission denied" in body
+    return source if is_hidden and b"invalid mount config" in body else ""
+
+
 def _local_info(socket_path: str) -> Any:
+    response, body = _local_request(socket_path, "GET", "/info")
+    if response.status != 200:
+        raise ConnectionError(f"{response.status} {response.reason}")
+    return json.loads(body)
+
+
+def _local_request(
+    socket_path: str, method: str, path: str, body: str | None = None
+) -> tuple[http.client.HTTPResponse, bytes]:
     """Avoids Docker's SDK, whose import would add a tenth of a second to `cluster init`."""
     with contextlib.closing(http.client.HTTPConnection("docker")) as connection:
         connection.sock = socket.socket(socket.AF_UNIX)
         connection.sock.settimeout(DOCKER_TIMEOUT_S)
         connection.sock.connect(socket_path)
-        connection.request("GET", "/info")
+        connection.request(method, path, body, {"Content-Type": "application/json"})
         response = connection.getresponse()
-        if response.status != 200:
-            raise ConnectionError(f"{response.status} {response.reason}")
-        return json.load(response)
+        return response, response.read()
 
 
 def _remote_info(endpoint: str, tls: Any) -> Any:

@@ -3,6 +3,8 @@
 import json
 import os
 import socket
+import subprocess
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -21,9 +23,13 @@ from nomadpy.doctor.findings import Finding
 from nomadpy.models.cluster.alerts import HostCheckRequest
 from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.pki.issuing import issue_certificate
+from nomadpy.runtime.data_dir_lock import lock_data_dir
+from tests.support import docker_daemon
 from tests.support.cli.faking import run
+from tests.support.package_updates import install_copy
 
 NOW_S = 1_800_000_000
+private_docker = docker_daemon.private_docker
 
 
 def client_config(tmp_path, text=""):
@@ -219,7 +225,7 @@ def test_a_nomad_agent_next_to_docker_is_reported(tmp_path, monkeypatch, line, i
     (tmp_path / "42").mkdir()
     (tmp_path / "42/cmdline").write_text(line.replace(" ", "\0"))
     config = client_config(tmp_path)
-    monkeypatch.setattr(runtimes, "check_docker", lambda _: Finding("docker", "ok", ""))
+    monkeypatch.setattr(runtimes, "check_docker", lambda *_: Finding("docker", "ok", ""))
     monkeypatch.setattr(runtimes, "Path", lambda *p: tmp_path if p == ("/proc",) else Path(*p))
     assert ("PID 42" in problems(runtimes.check_runtimes(config))) == is_reported
 
@@ -236,3 +242,54 @@ def test_a_nomad_agent_next_to_docker_is_reported(tmp_path, monkeypatch, line, i
 def test_an_open_resolver_is_reported(tmp_path, options, is_open):
     config = client_config(tmp_path, f"client {{ options = {{ {options} }} }}")
     assert ("open resolver" in problems(settings.check_security(config))) == is_open
+
+
+def test_an_agent_whose_program_was_updated_is_reported(tmp_path):
+    program, config = install_copy("cat", tmp_path / "cat"), client_config(tmp_path)
+    with lock_data_dir(tmp_path), subprocess.Popen([program], stdin=subprocess.PIPE) as agent:
+        (tmp_path / "agent.lock").write_text(str(agent.pid))
+        assert not list(host.check_updates(config))
+        install_copy("cat", program)
+        assert f"outdated {program}" in problems(host.check_updates(config))
+
+
+@pytest.mark.slow
+def test_a_directory_that_docker_cannot_see_is_reported(tmp_path, private_docker):
+    plugin = {"endpoint": private_docker.endpoint}
+    assert runtimes.check_docker(plugin, str(tmp_path / "alloc")).status == "ok"
+    code = f"import {runtimes.__name__} as r; print(r.check_docker({plugin}, '{tmp_path}/alloc'))"
+    script = f'mount -t tmpfs private {tmp_path} && mkdir {tmp_path}/alloc && "$0" -c "$1"'
+    output = subprocess.check_output(["unshare", "-m", "sh", "-c", script, sys.executable, code])
+    assert f"Docker cannot see {tmp_path}/alloc" in output.decode()
+
+
+@pytest.mark.parametrize(
+    ("state", "limit", "config", "is_low"),
+    [
+        ("active", 1024, "{}", True),
+        ("active", "infinity", "{}", False),
+        ("inactive", 1024, "{}", False),
+        ("active", 1024, '{"default-ulimits": {"nofile": {}}}', False),
+    ],
+)
+def test_a_low_limit_on_open_files_is_reported(tmp_path, monkeypatch, state, limit, config, is_low):
+    (tmp_path / "systemctl").write_text(
+        f"#!/bin/sh\necho LimitNOFILESoft={limit}; echo ActiveState={state}"
+    )
+    (tmp_path / "systemctl").chmod(0o755)
+    (tmp_path / "daemon.json").write_text(config)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert bool(runtimes.check_open_files(tmp_path / "daemon.json")) == is_low
+
+
+@pytest.mark.parametrize(
+    ("rule", "is_open"),
+    [
+        ("ct state new udp dport 4650-4651 accept", False),
+        ("udp dport 4650-4651 ct state { new, untracked } accept", True),
+        ("-A INPUT -p udp -m conntrack --ctstate NEW -m udp --dport 4650:4651 -j ACCEPT", False),
+    ],
+)
+def test_a_rule_for_new_connections_opens_wireguard_but_not_vxlan(rule, is_open):
+    assert firewall._is_accepted(firewall.PortRange("udp", 4650, 4650), rule)
+    assert firewall._is_accepted(firewall.PortRange("udp", 4651, 4651), rule) == is_open

@@ -26,6 +26,7 @@ _TIMEOUT_S = 30
 def survey(_report: Report, ports: list[int], config_dir: str, data_dir: str) -> dict[str, Any]:
     """Return the fields of `Survey` in provisioning/network/facts.py. It has no addresses if `ip` is missing."""
     routes, links = _ip("route"), _ip("address", "show", "up")
+    all_routes = _ip("route", "show", "table", "all", "type", "unicast")
     defaults = [route for route in routes if route.get("dst") == "default"]
     uplink = min(defaults, key=lambda route: route.get("metric", 0)).get("dev") if defaults else ""
     addresses = [
@@ -46,8 +47,9 @@ def survey(_report: Report, ports: list[int], config_dir: str, data_dir: str) ->
         "uplink": uplink or "",
         "routes": [
             route["dst"]
-            for route in routes
-            if route not in defaults and not route.get("dev", "").startswith("nomadpy")
+            # VPNs such as Tailscale keep their routes in a separate table.
+            for route in routes + [route for route in all_routes if "table" in route]
+            if route["dst"] != "default" and not route.get("dev", "").startswith("nomadpy")
         ],
         "has_wireguard": wireguard.returncode == 0,
         "busy_ports": [(port, _listener(port)) for port in ports if _is_busy(port)],

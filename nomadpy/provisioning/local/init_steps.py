@@ -8,7 +8,7 @@ import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from nomadpy.agent.overlay.host import networks_in_use
+from nomadpy.agent.overlay.host import networks_in_use, policy_routes
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.routes.nodes import read_node
@@ -118,7 +118,7 @@ def initial_ranges(plan: Plan, backup: Backup | None = None) -> dict[str, str | 
     if backup and backup.network.modify_index:
         # A restore keeps a network that is in use, and the surviving nodes' subnets must fit into it.
         return {name: getattr(backup.network, name) for name in names}
-    ranges = free_ranges(network for _, network in networks_in_use())
+    ranges = free_ranges([*(network for _, network in networks_in_use()), *policy_routes()])
     return dict(zip(names, ranges or (), strict=False))
 
 

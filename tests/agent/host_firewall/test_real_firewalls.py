@@ -148,6 +148,17 @@ def test_doctor_sees_packet_loss_that_the_filter_rules_do_not_show(site):
     assert "through the tunnel" in findings["node-to-node"][0]["Message"]
 
 
+def test_doctor_on_either_host_sees_a_forward_rule_that_blocks_only_the_cluster_network(site):
+    assert statuses(site.client.doctor(site.server), "network-path") == {"ok"}
+    chain = 'chain c { type filter hook forward priority 10; iifname "nomadpy-*" drop; }'
+    site.client.sh(f"nft 'table ip loss {{ {chain}; }}'")
+    here, there = (host.doctor(site.server) for host in (site.client, site.server))
+    site.client.sh("nft delete table ip loss")
+    assert statuses(here, *PROBES) == {"ok"}
+    assert "not deliver packets from tasks to tasks" in here["network-path"][0]["Message"]
+    assert "not deliver packets from the host to tasks on h2" in there["network-path"][0]["Message"]
+
+
 def test_tasks_and_opened_ports_work_after_a_reload(site):
     site.client.sh(RELOAD[site.firewall])
     assert is_open(site.client, 4646)

@@ -11,7 +11,9 @@ from nomadpy.agent.network.firewall import Firewall
 from nomadpy.agent.overlay import host
 from nomadpy.agent.overlay.kernel import Kernel
 from nomadpy.agent.overlay.membership import BRIDGE, VXLAN, Member
+from nomadpy.doctor.connectivity import check_routes
 from nomadpy.models.network.overlay import ClusterNetwork, Endpoint, NodeSubnet
+from nomadpy.provisioning.host.survey import survey
 from nomadpy.runtime import libc
 from tests.support.network_namespaces import Neighbor, ip, own_network
 
@@ -165,3 +167,14 @@ def test_a_host_route_in_the_cluster_range_is_a_conflict_but_a_default_route_is_
     assert host.conflict(CONFIG) == ""
     ip("route", "add", "10.0.0.0/8", "via", "10.88.0.2")
     assert "10.0.0.0/8 on interface lan overlaps 10.160.0.0/11" in host.conflict(CONFIG)
+
+
+@pytest.mark.usefixtures("first")
+def test_setup_and_doctor_see_the_routes_in_a_vpns_own_table(tmp_path):
+    ip("rule", "add", "priority", "5270", "lookup", "52")
+    ip("route", "add", "throw", "172.16.0.0/12", "table", "52")
+    assert not list(check_routes())
+    ip("route", "add", "10.128.0.0/9", "dev", "lan", "table", "52")
+    assert host.policy_routes() == ["10.128.0.0/9"]
+    assert "10.128.0.0/9" in survey(print, [], str(tmp_path), "/")["routes"]
+    assert "routing table 52 sends it to lan" in next(check_routes()).message
