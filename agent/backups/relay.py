@@ -21,9 +21,10 @@ from yarl import URL
 
 from nomadpy.agent.backups.relay_scope import DeniedError, Scope
 from nomadpy.backups import layout
-from nomadpy.backups.s3 import CONNECT_TIMEOUT_S, READ_TIMEOUT_S, as_file
+from nomadpy.backups.s3 import CONNECT_TIMEOUT_S, READ_TIMEOUT_S, StorageError, as_file
 from nomadpy.models.cluster.backup_calls import RelayGrant
 from nomadpy.models.cluster.backups import Storage
+from nomadpy.pki.pem import verifying_context
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 
@@ -121,18 +122,47 @@ class Relay:
             r"[0-9a-f]{64}|UNSIGNED-PAYLOAD", headers.get(_DIGEST, "")
         ):
             raise DeniedError
-        path = quote(f"/{layout.bucket_name(storage)}/{key}")
-        url = f"{layout.endpoint(storage)}{path}?{urlencode(query, quote_via=quote)}".removesuffix(
-            "?"
+        return await _send(
+            session, storage, request.method, _url(storage, key, query), headers, body
         )
-        return await session.request(
-            request.method,
-            URL(url, encoded=True),
-            headers=_signed(storage, request.method, url, headers),
-            data=body,
-            ssl=_client_context(storage.ca_pem),
-            allow_redirects=False,
-        )
+
+
+async def check_upstream(storage: Storage) -> None:
+    """Send a listing as the relay would. Raises StorageError and OSError."""
+    url = _url(storage, "", {"list-type": "2", "prefix": layout.directory(storage, layout.CHECKS)})
+    headers = {_DIGEST: hashlib.sha256().hexdigest()}
+    try:
+        async with (
+            aiohttp.ClientSession() as session,
+            await _send(session, storage, "GET", url, headers, None) as response,
+        ):
+            if response.status >= 300:
+                raise StorageError(f"HTTP {response.status}")
+    except aiohttp.ClientError as error:
+        raise StorageError(type(error).__name__) from None
+
+
+def _url(storage: Storage, key: str, query: Mapping[str, str]) -> str:
+    path = quote(f"/{layout.bucket_name(storage)}/{key}")
+    return f"{layout.endpoint(storage)}{path}?{urlencode(query, quote_via=quote)}".removesuffix("?")
+
+
+async def _send(
+    session: aiohttp.ClientSession,
+    storage: Storage,
+    method: str,
+    url: str,
+    headers: dict[str, str],
+    body: aiohttp.StreamReader | bytes | None,
+) -> aiohttp.ClientResponse:
+    return await session.request(
+        method,
+        URL(url, encoded=True),
+        headers=_signed(storage, method, url, headers),
+        data=body,
+        ssl=_client_context(storage.ca_pem),
+        allow_redirects=False,
+    )
 
 
 def _signed(storage: Storage, method: str, url: str, headers: dict[str, str]) -> dict[str, str]:
@@ -163,4 +193,4 @@ def _server_context(pem: str) -> ssl.SSLContext:
 
 @functools.lru_cache(maxsize=2)
 def _client_context(ca_pem: str) -> ssl.SSLContext:
-    return ssl.create_default_context(cadata=ca_pem or None)
+    return verifying_context(cadata=ca_pem or None)

@@ -10,7 +10,7 @@ import msgspec
 
 from nomadpy.agent.endpoints import Registry
 from nomadpy.agent.runner.alloc_runner import AllocRunner
-from nomadpy.agent.volumes.backups.restic import Repository, restic_version
+from nomadpy.agent.volumes.backups.restic import Repository
 from nomadpy.models.cluster.backup_calls import (
     BackupTask,
     RelayGrant,
@@ -86,14 +86,11 @@ class PolicyTasks:
                 self._grants[namespace] = now_s + GRANT_RETRY_S, grant
         return grant
 
-    async def check_storage(self, context: object, request: StorageCheck) -> TaskResult:
+    async def check_storage(self, context: object, request: StorageCheck) -> TaskResult:  # noqa: ARG002
         """ClientBackup.CheckStorage."""
-        from nomadpy.backups.access import check_storage
+        from nomadpy.agent.backups.storage_check import check_node
 
-        note = (
-            "" if await restic_version() else "install restic, or its volumes cannot be backed up"
-        )
-        return msgspec.structs.replace(await check_storage(context, request), note=note)
+        return await check_node(request)
 
     async def run_task(self, _context: object, request: BackupTask) -> TaskResult:
         """ClientBackup.Run."""

@@ -15,7 +15,9 @@ from nomadpy.models.cluster.backup_calls import StorageCheck, TaskResult
 
 T = TypeVar("T")
 CHECK_TIMEOUT_S = 40.0
-"""Covers loading botocore on a busy host, and its attempts to connect. Backup.Enable must have time for two checks."""
+"""Covers loading botocore on a busy host, and its attempts to connect."""
+REQUEST_TIMEOUT_S = 25.0
+"""For a few small requests that a person waits for."""
 
 
 async def in_thread(work: Callable[[], T], url: str, timeout_s: float) -> T:
@@ -34,7 +36,9 @@ async def in_thread(work: Callable[[], T], url: str, timeout_s: float) -> T:
         async with asyncio.timeout(timeout_s):
             return await asyncio.wrap_future(future)
     except TimeoutError as error:
-        raise StorageError(f"{url} did not respond within {timeout_s:g}s") from error
+        raise StorageError(
+            f"the bucket {url} did not respond within {timeout_s:g}s; check the storage service and the network"
+        ) from error
 
 
 async def check_storage(_context: object, request: StorageCheck) -> TaskResult:

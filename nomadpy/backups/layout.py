@@ -4,6 +4,7 @@ state/                       Snapshots of the cluster's state, encrypted with ag
 volumes/NAMESPACE/           A restic repository of host volumes
 volumes/NAMESPACE.images/    A restic repository of pushed images
 postgres/NAMESPACE/          A pgBackRest repository, with one stanza per database
+owner/CLUSTER_ID             The claim of the cluster that backs up here
 checks/                      Short-lived objects with which hosts test their access
 """
 
@@ -14,9 +15,10 @@ from collections.abc import Iterator
 
 from nomadpy.backups.s3 import CLUSTER_DIGITS, Bucket, StoredBackup, directory_of
 from nomadpy.config.blocks import AwsStorage
+from nomadpy.config.integrations import cluster_settings as settings
 from nomadpy.models.cluster.backups import Storage
 
-STATE, VOLUMES, POSTGRES, CHECKS = "state", "volumes", "postgres", "checks"
+STATE, VOLUMES, POSTGRES, OWNER, CHECKS = "state", "volumes", "postgres", "owner", "checks"
 SNAPSHOT_PREFIX = "nomad"
 DEFAULT_REGION = "us-east-1"
 
@@ -88,3 +90,17 @@ def state_snapshots(storage: Storage, cluster_id: str) -> list[StoredBackup]:
 def restic_repository(storage: Storage) -> str:
     """Return the value of `volume_backups.repository`."""
     return f"s3:{endpoint(storage)}/{storage.url.removeprefix('s3://')}/{VOLUMES}"
+
+
+def volume_settings(storage: Storage, password: str) -> dict[str, str]:
+    """Return the `volume_backups` settings that send volumes and images to this destination."""
+    variable = "volume_backups.environment."
+    values = {
+        settings.REPOSITORY: restic_repository(storage),
+        settings.PASSWORD: password,
+        settings.CA_PEM: storage.ca_pem,
+        f"{variable}AWS_ACCESS_KEY_ID": storage.access_key_id,
+        f"{variable}AWS_SECRET_ACCESS_KEY": storage.secret_access_key,
+        f"{variable}AWS_DEFAULT_REGION": storage.region,
+    }
+    return {name: value for name, value in values.items() if value}

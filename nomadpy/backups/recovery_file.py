@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
 import tempfile
+from collections.abc import Callable
 from pathlib import Path
 from typing import IO
 
 import msgspec
+from msgspec.structs import replace
 
 from nomadpy.backups import layout
+from nomadpy.backups.access import REQUEST_TIMEOUT_S, in_thread
 from nomadpy.backups.encryption import BackupKeys
 from nomadpy.backups.s3 import StorageError, StoredBackup
 from nomadpy.hcl.text_files import read_text
-from nomadpy.models.cluster.backups import RecoveryFile
+from nomadpy.models.cluster.backups import RecoveryFile, Storage
 from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.errors import ConfigError
 
@@ -45,6 +50,45 @@ def read(path: Path) -> RecoveryFile:
             return parse(file.read(MAX_BYTES + 1), str(path))
     except OSError as error:
         raise ConfigError(f"cannot read the recovery file {path}: {error.strerror}") from error
+
+
+def connect(path: Path, warn: Callable[[str], object]) -> RecoveryFile:
+    """Read the file, and use the environment's access key if the bucket rejects the file's. Raises ConfigError and StorageError.
+
+    The file's key comes first, because a restore stores the key in the cluster, and the environment may have a personal one.
+    """
+    recovery = read(path)
+    if not (rejection := _rejection(recovery.storage)):
+        return recovery
+    problem = f"the bucket rejected the access key from {path}"
+    variables = "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+    storage = replace(
+        recovery.storage,
+        access_key_id=os.environ.get("AWS_ACCESS_KEY_ID", "").strip(),
+        secret_access_key=os.environ.get("AWS_SECRET_ACCESS_KEY", "").strip(),
+    )
+    if any(layout.storage_errors(storage)) or os.environ.get("AWS_SESSION_TOKEN"):
+        raise StorageError(
+            f"{problem} ({rejection}). Export a working key as {variables}, without AWS_SESSION_TOKEN"
+        )
+    if rejection := _rejection(storage):
+        raise StorageError(f"{problem}, and also the one in {variables} ({rejection})")
+    warn(
+        f"Warning: {problem}, so the one in {variables} is used, and a restored cluster keeps it. "
+        "Once the cluster has that key, replace the file with: nomadpy backup recovery-file"
+    )
+    return replace(recovery, storage=storage)
+
+
+def _rejection(storage: Storage) -> str:
+    bucket, prefix = layout.open_bucket(storage), layout.directory(storage, layout.STATE)
+    try:
+        asyncio.run(in_thread(lambda: bucket.keys(prefix), storage.url, REQUEST_TIMEOUT_S))
+    except StorageError as error:
+        if not error.is_denied:
+            raise
+        return error.message
+    return ""
 
 
 def write(path: Path, recovery: RecoveryFile) -> None:

@@ -12,6 +12,7 @@ import base64
 import contextlib
 import functools
 import hashlib
+import io
 import re
 import shutil
 import tempfile
@@ -33,6 +34,7 @@ CLUSTER_DIGITS = 8
 _STAMP = "%Y%m%dT%H%M%S"
 _NAME = re.compile(r"(.+)-(\d{8}T\d{6})\.(\d{3})Z-\d+-([0-9a-f]{8})\.snap\.age")
 _CREDENTIALS = "check the access key and its secret"
+_DENIED = (401, 403)
 _ADVICE = {
     "AccessDenied": "backups need s3:ListBucket, s3:PutObject, s3:GetObject, and s3:DeleteObject",
     "AuthorizationHeaderMalformed": "check the region",
@@ -49,6 +51,8 @@ class StorageError(NomadError):
     """A request to the bucket failed. The message contains no credentials."""
 
     code = "backup-storage"
+    is_denied = False
+    """The service rejected the key, or the key lacks a permission."""
 
 
 class StoredBackup(NamedTuple):
@@ -120,17 +124,56 @@ class Bucket:
                 client.head_object(Bucket=self._settings.s3_bucket, Key=key)["ContentLength"]
             )
 
-    def region(self) -> str:
-        """Return the bucket's region, or "" if the service does not report it."""
-        with contextlib.suppress(StorageError), self._client("inspect", "") as client:
-            return str(client.head_bucket(Bucket=self._settings.s3_bucket).get("BucketRegion", ""))
-        return ""
+    def region(self, prefix: str = "") -> str:
+        """Return the region for which the service accepts signatures. Raises StorageError.
+
+        botocore follows a rejection to the right region, which other clients do not. HeadBucket would not do, because some
+        services name no region in it, and a key that may list only `prefix` cannot call it.
+        """
+        signed: list[str] = []
+        with self._client("list", prefix) as client:
+            client.meta.events.register(
+                "before-send.s3",
+                lambda request, **_: signed.append(str(request.headers["Authorization"])),
+            )
+            client.list_objects_v2(Bucket=self._settings.s3_bucket, Prefix=prefix, MaxKeys=1)
+        match = re.search(r"/([\w-]{1,64})/s3/aws4_request", signed[-1], re.ASCII)
+        return match[1] if match else ""
 
     def is_versioned(self) -> bool:
         """Whether the bucket keeps deleted and overwritten objects. Raises StorageError."""
         with self._client("inspect", "") as client:
             response = client.get_bucket_versioning(Bucket=self._settings.s3_bucket)
             return bool(response.get("Status") == "Enabled")
+
+    def expires_versions(self, prefix: str) -> bool:
+        """Whether a lifecycle rule deletes all old versions below `prefix` in time. Raises StorageError."""
+        with self._client("inspect", "") as client:
+            try:
+                response = client.get_bucket_lifecycle_configuration(
+                    Bucket=self._settings.s3_bucket
+                )
+            except client.exceptions.ClientError as error:
+                if error.response["Error"].get("Code") != "NoSuchLifecycleConfiguration":
+                    raise
+                return False
+        return any(_expires_versions(rule, prefix) for rule in response.get("Rules", ()))
+
+    def can_delete_versions(self, key: str) -> bool:
+        """Write an object, and return whether the credentials can erase it for good. Raises StorageError."""
+        self.upload(key, io.BytesIO(b"check"))
+        location = {"Bucket": self._settings.s3_bucket, "Key": key}
+        with self._client("delete", key) as client:
+            version = client.head_object(**location).get("VersionId", "null")
+            try:
+                client.delete_object(**location, VersionId=version)
+            except client.exceptions.ClientError as error:
+                client.delete_object(**location)
+                # MinIO reports an object lock with 400.
+                if _status(error) not in (400, *_DENIED):
+                    raise
+                return False
+        return True
 
     def move(self, key: str, target: str) -> None:
         """Copy an object, and delete the original once the copy exists. Raises StorageError."""
@@ -184,8 +227,12 @@ class Bucket:
             ):
                 yield client
         except (*expected, ValueError) as error:
+            failure = StorageError(f"failed to {action} {self.url(key)}: {_reason(error)}")
+            failure.is_denied = (
+                isinstance(error, exceptions.ClientError) and _status(error) in _DENIED
+            )
             # Not chained: the original can quote credentials.
-            raise StorageError(f"failed to {action} {self.url(key)}: {_reason(error)}") from None
+            raise failure from None
 
     def _connect(self, ca_file: str = "") -> Any:
         import botocore.config
@@ -237,14 +284,28 @@ def _parse(key: str) -> StoredBackup | None:
     return StoredBackup(int(saved.timestamp()) * 1000 + int(match[3]), key, match[1], match[4])
 
 
+def _expires_versions(rule: dict[str, Any], prefix: str) -> bool:
+    expiration, scope = rule.get("NoncurrentVersionExpiration", {}), rule.get("Filter", {})
+    return (
+        rule.get("Status") == "Enabled"
+        # A backup's objects have one version each, so a rule that retains some versions deletes none.
+        and bool(expiration.get("NoncurrentDays") and not expiration.get("NewerNoncurrentVersions"))
+        and scope.keys() <= {"Prefix"}
+        and prefix.startswith(scope.get("Prefix") or rule.get("Prefix", ""))
+    )
+
+
+def _status(error: Any) -> int:
+    return int(error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0))
+
+
 def _reason(error: Exception) -> str:
     """Describe a failure without the service's or the library's text, which can quote keys and signed headers."""
     from botocore import exceptions
 
     if isinstance(error, exceptions.ClientError):
         code = re.sub(r"[^\w.]", "", str(error.response.get("Error", {}).get("Code")))[:40]
-        status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode")
-        return f"{code} (HTTP {status})" + (f"; {_ADVICE[code]}" if code in _ADVICE else "")
+        return f"{code} (HTTP {_status(error)})" + (f"; {_ADVICE[code]}" if code in _ADVICE else "")
     reasons: dict[Any, str] = {
         exceptions.NoCredentialsError: "no credentials; set access_key_id and secret_access_key, the AWS environment "
         "variables, or use_instance_role",

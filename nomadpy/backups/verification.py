@@ -20,8 +20,12 @@ def run_scratch_server(
     keyring_file: str = "",
     transit_keys: Sequence[bytes] = (),
     file_key: bytes = b"",
+    password: str | None = None,
 ) -> dict[str, Any]:
-    """Return the report of simulator/scratch_restore.py, or {"Error": ...}. `file_key` stands in for `keyring_file`."""
+    """Return the report of simulator/scratch_restore.py, or {"Error": ...}. `file_key` stands in for `keyring_file`.
+
+    password: a recovery file's, which must be the one that the snapshot's volume and database backups use.
+    """
     snapshot.flush()
     os.lseek(snapshot.fileno(), 0, os.SEEK_SET)
     try:
@@ -31,6 +35,7 @@ def run_scratch_server(
             stdin=snapshot,
             env={
                 **os.environ,
+                "NOMADPY_BACKUP_PASSWORD": json.dumps(password),
                 "NOMADPY_FILE_KEY": file_key.hex(),
                 "NOMADPY_TRANSIT_KEYS": " ".join(key.hex() for key in transit_keys),
             },

@@ -20,7 +20,7 @@ from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.api_client.views import view
 from nomadpy.backups import layout, recovery_file
-from nomadpy.backups.access import CHECK_TIMEOUT_S, in_thread
+from nomadpy.backups.access import REQUEST_TIMEOUT_S, in_thread
 from nomadpy.backups.s3 import StorageError
 from nomadpy.models.cluster.backups import (
     BackupChange,
@@ -31,17 +31,24 @@ from nomadpy.models.cluster.backups import (
     Storage,
 )
 from nomadpy.pki.keyring import load_key_file
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import ConfigError
 
 PATH = "/v1/backup"
 _SHOWN_ITEMS = 4
+_PROBE_INTERVAL_S = 10.0
+_GUIDE = 'See "Protect the bucket" in the manual.'
 _PROJECT_FILES = ("Dockerfile", "compose.yaml", "compose.yml", "docker-compose.yml")
 
 
-def overview(client: Client) -> BackupOverview:
-    """Return the policy, and everything that holds data."""
+def overview(client: Client, *, probe: bool = False) -> BackupOverview:
+    """Return the policy, and everything that holds data. probe: also check that the bucket responds."""
     try:
-        return view(BackupOverview, client.get(PATH, doing="reading the backup status"))
+        return view(
+            BackupOverview,
+            client.get(PATH, {"probe": probe or None}, doing="reading the backup status"),
+        )
     except ApiError as error:
         if error.code in (404, 501):
             raise CliError(
@@ -64,18 +71,40 @@ def read_recovery(client: Client) -> RecoveryFile:
     )
 
 
-def versioning_warning(storage: Storage) -> str:
-    """Return a warning unless the bucket is known to keep deleted objects."""
+def versioning_warning(storage: Storage, *, may_write: bool = True) -> str:
+    """Return warnings, one per line, unless the bucket keeps deleted objects safe from the key, and then expires them."""
+    bucket, warnings = layout.open_bucket(storage), []
+
+    def query(check: Callable[[], bool]) -> bool | None:
+        try:
+            return asyncio.run(in_thread(check, storage.url, REQUEST_TIMEOUT_S))
+        except (StorageError, OSError):
+            return None
+
     risk = "Root on any host can get the access key and delete every backup"
-    try:
-        check = in_thread(layout.open_bucket(storage).is_versioned, storage.url, CHECK_TIMEOUT_S)
-        is_versioned = asyncio.run(check)
-    except (StorageError, OSError):
+    if (is_versioned := query(bucket.is_versioned)) is None:
         return (
             "This machine could not read the bucket's versioning status (s3:GetBucketVersioning). "
             f"{risk}, so make sure that versioning is on."
         )
-    return "" if is_versioned else f"The bucket's versioning is off. {risk}, so turn it on."
+    if not is_versioned:
+        return f"The bucket's versioning is off. {risk}, so turn it on. {_GUIDE}"
+    if not (expires := query(lambda: bucket.expires_versions(layout.directory(storage)))):
+        finding = (
+            "This machine could not read the bucket's lifecycle rules (s3:GetLifecycleConfiguration)"
+            if expires is None
+            else "No lifecycle rule expires the backups' old versions"
+        )
+        warnings.append(
+            f"{finding}. Unless those expire, deleting old backups frees no space. {_GUIDE}"
+        )
+    key = layout.directory(storage, layout.CHECKS) + SystemEntropy().uuid()
+    if may_write and (can_erase := query(lambda: bucket.can_delete_versions(key))) is not False:
+        warnings.append(
+            f"The access key {'can' if can_erase else 'may be able to'} delete old versions. "
+            f"{risk} despite versioning, so deny it s3:DeleteObjectVersion. {_GUIDE}"
+        )
+    return "\n".join(warnings)
 
 
 def storage_from(url: str, environment: Mapping[str, str], read: Callable[[str], str]) -> Storage:
@@ -167,7 +196,16 @@ def wait(client: Client, *, backups: bool, tests: bool) -> BackupOverview:
     """Report progress until each item that is due has had an attempt. The servers continue if this is interrupted."""
     reader, shown = SteadyReader(client, client.warn), ""
     done: set[tuple[str, ItemKey]] = set()
+    clock, outage = SystemClock(), ""
+    probed_s = clock.monotonic()
     for _ in poll():
+        if clock.monotonic() > probed_s + _PROBE_INTERVAL_S:
+            earlier, outage = outage, reader.retry(lambda: overview(client, probe=True)).outage
+            probed_s = clock.monotonic()
+            if outage != earlier:
+                client.report(
+                    f"==> Waiting: {outage}" if outage else "==> The bucket responds again"
+                )
         current = reader.retry(lambda: overview(client))
         saving = [
             item

@@ -143,7 +143,7 @@ class ClusterRestore(Operation[RestoreOptions]):
             )
         contexts.validate(contexts.Context(options.context_name, "https://localhost"))
         inventory.private_directory("hosts")
-        recovery = self._recovery = recovery_file.read(options.recovery_file)
+        recovery = self._recovery = recovery_file.connect(options.recovery_file, self.progress.warn)
         hosts = self._hosts = self.hosts.open_many(list(map(Login, destinations)))
         is_rehearsal, until_ns = options.is_rehearsal, options.until_ns
         statuses = {host.destination: new_hosts.read_status(host) for host in hosts}

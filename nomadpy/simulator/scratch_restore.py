@@ -34,6 +34,8 @@ from nomadpy.rpc.methods import kv, variables
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import ConfigError, CorruptionError, NomadError
+from nomadpy.server.backups.secrets import load_secrets
+from nomadpy.server.cluster_settings.store import SettingsStore
 from nomadpy.server.settings import ServerSettings
 from nomadpy.simulator import loop as virtual
 from nomadpy.simulator.disk import MemoryFiles
@@ -51,6 +53,7 @@ def main() -> None:
     """Read a snapshot from stdin, and print a JSON report or {"Error": ...}. argv[1]: the keyring's key file, or "".
 
     NOMADPY_TRANSIT_KEYS and NOMADPY_FILE_KEY hold the keyring's keys in hexadecimal, because other users can see arguments.
+    NOMADPY_BACKUP_PASSWORD holds a recovery file's password as JSON.
     """
     logging.disable()
     sys.addaudithook(_forbid_network)
@@ -59,7 +62,8 @@ def main() -> None:
         passed_key = bytes.fromhex(os.environ.get("NOMADPY_FILE_KEY", "")) or None
         file_key = load_key_file(Path(sys.argv[1])) if sys.argv[1] else passed_key
         keyring = Keyring(file_key, transit_keys=transit_keys)
-        report = verify(sys.stdin.buffer, keyring)
+        password = json.loads(os.environ.get("NOMADPY_BACKUP_PASSWORD", "null"))
+        report = verify(sys.stdin.buffer, keyring, password)
     except NomadError as error:
         report = {"Error": error.message}
     json.dump(report, sys.stdout)
@@ -71,7 +75,7 @@ def _forbid_network(event: str, _arguments: object) -> None:
         raise PermissionError(f"a scratch server cannot use {event}")
 
 
-def verify(source: IO[bytes], keyring: Keyring) -> dict[str, Any]:
+def verify(source: IO[bytes], keyring: Keyring, password: str | None = None) -> dict[str, Any]:
     """Summarize the snapshot's contents. Raises NomadError if it is not usable."""
     contents = archive.read(source)
     with contents.state:
@@ -79,7 +83,7 @@ def verify(source: IO[bytes], keyring: Keyring) -> dict[str, Any]:
             raise CorruptionError("it was redacted, so it has no keys")
         formats.check_readable(contents.log_format, formats.OWN, "it")
         files = _disk_with(contents)
-    report = virtual.run(lambda: _start_and_use(files, keyring))
+    report = virtual.run(lambda: _start_and_use(files, keyring, password))
     return {"Created": contents.meta.created, "Index": contents.meta.index, **report}
 
 
@@ -94,11 +98,19 @@ def _disk_with(contents: archive.Contents) -> MemoryFiles:
     return files
 
 
-async def _start_and_use(files: MemoryFiles, keyring: Keyring) -> dict[str, Any]:
+async def _start_and_use(
+    files: MemoryFiles, keyring: Keyring, password: str | None
+) -> dict[str, Any]:
     process = _build_server(files, keyring)
     process.server.duties.is_scratch = True
     state = process.store.snapshot()
     report = _check_keys(state, keyring)
+    settings = SettingsStore(process.server.core, keyring)
+    if password is not None and password != load_secrets(settings, state).keys.password:
+        raise CorruptionError(
+            "the recovery file's password for volumes and databases is damaged. "
+            "Write a new file with `nomadpy backup recovery-file NEW_PATH`"
+        )
     await process.open()
     async with asyncio.TaskGroup() as group:
         server = group.create_task(process.run(), name="scratch-server")

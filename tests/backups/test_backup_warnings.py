@@ -15,6 +15,11 @@ from tests.support.s3_servers import ACCESS_KEY, SECRET_KEY
 
 CLUSTER_ID = "0123abcd-0000-0000-0000-000000000000"
 HOUR_NS = 3600 * 10**9
+EXPIRY = {
+    "Status": "Enabled",
+    "Filter": {"Prefix": ""},
+    "NoncurrentVersionExpiration": {"NoncurrentDays": 30},
+}
 
 
 @pytest.fixture
@@ -50,15 +55,18 @@ def enable(s3, monkeypatch, capsys):
         yield command
 
 
-def versioned_url(s3):
+def versioned_url(s3, **rule):
     bucket = s3.new_bucket()
     s3.client.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    rules = {"Rules": [EXPIRY | rule]}
+    s3.client.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration=rules)
     return f"s3://{bucket}/prod"
 
 
 def test_a_new_key_or_destination_makes_earlier_recovery_files_outdated(enable, s3, monkeypatch):
     url = versioned_url(s3)
-    assert [enable(url), enable(url), enable("-keep-daily=3")] == ["", "", ""]
+    assert "recovery file" not in enable(url) + enable(url)
+    assert enable("-keep-daily=3") == ""
     assert "lead to the former destination" in enable("-force", f"{url}2")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "another-secret")
     error = enable(f"{url}2")
@@ -69,6 +77,24 @@ def test_a_new_key_or_destination_makes_earlier_recovery_files_outdated(enable, 
 
 def test_a_bucket_without_versioning_is_reported(enable, s3):
     assert "versioning is off" in enable(f"s3://{s3.new_bucket()}/prod")
+
+
+@pytest.mark.parametrize(
+    ("rule", "expires"),
+    [
+        ({}, True),
+        ({"Filter": {"Prefix": "prod/"}}, True),
+        ({"Filter": {"Prefix": "prod/state/"}}, False),
+        ({"Filter": {"Tag": {"Key": "a", "Value": "b"}}}, False),
+        ({"Status": "Disabled"}, False),
+    ],
+)
+def test_versions_that_never_expire_or_that_the_key_can_delete_are_reported(s3, rule, expires):
+    url = versioned_url(s3, **rule)
+    warning = backups.versioning_warning(storage(s3, url))
+    assert ("frees no space" not in warning) == expires
+    assert "key can delete old versions" in warning
+    assert not s3.keys(url.split("/")[2])
 
 
 def test_versioning_that_cannot_be_read_does_not_pass_for_on(s3):

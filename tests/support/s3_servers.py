@@ -20,7 +20,7 @@ SECRET_KEY = "test-secret-that-must-never-be-shown"
 
 
 class S3Server:
-    def __init__(self, port, host="127.0.0.1", ca_file=None):
+    def __init__(self, port, host="127.0.0.1", ca_file=None, region=""):
         self.endpoint = f"http{'s' if ca_file else ''}://{host}:{port}"
         self.environment = {
             "AWS_ENDPOINT_URL": self.endpoint,
@@ -29,7 +29,7 @@ class S3Server:
         } | ({"AWS_CA_BUNDLE": ca_file} if ca_file else {})
         self.client = botocore.session.Session().create_client(
             "s3",
-            region_name="us-east-1",
+            region_name=region or "us-east-1",
             verify=ca_file,
             endpoint_url=self.endpoint,
             aws_access_key_id=ACCESS_KEY,
@@ -82,8 +82,8 @@ def _minio():
 
 
 @contextlib.contextmanager
-def s3_server(kind="moto", host="127.0.0.1", *, tls=False, port=0):
-    """tls: for MinIO only."""
+def s3_server(kind="moto", host="127.0.0.1", *, tls=False, port=0, region=""):
+    """tls and region: for MinIO only."""
     port = port or free_port()
     with tempfile.TemporaryDirectory(prefix="nomadpy-s3-") as home:
         command = [sys.executable, "-m", "moto.server", "-H", host, "-p", str(port)]
@@ -102,6 +102,7 @@ def s3_server(kind="moto", host="127.0.0.1", *, tls=False, port=0):
             "MINIO_ROOT_PASSWORD": SECRET_KEY,
             "MINIO_UPDATE": "off",
             "MINIO_BROWSER": "off",
+            "MINIO_SITE_REGION": region,
         }
         log = Path(home, "log")
         with log.open("wb") as output:
@@ -114,7 +115,8 @@ def s3_server(kind="moto", host="127.0.0.1", *, tls=False, port=0):
 
         try:
             until(is_listening, seconds=120, what=f"{kind} to listen")
-            server = S3Server(port, host, ca_file)
+            server = S3Server(port, host, ca_file, region)
+            server.process = process
             until(server.is_initialized, seconds=120, what=f"{kind} to initialize")
             yield server
         finally:

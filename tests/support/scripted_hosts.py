@@ -145,7 +145,7 @@ class ScriptedHosts:
             (Client, "locate", lambda client: client.settings),
             (setup, "Bundle", lambda _: BUNDLE),
             (upgrade, "save_snapshot", lambda *_: self._step("snapshot")),
-            (recovery_file, "read", lambda _: RECOVERY),
+            (recovery_file, "connect", lambda *_: RECOVERY),
             (recovery_file, "snapshots", lambda _: [StoredBackup(1, "", "", "c")]),
             (restore, "responding", lambda *_: []),
             (cluster, "plan_cluster", self._snapshot),

@@ -44,6 +44,7 @@ log = logs.get(__name__)
 
 LOCK_WAIT_S = 900.0
 RESTORE_LOCK_WAIT_S = 30.0
+OUTAGE_WAIT_S = 300.0
 _HAS_KEYS = "repository already contains keys"
 _LOCK_RETRY_S = 5.0
 _READ_ONLY = "NOMADPY_READ_ONLY"
@@ -52,6 +53,9 @@ _EXIT_GRACE_S = 10.0
 _ERROR_BYTES = 4096
 _INHERITED = ("PATH", "HOME", "TMPDIR", "SSL_CERT_FILE", "SSL_CERT_DIR")
 _CONFINE = str(Path(__file__).with_name("confine.py"))
+_AWS = re.compile(
+    r"^s3:(?:https://|//)?s3(?:\.dualstack)?(?:[.-][a-z]{2}-[a-z]+-\d+)?\.amazonaws\.com/"
+)
 _CONSISTENT = "consistent"
 _EXIT_INCOMPLETE = 3
 _VANISHED = re.compile(
@@ -110,6 +114,7 @@ class Repository:
         self._block = block
         self._namespace = namespace
         self._lock = lock
+        self.outage_wait_s = OUTAGE_WAIT_S
         self._host = ("--host", hashlib.sha256(name.encode()).hexdigest()[:32])
         self._environment = {
             **go_environment(),
@@ -334,6 +339,9 @@ class Repository:
 
     async def _attempt(self, *words: str, confine: str = "", wait_s: float = LOCK_WAIT_S) -> bytes:
         """Retry while another node has locked the repository."""
+        from nomadpy.backups import outages
+        from nomadpy.backups.s3 import StorageError
+
         if words[0] not in _READS:
             self._check_writable()
         elif _READ_ONLY in self._environment:
@@ -344,10 +352,13 @@ class Repository:
         deadline_s = asyncio.get_running_loop().time() + wait_s
         while True:
             try:
-                output, warnings = await _run(
-                    [program, "--quiet", *words], self._environment, confine
-                )
+                async with outages.watched(_endpoint(self._environment), self.outage_wait_s):
+                    output, warnings = await _run(
+                        [program, "--quiet", *words], self._environment, confine
+                    )
                 break
+            except StorageError as error:
+                raise BackupError(error.message) from None
             except BackupError as error:
                 is_locked = "already locked" in error.message
                 if not is_locked or asyncio.get_running_loop().time() >= deadline_s:
@@ -393,8 +404,22 @@ class Repository:
         return re.sub(r"//[^/@\s]+@", "//<redacted>@", text)
 
 
+def _endpoint(environment: dict[str, str]) -> str:
+    """Return the URL of the S3 service that restic connects to directly, or ""."""
+    match = re.match(r"s3:(?:(https?:)?//)?([\w.:\[\]-]+)/\w", environment["RESTIC_REPOSITORY"])
+    if not match or any(name.upper().endswith("_PROXY") for name in environment):
+        return ""
+    return f"{match[1] or 'https:'}//{match[2]}"
+
+
 def _location(block: VolumeBackupsBlock) -> str:
-    """Put a REST server's login into the URL, because Debian 12's restic ignores those variables."""
+    """Return the repository in a form that Debian 12's restic understands."""
+    region = block.environment.get("AWS_DEFAULT_REGION", "")
+    if _AWS.match(block.repository) and re.fullmatch(r"[a-z]{2}-[a-z]+-\d+", region):
+        # restic replaces an AWS host name with one from a fixed list of regions, or else with us-east-1's. With a port,
+        # it keeps the name.
+        return _AWS.sub(f"s3:https://s3.dualstack.{region}.amazonaws.com:443/", block.repository)
+    # It ignores the variables with a REST server's login.
     user, password = (
         quote(block.environment.get(f"RESTIC_REST_{name}", ""), safe="")
         for name in ("USERNAME", "PASSWORD")

@@ -113,6 +113,8 @@ class BackupTasks:
 
     async def run_task(self, _context: object, request: VolumeTask) -> VolumeTaskReply:
         """ClientHostVolume.Run. Raises VolumeUnavailableError and VolumeInUseError."""
+        from nomadpy.backups import outages
+
         await self._ready.wait()
         if request.kind == "cancel":
             # The entry stays, so that a request that is still in flight does not start the task again.
@@ -134,14 +136,17 @@ class BackupTasks:
             if (await asyncio.wait([work], timeout=REPLY_WAIT_S / polls))[0]:
                 break
             if request.set_id and (capture := self._running.get(record.id)) and capture.is_final:
-                return VolumeTaskReply(captured=True)
-        return work.result() if work.done() and not work.cancelled() else VolumeTaskReply()
+                return VolumeTaskReply(captured=True, waiting=outages.current())
+        if work.done() and not work.cancelled():
+            return work.result()
+        return VolumeTaskReply(waiting=outages.current())
 
     async def backups(self, _context: object, request: VolumeBackupsRequest) -> VolumeBackupsReply:
         """ClientHostVolume.Backups. Raises BackupError and NotFoundError."""
         await self.await_settings()
         record = VolumeRecord(id=request.volume_id, name=request.name, namespace=request.namespace)
         repository = self._repository(record if record.name else self._volumes.available(record.id))
+        repository.outage_wait_s = 0  # The caller sees no progress, so it gets an error instead.
         backups = await repository.backups()
         if request.delete:
             if all(backup.id != request.delete for backup in backups):

@@ -17,7 +17,7 @@ _enable = upserter(
 )
 
 ROUTES = [
-    Route("GET", "/v1/backup", reader(backups.STATUS)),
+    Route("GET", "/v1/backup", reader(backups.STATUS, switches=("probe",))),
     Route("PUT POST", "/v1/backup", _enable),
     Route("DELETE", "/v1/backup", writer(backups.DISABLE)),
     Route("PUT POST", "/v1/backup/run", writer(backups.RUN)),

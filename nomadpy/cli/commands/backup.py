@@ -100,7 +100,9 @@ def enable(call: Call) -> int:
     recovery = target.save(client) if target else None
     warnings = [*result.warnings, *(recovery.also_needed if recovery else ())]
     if storage and recovery:
-        warnings.append(backups.versioning_warning(recovery.storage))
+        warnings += backups.versioning_warning(
+            recovery.storage, may_write=not before.paused
+        ).splitlines()
     for warning in filter(None, warnings):
         warn(f"Warning: {warning}")
     try:
@@ -150,7 +152,7 @@ def disable(call: Call) -> int:
 )
 def status(call: Call) -> int:
     """Show the status."""
-    overview = backups.overview(call.client)
+    overview = backups.overview(call.client, probe=True)
     if not call.formatted(msgspec.to_builtins(overview)):
         _show(overview)
     return 2 * any(item.status == "failing" for item in overview.items)
@@ -200,7 +202,8 @@ def write_recovery_file(call: Call) -> int:
 @command(
     "backup verify <recovery-file>",
     "Check that a recovery file still works. This downloads the newest state snapshot to this machine, and starts a "
-    "scratch server from it. No cluster is contacted.",
+    "scratch server from it. No cluster is contacted. If the bucket rejects the file's access key, this uses "
+    "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.",
     operands=(1, 1),
     general=False,
     examples=("nomadpy backup verify nomadpy-recovery.json",),
@@ -208,11 +211,15 @@ def write_recovery_file(call: Call) -> int:
 def verify(call: Call) -> int:
     """Verify a recovery file."""
     try:
-        recovery = recovery_file.read(Path(call.operand()))
+        recovery = recovery_file.connect(Path(call.operand()), warn)
         newest = recovery_file.snapshots(recovery)[-1]
         with tempfile.TemporaryFile() as file:
             recovery_file.download(recovery, newest, file)
-            report = run_scratch_server(file, file_key=base64.b64decode(recovery.keyring_key))
+            report = run_scratch_server(
+                file,
+                file_key=base64.b64decode(recovery.keyring_key),
+                password=recovery.keys.password,
+            )
     except (NomadError, OSError, ValueError) as error:
         raise CliError(f"Verification failed: {error}") from error
     for need in recovery.also_needed:
@@ -250,7 +257,7 @@ def _outdated_copies(former: Storage, current: Storage) -> str:
     if (former.url, former.endpoint) != (current.url, current.endpoint):
         return "Earlier recovery files lead to the former destination, which gets no more backups."
     if replace(former, region=current.region) != current:
-        return "Earlier recovery files have the former storage credentials, and stop working when those do."
+        return "Earlier recovery files have the former storage credentials, and need the new ones once those are revoked."
     return ""
 
 
@@ -326,7 +333,7 @@ def _show(overview: BackupOverview) -> None:
         one_line(f"{item.title}: {item.detail}") for item in overview.items if item.detail
     ]:
         say("\n" + "\n".join(details))
-    for warning in overview.warnings:
+    for warning in filter(None, (*overview.warnings, overview.outage)):
         warn(f"Warning: {warning}")
 
 

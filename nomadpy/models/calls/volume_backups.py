@@ -55,7 +55,7 @@ class VolumeTask(Call, frozen=True, kw_only=True, omit_defaults=True):
 class VolumeTaskReply(Call, frozen=True, kw_only=True, omit_defaults=True):
     """`incomplete` means that a restore has replaced only part of the volume's files.
 
-    `inconsistent` explains why a backup that was stored is not a point-in-time copy.
+    `inconsistent` explains why a backup that was stored is not a point-in-time copy. `waiting`: why the task is not progressing.
     """
 
     done: bool = False
@@ -64,6 +64,7 @@ class VolumeTaskReply(Call, frozen=True, kw_only=True, omit_defaults=True):
     incomplete: bool = False
     inconsistent: str = ""
     captured: bool = False
+    waiting: str = ""
 
 
 class VolumeBackupsRequest(Call, frozen=True, kw_only=True, omit_defaults=True):

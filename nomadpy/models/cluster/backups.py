@@ -11,6 +11,7 @@ POLICY_FORMAT = 12
 RELAY_PORT = 8011
 RELAY_ENDPOINT = f"https://127.0.0.1:{RELAY_PORT}"
 """Where a database reaches the cluster's storage, inside its own network namespace."""
+BUCKET_OUTAGE = "the bucket is not responding"
 HIDDEN_ITEMS = "Your token cannot read"
 """How the warning starts if an overview is incomplete."""
 
@@ -188,13 +189,17 @@ class BackupItem(Wire, frozen=True, kw_only=True):
 
 
 class BackupOverview(Wire, frozen=True, kw_only=True):
-    """The policy, and everything that holds data. Paused is true in a rehearsal, and during a restore."""
+    """The policy, and everything that holds data. Paused is true in a rehearsal, and during a restore.
+
+    Outage is set if a probe was requested, and the bucket did not respond.
+    """
 
     cluster_id: str = ""
     paused: bool = False
     policy: ClusterBackupPolicy = ClusterBackupPolicy()
     items: list[BackupItem] = always(list)
     warnings: list[str] = always(list)
+    outage: str = ""
 
 
 class DatabaseRepository(Wire, frozen=True, kw_only=True):

@@ -6,14 +6,15 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 from cryptography import x509
 from msgspec.structs import replace
 
-from nomadpy.backups import layout
-from nomadpy.backups.access import CHECK_TIMEOUT_S, check_storage, in_thread
+from nomadpy.backups import layout, ownership
+from nomadpy.backups.access import CHECK_TIMEOUT_S, REQUEST_TIMEOUT_S, check_storage, in_thread
 from nomadpy.backups.encryption import BackupKeys
-from nomadpy.backups.s3 import CLUSTER_DIGITS, StorageError
+from nomadpy.backups.s3 import StorageError
 from nomadpy.config.integrations import cluster_settings as settings
 from nomadpy.fsm.commands import ClusterSettingsWrite
 from nomadpy.fsm.formats import needs_finalization
@@ -31,6 +32,7 @@ from nomadpy.state.tables.cluster_settings import settings_index
 from nomadpy.state.tables.restore_mode import is_rehearsal
 from nomadpy.state.tables.trust import is_revoked
 
+_T = TypeVar("_T")
 _SHOWN_HOSTS = 5
 _HOST_TIMEOUT_S = CHECK_TIMEOUT_S + 5
 
@@ -55,26 +57,29 @@ class Enabling:
         previous = load_secrets(self._store, state) if policy_of(state).url else None
         if (storage := change.storage or (previous.storage if previous else None)) is None:
             raise InvalidRequestError(NOT_ENABLED)
-        if previous and _place(previous.storage) != _place(storage) and not change.force:
+        is_in_use = previous is not None and _place(previous.storage) == _place(storage)
+        if previous and not is_in_use and not change.force:
             raise ConflictError(
                 f"backups go to {previous.storage.url} at {layout.endpoint(previous.storage)}, and are not moved "
                 "to a new destination. To start over there, add -force"
             )
-        inspect = partial(
-            _inspect, storage, cluster_id(state), has_keys=bool(previous or change.keys)
-        )
-        try:
-            storage = await in_thread(inspect, storage.url, CHECK_TIMEOUT_S)
-        except StorageError as error:
-            raise InvalidRequestError(
-                f"server {self._core.settings.name}: {error.message}"
-            ) from None
+        storage = await self._in_thread(partial(_with_region, storage), storage)
         if is_rehearsal(state):
             report = BackupsEnabled(
                 hosts=[self._core.settings.name], warnings=["A rehearsal only reads backups"]
             )
         else:
             report = await self._check_hosts(storage, force=change.force)
+            # The test leaves nothing behind, so a destination that fails it stays unclaimed.
+            claim = partial(
+                ownership.claim,
+                storage,
+                cluster_id(state),
+                has_keys=bool(previous or change.keys),
+                is_in_use=is_in_use,
+            )
+            if warning := await self._in_thread(claim, storage):
+                report = replace(report, warnings=[*report.warnings, warning])
         secrets = (
             replace(previous, storage=storage)
             if previous
@@ -83,6 +88,14 @@ class Enabling:
         command = self._command(state, change, previous, secrets)
         applied = await self._core.propose(command, request_id=request.options.request_id)
         return written(report, applied.index)
+
+    async def _in_thread(self, work: Callable[[], _T], storage: Storage) -> _T:
+        try:
+            return await in_thread(work, storage.url, REQUEST_TIMEOUT_S)
+        except StorageError as error:
+            raise InvalidRequestError(
+                f"server {self._core.settings.name}: {error.message}"
+            ) from None
 
     def _command(
         self, state: Snapshot, change: BackupChange, previous: Secrets | None, secrets: Secrets
@@ -186,18 +199,6 @@ def _validate(change: BackupChange) -> None:
         raise InvalidRequestError("the storage's CA file has an invalid certificate") from None
 
 
-def _inspect(storage: Storage, own_id: str, *, has_keys: bool) -> Storage:
-    """Return the storage with the bucket's region. Raises ConflictError if it has backups with other keys."""
-    bucket = layout.open_bucket(storage)
-    clusters = {
-        stored.cluster for stored in bucket.backups(layout.directory(storage, layout.STATE))
-    }
-    if others := sorted(clusters - {own_id[:CLUSTER_DIGITS]}):
-        raise ConflictError(
-            f"{storage.url} has the backups of another cluster ({others[0]}). Choose another prefix, or restore that cluster"
-        )
-    if clusters and not has_keys:
-        raise ConflictError(
-            f"{storage.url} has backups whose keys this cluster no longer has. Pass their -recovery-file, or choose another prefix"
-        )
-    return replace(storage, region=bucket.region() or storage.region or layout.DEFAULT_REGION)
+def _with_region(storage: Storage) -> Storage:
+    region = layout.open_bucket(storage).region(layout.directory(storage, layout.STATE))
+    return replace(storage, region=region or storage.region or layout.DEFAULT_REGION)

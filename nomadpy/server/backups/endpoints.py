@@ -32,6 +32,7 @@ from nomadpy.server.backups.policy import cluster_id, is_excluded, policy_of, po
 from nomadpy.server.backups.secrets import NOT_ENABLED, load_secrets
 from nomadpy.server.cluster_settings.store import SettingsStore
 from nomadpy.server.endpoint_base import Services, commit
+from nomadpy.server.jobs.reads import truth
 from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.server.operator_api.cluster_status import configured_backups
 from nomadpy.server.reads.query import Found
@@ -72,8 +73,13 @@ class BackupEndpoints:
         services.router.register(methods.RELAY_GRANT, self.relay_grant)
 
     async def status(self, context: CallContext, request: calls.Read) -> Answer:
-        """List what the token can see, and say so if that is not everything."""
-        rights = context.principal.rights
+        """List what the token can see, and say so if that is not everything. The `probe` flag also contacts the bucket."""
+        rights, outage = context.principal.rights, ""
+        if truth(request.flags, "probe") and policy_of(self._core.snapshot()).enabled:
+            from nomadpy.backups.outages import probe
+
+            storage = load_secrets(self._store, self._core.snapshot()).storage
+            outage = await probe(layout.endpoint(storage))
 
         def is_visible(item: BackupItem) -> bool:
             if not item.namespace:
@@ -96,6 +102,7 @@ class BackupEndpoints:
                 policy=policy,
                 items=visible,
                 warnings=warnings,
+                outage=outage,
             )
             return Found(index=max(map(state.table_index, _TABLES)), value=overview)
 

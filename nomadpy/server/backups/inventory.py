@@ -11,6 +11,7 @@ from nomadpy.backups.layout import POSTGRES
 from nomadpy.backups.retention import DAY
 from nomadpy.jobspec.data_mounts import unmanaged_data
 from nomadpy.models.cluster.backups import (
+    BUCKET_OUTAGE,
     RELAY_ENDPOINT,
     BackupItem,
     BackupRecord,
@@ -22,6 +23,7 @@ from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.pki.keyring import Keyring
 from nomadpy.runtime.printable import one_line
 from nomadpy.runtime.units import SECOND
+from nomadpy.server.alerts.problems import Condition
 from nomadpy.server.backups import restore_tests
 from nomadpy.server.backups.policy import (
     OVERDUE_NS,
@@ -37,7 +39,7 @@ from nomadpy.server.images.releases import Origin, service_images
 from nomadpy.server.volume_operations import schedule
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
-from nomadpy.state.schema import BACKUP_RECORDS, CSI_VOLUMES, IMAGES
+from nomadpy.state.schema import ALERTS, BACKUP_RECORDS, CSI_VOLUMES, IMAGES
 
 STATE = BackupItem(kind="state")
 SETTINGS_WAIT_NS = 120 * SECOND
@@ -182,10 +184,24 @@ class Inventory:
         return replace(
             item,
             coverage="own" if volume.backup else "policy",
-            error=obstacle or schedule.failure(volume) or self._overdue(expected_ns) or torn,
-            backup_pending=not obstacle
+            error=obstacle
+            or schedule.failure(volume)
+            or self._alert(volume)
+            or self._overdue(expected_ns)
+            or torn,
+            # The node resumes the backup after an outage of the bucket, or fails it.
+            backup_pending=(not obstacle or BUCKET_OUTAGE in obstacle)
             and (is_running or (due_ns is not None and due_ns <= self.now_ns + delay_ns)),
         )
+
+    def _alert(self, volume: HostVolume) -> str:
+        """A retry replaces the volume's record of a failure, but the alert lasts until a backup succeeds."""
+        condition = Condition(
+            "volume-backup-failed", f"volume/{volume.name}", volume.namespace, volume.id
+        )
+        alert, operation = self.state.rows(ALERTS).get(condition.id), volume.operation
+        is_unresolved = operation is not None and operation.start_time > volume.last_backup_time
+        return alert.cause if alert and not alert.clear_time and is_unresolved else ""
 
     def _node_problem(self, node_id: str) -> str:
         node, policy = self.state.node(node_id), self.policy

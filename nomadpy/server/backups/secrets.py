@@ -47,16 +47,7 @@ class Secrets(msgspec.Struct, frozen=True, kw_only=True):
 
     def volume_settings(self) -> dict[str, str]:
         """Return the `volume_backups` settings that send volumes and images to this destination."""
-        storage, variable = self.storage, "volume_backups.environment."
-        values = {
-            settings.REPOSITORY: layout.restic_repository(storage),
-            settings.PASSWORD: self.keys.password,
-            settings.CA_PEM: storage.ca_pem,
-            f"{variable}AWS_ACCESS_KEY_ID": storage.access_key_id,
-            f"{variable}AWS_SECRET_ACCESS_KEY": storage.secret_access_key,
-            f"{variable}AWS_DEFAULT_REGION": storage.region,
-        }
-        return {name: value for name, value in values.items() if value}
+        return layout.volume_settings(self.storage, self.keys.password)
 
     def database_url(self, namespace: Namespace) -> str:
         """Return the location of a namespace's pgBackRest repository."""

@@ -216,7 +216,7 @@ class VolumeOperations(Duty):
             self._sets.release(volume)
             return await self._run_task(volume, operation, on_node, node_pool)
         if not reply.done:
-            return progress.change(volume, replace(operation, waiting=""))
+            return progress.waiting(volume, reply.waiting[:MAX_ERROR])
         if reply.error:
             return progress.failed(volume, reply.error[:MAX_ERROR], incomplete=reply.incomplete)
         command = progress.succeeded(volume, backup_id=reply.backup_id)

@@ -11,6 +11,7 @@ from nomadpy.backups.s3 import ATTEMPTS, CONNECT_TIMEOUT_S
 from nomadpy.doctor.cluster import check_backup_status
 from nomadpy.models import calls
 from nomadpy.models.access.namespace import Namespace
+from nomadpy.models.calls.volume_backups import VolumeTaskReply
 from nomadpy.models.cluster.backup_calls import BackupWrite, RelayRequest, TaskResult
 from nomadpy.models.cluster.backups import BackupChange, Retention
 from nomadpy.models.cluster.cluster_status import BackupStatus
@@ -23,6 +24,8 @@ from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.backups.policy import policy_of, verified_snapshots
 from nomadpy.server.volume_operations import schedule
+from nomadpy.state.engine.table import values
+from nomadpy.state.schema import ALERTS
 from tests.support.server.acl_world import managed
 from tests.support.server.backup_policy import STORAGE, SimulatedBucket, enable
 from tests.support.server.server_world import body, job, running
@@ -85,6 +88,26 @@ async def test_failed_backups_are_retried_long_before_the_next_scheduled_ones(bu
             store.volume, last_scheduled_time=store.volume.last_scheduled_time + 90 * SECOND
         )
         assert schedule.due_ns(world.state, sibling) == schedule.due_ns(world.state, store.volume)
+
+
+async def test_a_volume_with_an_alert_is_failing_while_its_backup_is_retried(bucket, monkeypatch):
+    replies, run = [], StorageNode.run
+    monkeypatch.setattr(StorageNode, "run", lambda *call: replies[-1] if replies else run(*call))
+    async with storage() as store:
+        world = store.world
+        await bucket.connect(store)
+        await store.create()
+        await enable(world, interval=60 * SECOND)
+        await store.until(lambda: statuses(world)["volume"] == "ok")
+        replies.append(VolumeTaskReply(done=True, error="no bucket"))
+        await store.until(
+            lambda: any("no bucket" in alert.cause for alert in values(world.state.rows(ALERTS)))
+        )
+        replies.append(VolumeTaskReply())
+        await store.until(lambda: store.volume.is_busy)
+        assert statuses(world)["volume"] == "failing"
+        replies.clear()
+        await store.until(lambda: statuses(world)["volume"] == "ok")
 
 
 async def test_a_volume_is_failing_until_its_backup_is_a_point_in_time_copy(bucket, monkeypatch):

@@ -34,7 +34,9 @@ class SimulatedBucket:
         monkeypatch.setattr(StateBackups, "test", self.respond)
         monkeypatch.setattr(endpoints, "check_storage", self.respond)
         monkeypatch.setattr(enabling, "check_storage", self.respond)
-        monkeypatch.setattr(enabling, "in_thread", lambda work, *_: asyncio.sleep(0, work.args[0]))
+        monkeypatch.setattr(enabling, "in_thread", lambda work, *_: asyncio.sleep(0, work()))
+        monkeypatch.setattr(enabling, "_with_region", lambda storage: storage)
+        monkeypatch.setattr(enabling.ownership, "claim", lambda *_, **__: "")
 
     async def respond(self, *_):
         return self.result
