@@ -13,6 +13,7 @@ import os
 import re
 import zipfile
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from nomadpy.api_client.errors import CliError
@@ -42,11 +43,14 @@ class Bundle:
         if self.is_offline:
             # A wheel that the user built from a source archive has no published hash.
             self._requirements = re.sub(rb"\s*\\\s+--hash=\S+", b"", self._requirements)
-        self._archive = _wheel(files, self.version)
+        # It is compressed while the hosts are inspected.
+        pool = ThreadPoolExecutor(1)
+        self._archive = pool.submit(_wheel, files, self.version)
+        pool.shutdown(wait=False)
 
     def files(self) -> Iterator[tuple[str, bytes]]:
         """Yield the name and content of each file that a host installs from."""
-        yield self.wheel, self._archive
+        yield self.wheel, self._archive.result()
         yield "requirements.txt", self._requirements
         for path in self._dependencies:
             yield path.name, path.read_bytes()

@@ -131,13 +131,13 @@ def test_setup_and_the_first_deployment_survive_power_cuts(tmp_path):
     with default_site(tmp_path, hosts=1, image="fresh") as site:
         cutter = Cutter(site, site.hosts[0])
         for milestone, argument, within_s in (
+            (cutter.printed, "Uploading nomadpy", 1),
             (cutter.printed, "Updating the package lists", 0.5),
             (cutter.created, "/var/lib/dpkg/info", 3),
             (cutter.printed, "Setting up", 1),
+            (cutter.printed, "Installing nomadpy", 10),
             (cutter.printed, "Setting up containerd", 2),
             (cutter.created, "/var/lib/docker", 0.5),
-            (cutter.printed, "Uploading nomadpy", 1),
-            (cutter.printed, "Installing nomadpy", 20),
             (cutter.created, "/var/lib/nomadpy/tls", 0.1),
             (cutter.created, "/var/lib/nomadpy/server", 0.5),
             (cutter.printed, "Checking the host", 3),

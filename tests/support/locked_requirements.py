@@ -15,9 +15,7 @@ _HEADER = (
 
 def exported():
     uv = shutil.which("uv", path=f"{Path(sys.executable).parent}:{os.environ['PATH']}")
-    flags = (
-        "--frozen --offline --no-dev --extra tracing --no-emit-project --no-annotate --no-header"
-    )
+    flags = "--frozen --offline --no-dev --extra tracing --group installer --no-emit-project --no-annotate --no-header"
     return _HEADER + subprocess.check_output(
         [uv, "export", "-q", *flags.split()], cwd=ROOT, text=True
     )

@@ -235,9 +235,9 @@ class ScriptedHosts:
         version = arguments.get("environment", "").removeprefix("/opt/")
         assert not version or version in host.installed
         match operation:
-            case "install":
+            case "install_with_packages":
                 host.installed.add(arguments["name"])
-                return f"/opt/{arguments['name']}"
+                return f"/opt/{arguments['name']}", []
             case "enroll":
                 self._enroll(host, version, *arguments["arguments"][1:])
             case "restore_server":

@@ -20,6 +20,8 @@ Image = Literal["fresh", "provisioned"]
 """A minimal server, or one that already has the packages that setup installs."""
 
 CACHE = Path(os.environ.get("NOMADPY_LAB_CACHE", "/var/cache/nomadpy-test-lab"))
+SERVER_SUITE = os.environ.get("NOMADPY_LAB_SUITE", "")
+"""The suite of the hosts that are set up over SSH, which need nothing from this machine."""
 _BUILD = Path(__file__).with_name("build.sh")
 _UPGRADE = Path(__file__).with_name("upgrade.sh")
 

@@ -110,6 +110,7 @@ def running_lab(logs: Path) -> Iterator[Lab]:
         raise RuntimeError(f"the lab {reason}")
     # The LAN has no route to a package mirror.
     disks.images()
+    disks.images(disks.SERVER_SUITE)
     # /tmp may be in memory, and each disk takes about a gigabyte.
     directory = Path(tempfile.mkdtemp(prefix=f"{FOLDER}lab-", dir="/var/tmp"))
     directory.chmod(0o755)

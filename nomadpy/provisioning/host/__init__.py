@@ -8,6 +8,7 @@ MODULES = (
     "files",
     "process",
     "packages",
+    "wheels",
     "versions",
     "survey",
     "probes",

@@ -91,15 +91,18 @@ def plan(names: list[str], *, supported: bool) -> str:
     return f"This is not Debian or Ubuntu, so install the equivalents of these packages yourself: {', '.join(names)}"
 
 
-def install(report: Report, names: list[str]) -> list[str]:
+def install(report: Report, names: list[str], *, updates_lists: bool = True) -> list[str]:
     """Install packages, and return a warning for each that was left out. Raises HostError."""
     if not names:
         return []
     if not is_supported():
         return [plan(names, supported=False)]
-    with _durable_lists():
-        _update_lists(report)
+    if updates_lists:
+        with _durable_lists():
+            _update_lists(report)
     if unfinished := _unfinished():
+        # They need the steps after the installation too.
+        names = list(dict.fromkeys([*names, *unfinished]))
         _repair(report)
     # Debian 13 packages the CLI separately. In Debian 12 and Ubuntu, docker.io includes it.
     if "docker.io" in names and "docker-cli" in attempt("apt-cache", "depends", "docker.io").stdout:

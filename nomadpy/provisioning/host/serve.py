@@ -12,6 +12,7 @@ import json
 import os
 import signal
 import sys
+import threading
 from collections.abc import Callable
 from typing import Any
 
@@ -30,6 +31,7 @@ from nomadpy.provisioning.host.process import HostError
 Json = dict[str, Any]
 
 _LOCK = "/run/nomadpy-setup.lock"
+_SENDING = threading.Lock()
 _READS: dict[str, Callable[..., object]] = {
     "inspect": agent.inspect,
     "has_command": agent.has_command,
@@ -53,7 +55,7 @@ _OPERATIONS: dict[str, Callable[..., object]] = {
     "save_measured": survey.save_measured,
     "reboot": power.reboot,
     "upload": versions.upload,
-    "install": versions.install,
+    "install_with_packages": versions.install_with_packages,
     "enroll": agent.enroll,
     "restore_claim": restore.claim,
     "restore_journal": restore.save_journal,
@@ -103,6 +105,6 @@ def _report(text: str) -> None:
 
 
 def _send(message: Json) -> None:
-    with contextlib.suppress(OSError):
+    with _SENDING, contextlib.suppress(OSError):
         sys.stdout.write(json.dumps(message) + "\n")
         sys.stdout.flush()

@@ -11,14 +11,14 @@ import base64
 import contextlib
 import os
 import shutil
-import venv
+import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from importlib import metadata
 from pathlib import Path
 
-from nomadpy.provisioning.host import files
-from nomadpy.provisioning.host.packages import PIP, pip_wheel
-from nomadpy.provisioning.host.process import HostError, Report, run, stream
+from nomadpy.provisioning.host import files, packages, wheels
+from nomadpy.provisioning.host.process import HostError, Report, run
 
 ROOT = Path("/opt/nomadpy")
 VERSIONS = ROOT / "versions"
@@ -76,27 +76,31 @@ def install(report: Report, name: str, wheel: str, offline: bool) -> str:
     return str(environment)
 
 
+def install_with_packages(
+    report: Report, name: str, wheel: str, offline: bool, names: list[str]
+) -> tuple[str, list[str]]:
+    """Run `install` and `packages.install` at the same time, and return the results of both."""
+    first = [package for package in names if package == packages.PIP]
+    warnings = packages.install(report, first)
+    with ThreadPoolExecutor(1) as pool:
+        environment = pool.submit(install, report, name, wheel, offline)
+        others = [package for package in names if package not in first]
+        warnings += packages.install(report, others, updates_lists=not first)
+    return environment.result(), warnings
+
+
 def _build(report: Report, environment: Path, wheel: Path, *, offline: bool) -> None:
-    if (pip := pip_wheel()) is None:
-        raise HostError(f"Python has no ensurepip module. Install {PIP} or its equivalent.")
-    venv.create(environment, symlinks=True, clear=True)
-    # With --no-deps, pip installs only these files and the locked list. It never looks up the name nomadpy, which
-    # belongs to an unrelated project on PyPI.
-    command: list[str | Path] = [environment / "bin/python", "-I", pip / "pip", "install"]
-    command += ["--no-deps", "--no-input", "--no-cache-dir", "--disable-pip-version-check"]
-    locked: list[str | Path] = ["--requirement", wheel.with_name("requirements.txt")]
-    if offline:
-        command += ["--find-links", wheel.parent, *locked]
-    else:
-        stream(
-            *(*command, "--require-hashes", "--use-pep517", *locked),
-            doing="installing the dependencies. If the host cannot reach PyPI, pass -wheels",
-            report=lambda line: report(line.partition(" (from")[0]),
-            shown=("Collecting",),
-        )
-    stream(*command, "--no-index", pip, wheel, doing="installing nomadpy", report=report, shown=())
-    run("sync", "-f", environment, doing="flushing the installation to disk")
+    report("Installing nomadpy and its locked dependencies")
+    create_environment(environment)
+    requirements = wheel.with_name("requirements.txt").read_text()
+    wheels.install(report, environment, requirements, [wheel], wheel.parent if offline else None)
     files.write(environment / _COMPLETE, "")
+
+
+def create_environment(path: Path) -> None:
+    """Create an empty environment that keeps this minor version of Python when `python3` becomes another."""
+    command = (os.path.realpath(sys.executable), "-Im", "venv", "--without-pip", "--clear", path)
+    run(*command, doing="creating a virtual environment")
 
 
 def select(environment: Path) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import itertools
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from typing import NamedTuple, TypeVar
@@ -79,25 +79,34 @@ class Host(Session):
         """Install distribution packages, with a warning for each that cannot be."""
         with self._step("Finished installing packages") if names else nullcontext():
             warnings = self.call("install_packages", names=names)
-        for warning in warnings:
-            self._progress.warn(f"Warning: {self.destination}: {warning}")
+        self._warn(warnings)
 
-    def install(self, bundle: Bundle) -> str:
-        """Install a version next to any others, and return its path."""
+    def install(self, bundle: Bundle, packages: Sequence[str] = ()) -> str:
+        """Install a version next to any others, and return its path. packages: to install at the same time."""
         if existing := self.facts.environment(bundle.name):
+            self.install_packages(list(packages))
             return existing
         with self._step(f"Installed nomadpy {bundle.version}"):
-            return self._install(bundle)
+            self.report(f"Uploading nomadpy {bundle.version}")
+            self.upload(bundle.name, bundle.files())
+            environment, warnings = self.call(
+                "install_with_packages",
+                name=bundle.name,
+                wheel=bundle.wheel,
+                offline=bundle.is_offline,
+                names=packages,
+            )
+        self._warn(warnings)
+        return str(environment)
 
-    def _install(self, bundle: Bundle) -> str:
-        self.report(f"Uploading nomadpy {bundle.version}")
-        for file, content in bundle.files():
-            encoded = base64.b64encode(content).decode()
-            self.call("upload", name=bundle.name, file=file, content=encoded)
-        self.report("Installing nomadpy and its locked dependencies")
-        return str(
-            self.call("install", name=bundle.name, wheel=bundle.wheel, offline=bundle.is_offline)
-        )
+    def upload(self, name: str, files: Iterable[tuple[str, bytes]]) -> None:
+        """Store files in the host's upload directory of this name."""
+        for file, content in files:
+            self.call("upload", name=name, file=file, content=base64.b64encode(content).decode())
+
+    def _warn(self, warnings: Sequence[str]) -> None:
+        for warning in warnings:
+            self._progress.warn(f"Warning: {self.destination}: {warning}")
 
 
 class Connections(ExitStack):

@@ -77,8 +77,10 @@ def prepare_hosts(
     missing = {connections.of(setup.host): setup.packages for setup in setups}
 
     def prepare(host: Host) -> str:
+        if not host.agent:
+            return host.install(bundle, missing[host])
         host.install_packages(missing[host])
-        return host.agent.environment or host.install(bundle)
+        return host.agent.environment
 
     return dict(zip(missing, in_parallel(prepare, list(missing)), strict=True))
 

@@ -29,7 +29,7 @@ PYTHONPYCACHEPREFIX=/var/tmp/bytecode exec {Path(sys.executable).with_name("noma
 """
 
 
-def _package_index():
+def package_index(suite=""):
     """Return a directory that stands in for PyPI, with the published files of the locked dependencies."""
 
     def download(directory):
@@ -42,10 +42,11 @@ def _package_index():
             "-qd",
             directory,
         )
-        partners.install(*pip, "--use-pep517", "--no-deps", "-r", locked_requirements.FILE)
+        locked = (*pip, "--use-pep517", "--no-deps", "-r", locked_requirements.FILE)
+        partners.install(*locked, f"--python-version={disks.python_version(suite)}")
         partners.install(*pip, "setuptools", "wheel")
 
-    return disks.cached("pypi", locked_requirements.FILE.read_bytes(), download)
+    return disks.cached("pypi", locked_requirements.FILE.read_bytes() + suite.encode(), download)
 
 
 class Laptop:
@@ -71,9 +72,10 @@ class Laptop:
         host.run("chmod +x /usr/local/bin/nomadpy /root")
         return host
 
-    def rent_server(self, name, image="provisioned"):
-        """Return a new host that accepts this laptop's key for root."""
-        host = self._lab.add(name, image=image, read_only={"/srv/pypi": _package_index()})
+    def rent_server(self, name, image="provisioned", *, suite=disks.SERVER_SUITE, read_only=()):
+        """Return a new host that accepts this laptop's key for root. See `Lab.add`."""
+        mounts = {"/srv/pypi": package_index(suite), **dict(read_only)}
+        host = self._lab.add(name, image=image, read_only=mounts, suite=suite)
         host.write("/etc/pip.conf", "[global]\nno-index = true\nfind-links = /srv/pypi")
         host.write(
             "/root/.ssh/authorized_keys", (self.host.home / ".ssh/id_ed25519.pub").read_text()
