@@ -79,7 +79,7 @@ def install(
             report(f"Using pip instead of uv: {str(error).splitlines()[-1].strip()}")
             install_with([python, "-I", pip / "pip", *_PIP_INSTALL], {})
     # A server's user cannot write bytecode, and Python does not sync the bytecode that it writes on import.
-    attempt(python, "-Im", "compileall", "-qq", "-j2", "-x", _NEVER_IMPORTED, environment / "lib")
+    attempt(python, "-Im", "compileall", "-qq", "-x", _NEVER_IMPORTED, environment / "lib")
     run("sync", "-f", environment, doing="flushing the installation to disk")
 
 
