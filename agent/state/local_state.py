@@ -66,6 +66,7 @@ class VolumeRecord(msgspec.Struct, frozen=True, kw_only=True):
 
     Capacities are in bytes; 0 means no limit. deleting: deletion started but has not succeeded yet.
     arrival_time: when its move or recovery to this node started. copy: set once the volume has been set aside.
+    undeleted_from: the ID of the deleted volume whose data it took over.
     """
 
     id: str
@@ -80,6 +81,7 @@ class VolumeRecord(msgspec.Struct, frozen=True, kw_only=True):
     deleting: bool = False
     arrival_time: int = 0
     copy: VolumeCopy | None = None
+    undeleted_from: str = ""
 
 
 class LocalState(Protocol):

@@ -1,6 +1,7 @@
 """Keep the data of volumes that the servers no longer assign to this node.
 
-A copy is never offered to jobs, and only an operator deletes it. It has its own ID, so that the volume can return to this node.
+A copy is never offered to jobs, and only an operator deletes it, unless it is that of a deleted volume. It has its own ID,
+so that the volume can return to this node.
 """
 
 from __future__ import annotations
@@ -8,7 +9,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import shutil
 import uuid
+from collections import Counter
 from collections.abc import Iterable
 
 import msgspec
@@ -18,8 +21,15 @@ from nomadpy.agent.state.local_state import LocalState, VolumeRecord
 from nomadpy.agent.volumes.host_volume_plugins import MKDIR
 from nomadpy.models.nodes.volume_backup import COPY_ATTRIBUTE, VolumeCopy
 from nomadpy.runtime import logs
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)
+
+KEEP_DELETED_S = 24 * 3600
+_KEEP_ON_FULL_DISK_S, _FULL_DISK_FREE = 3600, 0.05
+_MAX_DELETED = 100
+"""For each namespace, because no quota counts them."""
 
 
 class VolumeCopies:
@@ -68,6 +78,44 @@ class VolumeCopies:
             if plugin_id != MKDIR and (record.name, record.plugin_id) == (name, plugin_id):
                 return copy_id
         return ""
+
+    def deleted(self) -> list[VolumeCopy]:
+        """Return the copies of deleted volumes, newest first."""
+        copies = (record.copy for record in self.records.values())
+        return sorted((c for c in copies if c and c.reason == "deleted"), key=lambda c: -c.time)
+
+    def expired(self) -> list[str]:
+        """Return the IDs of the copies that are due to be erased."""
+        counts, expired = Counter[str](), []
+        for copy in self.deleted():
+            disk = shutil.disk_usage(os.path.dirname(self.records[copy.id].path))
+            keep_s = (
+                KEEP_DELETED_S if disk.free > _FULL_DISK_FREE * disk.total else _KEEP_ON_FULL_DISK_S
+            )
+            counts[copy.namespace] += 1
+            if (
+                counts[copy.namespace] > _MAX_DELETED
+                or SystemClock.now_ns() > copy.time + keep_s * SECOND
+            ):
+                expired.append(copy.id)
+        return expired
+
+    async def move_into(self, copy_id: str, volume: VolumeRecord) -> VolumeRecord:
+        """Replace a volume's directory with a copy, and return its new record. The kernel rejects this unless it is empty."""
+        source = self.records[copy_id]
+        if volume.undeleted_from != source.id:
+            await asyncio.to_thread(os.stat, source.path)
+        # This comes first, so that a repetition can tell a finished move from a copy that has vanished.
+        marked = replace(volume, undeleted_from=source.id)
+        await self._state.put_volume(marked)
+        try:
+            await asyncio.to_thread(_rename, source.path, volume.path)
+        except OSError:
+            await self._state.put_volume(volume)
+            raise
+        await self._state.delete_volume(source.id)
+        del self.records[copy_id]
+        return marked
 
     async def add(self, record: VolumeRecord, node_id: str, reason: str, time_ns: int) -> None:
         """Turn a volume's stored record into a copy's, in one write."""

@@ -205,6 +205,7 @@ class HostVolumes:
                 await asyncio.to_thread(remove_leftovers, self._leftovers)
                 self._leftovers = []
             await asyncio.sleep(LOOK_INTERVAL_S)
+            await self._expire_copies()
             if self._volumes_dir is not None:
                 await self._find_plugins()
                 self._changed()
@@ -415,6 +416,8 @@ class HostVolumes:
     async def _change_copy(self, _context: object, request: VolumeCopyRequest) -> Empty:
         """ClientHostVolume.Copy. Raises VolumeInUseError, VolumeNameTakenError and VolumePluginError."""
         records = self._records if request.action == "set-aside" else self._copies.records
+        if request.action == "undelete":
+            return await self._undelete(request)
         if request.id not in records:
             return Empty()
         async with self._lock_name(records[request.id].name):
@@ -434,8 +437,49 @@ class HostVolumes:
         await self._check_volume(record.id, record.name)
         return Empty()
 
+    async def _undelete(self, request: VolumeCopyRequest) -> Empty:
+        async with self._lock_name(self.available(request.id).name):
+            record = self.available(request.id)
+            wanted = request.deleted_id, record.namespace, record.name, record.plugin_id
+            for copy in self._copies.deleted():
+                if (
+                    copy.volume_id,
+                    copy.namespace,
+                    copy.name,
+                    MKDIR,
+                ) == wanted and copy.time >= request.time:
+                    if users := self._users_of(record):
+                        raise VolumeInUseError(f"the volume is in use by allocation {users[0]}")
+                    await self._release(record.id)
+                    try:
+                        self._records[record.id] = await self._copies.move_into(copy.id, record)
+                    except OSError as cause:
+                        raise VolumePluginError(
+                            f"cannot replace the volume's files: {cause.strerror}"
+                        ) from cause
+                    await self._set_limit(record, declared_size(record))
+                    self._offer(record.id)
+            if self._records[record.id].undeleted_from != request.deleted_id:
+                raise NotFoundError(
+                    "its node no longer has the deleted data, which is kept for at most a day"
+                )
+        return Empty()
+
+    async def _expire_copies(self) -> None:
+        try:
+            for copy_id in self._copies.expired():
+                await self._change_copy(
+                    None, VolumeCopyRequest(node_id="", id=copy_id, action="delete")
+                )
+        except (NomadError, OSError) as error:
+            log.warning("failed to erase a deleted volume's data", error=str(error))
+
     async def _set_aside(self, record: VolumeRecord, reason: str, time_ns: int) -> None:
-        if users := self._users_of(record):
+        if (
+            users := await self._lasting_users(record)
+            if reason == "deleted"
+            else self._users_of(record)
+        ):
             raise VolumeInUseError(f"volume {record.name!r} is in use by allocation {users[0]}")
         self._ready.discard(record.id)
         self._changed()

@@ -206,8 +206,8 @@ def run(client: Client, part: Part, kind: str, **flags: str) -> HostVolume:
             return volume
 
 
-def back_up_together(client: Client, parts: list[Part]) -> None:
-    """Back up volumes as one set."""
+def back_up_together(client: Client, parts: list[Part]) -> dict[str, str]:
+    """Back up volumes as one set, and return the backup's ID for each volume's."""
     while busy := [part for part in parts if read(client, part).is_busy]:
         wait_until_idle(client, busy[0])
     if parts:
@@ -218,10 +218,14 @@ def back_up_together(client: Client, parts: list[Part]) -> None:
         # An older server starts only the first.
         if not read(client, part).is_busy:
             start(client, part, "backup")
+    backup_ids = {}
     for part in parts:
         operation = wait_until_idle(client, part).operation
         if operation is None or operation.scheduled or operation.step or operation.error:
-            run(client, part, "backup")
+            operation = run(client, part, "backup").operation
+        assert operation is not None
+        backup_ids[part.id] = operation.backup_id
+    return backup_ids
 
 
 def _get(client: Client, part: Part, route: str = "", **query: Any) -> tuple[Any, int]:

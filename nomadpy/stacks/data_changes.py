@@ -60,6 +60,17 @@ def detached(old: Job | Row, new: Job | Row | None) -> list[Detached]:
     ]
 
 
+def left_behind(state: StackState, new: Job) -> list[Detached]:
+    """Return the data that a job had before `down`, and that `new` does not mount."""
+    mounts = [] if new.id in state.jobs else state.record.left_mounts.get(new.id, [])
+    return [
+        Detached(new.id, mount.target, Backing(mount.kind, mount.location, mount.read_only))
+        for mount in mounts
+        if (mount.kind == "host" or mount.source in state.deployed().volumes)
+        and all(mount.location != other.location for other in data_mounts(new))
+    ]
+
+
 def returns_to_earlier_data(loss: Detached, new: Job, versions: Sequence[Job]) -> bool:
     """Whether `new` mounts what an earlier version had at that path. Data that the user reseeded does not count."""
     earlier = {(mount.target, mount.location) for job in versions for mount in data_mounts(job)}
@@ -74,7 +85,8 @@ def returns_to_earlier_data(loss: Detached, new: Job, versions: Sequence[Job]) -
 def was_edited(loss: Detached, old: Job, record: Record, storage: StackStorage) -> bool:
     """Whether the user rewrote or removed this very mount, as opposed to changing a variable or the set of files."""
     place = loss.target, loss.backing.source
-    task = next(mount.task for mount in data_mounts(old) if (mount.target, mount.location) == place)
+    mounts = data_mounts(old) or record.left_mounts[old.id]
+    task = next(mount.task for mount in mounts if (mount.target, mount.location) == place)
     checkout = storage.checkouts.get(task)
     if checkout is None:
         return True  # The service is gone from a job that it shared.

@@ -33,6 +33,7 @@ from nomadpy.stacks.data_changes import (
     Discarded,
     detached,
     discarded,
+    left_behind,
     replaces_allocations,
     returns_to_earlier_data,
     was_edited,
@@ -126,6 +127,11 @@ class StackPlan:
 
     def verify(self, settings: Settings, *, allow_data_loss: bool) -> None:
         """Raise CliError if the plan must not be applied. settings: for the commands that the error suggests."""
+        if self.state.record.restoring_ns:
+            raise CliError(
+                "No changes were made: a restore of the stack's volumes did not finish, so some may be empty. "
+                f"Finish it with `{proposed(settings, 'up', ['-restore'])}`, or give up on the data with `{proposed(settings, 'down', ['-v'])}`."
+            )
         if not allow_data_loss:
             self.check_losses(settings, from_files=not self.scope.rollback_to)
             self._check_single_writer()
@@ -225,7 +231,8 @@ class StackPlan:
         source = loss.backing.source
         if base_name(source.partition("/")[0] or source) in storage.replaced:
             return True
-        return was_edited(loss, view(Job, self.state.jobs[loss.job]), self.state.record, storage)
+        old = view(Job, self.state.jobs.get(loss.job, {"ID": loss.job}))
+        return was_edited(loss, old, self.state.record, storage)
 
 
 def plan_stack(client: Client, state: StackState, stack: Stack, scope: Scope) -> StackPlan:
@@ -299,7 +306,9 @@ def make_plan(
         notes = [*image_notes(old, new), *map(str, files), *_changed_uploads(old, new)]
         notes += _new_volumes(new, checked.stack.storage, data.backed_up)
         diff = view(JobDiff, _masked(plan["Diff"])) if action == "update" else None
-        changes.append(JobChange(job.id, action, losses(old, new), notes, diff))
+        changes.append(
+            JobChange(job.id, action, [*losses(old, new), *left_behind(state, new)], notes, diff)
+        )
     removed = (deployed[job_id] for job_id in scope.removed(state, checked.stack))
     changes += [JobChange(old.id, "remove", losses(old, None)) for old in removed]
     return StackPlan(changes, scope, state, checked, data.returns)

@@ -14,6 +14,7 @@ from nomadpy.api_client.routes.variables import read_items, update_items
 from nomadpy.importers.jobs.stack import MAX_VARIABLE_BYTES
 from nomadpy.importers.service_inputs import MountDefinition, ProjectIdentity
 from nomadpy.importers.stack_storage import Backing
+from nomadpy.jobspec.data_mounts import DataMount
 from nomadpy.models.image_pins import ImagePin
 from nomadpy.models.jobs.stack_meta import KEPT_IMAGES_ITEM, RECORD_PREFIX
 
@@ -83,6 +84,10 @@ class Record(msgspec.Struct, omit_defaults=True):
     """The images of the releases, by key."""
     kept_pins: dict[str, ImagePin] = {}
     """By task, the images of removed services whose data remains, so that they come back with the version that wrote it."""
+    left_mounts: dict[str, list[DataMount]] = {}
+    """By job, the data that `down` left behind."""
+    restoring_ns: int = 0
+    """The time of the deletion that `up -restore` has not finished undoing."""
 
 
 def record_path(stack: str) -> str:

@@ -4,6 +4,9 @@ import contextlib
 import json
 import re
 import subprocess
+import sys
+import time
+from pathlib import Path
 
 import pytest
 
@@ -13,10 +16,12 @@ from nomadpy.api_client.monitoring import command_lock
 from nomadpy.api_client.roles import ensure_policy
 from nomadpy.importers.jobs.volumes import VolumeSet
 from nomadpy.provisioning.maintenance import service_dependencies
+from nomadpy.restore import deleted_volumes
 from nomadpy.sdk.testing import dev_agent
 from nomadpy.stacks.building import local_docker
 from nomadpy.stacks.deployed import read_stack
 from nomadpy.stacks.lock import DeployLock, lock_path
+from nomadpy.stacks.operations import removal
 from nomadpy.stacks.release_files import with_revealed_values
 from tests.support.cli.faking import run
 from tests.support.waiting import wait
@@ -410,3 +415,85 @@ def test_a_reboot_plan_knows_which_services_need_the_database(app, api):
     web, database = (("default", f"{app.name}-{name}") for name in ("web", "db"))
     needs = service_dependencies(api)
     assert (needs[web], needs[database]) == ({database}, set())
+
+
+def test_a_forgotten_variable_does_not_swap_a_volume_after_down(app):
+    sections = app.volumes("dev", "live", "other")
+    app.define(sections, a={"volumes": ["${DATA:-dev}:/data"]})
+    app.write("live.env", "DATA=live")
+    app.up("-env-file", "live.env")
+    app.cli("down", "-env-file", "live.env")
+    assert f'detaches the volume "{app.name}-live"' in app.rejects()
+    app.up("-env-file", "live.env")
+    app.cli("down", "-name", app.name)
+    app.define(sections, a={"volumes": ["other:/data"]})
+    app.up()
+
+
+@pytest.fixture
+def stored(app, monkeypatch):
+    """Deploy two volumes with a file in each, and return a function that reads them."""
+
+    def files():
+        rows = app.api.get("/v1/volumes", {"type": "host"})
+        ids = (row["ID"] for row in rows if row["Name"].startswith(app.name))
+        return [Path(app.api.get(f"/v1/volume/host/{key}")["HostPath"], "row") for key in ids]
+
+    monkeypatch.setenv("NOMAD_TOKEN", app.api.settings.token)
+    app.define(app.volumes("one", "two"), a={"volumes": ["one:/one", "two:/two"]})
+    app.up()
+    for file in files():
+        file.write_text("kept")
+    return lambda: [file.exists() and file.read_text() for file in files()]
+
+
+def test_a_terminal_is_asked_before_data_is_deleted(app, stored, monkeypatch):
+    for stream in (sys.stdin, sys.stdout):
+        monkeypatch.setattr(type(stream), "isatty", lambda _: True)
+    monkeypatch.setattr("builtins.input", lambda _: "")
+    for line in (
+        "down -v",
+        "volume delete {}",
+        "volume backup restore {} 1",
+        "volume backup delete {} 1",
+    ):
+        assert "Canceled" in app.cli(*line.format(f"{app.name}-one").split(), status=1)
+    assert not app.api.get(f"/v1/job/{app.name}-a")["Stop"]
+    assert "undo" not in app.cli("down", "-v", "-erase", "-yes")
+    assert stored() == []
+    assert app.name not in app.cli("volume", "copy", "list")
+
+
+def test_interrupted_deletions_and_restores_finish_when_they_are_repeated(app, stored, monkeypatch):
+    def interrupted(module, name, *words):
+        original, calls = getattr(module, name), []
+
+        def fail_second(*arguments):
+            if calls:
+                raise CliError("interrupted")
+            calls.append(original(*arguments))
+
+        with monkeypatch.context() as patch:
+            patch.setattr(module, name, fail_second)
+            app.cli(*words, status=1)
+
+    interrupted(removal, "set_volume_aside", "down", "-v")
+    assert "nomadpy up -restore" in app.cli("down", "-v")
+    assert stored() == []
+    interrupted(deleted_volumes, "_fill", "up", "-restore")
+    assert "did not finish" in app.rejects()
+    app.up("-restore")
+    assert "nothing was restored" in app.up("-restore")
+    assert stored() == ["kept", "kept"]
+
+
+def test_new_volumes_are_not_replaced_by_deleted_ones_without_a_request(app, stored):
+    app.cli("down", "-v")
+    app.volumes("one", "two")
+    app.up()
+    *_, down, up = app.rejects("-restore").strip().splitlines()
+    wait(lambda: time.strftime("%FT%TZ", time.gmtime()) not in up)
+    assert stored() == [False, False]
+    app.cli(*down.split()[1:])
+    app.up(*up.split()[2:])
+    assert stored() == ["kept", "kept"]

@@ -37,7 +37,7 @@ class Site:
 
 
 @contextlib.contextmanager
-def compose_site(*docker_flags):
+def compose_site(*docker_flags, config=""):
     with contextlib.ExitStack() as cleanup:
         daemons = PrivateDocker(flags=docker_flags), PrivateDocker(flags=docker_flags)
         for daemon in daemons:
@@ -47,7 +47,7 @@ def compose_site(*docker_flags):
             daemon.start()
         import_image(daemons[1].socket)
         settings = f'endpoint = "{daemons[0].endpoint}"\nvolumes {{\nenabled = true\n}}'
-        host.configure(f'plugin "docker" {{\nconfig {{\n{settings}\n}}\n}}\n')
+        host.configure(f'plugin "docker" {{\nconfig {{\n{settings}\n}}\n}}\n{config}')
         host.init()
         yield Site(host, *daemons)
 

@@ -46,11 +46,11 @@ async def register_volume(api: Api, request: Request) -> Reply:
 
 
 async def delete_volume(api: Api, request: Request) -> Reply:
-    """DELETE /v1/volume/host/:id and /v1/volume/host/:id/delete; flags: force."""
+    """DELETE /v1/volume/host/:id and /v1/volume/host/:id/delete; flags: force, set_aside."""
     call = calls.Write(
         id=request.match_info["id"],
         options=write_options(api, request),
-        flags=flags(request, switches=("force",)),
+        flags=flags(request, switches=("force", "set_aside")),
     )
     response = await api.caller.call(host_volumes.DELETE, call, timeout_s=NODE_WAIT_S)
     return await write_response(request, response)
@@ -61,7 +61,9 @@ def _operation(method: Method[calls.Write, Answer], *switches: str) -> Handler:
         call = calls.Write(
             id=request.match_info["id"],
             options=write_options(api, request),
-            flags=flags(request, switches=switches, words=(*_QUERY_PARAMETERS, "with")),
+            flags=flags(
+                request, switches=switches, words=(*_QUERY_PARAMETERS, "with", "deleted", "name")
+            ),
         )
         response = await api.caller.call(method, call, timeout_s=NODE_WAIT_S)
         return await write_response(request, response)
@@ -116,7 +118,9 @@ ROUTES = [
     Route("PUT POST", "/v1/volume/host/register", register_volume),
     Route("GET", "/v1/volume/host/{id}", reader(host_volumes.GET)),
     Route("DELETE", "/v1/volume/host/{id}", delete_volume),
-    Route("GET", "/v1/volume/host/{id}/backups", reader(host_volumes.LIST_BACKUPS)),
+    Route(
+        "GET", "/v1/volume/host/{id}/backups", reader(host_volumes.LIST_BACKUPS, words=("name",))
+    ),
     Route("DELETE", "/v1/volume/host/{id}/backups", _operation(host_volumes.DELETE_BACKUP)),
     Route("PUT POST", "/v1/volume/host/{id}/backup", _operation(host_volumes.BACK_UP)),
     Route("PUT POST", "/v1/volume/host/{id}/restore", _operation(host_volumes.RESTORE)),

@@ -10,7 +10,7 @@ from nomadpy.cli.commands.importing import (
     single_namespace,
     sources_of,
 )
-from nomadpy.cli.core.command import VERBOSE, Call, command
+from nomadpy.cli.core.command import CONFIRMED, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.output import parse_duration, say
@@ -85,6 +85,12 @@ _SELECTION_FLAGS = (
             "copy-volumes",
             "Copy in the Docker volumes of this machine's Compose project of the same name.",
         ),
+        Flag(
+            "restore",
+            "Bring back the stack's deleted volumes before any service starts. This undoes the last `down -v`, "
+            "and otherwise uses their newest backups.",
+        ),
+        text("restore-from", "Like -restore, but undo the `down -v` of this time.", "time"),
         VERBOSE,
     ),
     operands=(0, None),
@@ -96,13 +102,20 @@ def up(call: Call) -> int:
     options, branch = call.options, call.options.text("preview")
     paths = application_files(options.many("f"))
     sources = sources_of(call, paths, options.text("name"), call.operands)
+    restores = options.on("restore") or "restore-from" in options.given
     if "preview" in options.given:
+        if restores:
+            raise UsageError("A preview's volumes cannot be restored")
         return deploy_preview(
             call, sources, branch, parse_duration(options.text("ttl", "72h")) or 0
         )
     if "ttl" in options.given:
         raise UsageError("-ttl requires -preview")
     with deploy_lock(call) as lock:
+        if restores:
+            from nomadpy.restore.deleted_volumes import restore_deleted
+
+            restore_deleted(call.client, sources, lock, options.text("restore-from"))
         return _deploy(call, plan_project(call.client, sources, lock=lock))
 
 
@@ -143,15 +156,22 @@ def _deploy(call: Call, plan: StackPlan) -> int:
         Flag(
             "v",
             "Also delete the Compose project's named and anonymous volumes. External volumes and the "
-            "data of mounted directories are kept.",
+            "data of mounted directories are kept. Each volume gets a last backup, or is set aside for a day, "
+            "so `up -restore` undoes this.",
         ),
         Flag("volumes", "An alias for -v."),
+        Flag(
+            "erase", "With -v, take no last backup and set nothing aside. Earlier backups remain."
+        ),
+        CONFIRMED,
         *LOCKING,
     ),
     examples=("nomadpy down",),
 )
 def down(call: Call) -> int:
     """Remove the application in the current directory."""
+    from nomadpy.restore.deleted_volumes import last_backups
+
     if "preview" in call.options.given:
         previews.check_branch(call.options.text("preview"))
     client, name, files = call.client, call.options.text("name"), call.options.many("f")
@@ -168,6 +188,9 @@ def down(call: Call) -> int:
             say(f'Preview "{name}" is not running in this namespace.')
         return 0
     with_volumes = call.options.on("v") or call.options.on("volumes")
+    if (erases := call.options.on("erase")) and not with_volumes:
+        raise UsageError("-erase requires -v")
+    verb = "Permanently erase" if erases else "Delete"
     name, namespaces, active = identify(client, sources, with_volumes=with_volumes)
     with deploy_lock(call) as lock:
         if (first := min(namespaces) or client.settings.namespace) != "*":
@@ -179,7 +202,17 @@ def down(call: Call) -> int:
             say(f'Stack "{name}" is not running in this namespace.')
             return 0
         namespaces = {job.namespace for job in jobs} or {single_namespace(call) or "default"}
-        kept = take_down(client, name, jobs, active, volumes=with_volumes)
+        kept = take_down(
+            client,
+            name,
+            jobs,
+            active,
+            volumes=with_volumes,
+            confirm=lambda names: call.confirm_on_terminal(
+                f'{verb} the data of stack "{name}" ({", ".join(names)})?'
+            ),
+            back_up=None if erases else last_backups,
+        )
     say(f'Stack "{name}" is down.')
     if kept:
         hint = proposed(call.client.settings, "volume delete", ["NAME"], namespace=min(namespaces))

@@ -14,7 +14,7 @@ from nomadpy.api_client.volume_replicas import replication_status
 from nomadpy.api_client.volumes import wait_until_offered
 from nomadpy.cli.commands import csi_volume
 from nomadpy.cli.commands.job.status import allocs_table
-from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
+from nomadpy.cli.core.command import CONFIRMED, JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.id_lookup import (
@@ -167,6 +167,7 @@ def status(call: Call) -> int:
             "force",
             "Remove a host volume from the cluster even if its node is unreachable. The data stays on the node.",
         ),
+        CONFIRMED,
         csi_volume.SECRET,
     ),
     operands=(1, 1),
@@ -175,10 +176,13 @@ def delete(call: Call) -> int:
     """Delete a volume."""
     _check_type(call)
     if csi_row := _as_csi(call):
+        call.confirm_on_terminal(f'Permanently delete the data of volume "{csi_row["ID"]}"?')
         return csi_volume.delete(call, csi_row)
     if call.options.many("secret"):
         raise UsageError("-secret applies only to CSI volumes.")
     volume = find_volume(call.client, call.operand())
+    if volume["PluginID"]:
+        call.confirm_on_terminal(f'Permanently delete the data of volume "{volume["Name"]}"?')
     query = {**in_namespace(volume), "force": "true" if call.options.on("force") else None}
     call.client.delete(f"/v1/volume/host/{volume['ID']}/delete", query, doing="deleting volume")
     say(f'Successfully deleted volume "{volume["ID"]}"!')
@@ -268,6 +272,10 @@ def claim_delete(call: Call) -> int:
 # -- helpers ----------------------------------------------------------------------------------------------
 
 
+class NoVolumeError(CliError):
+    """No volume has the requested ID or name."""
+
+
 def find_volume(client: Client, wanted: str, query: Query | None = None) -> Row:
     """Return the volume with this ID, name, or unique ID prefix. Raises CliError."""
     rows: list[Row] = client.get(
@@ -285,7 +293,7 @@ def find_volume(client: Client, wanted: str, query: Query | None = None) -> Row:
             raise CliError(
                 f"{wanted!r} matches multiple volumes. Specify the volume ID.\n\n{lines}"
             )
-    raise CliError(
+    raise NoVolumeError(
         f'No volume matches the ID, prefix, or name "{wanted}"{_namespace_note(client, query)}. To list volumes, run: '
         f"{proposed(client.settings, 'volume status')}"
     )

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from nomadpy.api_client.errors import ApiError
 from nomadpy.api_client.monitoring.volume_operations import follow_operation, read_volume
-from nomadpy.cli.commands.volume import find_volume
-from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
+from nomadpy.cli.commands.volume import NoVolumeError, find_volume
+from nomadpy.cli.core.command import CONFIRMED, JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, number, text
 from nomadpy.cli.core.hints import proposed
 from nomadpy.cli.core.id_lookup import Row, full_node_id, in_namespace
@@ -71,15 +72,14 @@ def schedule(call: Call) -> int:
 
 @command(
     "volume backup list [options] <volume>",
-    "List the backups of a host volume, and of the other volumes that have had its name in its namespace.",
+    "List the backups of a host volume, and of the other volumes that have had its name in its namespace, even if all are deleted.",
     flags=(JSON, VERBOSE),
     operands=(1, 1),
     examples=("nomadpy volume backup list database",),
 )
 def list_backups(call: Call) -> int:
     """List a host volume's backups."""
-    volume = find_volume(call.client, call.operand())
-    rows = call.client.get(_path(volume, "backups"), in_namespace(volume), doing="listing backups")
+    rows = call.client.get(*_backups_route(call), doing="listing backups")
     if not call.formatted(rows):
         cells = [
             [
@@ -99,26 +99,30 @@ def list_backups(call: Call) -> int:
     "volume backup restore [options] <volume> <backup>",
     "Replace all files in a host volume with a backup. No allocation can be using the volume, and it needs "
     "free space for the backup until the old files are deleted.",
-    flags=(_DETACH,),
+    flags=(_DETACH, CONFIRMED),
     operands=(2, 2),
     examples=("nomadpy volume backup restore database 4f2a9c1e",),
 )
 def restore(call: Call) -> int:
     """Restore a host volume."""
+    call.confirm_on_terminal(
+        f'Replace all files in volume "{call.operand()}", without backing them up?'
+    )
     return _operate(call, "restore", {"backup": call.operand(1)}, "Restored backup {backup}")
 
 
 @command(
     "volume backup delete [options] <volume> <backup>",
-    "Delete a backup of a host volume.",
+    "Delete a backup of a host volume, or of a deleted one with that name.",
+    flags=(CONFIRMED,),
     operands=(2, 2),
     examples=("nomadpy volume backup delete database 4f2a9c1e",),
 )
 def delete(call: Call) -> int:
     """Delete a backup."""
-    volume = find_volume(call.client, call.operand())
-    query = {**in_namespace(volume), "backup": call.operand(1)}
-    call.client.delete(_path(volume, "backups"), query, doing="deleting backup")
+    path, query = _backups_route(call)
+    call.confirm_on_terminal(f"Permanently delete backup {call.operand(1)}?")
+    call.client.delete(path, {**query, "backup": call.operand(1)}, doing="deleting backup")
     say(f"Deleted backup {call.operand(1)}")
     return 0
 
@@ -158,6 +162,23 @@ def cancel(call: Call) -> int:
 def _show_warnings(response: Row) -> None:
     for warning in (response.get("Warnings") or "").splitlines():
         warn(f"Warning: {warning}")
+
+
+def _backups_route(call: Call) -> tuple[str, Row]:
+    """A deleted volume's backups are found by its name."""
+    try:
+        volume = find_volume(call.client, call.operand())
+    except NoVolumeError:
+        from nomadpy.api_client.routes.volumes import NO_VOLUME, backups_by_name
+
+        try:
+            if backups_by_name(call.client, call.client.settings.namespace, call.operand()):
+                return _path({"ID": NO_VOLUME}, "backups"), {"name": call.operand()}
+        except ApiError as error:
+            if error.code != 404:
+                raise
+        raise
+    return _path(volume, "backups"), dict(in_namespace(volume))
 
 
 def _path(volume: Row, route: str) -> str:

@@ -78,7 +78,7 @@ def recover(call: Call) -> int:
 @command(
     "volume copy list [options]",
     "List the copies that nodes have set aside, because their volume was recovered on another node "
-    "(replaced) or the servers have no record of it (unregistered). Jobs cannot use them.",
+    "(replaced), the servers have no record of it (unregistered), or `down -v` deleted it within the last day (deleted). Jobs cannot use them.",
     flags=(JSON, VERBOSE),
     operands=(0, 0),
     examples=("nomadpy volume copy list",),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -17,7 +18,7 @@ from nomadpy.cli.core.flags import (
     text,
     wrapped,
 )
-from nomadpy.cli.core.output import say, say_json, show_event
+from nomadpy.cli.core.output import agreed, say, say_json, show_event
 
 if TYPE_CHECKING:
     from nomadpy.api_client.client import Client
@@ -78,6 +79,7 @@ GENERAL = (
 
 JSON = Flag("json", "Print the output as JSON.")
 TEMPLATE = text("t", "Format the output with a Go template.", "template")
+CONFIRMED = Flag("yes", "Do not prompt for confirmation on a terminal.")
 VERBOSE = Flag("verbose", "Show full IDs and additional details.")
 DETACH = Flag("detach", "Print the evaluation ID and exit instead of monitoring progress.")
 
@@ -96,6 +98,12 @@ class Call:
         from nomadpy.api_client.settings import resolve_settings
 
         return Client(resolve_settings(self.options.given), listener=show_event)
+
+    def confirm_on_terminal(self, question: str) -> None:
+        """Raise CliError if a person declines. A script without a terminal is not asked."""
+        is_interactive = sys.stdin.isatty() and sys.stdout.isatty()
+        if is_interactive and not (self.options.on("yes") or agreed(question)):
+            raise CliError("Canceled. Nothing was changed. To skip this prompt, pass -yes.")
 
     def operand(self, place: int = 0) -> str:
         """Return the operand at an index, or "" if there is none."""

@@ -90,11 +90,13 @@ class VolumeCopyRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
     """ClientHostVolume.Copy: set the volume `id` aside, or reinstate or delete the copy `id`. Idempotent.
 
     time: when the leader decided, in Unix nanoseconds. A volume that has moved to the node since then is not set aside.
+    undelete: move the data of the volume `deleted_id` into the empty volume `id`, unless it was deleted before `time`.
     """
 
     node_id: str
     id: str
-    action: Literal["set-aside", "reinstate", "delete"]
+    action: Literal["set-aside", "reinstate", "delete", "undelete"]
     reason: str = ""
     time: int = 0
     may_share_name: bool = False
+    deleted_id: str = ""

@@ -109,7 +109,8 @@ class VolumePlan(Wire, frozen=True, kw_only=True):
 class VolumeCopy(Wire, frozen=True, kw_only=True):
     """A volume's data that a node set aside at `time`, in Unix nanoseconds.
 
-    `reason` is "replaced" if the volume is on another node, or "unregistered" if the servers have no record of it.
+    `reason` is "replaced" if the volume is on another node, "unregistered" if the servers have no record of it, or "deleted" if it is kept
+    for a day after its deletion.
     """
 
     id: str

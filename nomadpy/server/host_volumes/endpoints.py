@@ -17,6 +17,7 @@ import msgspec
 from nomadpy.fsm import commands
 from nomadpy.fsm.formats import needs_finalization
 from nomadpy.models import calls
+from nomadpy.models.calls.volume_backups import VolumeCopyRequest
 from nomadpy.models.envelope import Answer
 from nomadpy.models.nodes.host_volume import (
     PENDING,
@@ -199,7 +200,7 @@ class HostVolumes:
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete a volume from its node, then deregister it. The `force` flag deregisters it even
-        if the node is unreachable.
+        if the node is unreachable. With `set_aside`, the node keeps a `mkdir` volume's data for a day.
         """
         core, namespace = self._core, request.options.namespace
         volume = core.snapshot().host_volume(namespace, request.id)
@@ -218,8 +219,9 @@ class HostVolumes:
         if users:
             await self._write(volume)
             raise in_use(volume, users)
+        keeps_data = truth(request.flags, "set_aside") and volume.plugin_id == "mkdir"
         try:
-            await delete_on_node(self._router, volume)
+            await (self._set_aside(volume) if keeps_data else delete_on_node(self._router, volume))
         except NomadError as error:
             if not truth(request.flags, "force"):
                 if not isinstance(error, IndefiniteError):
@@ -245,7 +247,15 @@ class HostVolumes:
                 f"deregister it: {error.message}. Delete it again",
                 status=error.status,
             ) from error
-        return written({"Index": applied.index}, applied.index)
+        extra = {"SetAside": True} if keeps_data else {}
+        return written({"Index": applied.index, **extra}, applied.index)
+
+    async def _set_aside(self, volume: HostVolume) -> None:
+        now_ns = self._core.clock.now_ns()
+        request = VolumeCopyRequest(
+            node_id=volume.node_id, id=volume.id, action="set-aside", reason="deleted", time=now_ns
+        )
+        await self._router.call(client.VOLUME_COPY, request, timeout_s=NODE_TIMEOUT_S)
 
     async def delete_claim(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete a claim."""

@@ -47,7 +47,9 @@ def corrections(snapshot: Snapshot, node: Node, now_ns: int) -> Iterator[VolumeC
         )
     for copy in copies_on(node):
         # A restored snapshot has brought the record back. A replaced copy is outdated regardless.
-        if copy.reason == "unregistered" and copy.volume_id in assigned:
+        volume = snapshot.host_volume(copy.namespace, copy.volume_id)
+        is_undeleted = copy.reason == "deleted" and volume and not volume.deleting
+        if (copy.reason == "unregistered" or is_undeleted) and copy.volume_id in assigned:
             yield VolumeCopyRequest(
                 node_id=node.id,
                 id=copy.id,

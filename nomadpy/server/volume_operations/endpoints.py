@@ -8,7 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from nomadpy.models import calls
-from nomadpy.models.calls.volume_backups import VolumeTask
+from nomadpy.models.calls.volume_backups import VolumeCopyRequest, VolumeTask
 from nomadpy.models.envelope import Answer
 from nomadpy.models.nodes.host_volume import UNAVAILABLE, HostVolume
 from nomadpy.models.nodes.volume_backup import VolumeOperation
@@ -17,6 +17,7 @@ from nomadpy.rpc.methods import client, host_volumes
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NomadError
 from nomadpy.server.endpoint_base import Services, written
+from nomadpy.server.host_volumes.endpoints import NODE_TIMEOUT_S
 from nomadpy.server.host_volumes.rules import (
     backup_problem,
     check_idle,
@@ -61,6 +62,9 @@ class VolumeOperationEndpoints:
     async def list_backups(self, context: CallContext, request: calls.Read) -> Answer:
         """List the backups of all volumes with this one's name. For a lost volume, another node reads the repository."""
         await self._volumes.catch_up(request)
+        if named := self._volumes.by_name(request):
+            backups = await self._volumes.visible_backups(context, named)
+            return written(backups, self._core.snapshot().index)
         snapshot, volume = self._core.snapshot(), self._volumes.find(request)
         readers = [
             node.id
@@ -80,7 +84,7 @@ class VolumeOperationEndpoints:
     async def delete_backup(self, context: CallContext, request: calls.Write) -> Answer:
         """Delete the backup in the `backup` flag."""
         restore_mode.check_backups_writable(self._core.snapshot())
-        volume = self._volumes.with_repository(request)
+        volume = self._volumes.by_name(request) or self._volumes.with_repository(request)
         check_idle(volume)
         if self._volumes.history_start(context, volume):
             await self._volumes.require_backup(context, volume, _backup_id(request))
@@ -104,7 +108,10 @@ class VolumeOperationEndpoints:
         """Start replacing an unused volume's files with the backup in the `backup` flag.
 
         With the `replica` flag instead, restart the volume's jobs on that generation, on the replica's node.
+        With `deleted`, fill an empty volume at once with the data that its node has kept of the volume with that ID.
         """
+        if deleted_id := request.flags.get("deleted", "")[:36]:
+            return await self._undelete(context, self._volumes.reachable(request), deleted_id)
         if request.flags.get("replica"):
             await self._wait_for_policy_backups(request)
             plan = await self._planner.restore(request)
@@ -204,6 +211,20 @@ class VolumeOperationEndpoints:
         if warning:
             return written(msgspec.to_builtins(operation) | {"Warnings": warning}, applied.index)
         return written(operation, applied.index)
+
+    async def _undelete(self, context: CallContext, volume: HostVolume, deleted_id: str) -> Answer:
+        check_idle(volume)
+        request = VolumeCopyRequest(
+            node_id=volume.node_id,
+            id=volume.id,
+            action="undelete",
+            deleted_id=deleted_id,
+            time=self._volumes.history_start(context, volume),
+        )
+        await self._router.call(client.VOLUME_COPY, request, timeout_s=NODE_TIMEOUT_S)
+        # Recording a restore makes the policy back up the result.
+        latest = self._core.snapshot().host_volume(volume.namespace, volume.id) or volume
+        return await self._start(latest, VolumeOperation(id="", kind="restore", step=""))
 
     async def _back_up_set(self, volumes: list[HostVolume]) -> Answer:
         changes = []

@@ -13,6 +13,7 @@ from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundE
 from nomadpy.server.endpoint_base import Services
 from nomadpy.server.host_volumes.endpoints import NODE_TIMEOUT_S
 from nomadpy.server.host_volumes.rules import (
+    MAX_NAME,
     backup_problem,
     replica_problem,
 )
@@ -38,6 +39,19 @@ class VolumeLookup:
         if volume is None:
             raise NotFoundError("volume not found")
         return volume
+
+    def by_name(self, request: calls.Read | calls.Write) -> HostVolume | None:
+        """Return a stand-in for the deleted volumes in the `name` flag, on a node that can read their backups."""
+        if not (name := request.flags.get("name", "")[:MAX_NAME]):
+            return None
+        snapshot, namespace = self._core.snapshot(), request.options.namespace
+        # The namespace becomes part of the repository's path.
+        if snapshot.namespace(namespace) is None:
+            raise NotFoundError("namespace not found")
+        for node in snapshot.nodes():
+            if node.status == "ready" and not backup_problem(node):
+                return HostVolume(namespace=namespace, id="deleted", name=name, node_id=node.id)
+        raise NotFoundError("no node that is up has a backup repository")
 
     def reachable(self, request: calls.Read | calls.Write) -> HostVolume:
         """Return it if its node is up."""

@@ -6,9 +6,11 @@ import asyncio
 import os
 import sqlite3
 import sys
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -564,3 +566,52 @@ async def test_namespaces_with_the_same_volume_name_keep_their_own(tmp_path: Pat
         assert find_volume(volumes.offered(), "a", "data").id == "1"
         with pytest.raises(VolumeInUseError):
             await volumes.delete(None, delete("1"))
+
+
+async def _deleted_with_successor(volumes, time_ns, namespace="default"):
+    """Return the directories of a deleted volume with one file, and of a new one with its name."""
+    request = calls.ClientHostVolumeCreateRequest(
+        id=VOLUME_ID, name="data", node_id="", plugin_id="mkdir", namespace="default"
+    )
+    old = Path((await volumes.create(None, request)).host_path)
+    (old / "row").touch()
+    await volumes._change_copy(
+        None,
+        VolumeCopyRequest(
+            node_id="", id=VOLUME_ID, action="set-aside", reason="deleted", time=time_ns
+        ),
+    )
+    new = await volumes.create(None, replace(request, id=OTHER_VOLUME_ID, namespace=namespace))
+    return old, Path(new.host_path)
+
+
+@pytest.mark.parametrize("obstacle", ["another namespace", "a recreated namespace", "new data"])
+async def test_deleted_data_goes_only_into_its_owners_empty_volume(tmp_path, obstacle):
+    async with Node(tmp_path).agent() as volumes:
+        namespace = "other" if obstacle == "another namespace" else "default"
+        old, new = await _deleted_with_successor(volumes, 5, namespace)
+        if obstacle == "new data":
+            (new / "newer").touch()
+        since_ns = 6 if obstacle == "a recreated namespace" else 0
+        request = VolumeCopyRequest(
+            node_id="", id=OTHER_VOLUME_ID, action="undelete", deleted_id=VOLUME_ID, time=since_ns
+        )
+        for _ in range(2):
+            with pytest.raises(NomadError, match=r"no longer has|not empty"):
+                await volumes._change_copy(None, request)
+    assert ((old / "row").exists(), (new / "row").exists()) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("hours", "free", "is_kept"), [(23, 50, True), (25, 50, False), (2, 1, False), (0, 1, True)]
+)
+async def test_deleted_data_is_erased_after_a_day_or_on_a_full_disk(
+    tmp_path, monkeypatch, hours, free, is_kept
+):
+    node = Node(tmp_path)
+    async with node.agent() as volumes:
+        old, new = await _deleted_with_successor(volumes, time.time_ns() - hours * 3600 * 10**9)
+    async with node.agent() as volumes:
+        monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(total=100, free=free))
+        await volumes._expire_copies()
+    assert (old.exists(), new.exists()) == (is_kept, True)
