@@ -17,6 +17,8 @@ from nomadpy.cli.core.output import say, warn
 from nomadpy.cli.core.unsupported import REASONS, reason
 from nomadpy.cli.registry import COMMANDS, find
 
+_PROJECT_WORDS = ("logs", "exec", "run")
+
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run one command and return its exit code. Raises only for a signal, and never prints a traceback."""
@@ -77,6 +79,10 @@ def _dispatch(line: list[str]) -> int:
     if name:
         entry = COMMANDS[name]
         command = entry.load()
+        if (word := line[0]) in _PROJECT_WORDS and _in_compose_project():
+            from nomadpy.cli.commands.project import choose
+
+            command = choose(word, rest, command)
         status: int = command.run(rest)
         return status
     words = [w for w in line if not w.startswith("-")]
@@ -96,6 +102,12 @@ def _dispatch(line: list[str]) -> int:
     raise CliError(unknown_command(group, words[len(group.split())]), status=127)
 
 
+def _in_compose_project() -> bool:
+    from nomadpy.local.application import COMPOSE_FILES
+
+    return bool(os.environ.get("COMPOSE_FILE")) or any(map(os.path.exists, COMPOSE_FILES))
+
+
 def _command_first(line: list[str]) -> list[str]:
     """Move leading general flags after the command, so that `-address X job status` works."""
     from nomadpy.cli.core.command import GENERAL
@@ -108,7 +120,7 @@ def _command_first(line: list[str]) -> list[str]:
             return line
         position += 2 if takes_value[name] and not equals else 1
     name, rest = find(line[position:])
-    return [*name.split(), *line[:position], *rest] if name else line
+    return [*line[position : len(line) - len(rest)], *line[:position], *rest] if name else line
 
 
 def _longest_group(words: list[str]) -> list[str]:

@@ -390,6 +390,9 @@ COMMANDS: dict[str, Entry] = {
     "stack logs": Entry("stack_services", "logs", "Show the logs of a stack's services"),
     "stack ls": Entry("stack", "list_", "List stacks"),
     "stack ps": Entry("stack", "ps", "List a stack's allocations"),
+    "stack restart": Entry("stack_services", "restart", "Restart a stack's services"),
+    "stack scale": Entry("stack_services", "scale", "Change the number of a service's instances"),
+    "stack services": Entry("stack_services", "services", "List a stack's services"),
     "stack rm": Entry("stack", "rm", "Remove stacks"),
     "stack rollback": Entry(
         "stack_releases", "rollback", "Roll a stack back to an earlier release"
@@ -403,6 +406,13 @@ COMMANDS: dict[str, Entry] = {
     "tls cert create": Entry("tls", "cert_create", "Issue a server, client, or CLI certificate"),
     "tls cert info": Entry("tls", "cert_info", "Show a certificate"),
     "ui": Entry("ui", "ui", "Open the web UI"),
+    "env list": Entry("project", "env_list", "List the project's stored Compose variables"),
+    "env set": Entry("project", "env_set", "Store the project's Compose variables"),
+    "env unset": Entry("project", "env_unset", "Remove stored Compose variables"),
+    "ps": Entry("project", "ps", "List the services of the project in this directory"),
+    "restart": Entry("project", "restart", "Restart the project's services"),
+    "rollback": Entry("project", "rollback", "Return the project to an earlier release"),
+    "scale": Entry("project", "scale", "Change the number of a service's instances"),
     "up": Entry("up", "up", "Build and deploy the application in the current directory"),
     "top": Entry("top.commands", "top", "Show live CPU and memory usage"),
     "var get": Entry("variable", "get", "Show a variable"),

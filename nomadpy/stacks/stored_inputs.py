@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
@@ -12,6 +12,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.variables import read_items, update_items, write_items
 from nomadpy.importers.jobs.stack import MAX_VARIABLE_BYTES
 from nomadpy.importers.service_inputs import NOT_STORED, ServiceInputs
+from nomadpy.stacks.deployed import read_stack
 from nomadpy.stacks.history import MAX_RELEASES, digest
 from nomadpy.stacks.requests import Row, job_versions
 
@@ -54,6 +55,21 @@ def change_variables(
         return {name: value for name, value in {**before, **changes}.items() if value is not None}
 
     update_items(client, path, change, namespace)
+
+
+def unused_variables(client: Client, namespace: str, stack: str, names: Iterable[str]) -> list[str]:
+    """Return the variables that a deployed stack is known not to refer to."""
+    try:
+        state = read_stack(client, namespace, stack)
+        jobs = [job for key, job in state.jobs.items() if key not in state.record.without_inputs]
+        inputs = [read_inputs(client, job) for job in jobs]
+    except CliError:  # A token that can only write variables gets no advice.
+        return []
+    tasks = [task for job in inputs for task in (job or {}).values()]
+    if not state.jobs or None in inputs or any(".env" in task.env_files for task in tasks):
+        return []
+    used = {name for task in tasks for name in task.variables}
+    return [name for name in names if name not in used and not name.startswith("COMPOSE_")]
 
 
 def inputs_path(job_id: str) -> str:

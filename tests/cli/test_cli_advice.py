@@ -29,7 +29,7 @@ def client(agent):
         ("node list", "node status"),
         ("job delete web", "job stop"),
         ("var update", "var set"),
-        ("scale", "job scale"),
+        ("revert", "job revert"),
         ("secrets", "var"),
     ],
 )

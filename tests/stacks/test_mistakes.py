@@ -14,6 +14,8 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring import command_lock
 from nomadpy.api_client.roles import ensure_policy
+from nomadpy.cli.commands import project
+from nomadpy.cli.registry import COMMANDS, find
 from nomadpy.importers.jobs.volumes import VolumeSet
 from nomadpy.provisioning.maintenance import service_dependencies
 from nomadpy.restore import deleted_volumes
@@ -497,3 +499,60 @@ def test_new_volumes_are_not_replaced_by_deleted_ones_without_a_request(app, sto
     app.cli(*down.split()[1:])
     app.up(*up.split()[2:])
     assert stored() == ["kept", "kept"]
+
+
+def test_a_stored_variable_is_clean_and_reported_if_nothing_uses_it(app):
+    app.define(a={"environment": {"KEY": "${KEY:-none}", "LEVEL": "info"}})
+    app.up()
+    app.write("key.txt", "\ufeffhunter1\r\n")
+    assert "no deployed service uses LEVEL." in app.cli("env", "set", "KEY=@key.txt", "LEVEL=debug")
+    assert "is not a file" in app.cli("env", "set", "KEY=@hunter2", status=1)
+    assert "dry run" in app.cli("up", "-dry-run")
+    assert app.env()["KEY"] == "none"
+    app.up("-d", "--build")
+    assert app.env()["KEY"] == "hunter1"
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("exec db sh", "exec"),
+        ("exec -T db sh -x", "exec"),
+        ("exec -task x db sh", "exec"),
+        ("exec -job other db", "alloc exec"),
+        ("exec db12 sh", "alloc exec"),
+        ("logs", "logs"),
+        ("logs --follow --tail 20", "logs"),
+        ("logs -tail db", "logs"),
+        ("logs -tail 12345678", "alloc logs"),
+        ("logs -job other", "alloc logs"),
+        ("run --rm -e A=1 db ls", "run"),
+        ("run file", "job run"),
+    ],
+)
+def test_a_service_name_wins_over_an_id_prefix_and_nothing_else_changes(app, line, expected):
+    app.define(db={}, file={})
+    app.write("file", "")
+    name, rest = find(line.split())
+    with contextlib.chdir(app.directory):
+        assert project.choose(line.split()[0], rest, COMMANDS[name].load()).name == expected
+
+
+def test_scaling_never_gives_a_database_a_second_writer(app):
+    app.define(app.volumes("data"), a={}, db={"volumes": ["data:/var/lib/mysql"]})
+    app.up()
+    assert "corrupts" in app.rejects("a=2", "db=2", command=("scale",))
+
+
+def test_schedules_are_checked_and_previews_do_not_run_them(app):
+    schedule = {"x-nomadpy-schedule": {"cron": "0 3 * * *", "time_zone": "Asia/Tokyo"}}
+    app.define(a=schedule, b={"x-nomadpy-shedule": "@daily"})
+    assert "the nearest is x-nomadpy-schedule" in " ".join(app.up().split())
+    assert re.search(r"a: The next run starts at \S+T18:00:00Z", app.cli("ps"))
+    app.up("-preview", "fix")
+    jobs = [row["ID"] for row in app.api.get("/v1/jobs") if row["Periodic"]]
+    assert {app.api.get(f"/v1/job/{job}")["Periodic"]["Enabled"] for job in jobs} == {True, False}
+    app.define(a=schedule, b={"depends_on": ["a"]})
+    assert "a service of its own" in app.cli("up", status=1)
+    app.define(a={"x-nomadpy-schedule": "nightly"})
+    assert "nightly" in app.cli("up", status=1)

@@ -30,6 +30,7 @@ from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.apply import Applied, apply_stack, deployment_after, supply_command
 from nomadpy.stacks.building.conversion import ComposeConversion
+from nomadpy.stacks.building.directory import current_stack
 from nomadpy.stacks.building.networking import use_host_ports, uses_network
 from nomadpy.stacks.building.sources import Sources, report_findings
 from nomadpy.stacks.cluster import describe, has_network
@@ -355,3 +356,8 @@ def _follow(call: Call, job: JobText, response: Row) -> int:
     if status or follower.saw_deployment:
         return status
     return check_earlier_failure(call.client, job, response)
+
+
+def named_stack(call: Call) -> str:
+    """Return the stack in the first operand, or without operands, that of the current directory."""
+    return call.operand() if call.operands else current_stack()

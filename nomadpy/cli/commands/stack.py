@@ -13,6 +13,7 @@ from nomadpy.cli.commands.importing import (
     apply,
     converted,
     deploy_lock,
+    named_stack,
 )
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import UsageError, many
@@ -79,16 +80,16 @@ def list_(call: Call) -> int:
 
 
 @command(
-    "stack ps [options] <stack>",
+    "stack ps [options] [<stack>]",
     "List a stack's allocations, and each service's release and health.",
     flags=(JSON, VERBOSE),
-    operands=(1, 1),
+    operands=(0, 1),
 )
 def ps(call: Call) -> int:
     """List a stack's allocations, including a row for each job that has none."""
     all_allocs: list[Row] = []
     rows: list[tuple[object, ...]] = []
-    jobs = require_jobs(call.client, call.operand())
+    jobs = require_jobs(call.client, named_stack(call))
     for job in jobs:
         path = f"/v1/job/{escaped(job.id)}/allocations"
         allocs = (

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+import re
+
 from nomadpy.api_client.routes.variables import read_items
 from nomadpy.cli.commands.importing import single_namespace
 from nomadpy.cli.commands.variable import described
@@ -10,7 +13,7 @@ from nomadpy.cli.core.flags import Flag, UsageError, many
 from nomadpy.cli.core.output import each_line, say, warn
 from nomadpy.importers.model import slug
 from nomadpy.stacks.building.sources import read_env_files
-from nomadpy.stacks.stored_inputs import change_variables, variables_path
+from nomadpy.stacks.stored_inputs import change_variables, unused_variables, variables_path
 
 _PREVIEWS = Flag("previews", "Use the variables of the stack's previews, which do not get its own.")
 
@@ -19,7 +22,7 @@ _PREVIEWS = Flag("previews", "Use the variables of the stack's previews, which d
     "stack env set [options] <stack> [<name>=<value>...]",
     "Store Compose variables in the cluster, so that teammates and CI can deploy without a .env file. They "
     "override .env, and the shell and `up -env-file` override them. They take effect at the next deployment.\n\n"
-    "To read a value from a file, use name=@file, and to read it from stdin, use name=-.",
+    "To read a value from a file, use name=@file, and to read it from stdin, use name=-. A single line loses its line ending.",
     flags=(
         many("env-file", "Store every variable in this file. Can be repeated.", "path"),
         _PREVIEWS,
@@ -34,7 +37,16 @@ def set_(call: Call) -> int:
     if not all(pair.find("=") > 0 for pair in pairs):
         raise UsageError("Expected a stack name followed by NAME=VALUE arguments")
     values = read_env_files(call.options.many("env-file"), warn)
-    values |= described(call, [path, *pairs]).get("Items", {})
+    sources = dict(pair.split("=", 1) for pair in pairs)
+    for name, source in sources.items():
+        if source.startswith("@") and not os.path.exists(source[1:]):
+            raise UsageError(
+                f"The value of {name} starts with @, but is not a file. For a literal @, write '{name}=\\@...'"
+            )
+    for name, value in described(call, [path, *pairs]).get("Items", {}).items():
+        is_read = sources[name] == "-" or sources[name].startswith("@")
+        line = re.fullmatch(r"\ufeff?([^\r\n]*)(\r?\n)?", value) if is_read else None
+        values[name] = line[1] if line else value
     if not values:
         raise UsageError("Specify NAME=VALUE arguments, or an -env-file that has variables")
     change_variables(call.client, namespace, path, values)
@@ -42,7 +54,12 @@ def set_(call: Call) -> int:
         warn(
             "A stored COMPOSE_PROJECT_NAME cannot select the stack. Set `name` in the Compose file."
         )
-    say(f"Stored {', '.join(values)}. The next deployment uses the new values.")
+    say(f"Stored {', '.join(values)}. Running services keep their values until the next `up`.")
+    if unused := unused_variables(call.client, namespace, slug(call.operand()), values):
+        warn(
+            f"Warning: no deployed service uses {', '.join(unused)}. A variable takes effect only where the Compose file "
+            f"refers to it, as in `{unused[0]}: ${{{unused[0]}}}`, or has `env_file: .env`."
+        )
     return 0
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.cli.commands.importing import ALLOW_DATA_LOSS, LOCKING, deploy_lock
+from nomadpy.cli.commands.importing import ALLOW_DATA_LOSS, LOCKING, deploy_lock, named_stack
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many
 from nomadpy.cli.core.hints import proposed
@@ -13,6 +13,7 @@ from nomadpy.cli.progress.stacks import (
     conclude,
     follow_stack,
     services_table,
+    show_dry_run,
     show_plan,
     with_stack_screen,
 )
@@ -26,14 +27,14 @@ from nomadpy.stacks.release import Deployer
 
 
 @command(
-    "stack history [options] <stack>",
+    "stack history [options] [<stack>]",
     "List a stack's last ten releases, and show which one each service is running.",
     flags=(JSON,),
-    operands=(1, 1),
+    operands=(0, 1),
 )
 def history(call: Call) -> int:
     """List a stack's releases."""
-    state, known = require_history(call.client, call.operand())
+    state, known = require_history(call.client, named_stack(call))
     releases = list_releases(known)
     if not call.formatted(msgspec.to_builtins(releases)):
         rows = [
@@ -54,17 +55,17 @@ def history(call: Call) -> int:
 
 
 @command(
-    "stack outdated [options] <stack>",
+    "stack outdated [options] [<stack>]",
     "Check whether the tags of a stack's registry images have moved since they were deployed. This changes "
     "nothing, and registries do not count it as a pull.\n\n"
     "Exits with 0 if every image is current, 2 if one is outdated, and 1 if one cannot be checked.",
     flags=(JSON,),
-    operands=(1, 1),
+    operands=(0, 1),
     examples=("nomadpy stack outdated shop",),
 )
 def outdated(call: Call) -> int:
     """List the services whose tag names another image."""
-    images, is_from_up = check_images(call.client, call.operand())
+    images, is_from_up = check_images(call.client, named_stack(call))
     stale = [image.task for image in images if image.is_outdated]
     problems = {image.tag: image.check_problem for image in images if image.check_problem}
     if not call.formatted(msgspec.to_builtins(images)):
@@ -80,7 +81,7 @@ def outdated(call: Call) -> int:
         if stale:
             name, words = "up", ["-pull", "-no-deps", *stale]
             if not is_from_up:
-                name, words = "stack deploy", ["-pull", "-c", "FILE", call.operand()]
+                name, words = "stack deploy", ["-pull", "-c", "FILE", named_stack(call)]
             hint = proposed(call.client.settings, name, words, namespace=images[0].namespace)
             say(f"\nTo update, run this next to the Compose file: {hint}")
     for tag, problem in problems.items():
@@ -99,7 +100,7 @@ def _freshness(image: ServiceImage) -> str:
 
 
 @command(
-    "stack rollback [options] <stack> [<release>]",
+    "stack rollback [options] [<stack>] [<release>]",
     "Return every service of a stack to the previous good release, or to the given one, along with the "
     "files and secrets that `up` uploaded for it.\n\n"
     "Counts, the data in volumes, and variables that you wrote with `var set` do not change.",
@@ -116,7 +117,7 @@ def _freshness(image: ServiceImage) -> str:
         *LOCKING,
         VERBOSE,
     ),
-    operands=(1, 2),
+    operands=(0, 2),
 )
 @with_stack_screen
 def rollback(call: Call) -> int:
@@ -129,7 +130,7 @@ def rollback(call: Call) -> int:
     with deploy_lock(call) as lock:
         plan = plan_rollback(
             call.client,
-            call.operand(),
+            named_stack(call),
             number,
             skip=options.many("skip"),
             prune=options.on("prune"),
@@ -140,11 +141,9 @@ def rollback(call: Call) -> int:
 
 def _roll_back(call: Call, plan: StackPlan) -> int:
     options = call.options
-    show_plan(call, plan)
     if options.on("dry-run"):
-        plan.verify(call.client.settings, allow_data_loss=options.on("allow-data-loss"))
-        say("This was a dry run, so no changes were made.")
-        return 0
+        return show_dry_run(call, plan)
+    show_plan(call, plan)
     state, deployer = plan.state, Deployer(call.client, plan)
     applied = deployer.submit(allow_data_loss=options.on("allow-data-loss"))
     status = 0 if call.options.on("detach") else follow_stack(call, applied.registered)

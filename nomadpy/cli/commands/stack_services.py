@@ -1,42 +1,56 @@
-"""The `stack logs` and `stack exec` commands, which find tasks by stack and service name."""
+"""The `stack` commands that find tasks by stack and service name."""
 
 from __future__ import annotations
 
 import heapq
 import json
 import queue
+import re
 import threading
 from collections.abc import Iterator
 
+import msgspec
+
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.alloc.exec import _TERMINAL_FLAGS, _connect
+from nomadpy.cli.commands.importing import named_stack
+from nomadpy.cli.commands.job import commands as job_commands
 from nomadpy.cli.commands.job import logs as job_logs
+from nomadpy.cli.commands.job import restart as job_restart
 from nomadpy.cli.commands.job.logs import _Reading
 from nomadpy.cli.core import task_output
-from nomadpy.cli.core.command import Call, command
+from nomadpy.cli.core.command import DETACH, JSON, Call, command
 from nomadpy.cli.core.flags import UsageError, number
 from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.output import say, table
 from nomadpy.models.nodes.host_volume import index_of
+from nomadpy.runtime.printable import each_line, one_line
 from nomadpy.stacks.one_off import Service, exclusive_mounts
-from nomadpy.stacks.operations.services import find_service, list_services, matching_services
+from nomadpy.stacks.operations.services import (
+    check_count,
+    find_service,
+    list_services,
+    matching_services,
+)
+from nomadpy.stacks.operations.status import service_statuses
 from nomadpy.stacks.requests import live_allocations
 
 _BUFFERED_CHUNKS = 64
 
 
 @command(
-    "stack logs [options] <stack> [<service>...]",
+    "stack logs [options] [<stack>] [<service>...]",
     "Show the logs of a stack's services in time order. With -f, lines of different services appear "
     "as they arrive.\n\nExits with 2 if a node could not be reached, because logs may then be missing.",
     flags=tuple(flag for flag in job_logs.logs.flags if flag.name not in ("task", "alloc")),
-    operands=(1, None),
+    operands=(0, None),
     examples=("nomadpy stack logs shop", "nomadpy stack logs -f -since 5m shop web worker"),
 )
 def logs(call: Call) -> int:
     """Show a stack's logs."""
     if call.options.on("f") and call.options.text("until"):
         raise UsageError("-f and -until are mutually exclusive")
-    services = list_services(call.client, call.operand())
+    services = list_services(call.client, named_stack(call))
     chosen = [match for name in call.operands[1:] for match in matching_services(services, name)]
     width = max(len(service.task["Name"]) for service in chosen or services)
     readings = []
@@ -90,6 +104,76 @@ def exec_(call: Call) -> int:
     )
     query = {"task": task["Name"], "command": json.dumps(call.operands[2:])}
     return _connect(call, f"/v1/client/allocation/{alloc['ID']}/exec", query)
+
+
+@command(
+    "stack services [options] [<stack>] [<service>...]",
+    "List a stack's services with their release and health, and the last and next run of scheduled ones.",
+    flags=(JSON,),
+    operands=(0, None),
+)
+def services(call: Call) -> int:
+    """List a stack's services."""
+    rows = service_statuses(call.client, named_stack(call))
+    if call.operands[1:]:
+        job_ids = {service.job["ID"] for service in _chosen(call)}
+        rows = [row for row in rows if row.job_id in job_ids]
+    if not call.formatted(msgspec.to_builtins(rows)):
+        say(
+            table(
+                "Service|Release|Health|Running",
+                ((r.service, r.release, r.health, r.running) for r in rows),
+            )
+        )
+        if details := [f"{row.service}: {line}" for row in rows for line in row.details]:
+            say(f"\n{each_line(details)}")
+    return 0
+
+
+@command(
+    "stack restart [options] [<stack>] [<service>...]",
+    "Restart the running instances of some or all of a stack's services, one at a time. As in Docker Compose, this "
+    "does not apply changes to files or variables; `up` does.",
+    operands=(0, None),
+)
+def restart(call: Call) -> int:
+    """Restart services, and stop at the first failure."""
+    for job, group, task in _chosen(call):
+        say(one_line(f'Restarting service "{task["Name"]}"'))
+        flags = ["-on-error=fail", "-group", group["Name"], "-task", task["Name"]]
+        if status := job_restart.restart.run([*call.general_flags, *flags, "--", job["ID"]]):
+            return status
+    return 0
+
+
+@command(
+    "stack scale [options] <stack> <service>=<count>...",
+    "Change the number of instances of a stack's services, until the next `up`.",
+    flags=(DETACH,),
+    operands=(2, None),
+    examples=("nomadpy stack scale shop web=3",),
+)
+def scale(call: Call) -> int:
+    """Scale services."""
+    pairs = [pair.partition("=")[::2] for pair in call.operands[1:]]
+    if not all(re.fullmatch(r"[0-9]{1,9}", count) for _, count in pairs):
+        raise UsageError("Expected SERVICE=COUNT, such as web=3")
+    counts = [(find_service(call.client, call.operand(), name), count) for name, count in pairs]
+    for service, count in counts:
+        check_count(service, int(count))
+    for (job, group, _), count in counts:
+        flags = [*call.general_flags, f"-detach={call.options.on('detach')}"]
+        if status := job_commands.scale.run([*flags, "--", job["ID"], group["Name"], count]):
+            return status
+    say("The next `up` returns to the count in the files, such as `deploy.replicas`.")
+    return 0
+
+
+def _chosen(call: Call) -> list[Service]:
+    """Return the named services, or without names, those that can be running."""
+    deployed = list_services(call.client, named_stack(call))
+    named = [match for name in call.operands[1:] for match in matching_services(deployed, name)]
+    return named or [s for s in deployed if s.job["Status"] != "dead" and not s.job["Periodic"]]
 
 
 def _by_time(streams: list[Iterator[bytes]]) -> Iterator[bytes]:

@@ -18,6 +18,7 @@ from nomadpy.cli.files.variable_flags import VARIABLES
 from nomadpy.cli.progress.stacks import (
     conclude,
     follow_stack,
+    show_dry_run,
     show_plan,
     show_protection,
     show_urls,
@@ -74,6 +75,12 @@ _SELECTION_FLAGS = (
             "Build with this machine's Docker, over SSH. Defaults to NOMADPY_BUILD_HOST.",
             "user@host",
         ),
+        Flag(
+            "dry-run",
+            "Build and upload the images, print the plan, and change no service or volume.",
+        ),
+        Flag("d", "Accepted for Docker Compose. Services always run in the background."),
+        Flag("build", "Accepted for Docker Compose. Images are always built."),
         Flag("no-deps", "Do not deploy the dependencies of the named services."),
         many(
             "reseed",
@@ -103,6 +110,10 @@ def up(call: Call) -> int:
     paths = application_files(options.many("f"))
     sources = sources_of(call, paths, options.text("name"), call.operands)
     restores = options.on("restore") or "restore-from" in options.given
+    if options.on("dry-run"):
+        if restores or options.given.keys() & {"preview", "ttl"}:
+            raise UsageError("-dry-run cannot be combined with -restore or -preview")
+        return show_dry_run(call, plan_project(call.client, sources))
     if "preview" in options.given:
         if restores:
             raise UsageError("A preview's volumes cannot be restored")

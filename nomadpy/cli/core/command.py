@@ -110,6 +110,12 @@ class Call:
         return self.operands[place] if place < len(self.operands) else ""
 
     @property
+    def general_flags(self) -> list[str]:
+        """The flags that make another command use the same cluster."""
+        given = self.options.given
+        return [f"-{flag.name}={given[flag.name]}" for flag in GENERAL if flag.name in given]
+
+    @property
     def wants_data(self) -> bool:
         """Whether -json or -t was given."""
         return self.options.on("json") or "t" in self.options.given
@@ -156,17 +162,22 @@ class Command(NamedTuple):
     error_status: int = 1
     examples: tuple[str, ...] = ()
 
+    def parse(self, line: list[str]) -> Call:
+        """Parse the line without checking its operands. Raises UsageError."""
+        return Call(*parse(self.all_flags, line, flags_end_after=self.flags_end_after))
+
     def run(self, line: list[str]) -> int:
         """Parse the line and run. Raises CliError with the command's own error status."""
         if any(word in ("-h", "-help", "--help") for word in self._own_arguments(line)):
             say(self.help_text())
             return 0
         try:
-            options, operands = parse(self.all_flags, line, flags_end_after=self.flags_end_after)
+            call = self.parse(line)
+            options, operands = call.options, call.operands
             minimum, maximum = self.operands
             if len(operands) < minimum or (maximum is not None and len(operands) > maximum):
                 raise UsageError(f"This command takes {_count(minimum, maximum)}: {self.usage}")
-            return self.function(Call(options, operands))
+            return self.function(call)
         except UnknownFlagError as error:
             from nomadpy.cli.core.unsupported import flag_reason
 

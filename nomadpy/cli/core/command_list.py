@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from nomadpy.cli.registry import ALIASES, COMMANDS
 
-COMMON = ("up", "status", "logs", "exec", "ui", "down", "run", "plan", "stop")
+COMMON = ("up", "ps", "status", "logs", "exec", "ui", "down", "run", "plan", "stop")
 
 # In the order in which people need them. A top-level command that no section names is listed under "Other commands".
 SECTIONS = {
     "Set up a cluster": "demo cluster context login node server agent",
-    "Deploy and manage applications": "stack job deployment alloc var image registry scaling",
+    "Deploy and manage applications": "restart scale rollback env stack job deployment alloc var image registry scaling",
     "Store and protect data": "postgres volume backup kv plugin",
     "Route traffic": "ingress service port-forward network",
     "Monitor and troubleshoot": "alerts doctor top event monitor eval agent-info",
@@ -29,6 +29,7 @@ GROUPS = {
     "config": "Validate configuration and specification files",
     "context": "Save, select, and share access to clusters",
     "deployment": "Monitor, promote, and pause deployments",
+    "env": "Manage the project's Compose variables",
     "eval": "Inspect scheduler evaluations",
     "event": "Stream cluster events",
     "framework": "Manage scheduling frameworks and their roles",

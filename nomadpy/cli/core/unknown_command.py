@@ -7,7 +7,7 @@ import difflib
 from nomadpy.cli.registry import ALIASES, COMMANDS
 
 _EQUIVALENTS = {
-    "job status": ("ps", "ls", "list", "get", "jobs"),
+    "job status": ("ls", "list", "get", "jobs"),
     "job run": ("deploy", "apply", "submit"),
     "job stop": ("rm", "delete", "kill", "destroy"),
     "job allocs": ("allocs", "alloc list", "alloc ls", "job ps"),

@@ -82,6 +82,14 @@ def show_plan(call: Call, plan: StackPlan) -> None:
         say(plan.describe(verbose=call.options.on("verbose")))
 
 
+def show_dry_run(call: Call, plan: StackPlan) -> int:
+    """Print a plan, and raise CliError if applying it would."""
+    show_plan(call, plan)
+    plan.verify(call.client.settings, allow_data_loss=call.options.on("allow-data-loss"))
+    say("This was a dry run, so no changes were made.")
+    return 0
+
+
 def show_urls(call: Call, plan: StackPlan) -> None:
     """Print a stack's URLs. Unless the rollout was not followed, check them first."""
     if not (urls := addresses_of(call.client, plan.checked.stack)):

@@ -10,6 +10,7 @@ from nomadpy.importers.compose import preview, semantics
 from nomadpy.importers.compose.checkout import note_lookups, note_service
 from nomadpy.importers.compose.data_protection import backup_commands
 from nomadpy.importers.compose.deploy import add_deployment
+from nomadpy.importers.compose.extensions import SCHEDULE, add_schedule, report_unknown_keys
 from nomadpy.importers.compose.images import add_pin, image_of
 from nomadpy.importers.compose.merging import PLAIN_NAME
 from nomadpy.importers.compose.networks import join_network, stay_outside_network
@@ -100,6 +101,12 @@ def read(inputs: Inputs) -> list[Workload]:
         connect(project, workloads)
         for service in project.services.values():
             report_labels(service)
+    for name, service in project.services.items():
+        if name not in workloads and service[SCHEDULE]:
+            raise service[SCHEDULE].error("needs a service that does not share another's network")
+    needed = {wait.job for wait in waits}
+    for workload in workloads.values():
+        add_schedule(workload, is_needed=workload.id in needed, is_preview=is_preview(inputs.name))
     if project.in_cluster_network:
         join_network(project, workloads)
     else:
@@ -108,6 +115,7 @@ def read(inputs: Inputs) -> list[Workload]:
         gate_ports(project, workload)
     hide_values(project, workloads)
     _omit_unused(project)
+    report_unknown_keys(project.root)
     return list(workloads.values())
 
 

@@ -15,6 +15,7 @@ from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.model import slug
+from nomadpy.jobspec.validation.hazards import shared_database_warnings
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.jobs.job import Job, JobListStub, TaskGroup
 from nomadpy.runtime.clock import SystemClock
@@ -70,6 +71,13 @@ def _path(service: Service) -> str:
     return f"{service.job['ID']}/{service.group['Name']}/{service.task['Name']}"
 
 
+def check_count(service: Service, count: int) -> None:
+    """Reject a second writer of a database's files."""
+    group = view(TaskGroup, service.group | {"Count": count})
+    for warning in shared_database_warnings(view(Job, service.job), group):
+        raise CliError(f"No changes were made: {warning}.")
+
+
 def plan_one_off(
     client: Client, service: Service, overrides: Overrides, *, share_volumes: bool
 ) -> Row:
@@ -80,6 +88,10 @@ def plan_one_off(
     planned = one_off_job(service, overrides, SystemEntropy().uuid()[:8], allocs)
     if not (overrides.read_only or share_volumes) and (mounts := exclusive_mounts(service)):
         _check_no_writer(client, job, group, mounts, views(AllocationListStub, allocs))
+    if job.periodic and job.periodic.prohibit_overlap and not overrides.command:
+        stubs = views(JobListStub, listed_jobs(client, job.namespace))
+        if any(stub.parent_id == job.id and stub.status != "dead" for stub in stubs):
+            raise CliError("An earlier run has not finished. To run next to it, specify a command.")
     if others := [task.name for task in group.tasks or () if task.name != service.task["Name"]]:
         client.warn(one_line(f"The other tasks of its group are not started: {', '.join(others)}"))
     return planned

@@ -11,11 +11,14 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.views import views
 from nomadpy.importers.model import slug
+from nomadpy.jobspec.schedules.cron import next_launch
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.base import Wire
+from nomadpy.models.gotime import from_ns
 from nomadpy.models.image_pins import ServiceImage
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import JobListStub
+from nomadpy.runtime.clock import SystemClock
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.history import History
 from nomadpy.stacks.jobs import stack_jobs
@@ -45,6 +48,48 @@ class StackNotFoundError(CliError):
             f'Stack "{name}" not found in this namespace. To list all stacks, run: '
             "nomadpy stack ls -namespace='*'"
         )
+
+
+class ServiceStatus(Wire, frozen=True, kw_only=True):
+    """A row of `stack services`. details: why it is not healthy, and its scheduled runs."""
+
+    service: str
+    job_id: str
+    release: str
+    health: str
+    running: str
+    details: list[str]
+
+
+def service_statuses(client: Client, name: str) -> list[ServiceStatus]:
+    """Describe a stack's jobs by their service names. Raises CliError."""
+    state, rows = _require_stack(client, name), []
+    schedules = {job.id: job.periodic for job in state.specs}
+    for job, release in running_releases(client, state, read_history(client, state)):
+        health = job.health or JobHealth(state=job.status)
+        details = [health.reason] if health.reason else []
+        if periodic := schedules.get(job.id):
+            if last := health.last_run:
+                details.append(f"The last run {last.state} at {from_ns(last.finish_time)[:19]}Z")
+            specs = periodic.specs or [periodic.spec]
+            times = (next_launch(spec, SystemClock.now_ns(), periodic.time_zone) for spec in specs)
+            if (
+                periodic.enabled
+                and not job.stop
+                and (next_ns := min(filter(None, times), default=0))
+            ):
+                details.append(f"The next run starts at {from_ns(next_ns)[:19]}Z")
+        rows.append(
+            ServiceStatus(
+                service=job.id.removeprefix(f"{state.name}-"),
+                job_id=job.id,
+                release=release,
+                health=health.state,
+                running=f"{health.running}/{health.desired}",
+                details=details,
+            )
+        )
+    return rows
 
 
 def require_jobs(client: Client, name: str) -> list[JobListStub]:
