@@ -10,7 +10,8 @@ import os
 import selectors
 import socket
 import sys
-from collections.abc import Callable, Iterator
+import time
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote, urlencode, urlsplit
@@ -29,6 +30,8 @@ if TYPE_CHECKING:
 
 ANSWER_S = 330.0  # the longest blocking query plus jitter
 _DEAD_HOST_S = 12
+_PIPELINE_TIMEOUT_S = 5.0
+_READ_AHEAD_MAX_AGE_S = 2.0
 _SMALL_BODY_BYTES = 32 << 10
 _READ_ONLY_PUTS = ("/v1/search", "/v1/validate/", "/v1/jobs/parse", "/v1/jobs/statuses")
 _MAX_SOCKET_PATH_BYTES = 107
@@ -36,6 +39,7 @@ _TLS_CLOSED = ("SSLEOFError", "SSLZeroReturnError")
 _IN_TARGETS = "%/?&=:@!$'()*+,;~[]"
 
 Query = dict[str, Any]
+_RequestKey = tuple[str, str, bytes | None]
 
 
 class Answered(NamedTuple):
@@ -50,6 +54,14 @@ class Answered(NamedTuple):
         """The X-Nomad-Index header, or 0 if it is missing."""
         text = self.headers.get("x-nomad-index", "0")
         return int(text) if text.isdecimal() else 0
+
+
+class Read(NamedTuple):
+    """A GET or, with a body, a PUT that changes nothing."""
+
+    path: str
+    query: Query | None = None
+    body: Any = None
 
 
 class Client:
@@ -79,6 +91,9 @@ class Client:
         self._route = self.settings
         """The settings of the latest connection."""
         self._is_pinned = self._is_connecting = False
+        self._ahead: dict[_RequestKey, tuple[float, Answered]] = {}
+        """The unused responses of `read_ahead`, each after its expiration time."""
+        self._can_pipeline = True
 
     @functools.cached_property
     def failover(self) -> Failover | None:
@@ -133,8 +148,7 @@ class Client:
         self, method: str, path: str, *, body: Any = None, query: Query | None = None, doing: str
     ) -> tuple[Any, int]:
         """Return a response's JSON body and index. Raises ApiError, or CliError if there is no response."""
-        data = None if body is None else json.dumps(body, default=_base64).encode()
-        response = self.raw(method, path, data=data, query=query)
+        response = self.raw(method, path, data=_encoded(body), query=query)
         if not 200 <= response.status < 300:
             raise self.failed(response, doing)
         if not response.body.strip():
@@ -169,6 +183,12 @@ class Client:
         """Send a request and return the response, whatever its status. Raises CliError if there is no response."""
         if self.settings.context and _is_write(method, path):
             _announce(self.settings.context)
+        if _is_write(method, path) or (query or {}).get("index"):
+            self._ahead.clear()
+        elif self._ahead and not headers:
+            early = self._ahead.pop(self._key(method, path, query, data), None)
+            if early and time.monotonic() < early[0]:  # noqa: TID251
+                return early[1]
         self._pin_if_needed(path, query, data)
         if self._connection is not None and _was_closed(self._connection):
             self.close()
@@ -192,6 +212,53 @@ class Client:
             if answer.status >= 500 and self._can_fail_over():
                 self.close()  # This server may be cut off from the leader.
             return answer
+
+    @contextmanager
+    def read_ahead(self, reads: Iterable[Read]) -> Iterator[None]:
+        """Send the reads of cluster state that a block is about to make, in order and in one round trip.
+
+        Each response is used once, and only before the next write or blocking query. This raises no errors: the block repeats
+        a read that has failed.
+        """
+        keys = (
+            self._key("GET" if body is None else "PUT", path, query, _encoded(body))
+            for path, query, body in reads
+        )
+        missing = [key for key in keys if key not in self._ahead]
+        assert not any(_is_write(method, target.partition("?")[0]) for method, target, _ in missing)
+        try:
+            if len(missing) > 1 and self._can_pipeline:
+                self._pipeline(missing)
+            yield
+        finally:
+            for key in missing:
+                self._ahead.pop(key, None)
+
+    def _key(self, method: str, path: str, query: Query | None, data: bytes | None) -> _RequestKey:
+        return method, self._target(path, dict(sorted((query or {}).items()))), data
+
+    def _pipeline(self, keys: list[_RequestKey]) -> None:
+        from nomadpy.api_client.routes.pipelining import exchange
+
+        connection = self._connection
+        if connection is None or connection.sock is None or _was_closed(connection):
+            return
+        try:
+            connection.sock.settimeout(min(_PIPELINE_TIMEOUT_S, self._read_timeout_s))
+            responses = list(exchange(connection, keys, self._headers()))
+            connection.sock.settimeout(self._read_timeout_s)
+        except (OSError, http.client.HTTPException):
+            self.close()
+            self._can_pipeline = False  # A proxy may not support it.
+            return
+        except BaseException:
+            self.close()
+            raise
+        expires_s = time.monotonic() + _READ_AHEAD_MAX_AGE_S  # noqa: TID251
+        for key, (response, body) in zip(keys, responses, strict=True):
+            if response.status not in (200, 403, 404):
+                break  # Later responses would be older than this read's repetition.
+            self._ahead[key] = expires_s, Answered(response.status, _lower(response), body)
 
     @contextmanager
     def stream(
@@ -569,6 +636,10 @@ def _word(value: Any) -> str:
 
 def _lower(response: http.client.HTTPResponse) -> dict[str, str]:
     return {name.lower(): value for name, value in response.getheaders()}
+
+
+def _encoded(body: Any) -> bytes | None:
+    return None if body is None else json.dumps(body, default=_base64).encode()
 
 
 def _base64(value: object) -> str:

@@ -28,7 +28,7 @@ _SCHEMES = {"443": "https", "8443": "https"} | dict.fromkeys(
 
 def addresses_of(client: Client, stack: Stack) -> list[tuple[str, str]]:
     """Return each job's URLs. A published port is open on every node, and is shown on one of them."""
-    node = _node_address(client)
+    node = _published_address(client, [row for job in stack.jobs for row in _services(job.job)])
     urls = [(job.id, url) for job in stack.jobs for url in _urls(client, job, node)]
     return list(dict.fromkeys(urls))
 
@@ -36,8 +36,7 @@ def addresses_of(client: Client, stack: Stack) -> list[tuple[str, str]]:
 def job_urls(client: Client, job: Row, namespace: str) -> list[str]:
     """Return a job's routes and proxy ports or, if it has none, the ports of its running allocations."""
     services = list(_services(job))
-    is_published = any((service.get("Proxy") or {}).get("Publish") for service in services)
-    node = _node_address(client) if is_published else ""
+    node = _published_address(client, services)
     urls = [url for service in services for url in _service_urls(service, node)]
     urls += _tag_urls(client, job["ID"], namespace, services)
     return list(dict.fromkeys(urls or sorted(map(_port_url, _ports(client, job["ID"], namespace)))))
@@ -143,6 +142,11 @@ def _service_urls(service: Row, node: str) -> Iterator[str]:
 def _url(host: str, port: int, task_port: str, scheme: str = "") -> str:
     host = f"[{host}]" if ":" in host else host
     return f"{scheme or _SCHEMES.get(task_port, 'http')}://{host}:{port}"
+
+
+def _published_address(client: Client, services: list[Row]) -> str:
+    is_published = any((service.get("Proxy") or {}).get("Publish") for service in services)
+    return _node_address(client) if is_published else ""
 
 
 def _node_address(client: Client) -> str:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.client import Client, Read, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.progress import ProgressEvent
 from nomadpy.api_client.routes.lookups import find
@@ -91,17 +91,22 @@ def check_stack(
     keep: the IDs of jobs that `stack` omits but that are not obsolete. namespace: where to prune if it has no jobs.
     """
     names = sorted({job.namespace for job in stack.jobs} or {namespace} - {""})
-    new = [name for name in names if find(client, f"/v1/namespace/{escaped(name)}", name) is None]
-    present = [job for name in names if name not in new for job in listed_jobs(client, name)]
-    left_over = _left_over(stack, views(JobListStub, present))
-    remaining = [job for job in left_over if (job.parent_id or job.id) not in keep]
-    pruned = remaining if prune else []
-    _check_secrets(client, stack, new)
-    check_nodes(client, stack, lambda text: report(ProgressEvent(text)))
-    warn_of_short_grace(client, stack)
-    plans = [
-        (job, {} if job.namespace in new else _plan(client, job, pruned)) for job in stack.jobs
-    ]
+    reads = [Read(f"/v1/namespace/{escaped(name)}", {"namespace": name}) for name in names]
+    reads += [Read("/v1/jobs", {"namespace": name, "meta": True}) for name in names]
+    with client.read_ahead([*reads, *map(_plan_request, stack.jobs)]):
+        new = [
+            name for name in names if find(client, f"/v1/namespace/{escaped(name)}", name) is None
+        ]
+        present = [job for name in names if name not in new for job in listed_jobs(client, name)]
+        left_over = _left_over(stack, views(JobListStub, present))
+        remaining = [job for job in left_over if (job.parent_id or job.id) not in keep]
+        pruned = remaining if prune else []
+        _check_secrets(client, stack, new)
+        check_nodes(client, stack, lambda text: report(ProgressEvent(text)))
+        warn_of_short_grace(client, stack)
+        plans = [
+            (job, {} if job.namespace in new else _plan(client, job, pruned)) for job in stack.jobs
+        ]
     obsolete = [job.id for job in remaining if not prune and not job.parent_id]
     return CheckedStack(stack, plans, new, pruned, obsolete)
 
@@ -247,14 +252,15 @@ def _check_secrets(client: Client, stack: Stack, new_namespaces: list[str]) -> N
         raise CliError("\n  ".join([head, *dict.fromkeys(commands)]))
 
 
+def _plan_request(job: JobText) -> Read:
+    body = {"Job": job.job, "Diff": True}
+    return Read(f"/v1/job/{escaped(job.id)}/plan", {"namespace": job.namespace}, body)
+
+
 def _plan(client: Client, job: JobText, pruned: list[JobListStub]) -> Row:
+    path, query, body = _plan_request(job)
     try:
-        plan: Row = client.put(
-            f"/v1/job/{escaped(job.id)}/plan",
-            {"Job": job.job, "Diff": True},
-            {"namespace": job.namespace},
-            doing=f'checking job "{job.id}"',
-        )
+        plan: Row = client.put(path, body, query, doing=f'checking job "{job.id}"')
     except ApiError as error:
         # A renamed service requests the same port as the job that is about to be removed.
         names_pruned_job = any(f'"{stub.id}"' in error.body for stub in pruned)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Collection
 
-from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.client import Client, Read, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.routes.lookups import readable
@@ -79,8 +79,10 @@ def describe(client: Client, namespace: str, report: Callable[[str], None]) -> C
             f"{cause}, so services connect through upstreams: only on known TCP ports, "
             "and without network isolation."
         )
-    namespace_row = readable(client, f"/v1/namespace/{escaped(namespace)}")
-    nodes = _docker_nodes(client) or []
+    path = f"/v1/namespace/{escaped(namespace)}"
+    with client.read_ahead([Read(path), Read("/v1/nodes", {"resources": True})]):
+        namespace_row = readable(client, path)
+        nodes = _docker_nodes(client) or []
     sizes = [node.node_resources.memory.memory_mb for node in nodes if node.node_resources]
     drivers = [_docker(node).attributes or {} for node in nodes]
     paths = frozenset(
@@ -116,7 +118,7 @@ def supports_release_files(client: Client, namespace: str) -> bool:
     image = f"{PREFIX}probe@sha256:{'0' * 64}"
     config = {"image": "probe", "image_mount": [{"image": image, "target": "/probe"}]}
     group = {"Name": "probe", "Tasks": [{"Name": "probe", "Driver": "docker", "Config": config}]}
-    if readable(client, f"/v1/namespace/{escaped(namespace)}") is None:
+    if namespace != "default" and readable(client, f"/v1/namespace/{escaped(namespace)}") is None:
         namespace = "default"
     job = {"ID": "nomadpy-probe", "Namespace": namespace, "TaskGroups": [group]}
     try:

@@ -6,7 +6,7 @@ import posixpath
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.client import Client, Read, escaped
 from nomadpy.api_client.errors import ApiError
 from nomadpy.api_client.routes.lookups import readable
 from nomadpy.api_client.views import view, views
@@ -14,7 +14,7 @@ from nomadpy.importers.stack_storage import INCOMPLETE, Backing, Deployed, base_
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.nodes.host_volume import HostVolumeStub
 from nomadpy.stacks.jobs import job_tasks, stack_jobs
-from nomadpy.stacks.record import Record, load_record
+from nomadpy.stacks.record import Record, load_record, record_path
 from nomadpy.stacks.requests import Row, host_volumes
 
 
@@ -73,22 +73,38 @@ def read_stack(
     client: Client, namespace: str, name: str, earlier: StackState | None = None
 ) -> StackState:
     """Return a stack, which need not exist. earlier: supplies the jobs that have not changed since. Raises CliError."""
-    jobs, known = {}, earlier.jobs if earlier and earlier.namespace == namespace else {}
-    for stub in stack_jobs(client, name, namespace):
-        path = f"/v1/job/{escaped(stub.id)}"
-        old = known.get(stub.id, {})
-        if (old.get("ModifyIndex"), old.get("Status")) == (stub.modify_index, stub.status):
-            jobs[stub.id] = old
-        elif not stub.parent_id and (job := readable(client, path, namespace=namespace)):
-            jobs[stub.id] = job
-    volumes = host_volumes(client, namespace)
-    try:
-        record = load_record(client, namespace, name) or Record()
-    except ApiError as error:
-        if error.code != 403:
-            raise
-        return StackState(name, namespace, jobs, volumes, Record(), can_record=False)
+    known = earlier.jobs if earlier and earlier.namespace == namespace else {}
+    with client.read_ahead(_first_reads(namespace, name)):
+        jobs = _read_jobs(client, namespace, name, known)
+        volumes = host_volumes(client, namespace)
+        try:
+            record = load_record(client, namespace, name) or Record()
+        except ApiError as error:
+            if error.code != 403:
+                raise
+            return StackState(name, namespace, jobs, volumes, Record(), can_record=False)
     return StackState(name, namespace, jobs, volumes, record)
+
+
+def _first_reads(namespace: str, name: str) -> list[Read]:
+    """Return the reads of the job list, the volume list and the record, for `Client.read_ahead`."""
+    return [
+        Read("/v1/jobs", {"namespace": namespace, "meta": True}),
+        Read("/v1/volumes", {"namespace": namespace, "type": "host"}),
+        Read(f"/v1/var/{record_path(name)}", {"namespace": namespace}),
+    ]
+
+
+def _read_jobs(client: Client, namespace: str, name: str, known: dict[str, Row]) -> dict[str, Row]:
+    jobs, paths = {}, {}
+    for stub in stack_jobs(client, name, namespace):
+        if not stub.parent_id:
+            old = jobs[stub.id] = known.get(stub.id, {})
+            if (old.get("ModifyIndex"), old.get("Status")) != (stub.modify_index, stub.status):
+                paths[stub.id] = f"/v1/job/{escaped(stub.id)}"
+    with client.read_ahead(Read(path, {"namespace": namespace}) for path in paths.values()):
+        jobs |= {key: readable(client, path, namespace=namespace) for key, path in paths.items()}
+    return {job_id: job for job_id, job in jobs.items() if job}
 
 
 def volume_sources(job: Job | Row) -> set[str]:

@@ -7,7 +7,7 @@ from functools import partial
 
 import msgspec
 
-from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.client import Client, Read, escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.api_client.routes.jobs import deregister
@@ -42,7 +42,7 @@ from nomadpy.stacks.reporting.declared_ports import closed_ports, open_ports
 from nomadpy.stacks.requests import Row, job_versions
 from nomadpy.stacks.seeding import Seeding
 from nomadpy.stacks.stopping import await_migrations, stop_in_order
-from nomadpy.stacks.stored_inputs import JobInputs, save_inputs
+from nomadpy.stacks.stored_inputs import JobInputs, inputs_path, save_inputs
 
 
 class Deployer:
@@ -250,12 +250,20 @@ class Deployer:
 
         releases = self.save(change).releases
         self.number = releases[-1].number if releases else 0
+        scope = {"namespace": state.namespace}
+        reads = [
+            Read(f"/v1/var/{inputs_path(job['ID'])}", scope)
+            for job in self._registered
+            if self._inputs_of(job)
+        ]
+        reads += [Read("/v1/vars", scope | {"prefix": f"nomad/jobs/{job_id}/"}) for job_id in jobs]
         try:
-            for stored in self._registered if self._can_record else ():
-                if inputs := self._inputs_of(stored):
-                    save_inputs(self._client, stored, inputs)
-            for stored in jobs.values():
-                delete_unused_variables(self._client, stored, SystemClock.now_ns())
+            with self._client.read_ahead(reads):
+                for stored in self._registered if self._can_record else ():
+                    if inputs := self._inputs_of(stored):
+                        save_inputs(self._client, stored, inputs)
+                for stored in jobs.values():
+                    delete_unused_variables(self._client, stored, SystemClock.now_ns())
         except CliError as error:
             self._client.warn(f"{error}\nThe next deployment tries again.")
 

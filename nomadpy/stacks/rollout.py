@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import Iterator
@@ -10,7 +11,7 @@ from functools import partial
 
 import msgspec
 
-from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.client import Client, Read, escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.placement import waits
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
@@ -63,16 +64,17 @@ class Rollout(ABC):
         """Return 0 if every job works. Stops at the first that does not come up, because later ones may wait for it."""
         conditions = (wait for job, _ in registered for wait in waits_of(view(Job, job.job)))
         awaited = {wait.job for wait in conditions if wait.condition == "complete"}
-        for job, document in registered:
-            if not (response := view(JobRegisterResponse, document)).eval_id:
-                continue
-            status = self.monitor(_deciding_evaluation(self, job, response), response)
-            if status is None:
-                status = _started(self, job, response, to_end=job.id in awaited)
-                if status and (health := _health(self.client, job)):
-                    self.explain(job, health)
-            if status:
-                return status
+        with self.client.read_ahead(_first_reads(registered)):
+            for job, document in registered:
+                if not (response := view(JobRegisterResponse, document)).eval_id:
+                    continue
+                status = self.monitor(_deciding_evaluation(self, job, response), response)
+                if status is None:
+                    status = _started(self, job, response, to_end=job.id in awaited)
+                    if status and (health := _health(self.client, job)):
+                        self.explain(job, health)
+                if status:
+                    return status
         return _confirm(self, registered)
 
 
@@ -96,11 +98,29 @@ def watch_job(
     """Yield a job's evaluations or allocations at least once a second."""
     reader, index = SteadyReader(client, client.warn), 0
     while True:
-        query = {"namespace": job.namespace, "index": index, "wait": "1s"}
-        rows, index = reader.get_indexed(
-            f"/v1/job/{escaped(job.id)}/{part}", query, doing=f"listing {part}"
-        )
+        path, query, _ = _watch_request(job, part, index)
+        rows, index = reader.get_indexed(path, query, doing=f"listing {part}")
         yield views(kind, rows)
+
+
+def _watch_request(job: Job | JobText | JobListStub, part: str, index: int = 0) -> Read:
+    query = {"namespace": job.namespace, "index": index, "wait": "1s"}
+    return Read(f"/v1/job/{escaped(job.id)}/{part}", query)
+
+
+def _first_reads(registered: list[tuple[JobText, Row]]) -> Iterator[Read]:
+    """Yield what following the jobs reads if there is nothing to wait for."""
+    for job, document in registered:
+        if eval_id := document.get("EvalID"):
+            yield _watch_request(job, "evaluations")
+            yield Read(f"/v1/evaluation/{eval_id}")
+            yield Read(f"/v1/evaluation/{eval_id}/allocations")
+            yield _watch_request(job, "allocations")
+
+
+def _health_reads(job: JobText) -> Iterator[Read]:
+    yield _watch_request(job, "allocations")
+    yield Read(f"/v1/job/{escaped(job.id)}/health", {"namespace": job.namespace})
 
 
 def check_earlier_failure(client: Client, job: JobText, response: Row) -> int:
@@ -128,13 +148,15 @@ def _confirm(rollout: Rollout, registered: list[tuple[JobText, Row]]) -> int:
     ]
     client, clock, announced = rollout.client, SystemClock(), set[str]()
     began_s = clock.monotonic()
-    for _ in rollout.watch(Evaluation, watched[0][0], "evaluations") if watched else ():
+    ticks = rollout.watch(Evaluation, watched[0][0], "evaluations") if watched else ()
+    for _ in itertools.chain([None], ticks):
         verdicts: dict[Verdict, list[tuple[JobText, JobHealth]]] = defaultdict(list)
-        for job, watch in watched:
-            allocs = next(watch_job(client, AllocationListStub, job, "allocations"))
-            if health := _health(client, job):
-                verdict = watch.observe(health, allocs, clock.monotonic() - began_s)
-                verdicts[verdict].append((job, health))
+        with client.read_ahead(read for job, _ in watched for read in _health_reads(job)):
+            for job, watch in watched:
+                allocs = next(watch_job(client, AllocationListStub, job, "allocations"))
+                if health := _health(client, job):
+                    verdict = watch.observe(health, allocs, clock.monotonic() - began_s)
+                    verdicts[verdict].append((job, health))
         for failure in verdicts["fails"]:
             rollout.explain(*failure)
         if verdicts["fails"]:

@@ -1,6 +1,7 @@
 """Ordinary mistakes with `up` and `down` change nothing. A real agent stores the jobs, but has no Docker to run them."""
 
 import contextlib
+import itertools
 import json
 import re
 import subprocess
@@ -387,6 +388,23 @@ def test_an_unchanged_stack_is_not_read_twice(app, monkeypatch):
     assert app.up().count(": unchanged") == 3
     assert requests.count(f"GET /v1/job/{app.name}-a") == 1
     assert not [line for line in requests if line.endswith(("/versions", "/v1/allocations"))]
+
+
+def test_an_unchanged_service_adds_only_its_registration_to_the_round_trips(app, monkeypatch):
+    app.define(a={}, b={}, c={})
+    app.up()
+    requests, send = [], Client._send
+
+    def record(client, method, path, data, query, headers):
+        requests.append((path, (query or {}).get("index")))
+        return send(client, method, path, data, query, headers)
+
+    monkeypatch.setattr(Client, "_send", record)
+    monkeypatch.setattr("nomadpy.api_client.client._READ_AHEAD_MAX_AGE_S", 600)
+    assert app.up().count(": unchanged") == 3
+    # A blocking query, as for a slow evaluation, makes the command read again.
+    paths = [path for path, _ in itertools.takewhile(lambda request: not request[1], requests)]
+    assert not [path for path in paths if f"{app.name}-b" in path or path == "/v1/vars"]
 
 
 def test_a_job_that_changed_during_the_build_is_read_again(app, api):

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any, ClassVar, Self, TypeVar
 
-from nomadpy.api_client.client import Client
+from nomadpy.api_client.client import Client, Read
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.runtime.clock import SystemClock
@@ -80,8 +80,10 @@ class CommandLock:
         """
         if not self._variable:
             self._namespace, self._variable, self._subject = namespace, variable, subject
-            self._items = {"holder": self._holder(), "id": SystemEntropy().uuid()}
-            self._acquire()
+            reads = [Read("/v1/acl/token/self"), Read(self._path, {"namespace": namespace})]
+            with self._client.read_ahead(reads):
+                self._items = {"holder": self._holder(), "id": SystemEntropy().uuid()}
+                self._acquire()
 
     def confirm(self) -> None:
         """Raise CliError if the lock expired, as when a laptop sleeps, and another command has taken it since."""

@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import cached_property
 
-from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.client import Client, Read, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.importers.compose.project import project_name
 from nomadpy.importers.inputs import Inputs
@@ -28,7 +28,7 @@ from nomadpy.runtime.printable import each_line, one_line
 from nomadpy.stacks.building import local_docker
 from nomadpy.stacks.building.data_images import DataImages
 from nomadpy.stacks.building.identity import check_identity
-from nomadpy.stacks.building.missing_inputs import RunningInputs
+from nomadpy.stacks.building.missing_inputs import RunningInputs, input_reads
 from nomadpy.stacks.building.pins import ImageRequest, Pinner
 from nomadpy.stacks.building.private_values import ValueHider
 from nomadpy.stacks.building.sources import Sources
@@ -100,12 +100,13 @@ class ComposeConversion:
     def _supplied(self) -> Inputs:
         """The inputs with what the cluster adds. Raises NomadError."""
         self._project = owner = project_name(self.inputs)
-        running = self._running  # This waits for the lock, during which the variables can change.
+        state = self.state  # This waits for the lock, during which the variables can change.
         if previews := is_preview(owner) and bool(self._sources.paths):
             owner = project_name(self._sources.inputs())
-        stored = read_variables(
-            self._client, self._namespace, variables_path(slug(owner), previews=previews)
-        )
+        path = variables_path(slug(owner), previews=previews)
+        reads = [*input_reads(state), Read(f"/v1/var/{path}", {"namespace": self._namespace})]
+        with self._client.read_ahead(reads):
+            running, stored = self._running, read_variables(self._client, self._namespace, path)
         inputs = dataclasses.replace(self.inputs, name=self._project, fallbacks=Fallbacks(stored))
         return (
             running.supply(inputs, self._sources.services) if self._sources.keep_missing else inputs

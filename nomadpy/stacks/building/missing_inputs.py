@@ -6,7 +6,7 @@ import dataclasses
 import os
 from collections.abc import Collection, Iterator, Sequence
 
-from nomadpy.api_client.client import Client
+from nomadpy.api_client.client import Client, Read, escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import proposed
 from nomadpy.importers.compose.binds import is_absent
@@ -20,7 +20,15 @@ from nomadpy.stacks.building.sources import Sources
 from nomadpy.stacks.deployed import StackState
 from nomadpy.stacks.jobs import job_tasks
 from nomadpy.stacks.release_files import uploaded_files, with_revealed_values
-from nomadpy.stacks.stored_inputs import read_inputs
+from nomadpy.stacks.stored_inputs import inputs_path, read_inputs
+
+
+def input_reads(state: StackState) -> list[Read]:
+    """Return what `RunningInputs` reads, for `Client.read_ahead`."""
+    paths = [f"/v1/var/{inputs_path(job_id)}" for job_id in state.jobs]
+    with_inputs = [job_id for job_id in state.jobs if job_id not in state.record.without_inputs]
+    paths += [f"/v1/job/{escaped(job_id)}/versions" for job_id in with_inputs]
+    return [Read(path, {"namespace": state.namespace}) for path in paths]
 
 
 class RunningInputs:
@@ -31,11 +39,12 @@ class RunningInputs:
         self._tasks: dict[str, ServiceInputs] = {}
         self._environments: dict[str, dict[str, str]] = {}
         """For the tasks whose inputs were not recorded."""
-        for job in (state.jobs[spec.id] for spec in state.specs):
-            self._tasks |= (recorded := read_inputs(client, job)) or {}
-            if recorded is None and job["ID"] not in state.record.without_inputs:
-                revealed = job_tasks(with_revealed_values(client, job))
-                self._environments |= {task.name: task.env or {} for _, task in revealed}
+        with client.read_ahead(input_reads(state)):
+            for job in (state.jobs[spec.id] for spec in state.specs):
+                self._tasks |= (recorded := read_inputs(client, job)) or {}
+                if recorded is None and job["ID"] not in state.record.without_inputs:
+                    revealed = job_tasks(with_revealed_values(client, job))
+                    self._environments |= {task.name: task.env or {} for _, task in revealed}
 
     def supply(self, inputs: Inputs, services: Sequence[str] = ()) -> Inputs:
         """Return inputs that fall back on the deployed variables and files. Those of `services` take precedence."""
