@@ -17,6 +17,7 @@ from typing import IO, Any
 import psutil
 
 from nomadpy.agent.network.firewall import Firewall
+from nomadpy.agent.network.generation import RulesetCheck
 from nomadpy.agent.network.xfrm import TUNNEL_PRIORITIES, Policies
 from nomadpy.agent.overlay import host, plan
 from nomadpy.agent.overlay.host import OverlayError, run
@@ -40,6 +41,7 @@ class Kernel:
         self._firewall = firewall
         self._lock: IO[bytes] | None = None
         self._rules = ""
+        self._rules_check = RulesetCheck(lambda: self._rules == _rules())
         self._routed: set[str] = set()
         self._policies = Policies(TUNNEL_PRIORITIES)
         self._vxlan_peers: dict[str, str] = {}
@@ -137,9 +139,11 @@ class Kernel:
 
     def is_intact(self, member: Member) -> bool:
         """Whether nothing was removed since `configure`, as by a firewall reload or a network manager."""
+        if not self._rules:
+            return False
         routed = {str(network) for name, network in host.routes() if name in member.tunnels}
         try:
-            return routed == self._routed and _has_interfaces(member) and self._rules == _rules()
+            return routed == self._routed and _has_interfaces(member) and self._rules_check.passes()
         except OverlayError:
             return False
 

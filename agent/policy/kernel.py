@@ -9,6 +9,7 @@ import struct
 from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Network
 
+from nomadpy.agent.network.generation import NETLINK_NETFILTER, RulesetCheck
 from nomadpy.agent.overlay.host import OverlayError, run
 from nomadpy.agent.overlay.membership import Member
 from nomadpy.agent.policy import nft_script
@@ -20,7 +21,6 @@ from nomadpy.runtime import logs
 log = logs.get(__name__)
 
 # From linux/netfilter/nfnetlink.h and nf_tables.h.
-_NETLINK_NETFILTER = 12
 _NFTABLES_GROUP = 1 << 6
 _TABLE_DELETED = 10 << 8 | 2
 _HEADER = struct.Struct("=IH")
@@ -34,6 +34,7 @@ class PolicyKernel:
         self._loaded: Ruleset | None = None
         self._version = ""
         self._warned = False
+        self._check = RulesetCheck(self._has_chains)
 
     def load(self, rules: Ruleset) -> None:
         """Apply the difference from the previous ruleset, or replace the tables if their contents are unknown."""
@@ -66,18 +67,21 @@ class PolicyKernel:
         """Whether the tables are as loaded, and not flushed or restored from an older dump. If not, `load` replaces them."""
         if self._loaded is None:
             return False
-        try:
-            run("nft", "list", "chain", "ip", TABLE, f"v{self._version}")
-            intact = all(
-                "drop" in run("nft", "list", "chain", family, TABLE, base)
-                for family, base in FILTER_CHAINS
-            )
-        except OverlayError:
-            intact = False
+        intact = self._check.passes()
         if not intact:
             log.warning("network policy rules were removed from the firewall, restoring them")
             self._loaded = None
         return intact
+
+    def _has_chains(self) -> bool:
+        try:
+            run("nft", "list", "chain", "ip", TABLE, f"v{self._version}")
+            return all(
+                "drop" in run("nft", "list", "chain", family, TABLE, base)
+                for family, base in FILTER_CHAINS
+            )
+        except OverlayError:
+            return False
 
     def remove(self) -> None:
         """Delete the tables."""
@@ -119,7 +123,7 @@ def _nft(lines: list[str]) -> None:
 
 def open_events() -> socket.socket:
     """Return a nonblocking socket that receives nftables changes. Raises OSError."""
-    events = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER)
+    events = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER)
     try:
         events.bind((0, _NFTABLES_GROUP))
     except OSError:

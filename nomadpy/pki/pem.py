@@ -6,11 +6,15 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import os
 import re
 import ssl
 import sys
 from collections.abc import Iterator
-from pathlib import Path
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from pathlib import Path  # Importing it would slow down every CLI command.
 
 _BLOCK = re.compile(rb"(-----BEGIN [\w ]+-----)((?:(?!-----).)*)(-----END [\w ]+-----)", re.DOTALL)
 _LINE_LENGTH = 64
@@ -83,7 +87,7 @@ def plain_path(ca_file: str) -> str:
     """Return a path with the plain form of a CA file, for libraries that accept only paths. They report an unreadable file."""
     try:
         with _for_openssl(ca_file) as file:
-            return ca_file if file == ca_file else _kept_copy(Path(file).read_bytes())
+            return ca_file if file == ca_file else _kept_copy(_read(file))
     except OSError:
         return ca_file
 
@@ -102,7 +106,7 @@ def _kept_copy(data: bytes) -> str:
 def _for_openssl(path: str | Path) -> Iterator[str | Path]:
     """Yield a path with the file's plain form. A copy exists in memory only, because it may hold a key."""
     # A pipe can be read only once, so it is left to OpenSSL.
-    data = Path(path).read_bytes() if Path(path).is_file() else b""
+    data = _read(path) if os.path.isfile(path) else b""
     normalized = plain_pem(data)
     if normalized == data or sys.platform != "linux":
         yield path
@@ -113,3 +117,8 @@ def _for_openssl(path: str | Path) -> Iterator[str | Path]:
         copy.write(normalized)
         copy.flush()
         yield f"/proc/self/fd/{copy.fileno()}"
+
+
+def _read(path: str | Path) -> bytes:
+    with open(path, "rb") as file:
+        return file.read()

@@ -29,6 +29,7 @@ from collections.abc import Callable, Iterator, Mapping
 
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.event_loop.idleness import WINDOW_S, Idleness
+from nomadpy.runtime.event_loop.ticks import next_tick
 
 NEW_OBJECTS = 5_000
 """The allocation count that triggers a collection. With Python's default of 700, it runs constantly
@@ -169,7 +170,13 @@ async def collect_steadily(clock: Clock) -> None:
     """Collect new objects in short pauses, until canceled. Does nothing without `collect_what_is_new`."""
     spent_s, idleness = 0.0, Idleness(clock)
     while gc.get_threshold()[0] == NEW_OBJECTS:
-        await asyncio.sleep(WINDOW_S if idleness.check() else YOUNG_EVERY_S)
+        if idleness.check():
+            # An idle process creates few objects, so wait until it has done one interval's work.
+            due_cpu_s = time.process_time() + YOUNG_EVERY_S
+            while time.process_time() < due_cpu_s:
+                await next_tick(WINDOW_S)
+        else:
+            await asyncio.sleep(YOUNG_EVERY_S)
         if spent_s >= FULL_AFTER_S:
             gc.collect()
             spent_s = 0.0

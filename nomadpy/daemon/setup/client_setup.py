@@ -118,6 +118,7 @@ class ClientParts:
     ) -> None:
         """Nothing is started. The agent's endpoints are registered with `calls`. Raises ConfigError."""
         self._config = config
+        self._consul = consul_of(config)
         self._server = server
         self._http = http
         self._network = network
@@ -186,7 +187,7 @@ class ClientParts:
         except ValueError as error:
             raise ConfigError(f"client {{ options }}: {error}") from error
         residents = Residents(config.region, settings.alloc_dir, names=dns is not None)
-        resolves = bool(consul_of(config).resolve_dns)
+        resolves = bool(self._consul.resolve_dns)
         self.consul_names = (
             ConsulFeed(caller, lambda: _proof(agent), self._entropy) if resolves else None
         )
@@ -385,7 +386,7 @@ class ClientParts:
         return self.agent.host_ip()
 
     def _with_consul(self, dns: DnsSettings) -> DnsSettings:
-        block = consul_of(self._config)
+        block = self._consul
         api = (self.agent.host_ip(), block.http_port) if block.builtin else None
         return msgspec.structs.replace(dns, consul=bool(block.resolve_dns), consul_api=api)
 

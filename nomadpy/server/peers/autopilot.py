@@ -8,6 +8,7 @@ quorum.
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Awaitable
 
 from nomadpy.hcl.durations import parse_duration
@@ -197,6 +198,7 @@ class Autopilot(Duty):
             )
 
 
+@functools.lru_cache(maxsize=8)
 def _seconds(text: str, default: float) -> float:
     try:
         return parse_duration(text) / 1e9

@@ -3,11 +3,13 @@
 import contextlib
 import os
 import socket
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
 
 from nomadpy.agent.network.firewall import Firewall
+from nomadpy.agent.network.generation import RulesetCheck
 from nomadpy.agent.overlay import host
 from nomadpy.agent.overlay.kernel import Kernel
 from nomadpy.agent.overlay.membership import BRIDGE, VXLAN, Member
@@ -178,3 +180,12 @@ def test_setup_and_doctor_see_the_routes_in_a_vpns_own_table(tmp_path):
     assert host.policy_routes() == ["10.128.0.0/9"]
     assert "10.128.0.0/9" in survey(print, [], str(tmp_path), "/")["routes"]
     assert "routing table 52 sends it to lan" in next(check_routes()).message
+
+
+@pytest.mark.usefixtures("first")
+def test_rules_are_listed_again_only_after_a_transaction_or_a_failure():
+    listing = mock.Mock(side_effect=[True, False, True])
+    check = RulesetCheck(listing)
+    assert [check.passes(), check.passes()] == [True, True]
+    host.run("nft", "add", "table", "ip", "other")
+    assert [check.passes(), check.passes(), check.passes()] == [False, True, True]
