@@ -56,7 +56,8 @@ class ProxyClient:
         """Ensure that a process with the current code is running. Raises ProxyError if it fails to start."""
         status = await self._ensure()
         # Restarting the agent also applies updates of Python and its libraries to the proxy.
-        if not self._moved and await asyncio.to_thread(replaced_files, status.pid):
+        updated = [] if self._moved else await asyncio.to_thread(replaced_files, status.pid)
+        if updated:
             try:
                 status = await self._replace(status)
             except ProxyError as error:

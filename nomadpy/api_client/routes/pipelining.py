@@ -35,7 +35,7 @@ def exchange(
                     response.begin()
                     yield response, response.read()
                 if response.will_close:
-                    raise http.client.RemoteDisconnected
+                    raise http.client.RemoteDisconnected("the server closes the connection")
 
 
 class _Encoder(http.client.HTTPConnection):
