@@ -64,6 +64,7 @@ def site(tmp_path_factory):
         }
         exports = shlex.join(f"{name}={value}" for name, value in variables.items())
         with previous_cli(site):
+            site.use_cluster_add()
             site.deploy()
             add_database(site)
             site.laptop.type_in(

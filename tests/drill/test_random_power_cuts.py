@@ -200,6 +200,7 @@ def test_updates_and_image_transfers_survive_power_cuts(tmp_path):
 
 def test_adding_hosts_survives_power_cuts(tmp_path):
     with default_site(tmp_path) as site:
+        site.use_cluster_add()
         site.laptop.type_in(site.init_command)
         site.adapt_to_lab()
         second, third = (Cutter(site, host) for host in site.hosts[1:])

@@ -22,6 +22,7 @@ pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 def notes(tmp_path_factory):
     base_image = base_image_archive()
     with default_site(tmp_path_factory.mktemp("journals"), hosts=2) as site:
+        site.use_cluster_add()
         site.create_cluster()
         site.laptop.type_in(site.up_command)
         with base_image.open("rb") as archive:

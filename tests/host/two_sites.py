@@ -95,7 +95,6 @@ def test_the_readme_commands_deploy_across_nat(tmp_path):
 
     with default_site(tmp_path, rent=rent) as site:
         site.allows_vxlan = False
-        site.add_command = site.add_command.replace(" -server", "")
         (site.project / "Dockerfile").write_text(DOCKERFILE)
         (site.project / "compose.yaml").write_text(COMPOSE)
         site.laptop.host.run(

@@ -88,6 +88,8 @@ def test_a_destination_is_never_an_option_or_shell_syntax(text):
         ("init -dry-run -tunnel", "-tunnel requires -ssh"),
         ("init -dry-run -ssh a -restore b", "cannot be combined"),
         ("init -dry-run -ssh a -acme-email ops", "must be an email address"),
+        ("init -dry-run a b", "put -ssh before"),
+        ("init -node n -ssh a b", "applies to one host"),
         ("add -node n a b", "applies to one host"),
         ("upgrade -timeout soon", "must be a duration"),
         ("upgrade -to=", "requires a version"),

@@ -29,6 +29,18 @@ CASES = {
         InitOptions(destination=H1, acme_email="a@example.org"),
         {"servers": ["h1"], "contexts": ["https://192.0.2.1:4646"]},
     ),
+    "init of two": (
+        "fresh fresh",
+        Init,
+        InitOptions(destination=H1, others=[H2, H1]),
+        {"servers": ["h1"], "clients": ["h1", "h2"]},
+    ),
+    "init of four": (
+        "fresh fresh fresh fresh",
+        Init,
+        InitOptions(destination=H1, others=[H2, H3, H4]),
+        {"servers": THREE, "clients": [*THREE, "h4"]},
+    ),
     "add": ("both fresh fresh", Add, ADD, {"servers": THREE, "clients": THREE}),
     "promote": ("both client client", Add, ADD, {"servers": THREE, "clients": THREE}),
     "address": (

@@ -23,6 +23,11 @@ class Layout:
             self.addresses[peer] = peer.requested or (peer.current if is_fixed else self.best(peer))
 
     @property
+    def is_new(self) -> bool:
+        """Whether no host is a member yet."""
+        return not any(peer.current for peer in self.peers)
+
+    @property
     def moves(self) -> list[Peer]:
         """The members that get another address."""
         return [peer for peer in self.peers if peer.current not in ("", self.addresses[peer])]
@@ -113,6 +118,10 @@ class Layout:
         """Return how many hosts miss the RPC port, how many ports are missed in all, and whether VXLAN would be exposed."""
         blocked = [self.blocked(other, peer, address) for other in self.others(peer)]
         has_vxlan = any(self.tunnel(peer, other) == VXLAN for other in self.others(peer))
+        if self.is_new and peer.is_client:  # Its owner has had no chance to allow VXLAN yet.
+            has_vxlan = any(
+                o.is_client and self.tunnel(peer, o) != WIREGUARD for o in self.others(peer)
+            )
         # A private address is the safer one only if it works.
         is_reached = any(self.paths[other, peer, address].open for other in self.others(peer))
         return (

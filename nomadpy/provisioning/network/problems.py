@@ -139,7 +139,9 @@ def _cannot_join(layout: Layout, sender: Peer, receiver: Peer) -> bool:
     """Servers must all reach each other. Any other host needs only one of them."""
     if sender.is_server and receiver.rpc in layout.blocked(sender, receiver):
         return True
-    servers = [peer for peer in layout.others(sender) if peer.is_server and peer.current]
+    servers = [
+        peer for peer in layout.others(sender) if peer.is_server and (peer.current or layout.is_new)
+    ]
     return receiver in servers and all(
         layout.blocked(sender, server)
         & ({server.rpc} if sender.current else {server.api, server.rpc})

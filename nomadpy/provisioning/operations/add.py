@@ -7,6 +7,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.doctor.cluster import check_hosts
 from nomadpy.provisioning import inventory
@@ -19,6 +20,7 @@ from nomadpy.provisioning.remote.network_check import NetworkCheck
 from nomadpy.provisioning.remote.operation import ClusterOperation
 from nomadpy.provisioning.remote.outside import report_shared_contexts
 from nomadpy.provisioning.remote.servers import READY_S, tolerance_warning, wait_for_voters
+from nomadpy.provisioning.remote.settings import HostSettings
 from nomadpy.provisioning.remote.setup import (
     HostSetup,
     Joining,
@@ -64,7 +66,7 @@ def make_plan(
 ) -> AddPlan:
     """Pure. Raises CliError for a host that cannot join."""
     settings, by_id = options.settings, {member.id: member for member in members}
-    _check_names(settings.node, hosts, members)
+    check_names(settings.node, hosts, members)
     server_roles = "server and client" if settings.client else "server"
     step = f"Join the cluster as a {server_roles if settings.server else 'client'}"
     setups, warnings = [], []
@@ -149,13 +151,7 @@ class Addition:
                 addresses = [] if setup.gains_server else check.configure(host)
                 joining[host] = Joining(environment, role, [*addresses, *settings.flags])
             join_hosts(client, joining)
-        if settings.server:
-            wait_for_voters(client, list(hosts))
-            client.locate()  # The context must know the new servers before the first one fails.
-        report_network(client, [member_id for host in hosts for member_id in host.ids], READY_S)
-        for finding in check_hosts(lambda path: client.raw("GET", path)):
-            if finding.is_problem:
-                client.warn(f"Warning: {finding.message}. {finding.fix}")
+        finish_joining(client, list(hosts))
         check.repeat_warnings()
 
 
@@ -164,12 +160,7 @@ class Add(ClusterOperation[AddOptions]):
 
     def plan(self) -> AddPlan:
         """Inspect the hosts, and check their network."""
-        destinations = list(dict.fromkeys(map(parse_destination, self.options.destinations)))
-        for name in ("advertise", "public_address", "bind", "node"):
-            if getattr(self.options.settings, name) and len(destinations) > 1:
-                raise UsageError(
-                    f"-{name.replace('_', '-')} applies to one host. Add the hosts one at a time"
-                )
+        destinations = new_destinations(self.options.destinations, self.options.settings)
         self.client.get("/v1/cluster/join-tokens", doing="checking your permission to add hosts")
         members = inventory.members(self.client)
         hosts = self.hosts.open_new(destinations, members)
@@ -184,7 +175,29 @@ class Add(ClusterOperation[AddOptions]):
         return [self.hosts.of(setup.host) for setup in plan.setups]
 
 
-def _check_names(requested: str, hosts: Sequence[HostFacts], members: Sequence[Member]) -> None:
+def new_destinations(given: Sequence[str], settings: HostSettings) -> list[str]:
+    """Return the distinct SSH destinations. Raises UsageError if they cannot share the settings."""
+    destinations = list(dict.fromkeys(map(parse_destination, given)))
+    for name in ("advertise", "public_address", "bind", "node"):
+        if getattr(settings, name) and len(destinations) > 1:
+            raise UsageError(
+                f"-{name.replace('_', '-')} applies to one host. Add the hosts one at a time"
+            )
+    return destinations
+
+
+def finish_joining(client: Client, hosts: Sequence[Host]) -> None:
+    """Wait for new hosts to get their votes and tunnels, and report the settings on which hosts differ."""
+    if servers := [host for host in hosts if host.agent.server_id]:
+        wait_for_voters(client, servers)
+        client.locate()  # The context must know the new servers before the first one fails.
+    report_network(client, [member_id for host in hosts for member_id in host.ids], READY_S)
+    for finding in check_hosts(lambda path: client.raw("GET", path)):
+        if finding.is_problem:
+            client.warn(f"Warning: {finding.message}. {finding.fix}")
+
+
+def check_names(requested: str, hosts: Sequence[HostFacts], members: Sequence[Member]) -> None:
     """Reject duplicate names, which hosts that were cloned from one image often have."""
     taken = {member.name for member in members if member.is_up}
     for host in hosts:

@@ -1,4 +1,4 @@
-"""Create a cluster on a host, and save a context for it."""
+"""Create a cluster on one or more hosts, and save a context for it."""
 
 from __future__ import annotations
 
@@ -12,93 +12,140 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.provisioning import inventory
 from nomadpy.provisioning.features import enable_acme, report_network
 from nomadpy.provisioning.inventory import Login
+from nomadpy.provisioning.operations.add import check_names, finish_joining, new_destinations
 from nomadpy.provisioning.remote.facts import HostFacts
+from nomadpy.provisioning.remote.hosts import Host
 from nomadpy.provisioning.remote.network_check import NetworkCheck
 from nomadpy.provisioning.remote.operation import Operation
 from nomadpy.provisioning.remote.saved_contexts import save_context
 from nomadpy.provisioning.remote.servers import READY_S, tolerance_warning
+from nomadpy.provisioning.remote.settings import HostSettings
 from nomadpy.provisioning.remote.setup import (
     HostSetup,
+    Joining,
     SetupOptions,
     enroll,
+    join_hosts,
     load_bundle,
     plan_setup,
     prepare_hosts,
 )
 
+_SERVERS = 3
+
 
 @dataclass(frozen=True, kw_only=True)
 class InitOptions(SetupOptions):
-    """context: defaults to the node name. tunnel: reach the API through SSH, or None to do so only if necessary."""
+    """context: defaults to the node name. tunnel: reach the API through SSH, or None to do so only if necessary.
+
+    others: the hosts that join the first one.
+    """
 
     destination: str
+    others: Sequence[str] = ()
     acme_email: str = ""
     context: str = ""
     tunnel: bool | None = None
 
 
 class InitPlan(NamedTuple):
-    """The first host's setup."""
+    """setups: starting with the first host. settings: for each of them."""
 
-    setup: HostSetup
+    setups: list[HostSetup]
+    settings: list[HostSettings]
     acme_email: str
 
     def describe(self) -> list[str]:
         """Return the plan's lines."""
-        lines = self.setup.describe()
+        lines = [line for setup in self.setups for line in setup.describe()]
         if self.acme_email:
             lines.append(
                 f"Get HTTPS certificates for {self.acme_email} with ACME, accepting the CA's terms of service"
             )
         lines.append("Save a context on this machine, and make it the default")
-        return lines if self.setup.host.agent else lines + tolerance_warning(1)
+        servers = 1 + sum(settings.server for settings in self.settings[1:])
+        return lines if self.setups[0].host.agent else lines + tolerance_warning(servers)
 
 
 def make_plan(
-    options: InitOptions, host: HostFacts, version: str, taken: Sequence[str]
+    options: InitOptions, hosts: Sequence[HostFacts], version: str, taken: Sequence[str]
 ) -> InitPlan:
     """taken: the names of the saved contexts. Pure. Raises CliError."""
-    if options.context in taken and not host.agent:
+    first, *others = hosts
+    if options.context in taken and not first.agent:
         raise CliError(
             f'Context "{options.context}" already exists. Choose another name with -context.'
         )
+    check_names(options.settings.node, hosts, ())
     roles = "server and client" if options.settings.runs_jobs else "server"
     step = f"Create a cluster with this host as its first {roles}"
-    return InitPlan(plan_setup(options, host, version, step), options.acme_email)
+    setups, settings = [plan_setup(options, first, version, step)], [options.settings]
+    for index, host in enumerate(others, 1):
+        if host.agent and not first.agent:
+            raise CliError(
+                f"{host.destination} is already in a cluster. Nothing was changed. "
+                "Leave it out, or use `nomadpy cluster add` to extend that cluster."
+            )
+        # Two servers are less available than one.
+        is_server = options.settings.server or index < _SERVERS <= len(hosts)
+        if host.ids:
+            is_server = bool(host.agent.server_id)
+        step = f"Join the cluster as a {roles if is_server else 'client'}"
+        setups.append(plan_setup(options, host, version, step))
+        is_client = options.settings.runs_jobs
+        settings.append(options.settings._replace(server=is_server, client=is_client, region=""))
+    return InitPlan(setups, settings, options.acme_email)
 
 
 class Init(Operation[InitOptions]):
     """See `Operation`."""
 
     def plan(self) -> InitPlan:
-        """Inspect the host, and check its network."""
-        options, settings = self.options, self.options.settings
+        """Inspect the hosts, and check their network."""
+        options = self.options
+        destinations = new_destinations([options.destination, *options.others], options.settings)
         if options.context:
             contexts.validate(Context(options.context, "https://localhost"))
         # Fail now if the context could not be saved at the end.
         inventory.private_directory("hosts")
         taken = [context.name for context in contexts.list_contexts()]
         self._bundle = load_bundle(options.wheels, self.progress)
-        host = self.hosts.open(Login(options.destination))
-        plan = make_plan(options, host.facts, self._bundle.version, taken)
+        hosts = self.hosts.open_many(list(map(Login, destinations)))
+        plan = make_plan(options, [host.facts for host in hosts], self._bundle.version, taken)
         check = self._check = NetworkCheck(options, self.progress)
-        if not host.agent:
-            check.add(
-                host, is_server=True, is_client=settings.runs_jobs, advertise=settings.advertise
-            )
-        check.run()
-        return plan._replace(setup=plan.setup._replace(addresses=check.plan(host)))
+        if not all(host.agent for host in hosts):
+            for host, settings in zip(hosts, plan.settings, strict=True):
+                check.add(
+                    host,
+                    is_server=settings.server or host is hosts[0],
+                    is_client=settings.runs_jobs,
+                    advertise=settings.advertise,
+                )
+        # An interrupted run can leave an agent stopped, so that its ports seem to be blocked.
+        check.run(may_stop=not hosts[0].agent)
+        return plan._replace(
+            setups=[s._replace(addresses=check.plan(self.hosts.of(s.host))) for s in plan.setups]
+        )
 
     def apply(self, plan: InitPlan) -> Context:
-        """Set the host up, and return the saved context."""
-        options, host = self.options, self.hosts.of(plan.setup.host)
-        arguments = ["cluster", "init", *self._check.configure(host), *options.settings.flags]
-        enroll(host, prepare_hosts(self.hosts, [plan.setup], self._bundle)[host], arguments)
-        context = save_context(host, options.context, tunnel=options.tunnel)
+        """Install on all hosts at once, create the cluster, join the other hosts, and return the saved context."""
+        environments = prepare_hosts(self.hosts, plan.setups, self._bundle)
+        first, *others = environments
+        settings = dict(zip(environments, plan.settings, strict=True))
+
+        def flags(host: Host) -> list[str]:
+            return ([] if host.agent else self._check.configure(host)) + settings[host].flags
+
+        enroll(first, environments[first], ["cluster", "init", *flags(first)])
+        context = save_context(first, self.options.context, tunnel=self.options.tunnel)
         client = self.connect(context.settings())
         if plan.acme_email:
             enable_acme(client, plan.acme_email)
-        if plan.setup.host.agent:  # Otherwise the host has just reported this.
-            report_network(client, host.ids, READY_S)
+        if others:
+            roles = {host: "server" if settings[host].server else "client" for host in others}
+            join_hosts(client, {h: Joining(environments[h], roles[h], flags(h)) for h in others})
+            finish_joining(client, others)
+        elif plan.setups[0].host.agent:  # Otherwise the host has just reported this.
+            report_network(client, first.ids, READY_S)
         self._check.repeat_warnings()
         return context

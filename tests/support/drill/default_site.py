@@ -1,4 +1,4 @@
-"""The default drill's site: what the README's three commands create, and the frame that checks each step."""
+"""The default drill's site: what the README's two commands create, and the frame that checks each step."""
 
 import contextlib
 import dataclasses
@@ -61,19 +61,20 @@ def default_site(logs, *, hosts=3, image="provisioned", record=print, rent=None)
 
 
 class DefaultSite:
-    """init_command, add_command, up_command: the README's commands, with the addresses of these hosts.
+    """init_command, up_command: the README's commands, with the addresses of these hosts.
 
     database_images: every image that the database's tag has named in the registry, oldest first.
     """
 
     allows_vxlan = True
+    add_command = ""
 
     def __init__(self, lab, laptop, hosts, acme, registry, record):
         self.lab, self.laptop, self.hosts, self.project = lab, laptop, hosts, laptop.project
         self.tls, self.password, self.release = acme.trusting_context(), secrets.token_hex(), "1"
         self.client, self.is_reusable = None, False
         self._acme, self._record = acme, record
-        self.init_command, self.add_command, self.up_command = _readme_commands(hosts)
+        self.init_command, self.up_command = _readme_commands(hosts)
         shutil.copytree(ROOT / "tests/drill/notes", self.project, dirs_exist_ok=True)
         (self.project / ".env").write_text(f"DB_PASSWORD={self.password}\n")
         build_stock_images(laptop.host)
@@ -98,10 +99,16 @@ class DefaultSite:
         (container,) = host.run("docker ps -qf 'name=^db-[0-9a-f-]{36}$'").split()
         return host.run("docker inspect -f '{{.Image}}' " + container).strip()
 
+    def use_cluster_add(self):
+        """Have `cluster add` set up the hosts after the first, each as a server and a client."""
+        others = " ".join(f"root@{host.address}" for host in self.hosts[1:])
+        self.init_command = self.init_command.replace(f" {others}", "")
+        self.add_command = f"nomadpy cluster add -server -client {others}"
+
     def create_cluster(self):
         self.laptop.type_in(self.init_command)
         self.adapt_to_lab()
-        if self.hosts[1:]:
+        if self.add_command:
             self.laptop.type_in(self.add_command)
 
     def adapt_to_lab(self):
@@ -112,6 +119,12 @@ class DefaultSite:
         )
         if self.allows_vxlan:
             self.nomadpy("network enable -allow-unencrypted")
+            wait(
+                lambda: (
+                    not any(node["Problem"] for node in self.get("/v1/network/status")["Nodes"])
+                ),
+                "every host to join the cluster network",
+            )
 
     def deploy(self):
         """Create the cluster, deploy the application, and start the client."""
@@ -220,8 +233,6 @@ class DefaultSite:
 
 
 def _readme_commands(hosts):
-    block = r"^(nomadpy cluster init .*)\n(nomadpy cluster add .*)\n(nomadpy up.*)$"
-    init, add, up = re.search(block, (ROOT / "README.md").read_text(), re.MULTILINE).groups()
-    first, *others = (f" root@{host.address}" for host in hosts)
-    targets = re.compile(r"( root@\S+)+")
-    return targets.sub(first, init), targets.sub("".join(others), add), up
+    block = r"^(nomadpy cluster init .*)\n(nomadpy up.*)$"
+    init, up = re.search(block, (ROOT / "README.md").read_text(), re.MULTILINE).groups()
+    return re.sub(r"( root@\S+)+", "".join(f" root@{host.address}" for host in hosts), init), up

@@ -67,23 +67,28 @@ _SHARED = (
 
 
 @command(
-    "cluster init [options]",
-    """Create a cluster on this host, or on another with -ssh.
+    "cluster init [options] [<user@host>...]",
+    """Create a cluster on this host, or on others with -ssh.
 
 Creates a CA and a configuration, bootstraps ACLs, starts the agent, and prints the command that adds the next host. The
 host is both a server and a client unless you pass -server. It is safe to rerun: an interrupted run resumes, and a
 working cluster is left as it is.
 
 With -ssh, it first shows a plan and installs missing packages and this version of nomadpy. It then saves a context, so
-that later commands on this machine use the new cluster.""",
+that later commands on this machine use the new cluster. Further hosts are set up in parallel, and join as clients. With
+three hosts or more, the first three are servers too. -server and -client apply to every host.""",
     examples=(
-        "nomadpy cluster init -ssh root@203.0.113.10 -acme-email ops@example.org",
+        "nomadpy cluster init -ssh root@203.0.113.10 root@203.0.113.11 root@203.0.113.12 -acme-email ops@example.org",
         "nomadpy cluster init",
         "nomadpy cluster init -server -restore backup.snap",
         "nomadpy cluster init -adopt /etc/nomad.d",
     ),
     flags=(
-        text("ssh", "Set up this host over SSH, as root or with sudo.", "user@host"),
+        text(
+            "ssh",
+            "Set up this host and any that follow over SSH, as root or with sudo.",
+            "user@host",
+        ),
         text(
             "acme-email",
             "Get HTTPS certificates from Let's Encrypt with this contact address, and accept its terms of service.",
@@ -110,6 +115,7 @@ that later commands on this machine use the new cluster.""",
         Flag("server", "Run in server mode. Add -client to also run as a client."),
         *_SHARED,
     ),
+    operands=(0, None),
     general=False,
 )
 def init(call: Call) -> int:
@@ -127,6 +133,8 @@ def init(call: Call) -> int:
 
         create_cluster(call)
         return 0
+    if call.operands:
+        raise UsageError("To set up other hosts, put -ssh before the first one")
     for flag in INIT_FLAGS:
         if flag.name in options.given:
             raise UsageError(f"-{flag.name} requires -ssh")

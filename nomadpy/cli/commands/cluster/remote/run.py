@@ -30,7 +30,7 @@ from nomadpy.provisioning.remote.saved_contexts import warn_of_overrides
 
 
 def create_cluster(call: Call) -> None:
-    """Create a cluster on a host, and save a context for it."""
+    """Create a cluster on the given hosts, and save a context for it."""
     flags = call.options
     for flag in ("restore", "all-hosts-lost", "backup-key", "no-service"):
         if flags.given.get(flag):
@@ -39,6 +39,7 @@ def create_cluster(call: Call) -> None:
         **setup_options(flags),
         settings=host_settings(flags)._replace(region=flags.text("region")),
         destination=flags.text("ssh"),
+        others=call.operands,
         acme_email=flags.text("acme-email"),
         context=flags.text("context"),
         tunnel=flags.given.get("tunnel"),
@@ -48,7 +49,8 @@ def create_cluster(call: Call) -> None:
         if not confirm(call, plan.describe()):
             return
         context = init.apply(plan)
-    _offer_closed_ports(call, init.connect(context.settings()), [init.hosts.of(plan.setup.host)])
+    hosts = [init.hosts.of(setup.host) for setup in plan.setups]
+    _offer_closed_ports(call, init.connect(context.settings()), hosts)
     route = f"through SSH to {context.ssh}" if context.ssh else f"at {context.address}"
     say(
         f'\nThe cluster is running. The context "{context.name}" reaches it {route}.\n\n'
