@@ -9,7 +9,7 @@ import json
 import subprocess
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 import msgspec
 
@@ -68,6 +68,15 @@ def saved_login(member_id: str) -> Login | None:
         return None
     except (ValueError, RecursionError, msgspec.ValidationError) as error:
         raise CliError(f"{file} is invalid: {error}. Fix or rename it.") from error
+
+
+def login_at(destination: str) -> Login:
+    """Return the newest saved login for an SSH destination, or else one without options. Raises CliError."""
+    saved = sorted(
+        private_directory("hosts").glob("*.json"), key=lambda file: -file.stat().st_mtime
+    )
+    logins = filter(None, (saved_login(unquote(file.stem)) for file in saved))
+    return next((login for login in logins if login.destination == destination), Login(destination))
 
 
 def _file(member_id: str) -> Path:

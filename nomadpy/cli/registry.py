@@ -101,6 +101,9 @@ COMMANDS: dict[str, Entry] = {
     "cluster address": Entry("cluster.commands", "address", "Change a host's addresses"),
     "cluster remove": Entry("cluster.remote.commands", "remove", "Drain and uninstall a host"),
     "cluster reboot": Entry("cluster.remote.commands", "reboot", "Reboot hosts one at a time"),
+    "cluster repair": Entry(
+        "cluster.remote.commands", "repair", "Repair hosts after a distribution upgrade"
+    ),
     "cluster replace": Entry("cluster.remote.commands", "replace", "Replace a dead host"),
     "cluster upgrade": Entry("cluster.remote.commands", "upgrade", "Upgrade hosts over SSH"),
     "cluster join": Entry("cluster.commands", "join", "Join this machine to a cluster"),

@@ -10,13 +10,13 @@ import csv
 import hashlib
 import io
 import os
-import re
 import zipfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from nomadpy.api_client.errors import CliError
+from nomadpy.provisioning.host.wheels import without_hashes
 from nomadpy.version import ROOT, build_version
 
 _MAX_WHEELS = 500
@@ -41,8 +41,7 @@ class Bundle:
         self.name = f"{self.version}-{hashlib.sha256(_record(files)).hexdigest()[:8]}"
         self._requirements = files["nomadpy/requirements.txt"]
         if self.is_offline:
-            # A wheel that the user built from a source archive has no published hash.
-            self._requirements = re.sub(rb"\s*\\\s+--hash=\S+", b"", self._requirements)
+            self._requirements = without_hashes(self._requirements.decode()).encode()
         # It is compressed while the hosts are inspected.
         pool = ThreadPoolExecutor(1)
         self._archive = pool.submit(_wheel, files, self.version)

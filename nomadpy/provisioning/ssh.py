@@ -14,6 +14,7 @@ import re
 import shlex
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -31,7 +32,6 @@ from nomadpy.runtime.python_versions import RANGE, SUPPORTED
 
 _OPTIONS = (
     "-T",
-    "-oConnectTimeout=30",
     "-oServerAliveInterval=10",
     "-oServerAliveCountMax=6",
     # As with scp, settings for the user's interactive logins do not apply.
@@ -39,6 +39,8 @@ _OPTIONS = (
     "-oClearAllForwardings=yes",
 )
 _SSH_FAILED = 255
+_PROBE_TIMEOUT_S = 8
+"""Linux sends at least four SYN packets in this time."""
 _RECONNECT_DELAYS_S = (1, 5, 15)
 _MAX_LINE_BYTES = 1 << 20
 _READY, _PASSWORD = "nomadpy-is-ready", "nomadpy-needs-password"
@@ -128,7 +130,7 @@ class Session:
         request = {"id": SystemEntropy().uuid(), "operation": operation, "arguments": arguments}
         self.disconnect()
         try:
-            self._connect(stderr=subprocess.DEVNULL)
+            self._connect_if_up()
             return self._exchange(request)
         except CliError as error:
             if not error.away:
@@ -175,9 +177,27 @@ class Session:
                 case _:
                     self._other_output.append(line)
 
-    def _connect(self, stderr: int | None = None) -> subprocess.Popen[bytes]:
+    def _connect_if_up(self) -> None:
+        """Give up early only if TCP does not connect. An overloaded host's kernel responds long before its sshd does."""
+        with tempfile.TemporaryFile() as errors:
+            try:
+                self._connect(stderr=errors.fileno(), timeout_s=_PROBE_TIMEOUT_S)
+            except CliError as error:
+                errors.seek(0)
+                if not error.away or b"ssh: connect to host" in errors.read(_MAX_LINE_BYTES):
+                    raise
+                self._connect(stderr=subprocess.DEVNULL)
+
+    def _connect(self, stderr: int | None = None, timeout_s: int = 30) -> subprocess.Popen[bytes]:
         # ssh uses the first value of each option, so the user's come first.
-        command = ["ssh", *self.options, *_OPTIONS, "--", self.destination]
+        command = [
+            "ssh",
+            *self.options,
+            f"-oConnectTimeout={timeout_s}",
+            *_OPTIONS,
+            "--",
+            self.destination,
+        ]
         try:
             process = self._process = subprocess.Popen(
                 [*command, shlex.join(["sh", "-c", _SHELL])],

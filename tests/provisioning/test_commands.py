@@ -75,6 +75,21 @@ def test_openssh_gets_the_username_and_no_interactive_settings(tmp_path, monkeyp
     assert "9999" not in settings
 
 
+@pytest.mark.parametrize(
+    ("message", "timeouts"),
+    [
+        ("ssh: connect to host a port 22: Connection timed out", ["8"]),
+        ("Connection timed out during banner exchange", ["8", "30"]),
+    ],
+)
+def test_a_probe_waits_longer_for_a_slow_host_than_for_a_dead_one(tmp_path, message, timeouts):
+    (tmp_path / "ssh").write_text(
+        f'#!/bin/sh\necho "$1" >>{tmp_path}/calls; echo {message} >&2; exit 255'
+    )
+    assert Session("a", (), print).probe("inspect") is None
+    assert re.findall(r"ConnectTimeout=(\d+)", (tmp_path / "calls").read_text()) == timeouts
+
+
 @given(st.text("a1-@:[]. ;$\n", max_size=12))
 def test_a_destination_is_never_an_option_or_shell_syntax(text):
     with contextlib.suppress(CliError):

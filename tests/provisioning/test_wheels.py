@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from nomadpy.provisioning.host import versions, wheels
+from nomadpy.provisioning.host import interpreter, versions, wheels
 from nomadpy.provisioning.host.process import HostError
 
 
@@ -70,3 +70,32 @@ def test_uv_gets_pips_index_and_no_setting_is_dropped():
     assert (flags, variables["UV_INDEX_URL"]) == ([], "https://me:secret@b.example")
     with pytest.raises(HostError, match=r"configured with proxy$"):
         wheels.uv_settings(f"{config}global.proxy='http://proxy.example'\n")
+
+
+@pytest.mark.slow
+def test_a_rebuild_keeps_plugins_replaces_compiled_packages_and_can_be_retried(
+    tmp_path, requirements
+):
+    environment = tmp_path / "env"
+    old = next(environment.glob("lib/*")).rename(environment / "lib/python3.10") / "site-packages"
+    for file, text in {
+        "nomadpy/__main__.py": "import plugin, sample",
+        "nomadpy/requirements.txt": requirements,
+        "plugin.py": "",
+        "sample.py": "raise ImportError",
+        "sample-1.dist-info/METADATA": "Name: sample\nVersion: 1\n",
+        "sample-1.dist-info/WHEEL": "Tag: cp310-cp310-linux_x86_64\n",
+        "sample-1.dist-info/RECORD": "sample.py,,\n",
+    }.items():
+        (old / file).parent.mkdir(exist_ok=True)
+        (old / file).write_text(text)
+    versions.point(environment / "bin/python", tmp_path / "removed")
+    next(tmp_path.glob("sample-*.whl")).rename(tmp_path / "hidden")
+    with pytest.raises(SystemExit, match="nomadpy cluster repair"):
+        interpreter.before_start(environment)
+    assert interpreter.is_broken(environment)
+    (tmp_path / "hidden").rename(tmp_path / "sample-1-py3-none-any.whl")
+    interpreter.before_start(environment)
+    assert not interpreter.is_broken(environment)
+    assert not interpreter.is_outdated(environment)
+    assert (old / "sample.py").read_text() == "raise ImportError"

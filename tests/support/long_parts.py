@@ -36,6 +36,7 @@ PARTS = {
     "drill-setup": "drill/test_providers.py drill/test_over_ssh.py drill/test_tool_install.py",
     "drill-production": "drill/test_production*.py drill/test_runbooks.py",
     "drill-upgrade": "drill/test_default_upgrade.py drill/test_default_faults.py drill/test_recorded_backups.py",
+    "drill-distribution": "drill/test_distribution_upgrade.py",
     "drill-apps": "drill/test_other_applications.py",
     "drill-schedulers": "drill/test_other_schedulers.py",
     "drill-other": "drill/*",

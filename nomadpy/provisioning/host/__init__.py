@@ -10,6 +10,7 @@ MODULES = (
     "packages",
     "wheels",
     "versions",
+    "interpreter",
     "survey",
     "probes",
     "agent",

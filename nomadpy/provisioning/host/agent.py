@@ -10,7 +10,7 @@ import time
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from nomadpy.provisioning.host import files, packages, survey, versions
+from nomadpy.provisioning.host import files, interpreter, packages, survey, versions
 from nomadpy.provisioning.host.process import HostError, Report, attempt, run, stream
 
 UNIT = Path("/etc/systemd/system/nomadpy.service")
@@ -60,7 +60,14 @@ def inspect(_report: Report, script: str) -> dict[str, Any]:
         unit = service()
         working = versions.FALLBACK if versions.FALLBACK.exists() else unit.environment
         command = (str(working / "bin/python"), "-I", "-", *unit.config_paths)
-        agent = json.loads(run(*command, stdin=script, doing="reading the agent's configuration"))
+        try:
+            agent = json.loads(
+                run(*command, stdin=script, doing="reading the agent's configuration")
+            )
+        except HostError:
+            if interpreter.is_outdated(working) and interpreter.is_broken(working):
+                return {"hostname": socket.gethostname(), "has_lost_python": True}
+            raise
         agent["environment"] = str(unit.environment)
         agent["config_dir"] = unit.config_paths[0]
     return {

@@ -63,6 +63,8 @@ _OPERATIONS: dict[str, Callable[..., object]] = {
     "uninstall": agent.uninstall,
     "validate": switch.validate,
     "activate": switch.activate,
+    "rebuild": switch.rebuild,
+    "restart_rebuilt": switch.restart_rebuilt,
     "confirm": switch.confirm,
     "roll_back": switch.roll_back,
 }

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import http.client
+import shutil
 import ssl
 import time
 from collections.abc import Iterator
@@ -15,7 +16,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from nomadpy.provisioning.host import files, versions
+from nomadpy.provisioning.host import files, interpreter, packages, versions
 from nomadpy.provisioning.host.agent import EXEC_START, Service, service
 from nomadpy.provisioning.host.process import HostError, Report, attempt, run
 
@@ -40,6 +41,8 @@ def validate(report: Report, environment: str, log_format: int) -> None:
             f"The new version lacks these plugins: {', '.join(lost)}. Install each of them and its dependencies with "
             f"`{python} -m pip install --no-deps FILE`, and rerun this command."
         )
+    if interpreter.is_broken(Path(environment)):
+        interpreter.rebuild(report, Path(environment))
     command = (python, "-I", "-c", _CHECK, str(log_format), *unit.config_paths)
     report(run(*command, doing="validating with the new version").strip())
 
@@ -81,6 +84,29 @@ def roll_back(report: Report, agent: dict[str, Any], timeout_s: float) -> str:
         return f"The previous version is not healthy either: {error}\nSee `journalctl -u nomadpy` on the host."
     files.remove(versions.FALLBACK)
     return f"Rolled back to {versions.installed().get(str(environment), environment)}."
+
+
+def rebuild(report: Report, name: str) -> None:
+    """Move the agent's environment to this Python, and start the agent if it is down. name: of the upload directory."""
+    for warning in packages.install(report, packages.missing_for_install()):
+        report(f"Warning: {warning}")
+    try:
+        for environment in filter(Path.exists, (service().environment, versions.FALLBACK)):
+            interpreter.rebuild(report, environment.resolve(), versions.UPLOADS / name)
+    finally:
+        shutil.rmtree(versions.UPLOADS / name, ignore_errors=True)
+    attempt("systemctl", "reset-failed", "nomadpy")
+    # This may join a start that was already failing. `restart_rebuilt` checks the result.
+    attempt("systemctl", "start", "nomadpy")
+
+
+def restart_rebuilt(report: Report, agent: dict[str, Any], timeout_s: float) -> None:
+    """Restart the agent if it still runs the old Python, and wait until it is healthy. Raises HostError."""
+    environment = service().environment
+    pid = _pid(agent, environment)
+    if pid and not Path(f"/proc/{pid}/exe").samefile(environment / "bin/python"):
+        run("systemctl", "stop", "nomadpy", doing="stopping the agent")
+    _restart(report, environment, agent, timeout_s)
 
 
 def _plugins(environment: Path) -> set[str]:
@@ -142,8 +168,8 @@ def _pid(agent: dict[str, Any], environment: Path) -> int:
     """Return the agent's PID if it runs from this environment, or else 0."""
     with contextlib.suppress(OSError, ValueError):
         pid = int(Path(agent["data_dir"], "agent.lock").read_text())
-        interpreter = Path(f"/proc/{pid}/cmdline").read_text().partition("\0")[0]
-        if Path(interpreter).parent.resolve() == environment / "bin":
+        program = Path(f"/proc/{pid}/cmdline").read_text().partition("\0")[0]
+        if Path(program).parent.resolve() == environment / "bin":
             return pid
     return 0
 

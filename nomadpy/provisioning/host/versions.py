@@ -10,6 +10,7 @@ from __future__ import annotations
 import base64
 import contextlib
 import os
+import shlex
 import shutil
 import sys
 from collections.abc import Iterator
@@ -28,10 +29,28 @@ FALLBACK = ROOT / "fallback"
 """The last good version. It exists only from a switch until the new version is confirmed or rolled back."""
 PROGRAM = CURRENT / "bin/nomadpy"
 COMMAND = Path("/usr/local/bin/nomadpy")
+UPLOADS = ROOT / "uploads"
+NO_INDEX = ".no-index"
+"""Marks an environment whose host may not reach a package index."""
 
-_UPLOADS = ROOT / "uploads"
 _COMPLETE = ".complete"
 _MIN_FREE_MB = 600
+_CHECK = "bin/nomadpy-check-python"
+# A server's user owns its home directory, so root must not read pip's configuration from there.
+_CHECK_SCRIPT = """#!/bin/sh
+# Rebuild this environment if a distribution upgrade has brought another Python.
+[ {environment}/bin/python -ef /usr/bin/python3 ] || HOME=/root exec /usr/bin/python3 -IBu - {environment} <<'END'
+import pathlib, sys
+environment = pathlib.Path(sys.argv[1])
+sys.path.append(str(max(environment.glob("lib/python*/site-packages/nomadpy")).parent))
+from nomadpy.runtime.python_versions import RANGE, SUPPORTED
+if sys.version_info[:2] not in SUPPORTED:
+    sys.exit(f"Warning: this version of nomadpy needs Python {{RANGE}}. Keep the old Python until you upgrade nomadpy.")
+from nomadpy.provisioning.host.interpreter import before_start
+before_start(environment)
+END
+"""
+_CHECK_DROP_IN = Path("/etc/systemd/system/nomadpy.service.d/check-python.conf")
 
 
 def installed() -> dict[str, str]:
@@ -47,23 +66,23 @@ def installed() -> dict[str, str]:
 
 def distributions(environment: Path, name: str | None = None) -> list[metadata.Distribution]:
     """Return the Python packages in an environment."""
-    path = [str(site) for site in environment.glob("lib/python*/site-packages")]
+    path = sorted(map(str, environment.glob("lib/python*/site-packages")))
     return list(metadata.distributions(name=name, path=path))
 
 
 def upload(_report: Report, name: str, file: str, content: str) -> None:
     """Store one of the files that version `name` is installed from. `content` is Base64."""
-    (_UPLOADS / name).mkdir(parents=True, exist_ok=True)
+    (UPLOADS / name).mkdir(parents=True, exist_ok=True)
     if (free_mb := shutil.disk_usage(ROOT).free >> 20) < _MIN_FREE_MB:
         raise HostError(
             f"{ROOT} has {free_mb} MB free, but installing needs {_MIN_FREE_MB} MB. Free up space and rerun this command."
         )
-    files.write(_UPLOADS / name / file, base64.b64decode(content))
+    files.write(UPLOADS / name / file, base64.b64decode(content))
 
 
 def install(report: Report, name: str, wheel: str, offline: bool) -> str:
     """Create a version's environment from the uploaded files, and return its path. Nothing that runs is affected."""
-    environment, uploads = (VERSIONS / name).resolve(), _UPLOADS / name
+    environment, uploads = (VERSIONS / name).resolve(), UPLOADS / name
     if not (environment / _COMPLETE).exists():
         try:
             _build(report, environment, uploads / wheel, offline=offline)
@@ -72,7 +91,7 @@ def install(report: Report, name: str, wheel: str, offline: bool) -> str:
             raise
     shutil.rmtree(uploads, ignore_errors=True)
     with contextlib.suppress(OSError):
-        _UPLOADS.rmdir()
+        UPLOADS.rmdir()
     return str(environment)
 
 
@@ -94,6 +113,12 @@ def _build(report: Report, environment: Path, wheel: Path, *, offline: bool) -> 
     create_environment(environment)
     requirements = wheel.with_name("requirements.txt").read_text()
     wheels.install(report, environment, requirements, [wheel], wheel.parent if offline else None)
+    if offline:
+        files.write(environment / NO_INDEX, "")
+    if sys.executable == "/usr/bin/python3":
+        files.write(
+            environment / _CHECK, _CHECK_SCRIPT.format(environment=shlex.quote(str(environment)))
+        )
     files.write(environment / _COMPLETE, "")
 
 
@@ -106,6 +131,10 @@ def create_environment(path: Path) -> None:
 def select(environment: Path) -> None:
     """Make an environment the one that the service and the `nomadpy` command start from."""
     point(CURRENT, environment)
+    if (environment / _CHECK).exists():
+        files.write(_CHECK_DROP_IN, f"[Service]\nExecStartPre=-+/bin/sh {CURRENT / _CHECK}\n")
+    else:
+        files.remove(_CHECK_DROP_IN)
     if COMMAND.is_symlink() or not COMMAND.exists():
         point(COMMAND, PROGRAM)
 
@@ -134,15 +163,15 @@ def uninstall(report: Report) -> None:
     """Delete the software. Other files in /opt/nomadpy, such as plugins, are kept."""
     if COMMAND.is_symlink() and COMMAND.readlink().is_relative_to(ROOT):
         COMMAND.unlink()
-    for link in (CURRENT, PREVIOUS, FALLBACK):
-        link.unlink(missing_ok=True)
+    for path in (CURRENT, PREVIOUS, FALLBACK, _CHECK_DROP_IN):
+        path.unlink(missing_ok=True)
     prune(report)
-    shutil.rmtree(_UPLOADS, ignore_errors=True)
+    shutil.rmtree(UPLOADS, ignore_errors=True)
     if (ROOT / "pyvenv.cfg").exists() and not _is_in_use(f"{ROOT}/bin/"):
         (ROOT / "bin/nomadpy").unlink(missing_ok=True)
         for site in ROOT.glob("lib/python*/site-packages"):
             shutil.rmtree(site)
-    for directory in (VERSIONS, ROOT):
+    for directory in (VERSIONS, ROOT, _CHECK_DROP_IN.parent):
         with contextlib.suppress(OSError):
             directory.rmdir()
     if ROOT.exists():

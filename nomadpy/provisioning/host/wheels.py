@@ -83,6 +83,11 @@ def install(
     run("sync", "-f", environment, doing="flushing the installation to disk")
 
 
+def without_hashes(requirements: str) -> str:
+    """Return the requirements for offline wheels. One that the user built from a source archive has no published hash."""
+    return re.sub(r"\s*\\\s+--hash=\S+", "", requirements)
+
+
 def _fetch_uv(
     scratch: Path, pip: Path, requirements: str, offline_dir: Path | None
 ) -> tuple[list[str | Path], dict[str, str]]:

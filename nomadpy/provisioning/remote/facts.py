@@ -28,7 +28,10 @@ class AgentFacts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HostFacts(msgspec.Struct, frozen=True, kw_only=True):
-    """versions: the installed ones, by path. is_unconfirmed: its upgrade was interrupted."""
+    """versions: the installed ones, by path. is_unconfirmed: its upgrade was interrupted.
+
+    has_lost_python: its agent cannot run until it is repaired, and the other facts are unknown.
+    """
 
     destination: str = ""
     hostname: str = ""
@@ -39,6 +42,7 @@ class HostFacts(msgspec.Struct, frozen=True, kw_only=True):
     versions: dict[str, str] = {}
     is_unconfirmed: bool = False
     is_partly_removed: bool = False
+    has_lost_python: bool = False
     agent: AgentFacts = AgentFacts()
 
     @property

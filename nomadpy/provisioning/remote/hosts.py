@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import itertools
+import shlex
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
@@ -54,12 +55,17 @@ class Host(Session):
     def _prompt(self) -> str:
         return self._progress.sudo_password(self.destination)
 
-    def inspect(self, *, may_be_down: bool = False) -> None:
+    def inspect(self, *, may_be_down: bool = False, may_be_broken: bool = False) -> None:
         """Update the facts. may_be_down: leave them empty if the host is unreachable."""
         send = self.probe if may_be_down else self.call
         facts = send("inspect", script=host_source("describe")) or {}
         facts |= {"destination": self.destination, "agent": facts.get("agent") or {}}
         self.facts = msgspec.convert(facts, HostFacts)
+        if self.facts.has_lost_python and not may_be_broken:
+            raise CliError(
+                f"nomadpy cannot run on {self.destination}, because the Python that it was installed for was replaced, "
+                f"as in a distribution upgrade.\nTo fix that, run: nomadpy cluster repair {shlex.quote(self.destination)}"
+            )
 
     @property
     def agent(self) -> AgentFacts:
@@ -116,6 +122,7 @@ class Connections(ExitStack):
         super().__init__()
         (self._user, self._options), self._progress = access, progress
         self._hosts: dict[str, Host] = {}
+        self.is_unused = True
 
     def of(self, facts: HostFacts) -> Host:
         """Return the connection to a host that a plan names."""
@@ -127,6 +134,7 @@ class Connections(ExitStack):
         return self.open_many([Login(destination, options) for destination in destinations])
 
     def _new_host(self, login: Login) -> Host:
+        self.is_unused = False
         return Host(login, self._progress)
 
     def open(self, login: Login) -> Host:
@@ -135,10 +143,10 @@ class Connections(ExitStack):
         host.inspect()
         return host
 
-    def open_many(self, logins: Sequence[Login]) -> list[Host]:
+    def open_many(self, logins: Sequence[Login], *, may_be_broken: bool = False) -> list[Host]:
         """Like `open`. Only the logins run one at a time, because each may prompt."""
         hosts = [self._log_in(login) for login in logins]
-        in_parallel(lambda host: host.inspect(), hosts)
+        in_parallel(lambda host: host.inspect(may_be_broken=may_be_broken), hosts)
         return hosts
 
     def open_saved(self, members: Sequence[Member], limit: int) -> list[Host]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from types import TracebackType
 from typing import Generic, TypeVar
 
 from nomadpy.api_client.client import Client, Settings
@@ -57,6 +58,18 @@ class ClusterOperation(Operation[OptionsT]):
     def __init__(self, settings: Settings, options: OptionsT, progress: Progress = LOGGED) -> None:
         super().__init__(options, progress)
         self.client = self.connect(settings)
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> bool | None:
+        if isinstance(error, CliError) and error.away and self.hosts.is_unused:
+            self.progress.warn(
+                "If the agents stopped after a distribution upgrade, run: nomadpy cluster repair USER@HOST..."
+            )
+        return super().__exit__(kind, error, traceback)
 
     def take_lock(self) -> None:
         """Hold the maintenance lock until the end. Concurrent operations could each stop a server, and lose quorum."""

@@ -204,3 +204,22 @@ def replace(call: Call) -> int:
 
     replace_host(call)
     return 0
+
+
+@command(
+    "cluster repair [options] <user@host>...",
+    """Bring agents back over SSH after a distribution upgrade has replaced their Python.
+
+Each host keeps its version of nomadpy, its identity and its volumes. It works while the cluster is down, and is safe to
+rerun.""",
+    examples=("nomadpy cluster repair root@203.0.113.11",),
+    flags=(_DRY_RUN, _WHEELS, *_SSH),
+    operands=(1, None),
+    general=False,
+)
+def repair(call: Call) -> int:
+    """Repair hosts."""
+    from nomadpy.cli.commands.cluster.remote.run import repair_hosts
+
+    repair_hosts(call)
+    return 0

@@ -23,6 +23,7 @@ from nomadpy.provisioning.operations.address import AddressChange, AddressOption
 from nomadpy.provisioning.operations.init import Init, InitOptions
 from nomadpy.provisioning.operations.reboot import Reboot, RebootOptions
 from nomadpy.provisioning.operations.remove import Remove, RemoveOptions
+from nomadpy.provisioning.operations.repair import Repair, RepairOptions
 from nomadpy.provisioning.operations.replace import Replace, ReplaceOptions
 from nomadpy.provisioning.operations.upgrade import Upgrade, UpgradeOptions
 from nomadpy.provisioning.remote.hosts import Host
@@ -99,6 +100,18 @@ def upgrade_hosts(call: Call) -> None:
         plan = upgrade.plan()
         if not plan.switches or confirm(call, plan.describe()):
             upgrade.apply(plan)
+
+
+def repair_hosts(call: Call) -> None:
+    """Move the given hosts' agents to their new Python."""
+    flags = call.options
+    options = RepairOptions(
+        **host_options(flags), destinations=call.operands, wheels=flags.text("wheels")
+    )
+    with Repair(options, Terminal(flags)) as repair:
+        plan = repair.plan()
+        if confirm(call, plan.describe()):
+            repair.apply(plan)
 
 
 def reboot_hosts(call: Call) -> None:
