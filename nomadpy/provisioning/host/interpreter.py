@@ -6,6 +6,7 @@ still running keep the first.
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import os
 import platform
@@ -103,10 +104,12 @@ def _build_library(report: Report, environment: Path, staging: Path, uploads: Pa
                 f"Warning: {package.name} was compiled for the old Python. If a plugin needs it, "
                 f"install it again with `{environment}/bin/python -m pip`, and restart the agent"
             )
-        for file in package.files or ():
-            if (site / file).resolve().is_relative_to(site.resolve()):
-                (site / file).unlink(missing_ok=True)
-        shutil.rmtree(info)
+        for path in [(site / file).resolve() for file in package.files or ()]:
+            if path.is_relative_to(site.resolve()):
+                path.unlink(missing_ok=True)
+                with contextlib.suppress(OSError):  # Python would import an empty directory.
+                    os.removedirs(path.parent)
+        shutil.rmtree(info, ignore_errors=True)
     offline_dir = uploads if uploads and any(uploads.glob("*.whl")) else None
     if offline_dir:
         requirements = wheels.without_hashes(requirements)
