@@ -104,6 +104,14 @@ class TestProbes:
         )
         assert find_problems(layout) == []
 
+    def test_a_new_cluster_without_wireguard_uses_the_private_network(self, machines):
+        with running_site(PROVIDERS["digitalocean"]) as cloud:
+            peers = [machines.rent(cloud), machines.rent(cloud)]
+            paths = measure(peers, machines.sessions)
+        peers[0].survey = replace(peers[0].survey, has_wireguard=False)
+        layout = Layout(peers, paths, ClusterNetwork(enabled=True))
+        assert list(layout.addresses.values()) == ["10.114.0.2", "10.114.0.3"]
+
     def test_sites_with_the_same_private_address_use_nat_and_find_a_black_hole(self, machines):
         provider = PROVIDERS["aws"]._replace(open_ports="1-65535")
         with running_site(provider, 1) as east, running_site(provider, 2) as west:

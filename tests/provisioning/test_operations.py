@@ -252,3 +252,13 @@ def test_a_program_adds_a_host_through_the_released_names(hosts, capsys):
         addition.run()
     assert host.agent["server_id"] == server_health(client)[-1]["ID"]
     assert "h4 is running" in capsys.readouterr().out
+
+
+def test_init_changes_nothing_if_a_later_host_is_in_another_cluster(hosts, cluster):
+    assert "already in a cluster" in cluster(f"init -ssh {NEW} root@192.0.2.2", fails=True)
+    assert hosts.steps == []
+
+
+def test_repair_changes_nothing_if_a_host_has_no_agent(hosts, cluster):
+    assert "no agent to repair" in cluster(f"repair root@192.0.2.2 {NEW}", fails=True)
+    assert hosts.steps == []

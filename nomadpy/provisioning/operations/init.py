@@ -128,7 +128,7 @@ class Init(Operation[InitOptions]):
         )
 
     def apply(self, plan: InitPlan) -> Context:
-        """Install on all hosts at once, create the cluster, join the other hosts, and return the saved context."""
+        """Install on all hosts in parallel, create the cluster, join the other hosts, and return the saved context."""
         environments = prepare_hosts(self.hosts, plan.setups, self._bundle)
         first, *others = environments
         settings = dict(zip(environments, plan.settings, strict=True))
