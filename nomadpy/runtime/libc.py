@@ -30,6 +30,9 @@ PR_SET_CHILD_SUBREAPER = 36
 
 _MFD_CLOEXEC = 1
 _FALLOC_FL_KEEP_SIZE = 1
+_FALLOC_FL_PUNCH_HOLE = 2
+_PROT_READ = _MAP_SHARED = 1
+_MADV_POPULATE_READ = 22
 _SYNC_FILE_RANGE_WRITE_AND_WAIT = 7
 _SYS_QUOTACTL_FD = 443
 _LANDLOCK_CREATE_RULESET_VERSION = 1
@@ -37,6 +40,11 @@ _SYS_LANDLOCK_CREATE_RULESET = 444
 _SYS_SETGROUPS = {"x86_64": 116, "aarch64": 159, "riscv64": 159, "ppc64le": 81, "s390x": 206}
 
 _libc = ctypes.CDLL(None, use_errno=True)
+_libc.mmap.restype = ctypes.c_ssize_t
+
+memcmp = _libc.memcmp
+"""Takes two addresses and a length, and lets other threads run."""
+memcmp.argtypes = ctypes.c_void_p, ctypes.c_void_p, ctypes.c_size_t
 
 
 def _call(name: str, *arguments: object, subject: str = "") -> int:
@@ -85,6 +93,28 @@ def preallocate(descriptor: int, offset: int, length: int) -> None:
     """Allocate disk blocks for a range of a file without changing its size."""
     span = ctypes.c_long(offset), ctypes.c_long(length)
     _call("fallocate", descriptor, _FALLOC_FL_KEEP_SIZE, *span)
+
+
+def punch_hole(descriptor: int, offset: int, length: int) -> None:
+    """Free the disk blocks of a range, which then reads as zeros."""
+    span = ctypes.c_long(offset), ctypes.c_long(length)
+    _call("fallocate", descriptor, _FALLOC_FL_KEEP_SIZE | _FALLOC_FL_PUNCH_HOLE, *span)
+
+
+def map_file(descriptor: int, length: int) -> int:
+    """Map a file for reading, and return the address, which the mmap module does not reveal."""
+    size, offset = ctypes.c_size_t(length), ctypes.c_long(0)
+    return _call("mmap", None, size, _PROT_READ, _MAP_SHARED, descriptor, offset)
+
+
+def populate(address: int, length: int) -> None:
+    """Fault in a mapping's pages. This is only a hint, so errors are ignored, as before Linux 5.14."""
+    _libc.madvise(ctypes.c_void_p(address), ctypes.c_size_t(length), _MADV_POPULATE_READ)
+
+
+def unmap(address: int, length: int) -> None:
+    """Call munmap(2)."""
+    _call("munmap", ctypes.c_void_p(address), ctypes.c_size_t(length))
 
 
 def quotactl_fd(descriptor: int, command: int, quota_id: int, data: bytes) -> bytes:

@@ -85,8 +85,10 @@ def test_backup_commands_become_actions():
     ("status", "summary", "step"),
     [
         (
-            ReplicationStatus(state="current", policy=ON, node_name="h2", time=60 * SECOND),
-            "copied to h2 40 seconds ago",
+            ReplicationStatus(
+                state="current", policy=ON, node_name="h2", time=60 * SECOND, interval=610 * SECOND
+            ),
+            "copied to h2 every 10 minutes, most recently 40 seconds ago",
             "backup enable",
         ),
         (

@@ -9,9 +9,11 @@ import hashlib
 import os
 import tempfile
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from nomadpy.agent.volumes.capture.errors import CopyError
+from nomadpy.agent.volumes.capture.mapping import MappedCopy
 
 RESERVE = 0.10
 """The share of a disk that copies leave free. By default, a node stops accepting allocations with 5% left."""
@@ -60,20 +62,49 @@ def has_reflinks(directory: Path) -> bool:
         return _clone(source.fileno(), target.fileno())
 
 
-def copy_contents(source: int, target: int, check: Callable[[], None]) -> None:
-    """Make `target` equal to `source`, writing only the blocks that differ. `check` can abort by raising."""
+def copy_contents(
+    source: int,
+    target: int,
+    check: Callable[[], None],
+    mapped: MappedCopy | None = None,
+    threads: int = 1,
+) -> None:
+    """Make `target` equal to `source`, writing only the blocks that differ. `check` can abort by raising.
+
+    mapped and threads speed up the comparison with an existing copy.
+    """
     check()
     size, is_new = os.fstat(source).st_size, not os.fstat(target).st_size
     os.ftruncate(target, size)
     if _clone(source, target):
         return
-    position = 0
+    position, steps = 0, []
     # The target's extents cover any holes that were punched in the source since the last copy.
     for start, end in sorted([*_extents(source, size), *_extents(target, size)]):
         for offset in range(max(start, position), end, _STEP_BYTES):
             position = min(offset + _STEP_BYTES, end)
-            (_copy_range if is_new else _update_range)(source, target, offset, position)
-            check()
+            steps.append((offset, position))
+
+    def copy(step: tuple[int, int]) -> None:
+        for part in mapped.differences(*step) if mapped else [step]:
+            (_copy_range if is_new else _update_range)(source, target, *part)
+        check()
+
+    if is_new or threads == 1 or size <= _STEP_BYTES:
+        for step in steps:
+            copy(step)
+    else:
+        with ThreadPoolExecutor(threads) as pool:
+            list(pool.map(copy, steps))
+
+
+def map_copy(stack: contextlib.ExitStack, source: int, target: int) -> MappedCopy | None:
+    """Prepare a fast update of a copy, unless it is a reflink, which needs no comparison."""
+    if _clone(source, target) or not (size := os.fstat(target).st_size):
+        return None
+    mapped = MappedCopy(stack, source, target, size)
+    mapped.load(_extents(target, size))
+    return mapped
 
 
 def content_digest(fd: int) -> str:

@@ -5,19 +5,22 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Container, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, ExitStack, suppress
 from pathlib import Path
 
 from msgspec.structs import replace
 
 from nomadpy.agent.volumes.capture import files
 from nomadpy.agent.volumes.capture.errors import CopyError
+from nomadpy.agent.volumes.capture.mapping import MappedCopy, fits_in_memory
 from nomadpy.agent.volumes.capture.tree import SETTLE_NS, Entry, Tree, key_of, unique_version
 
 ATTEMPTS = 4
 _MAX_TIMEOUTS = 2
 _STAGING_ROUNDS = 3
 _RETRY_S = 0.5
+_MAX_THREADS = 4
+_MIN_MAPPED_BYTES, _MAX_MAPPED_FILES = 1 << 20, 1000
 
 Check = Callable[[], None]
 Pause = Callable[[], AbstractContextManager[Check]]
@@ -34,6 +37,7 @@ class Snapshot:
         self._held = held
         self._staged: dict[str, str] = {}
         self._renamed: dict[str, str] = {}
+        self._mapped: dict[str, MappedCopy | None] = {}
 
     def entries(self) -> list[Entry]:
         """Return the captured entries. Each version is either held or at `staged_path`."""
@@ -57,10 +61,15 @@ class Snapshot:
         }
         return list(by_version.values())
 
-    def stage(self) -> None:
-        """Copy the pending files while the writers run. The next scan shows which of the copies are still valid."""
+    def stage(self, *, only_new: bool = False) -> None:
+        """Copy the pending files while the writers run. The next scan shows which of the copies are still valid.
+
+        only_new: skip the files that have an outdated copy.
+        """
         listing, self._renamed = self.tree.listing, {}
         for entry in self.pending():
+            if only_new and self.staged_path(entry).exists():
+                continue
             with self.tree.open(entry) as source:
                 if source is None:
                     continue
@@ -71,13 +80,35 @@ class Snapshot:
                 if is_settled and self._has_digest(entry):
                     self._staged[key_of(entry.version)] = entry.version
 
+    def map_busy_files(self, stack: ExitStack) -> None:
+        """Prepare the comparison of the large files that keep changing. `finish` uses this until `stack` is closed."""
+        stack.callback(self._mapped.clear)
+        busy = [entry for entry in self.pending() if entry.size >= _MIN_MAPPED_BYTES]
+        if not self.tree.has_coherent_mappings or not fits_in_memory(
+            sum(entry.size for entry in busy)
+        ):
+            return
+        for entry in sorted(busy, key=lambda entry: -entry.size)[:_MAX_MAPPED_FILES]:
+            # A file that has no copy yet, or cannot be mapped, is read instead.
+            with (
+                suppress(OSError),
+                self.tree.open(entry) as source,
+                files.opened(self.staged_path(entry), os.O_RDWR) as target,
+            ):
+                if source is not None:
+                    self._staged.pop(key := key_of(entry.version), None)
+                    self._mapped[key] = files.map_copy(stack, source, target)
+
     def finish(self, check: Check) -> None:
         """Bring the copies up to date while the writers are paused."""
         self.tree.scan(check)
+        threads = min(len(os.sched_getaffinity(0)), _MAX_THREADS)
         for entry in self.pending():
             with self.tree.open(entry) as source:
                 if source is not None:
-                    self._copy(source, entry, check)
+                    self._copy(
+                        source, entry, check, self._mapped.get(key_of(entry.version)), threads
+                    )
                 if source is None or not entry.matches(os.fstat(source)):
                     raise CopyError(
                         "the volume changed while its tasks were paused; stop the other process that writes to it"
@@ -88,14 +119,21 @@ class Snapshot:
         """Fail if the staging directory's disk has become too full."""
         files.require_space(self._staging, reserve=files.STAGING_RESERVE)
 
-    def _copy(self, source: int, entry: Entry, check: Check) -> None:
+    def _copy(
+        self,
+        source: int,
+        entry: Entry,
+        check: Check,
+        mapped: MappedCopy | None = None,
+        threads: int = 1,
+    ) -> None:
         def check_all() -> None:
             check()
             self.check_space()
 
         self._staged.pop(key_of(entry.version), None)
         with files.opened(self.staged_path(entry), os.O_RDWR | os.O_CREAT) as target:
-            files.copy_contents(source, target, check_all)
+            files.copy_contents(source, target, check_all, mapped, threads)
 
     def _has_digest(self, entry: Entry) -> bool:
         if (expected := self.tree.listing.digests.get(entry.path)) is None:
@@ -109,9 +147,11 @@ def capture(snapshots: Sequence[Snapshot], pause: Pause) -> int:
     attempts = timeouts = 0
     while not _stage_until_quiet(snapshots):
         try:
-            with pause() as check:
-                for snapshot in snapshots:
-                    snapshot.finish(check)
+            with ExitStack() as mappings:
+                _prepare_pause(snapshots, mappings)
+                with pause() as check:
+                    for snapshot in snapshots:
+                        snapshot.finish(check)
             break
         except CopyError as error:
             attempts += 1
@@ -129,8 +169,6 @@ def _stage_until_quiet(snapshots: Sequence[Snapshot]) -> bool:
     for _ in range(2 * _STAGING_ROUNDS):
         for snapshot in snapshots:
             snapshot.stage()
-        if busy_rounds == _STAGING_ROUNDS - 1:
-            break
         was_settled = not any(snapshot.tree.listing.recent for snapshot in snapshots)
         is_unchanged = _rescan(snapshots)
         if is_unchanged and was_settled and not any(snapshot.pending() for snapshot in snapshots):
@@ -139,7 +177,21 @@ def _stage_until_quiet(snapshots: Sequence[Snapshot]) -> bool:
             time.sleep(SETTLE_NS / 1e9)  # noqa: TID251
             is_unchanged = _rescan(snapshots)
         busy_rounds += not is_unchanged
+        if busy_rounds == _STAGING_ROUNDS - 1:
+            break
     return False
+
+
+def _prepare_pause(snapshots: Sequence[Snapshot], mappings: ExitStack) -> None:
+    """Leave as little as possible for the pause. The slowest steps come first, because changes pile up meanwhile."""
+    for snapshot in snapshots:
+        snapshot.map_busy_files(mappings)
+    for snapshot in snapshots:
+        snapshot.stage()
+    # A file that first changed during that round would have to be copied in full.
+    for snapshot in snapshots:
+        snapshot.tree.scan()
+        snapshot.stage(only_new=True)
 
 
 def _rescan(snapshots: Sequence[Snapshot]) -> bool:

@@ -141,6 +141,11 @@ class Tree:
         self._mapped: set[int] = set()
         self._listed_bytes = 0
 
+    @property
+    def has_coherent_mappings(self) -> bool:
+        """Whether a mapping of a file is known to show every write."""
+        return self._file_system in _TRACK_MAPPINGS
+
     def scan(self, check: Callable[[], None] = lambda: None) -> Listing:
         """List the volume. `check` can abort by raising."""
         self.resolver.close()

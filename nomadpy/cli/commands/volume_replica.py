@@ -15,6 +15,7 @@ from nomadpy.cli.core.id_lookup import in_namespace
 from nomadpy.cli.core.output import age, pairs, parse_duration, say, short, size, stamp, table, warn
 from nomadpy.models.nodes.host_volume import HostVolumeStub
 from nomadpy.models.nodes.volume_replica import FAILOVER_COST, ReplicationPolicy
+from nomadpy.runtime.units import duration_in_words
 
 
 @command(
@@ -53,6 +54,10 @@ def enable(call: Call) -> int:
     if not call.options.on("detach"):
         status = replicas.wait_for_copy(client, volume, status)
         say(f"Copied to {status.node_name} ({size(status.size_bytes)}).")
+    if status.interval > policy.interval:
+        warn(
+            f"Warning: the real interval is {duration_in_words(status.interval)}. {status.problem}. {status.remedy}"
+        )
     return 0
 
 

@@ -155,8 +155,9 @@ def _replica_clauses(volumes: Sequence[Protection], now_ns: int) -> list[str]:
     alone = [entry for entry in volumes if entry not in copied and entry not in pending]
     nodes = in_sentence(sorted({entry.replica.node_name for entry in copied}))
     age = duration_in_words(now_ns - min((entry.replica.time for entry in copied), default=now_ns))
+    interval = duration_in_words(max((entry.replica.interval for entry in copied), default=0))
     clauses = (
-        (copied, f"copied to {nodes} {age} ago"),
+        (copied, f"copied to {nodes} every {interval}, most recently {age} ago"),
         (pending, "the first copy to another host is pending"),
         (alone, "on one host only"),
     )

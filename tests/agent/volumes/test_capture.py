@@ -7,6 +7,7 @@ import random
 import shutil
 import stat
 import threading
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
@@ -16,6 +17,7 @@ from nomadpy.agent.volumes.capture.build import build_tree
 from nomadpy.agent.volumes.capture.errors import CopyError
 from nomadpy.agent.volumes.capture.snapshot import Snapshot, capture
 from nomadpy.agent.volumes.capture.tree import Tree
+from nomadpy.runtime import libc
 from tests.support.agent.replica_nodes import describe, disk
 
 pytestmark = pytest.mark.real_time
@@ -85,6 +87,30 @@ def test_a_file_with_a_recent_timestamp_is_compared_again_and_never_reused(root,
     copier = Copier(root)
     assert (copier.copy(pause) / "file").read_text() == "new"
     assert Tree(root).scan().entries[b"file"].version not in copier.objects
+
+
+@pytest.mark.parametrize("size_mb", [0, 9, 20, 31])
+def test_a_mapped_file_is_captured_whatever_happens_just_before_the_pause(
+    root, monkeypatch, size_mb
+):
+    monkeypatch.setattr(tree, "SETTLE_NS", 10**12)
+    rng, path = random.Random(size_mb), root / "file"
+    path.write_bytes(rng.randbytes((20 << 20) + 5))
+
+    def pause():
+        assert str(path) in Path("/proc/self/maps").read_text()
+        with files.opened(path, os.O_RDWR) as fd, mmap.mmap(fd, 0) as memory:
+            memory[77] ^= 1
+            libc.punch_hole(fd, 1 << 20, 1 << 20)
+            with files.opened(path, os.O_RDWR | os.O_DIRECT) as direct, mmap.mmap(-1, 4096) as page:
+                os.pwrite(direct, page, 3 << 20)
+            os.ftruncate(fd, size := (size_mb << 20) + 5)
+            for offset in (size - 1, *rng.choices(range(size), k=30)):
+                os.pwrite(fd, b"x", offset)
+        return contextlib.nullcontext(lambda: None)
+
+    assert describe(Copier(root).copy(pause)) == describe(root)
+    assert str(path) not in Path("/proc/self/maps").read_text()
 
 
 def test_copies_under_random_changes_equal_the_paused_volume_and_stay_inside_it(root):

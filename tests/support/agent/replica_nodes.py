@@ -98,13 +98,17 @@ class Node:
         assert may_fail or not reply.error, reply.error
         return reply
 
-    async def run(self, command, *names, **fields):
+    async def run(self, command, *names, memory_mb=0, **fields):
         """Start a task that has each volume in its directory, and return the allocation."""
         mounts = [VolumeMount(volume=name, destination=name) for name in names]
         config = {"command": command[0], "args": command[1:]}
         requests = {name: VolumeRequest(name=name, type="host", source=name) for name in names}
         spec = replace(task(volume_mounts=mounts), config=config, **fields)
         alloc = allocation(spec, id=host_alloc_id(next(_numbers)), group={"volumes": requests})
+        if memory_mb:
+            limits = alloc.allocated_resources.tasks
+            memory = replace(limits[spec.name].memory, memory_mb=memory_mb)
+            limits[spec.name] = replace(limits[spec.name], memory=memory)
         servers = self.world.servers
         servers.want(alloc)
         await servers.until(lambda: servers.status(alloc.id) == "running", within_s=60)
