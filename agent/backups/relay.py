@@ -131,6 +131,8 @@ async def check_upstream(storage: Storage) -> None:
     """Send a listing as the relay would. Raises StorageError and OSError."""
     url = _url(storage, "", {"list-type": "2", "prefix": layout.directory(storage, layout.CHECKS)})
     headers = {_DIGEST: hashlib.sha256().hexdigest()}
+    # Loading the system's CAs would block the event loop.
+    await asyncio.to_thread(_client_context, storage.ca_pem)
     try:
         async with (
             aiohttp.ClientSession() as session,

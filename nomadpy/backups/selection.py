@@ -75,3 +75,11 @@ def why_skipped(newer: VolumeBackup) -> str:
         else "is not a point-in-time copy"
     )
     return f"the newer backup {newer.id}, from {from_ns(newer.time)[:19]}Z, {reason}"
+
+
+def inexact_warning(volume_name: str, backup: VolumeBackup) -> str:
+    """Say where a restore of this backup may differ from the original, or return ""."""
+    return (
+        backup.inexact
+        and f'restic may not restore these parts of volume "{volume_name}" exactly: {backup.inexact}'
+    )

@@ -172,10 +172,7 @@ def _volume_parts(client: Client, stack: StackState, specs: list[Job], until_ns:
     for warning in () if is_undo else volumes.align_backups(parts, stored, until_ns):
         client.warn(warning)
     for part in parts:
-        if warning := volumes.newer_backup_warning(
-            client.settings, part, stored[part.id], until_ns
-        ):
-            client.warn(warning)
+        volumes.warn_of_choice(client, part, stored[part.id], until_ns)
     return parts
 
 

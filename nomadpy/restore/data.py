@@ -117,10 +117,7 @@ class DataRestore:
         self._save()
         for part in pending(parts, "volume"):
             if part.id in stored:
-                if warning := volumes.newer_backup_warning(
-                    self._client.settings, part, stored[part.id], until_ns
-                ):
-                    self._client.warn(warning)
+                volumes.warn_of_choice(self._client, part, stored[part.id], until_ns)
                 with part.attempt():
                     volumes.start(
                         self._client,

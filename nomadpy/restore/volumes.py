@@ -10,7 +10,13 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
 from nomadpy.api_client.settings import proposed
 from nomadpy.api_client.views import view, views
-from nomadpy.backups.selection import choose_set, choose_together, preferred, why_skipped
+from nomadpy.backups.selection import (
+    choose_set,
+    choose_together,
+    inexact_warning,
+    preferred,
+    why_skipped,
+)
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import VolumeBackup
@@ -53,6 +59,15 @@ def choose_backup(
     raise CliError(
         f'The oldest backup of volume "{part.name}" is from {timestamp(usable[0].time)}. Choose a later time.'
     )
+
+
+def warn_of_choice(client: Client, part: Part, stored: list[VolumeBackup], until_ns: int) -> None:
+    """Warn if the part's backup is not the newest, or may not be restored exactly."""
+    if warning := newer_backup_warning(client.settings, part, stored, until_ns):
+        client.warn(warning)
+    for backup in stored:
+        if backup.id == part.backup_id and backup.inexact:
+            client.warn(f"Warning: {inexact_warning(part.name, backup)}")
 
 
 def newer_backup_warning(

@@ -6,6 +6,7 @@ import os
 import re
 import signal
 import subprocess
+import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from types import SimpleNamespace
@@ -17,6 +18,7 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.settings import resolve_settings
 from nomadpy.backups import recovery_file
 from nomadpy.local.backups import versioning_warning
+from nomadpy.restore.application import plan_application
 from nomadpy.restore.data import DataRestore
 from tests.backups.test_backup_warnings import versioned_url
 from tests.e2e.test_cluster_backups import create_volume, items
@@ -33,6 +35,14 @@ OUTAGE = "is not responding"
 
 def key(name):
     return {"AWS_ACCESS_KEY_ID": name, "AWS_SECRET_ACCESS_KEY": f"secret-of-{name}"}
+
+
+def connected(host, events):
+    address, ca_file = f"https://{host.address}:4646", str(host.ca_file)
+    with mock.patch.dict(
+        os.environ, NOMAD_ADDR=address, NOMAD_CACERT=ca_file, NOMAD_TOKEN=host.token
+    ):
+        return contextlib.closing(Client(resolve_settings({}), listener=events.append))
 
 
 @pytest.fixture(scope="module")
@@ -105,6 +115,19 @@ def test_commands_report_a_bucket_that_does_not_respond(site):
     assert items(host)["data"]["Status"] == "ok"
 
 
+def test_restores_say_where_they_are_not_exact(site):
+    host, warning = site.host, "symlink targets that are not UTF-8 (1)"
+    route = f"/v1/volume/host/{items(host)['data']['ID']}"
+    os.symlink(b"\xe9", f"{host.api.get(route)['HostPath']}/link")
+    host.cli("job", "stop", "shop")
+    backup_id = host.cli("volume", "backup", "create", "data").split()[-1]
+    with connected(host, events := []) as client:
+        plan_application(client, "shop", time.time_ns())
+    assert any(warning in event for event in events)
+    assert warning in host.api.put(f"{route}/restore?backup={backup_id}")["Warnings"]
+    wait(lambda: not host.api.get(route)["Operation"]["Step"])
+
+
 def test_a_recovery_file_works_with_a_new_key_once_its_own_is_revoked(site):
     host, verify = site.host, ("backup", "verify", site.file)
     site.accounts("rm", "first-key")
@@ -113,14 +136,6 @@ def test_a_recovery_file_works_with_a_new_key_once_its_own_is_revoked(site):
     assert "The recovery file works" in host.run(*verify, **key("second-key"))
 
     # `cluster restore` takes these steps once the snapshot, which has the revoked key, is running.
-    agent = {
-        "NOMAD_ADDR": f"https://{host.address}:4646",
-        "NOMAD_CACERT": str(host.ca_file),
-        "NOMAD_TOKEN": host.token,
-    }
-    with (
-        mock.patch.dict(os.environ, agent | key("second-key")),
-        contextlib.closing(Client(resolve_settings({}))) as client,
-    ):
+    with mock.patch.dict(os.environ, key("second-key")), connected(host, []) as client:
         DataRestore(client, None, None).update_storage(recovery_file.connect(site.file, print))
     host.cli("backup", "run")

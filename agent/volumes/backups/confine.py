@@ -1,4 +1,4 @@
-"""Run a program that dies with the agent and cannot follow symlinks inside a directory: `confine.py DIRECTORY PROGRAM...`.
+"""Run restic so that it dies with the agent and cannot follow symlinks inside a directory: `confine.py DIRECTORY PROGRAM...`.
 
 restic runs as root while tasks change the volume. A task could otherwise replace a directory with a symlink between two of
 restic's system calls, and get the host's files into its backup.
@@ -11,6 +11,7 @@ import signal
 import stat
 import sys
 
+from nomadpy.agent.volumes.backups.fidelity import INEXACT_TAG, inexact_parts
 from nomadpy.runtime import libc
 
 MOUNTS_VARIABLE = "NOMADPY_BACKUP_MOUNTS"
@@ -34,6 +35,9 @@ def main(directory: str, *command: str) -> None:
         if not os.statvfs(directory).f_flag & _ST_NOSYMFOLLOW:
             sys.exit("volume backups require Linux 5.10 or later")
     if directory:
+        # Only here is it safe to walk what restic will read.
+        if inexact := inexact_parts(directory):
+            command += ("--tag", f"{INEXACT_TAG}={inexact}")
         os.chdir(os.path.dirname(directory))
     os.execv(command[0], command)  # noqa: S606 - the path of restic
 

@@ -85,6 +85,7 @@ class SharedCapture:
             mounts=view.mounts,
             capture_id=self._id,
             time_ns=view.time_ns,
+            contents=view.contents,
             set_id=set_id,
         )
         if view.inconsistent or not view.is_live:

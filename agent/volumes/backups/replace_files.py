@@ -6,20 +6,29 @@ the first deletion until the last rename is on disk.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import stat
 from pathlib import Path
 
+from nomadpy.runtime import libc
 from nomadpy.runtime.atomic_file import sync_path
 
 _STAGING, _MARKER = ".nomadpy-restore", ".nomadpy-restore-incomplete"
+_HOLE_BYTES, _PAGE_BYTES = 256 << 10, 4096
 
 
 def clear_staging(volume: Path) -> Path:
     """Remove whatever has the staging directory's name, and return its path."""
     _remove(volume / _STAGING)
     return volume / _STAGING
+
+
+def create_staging(path: Path) -> None:
+    """Create a directory without its parent's default ACL, which every restored file would inherit."""
+    path.mkdir(0o700, parents=True, exist_ok=True)
+    _clear_attributes(path)
 
 
 def is_incomplete(volume: Path) -> bool:
@@ -34,6 +43,9 @@ def replace_files(volume: Path) -> None:
         raise OSError("the backup does not contain exactly one directory")
     restored, marker = entries[0], volume / _MARKER
     root = restored.stat()
+    for directory, _, names in os.walk(restored):
+        for name in names:
+            _restore_holes(os.path.join(directory, name))
     if not os.path.lexists(marker):
         marker.touch(mode=0o600, exist_ok=False)
     os.sync()
@@ -45,12 +57,49 @@ def replace_files(volume: Path) -> None:
             entry.rename(volume / entry.name)
     if os.geteuid() == 0:
         os.chown(volume, root.st_uid, root.st_gid)
+    _clear_attributes(volume)
     # This includes extended attributes, and so ACLs.
     shutil.copystat(restored, volume)
     clear_staging(volume)
     os.sync()
     _remove(marker)
+    os.utime(volume, ns=(root.st_atime_ns, root.st_mtime_ns))
     sync_path(volume)
+
+
+def _attribute_names(path: Path | str) -> list[str]:
+    from nomadpy.agent.volumes.capture.tree import xattr_names
+
+    return xattr_names(os.fsencode(path))
+
+
+def _clear_attributes(directory: Path) -> None:
+    """The other kinds can belong to the file system or the host."""
+    for name in _attribute_names(directory):
+        if name.startswith(("user.", "system.posix_acl_")):
+            os.removexattr(directory, name)
+
+
+def _restore_holes(path: str) -> None:
+    """Turn long runs of zeros into holes. restic 0.14 fills them, which can push a volume over its size limit."""
+    status = os.lstat(path)
+    is_filled = _HOLE_BYTES <= status.st_size <= status.st_blocks * 512
+    if not (stat.S_ISREG(status.st_mode) and is_filled and os.access(path, os.R_OK | os.W_OK)):
+        return
+    attributes = {name: os.getxattr(path, name) for name in _attribute_names(path)}
+    # Without support for holes, the contents are still right.
+    with open(path, "r+b", buffering=0) as file, contextlib.suppress(OSError):
+        for offset in range(0, status.st_size, _HOLE_BYTES):
+            if all(
+                os.pread(file.fileno(), count, offset) == bytes(count)
+                for count in (_PAGE_BYTES, _HOLE_BYTES)
+            ):
+                libc.punch_hole(file.fileno(), offset, _HOLE_BYTES)
+    # Like any write, that clears capabilities and setuid bits.
+    for name in attributes.keys() - _attribute_names(path):
+        os.setxattr(path, name, attributes[name])
+    os.chmod(path, stat.S_IMODE(status.st_mode))
+    os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
 
 
 def _remove(path: Path) -> None:

@@ -8,17 +8,19 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import hashlib
 import os
 import re
 import shutil
 import signal
 import socket
+import subprocess
 import sys
 import tempfile
 from collections import deque
 from collections.abc import Callable
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import quote
@@ -30,6 +32,8 @@ from nomadpy.agent.alloc_dir.safe_directories import remove_tree
 from nomadpy.agent.protection.helpers import go_environment, wait_or_kill
 from nomadpy.agent.volumes.backups.confine import MOUNTS_VARIABLE
 from nomadpy.agent.volumes.backups.errors import UNDECRYPTABLE, BackupError
+from nomadpy.agent.volumes.backups.fidelity import INEXACT_TAG
+from nomadpy.agent.volumes.backups.replace_files import create_staging
 from nomadpy.config.integrations.cluster_settings import CA_VARIABLE
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.models.nodes.volume_backup import VolumeBackup
@@ -56,6 +60,7 @@ _CONFINE = str(Path(__file__).with_name("confine.py"))
 _AWS = re.compile(
     r"^s3:(?:https://|//)?s3(?:\.dualstack)?(?:[.-][a-z]{2}-[a-z]+-\d+)?\.amazonaws\.com/"
 )
+_EPOCH = datetime.fromtimestamp(0, UTC)
 _CONSISTENT = "consistent"
 _EXIT_INCOMPLETE = 3
 _VANISHED = re.compile(
@@ -114,6 +119,7 @@ class Repository:
         self._block = block
         self._namespace = namespace
         self._lock = lock
+        self._listed: list[_Snapshot] = []
         self.outage_wait_s = OUTAGE_WAIT_S
         self._host = ("--host", hashlib.sha256(name.encode()).hexdigest()[:32])
         self._environment = {
@@ -135,14 +141,16 @@ class Repository:
 
     async def ensure(self) -> list[VolumeBackup]:
         """Create the repository if it does not exist, and return the backups."""
-        backups = await self._snapshots()
-        if backups is not None:
-            return backups
-        async with self._lock(self._namespace):
-            if not await self._exists():
-                await self._create()
-                return []
-        return await self.backups()
+        from nomadpy.agent.volumes.backups.repository_key import add_fast_key
+
+        if (backups := await self._snapshots()) is None:
+            async with self._lock(self._namespace):
+                if not await self._exists():
+                    await self._create()
+                    backups = []
+        if _READ_ONLY not in self._environment:
+            await add_fast_key(self._environment, self._attempt)
+        return await self.backups() if backups is None else backups
 
     async def _exists(self) -> bool:
         try:
@@ -191,14 +199,16 @@ class Repository:
         capture_id: str = "",
         time_ns: int = 0,
         set_id: str = "",
+        contents: str = "",
     ) -> str:
         """Back up a directory, and return the backup's ID. An unreadable file fails the backup, unless it was deleted during the backup.
 
         consistent: label it as a point-in-time copy. mounts: see confine.py. time_ns: when the directory was captured,
-        or 0 if it is read as it is now.
+        or 0 if it is read as it is now. contents: see stage.View.
         """
         self._environment[MOUNTS_VARIABLE] = mounts
-        earlier = {backup.id for backup in await self.backups()}
+        # The time identifies the new snapshot. restic keeps microseconds of it.
+        time_ns = (time_ns or SystemClock().now_ns()) // 1000 * 1000
         tags = ["--tag", f"volume={volume_id},reason={reason}"]
         if consistent:
             tags += ["--tag", _CONSISTENT]
@@ -206,20 +216,22 @@ class Repository:
             tags += ["--tag", f"capture={capture_id}"]
         if set_id:
             tags += ["--tag", f"set={set_id}"]
-        stamp = ["--time", _restic_time(time_ns)] if time_ns else []
+        if contents:
+            tags += ["--tag", f"contents={contents}"]
+        stamp = ["--time", _restic_time(time_ns)]
 
         async def created() -> list[str]:
             backups = await self.backups()
             return [
                 backup.id
                 for backup in backups
-                if backup.volume_id == volume_id and backup.id not in earlier
+                if backup.volume_id == volume_id and backup.time == time_ns
             ]
 
         words = [*self._host, *tags, *stamp, f"./{os.path.basename(path)}"]
         try:
             try:
-                await self._restic("backup", *words, confine=path)
+                await self._restic("backup", *self._reuse_flags(contents), *words, confine=path)
             except BackupError as error:
                 if _DAMAGED_SNAPSHOT not in error.message:
                     raise
@@ -233,6 +245,11 @@ class Repository:
         if not (backup_ids := await created()):
             raise BackupError("restic did not create a snapshot")
         return backup_ids[-1]
+
+    def _reuse_flags(self, contents: str) -> list[str]:
+        """A capture has new inodes, so restic would read all of it even if a listed snapshot has the same files."""
+        same = [row.id for row in self._listed if f"contents={contents}" in (row.tags or ())]
+        return ["--ignore-inode", "--parent", same[-1]] if same else []
 
     async def mark_consistent(self, backup_id: str) -> str:
         """Label a backup as a point-in-time copy, and return its new ID."""
@@ -248,6 +265,7 @@ class Repository:
         # Without this option, which restic 0.14 lacks, sparse files grow to their full size.
         sparse = ["--sparse"] if b"--sparse" in await self._restic("restore", "--help") else []
         words = ["restore", *sparse, "--verify", "--target", str(target), backup_id]
+        await asyncio.to_thread(create_staging, target)
         try:
             await self._restic(*words, wait_s=RESTORE_LOCK_WAIT_S)
         except BackupError as error:
@@ -263,6 +281,7 @@ class Repository:
             if not can_wait:
                 raise
             await asyncio.to_thread(remove_tree, target)
+            await asyncio.to_thread(create_staging, target)
             await self._restic(*words)
 
     async def delete(self, backup_ids: list[str], *, wait_s: float = LOCK_WAIT_S) -> None:
@@ -319,7 +338,8 @@ class Repository:
             raise
         except msgspec.DecodeError as error:
             raise BackupError(f"cannot parse restic's list of snapshots: {error}") from error
-        return sorted(map(_backup_of, snapshots or ()), key=lambda backup: backup.time)
+        self._listed = snapshots or []
+        return sorted(map(_backup_of, self._listed), key=lambda backup: backup.time)
 
     async def _restic(self, *words: str, confine: str = "", wait_s: float = LOCK_WAIT_S) -> bytes:
         """Run a command, and repeat it after a repair if the repository has conflicting keys."""
@@ -439,12 +459,13 @@ def _backup_of(snapshot: _Snapshot) -> VolumeBackup:
     tags = dict(tag.partition("=")[::2] for tag in snapshot.tags or ())
     return VolumeBackup(
         id=snapshot.id[:8],
-        time=round(datetime.fromisoformat(snapshot.time).timestamp() * 1e6) * 1000,
+        time=(datetime.fromisoformat(snapshot.time) - _EPOCH) // timedelta(microseconds=1) * 1000,
         volume_id=tags.get("volume", ""),
         reason=tags.get("reason", ""),
         consistent=_CONSISTENT in tags,
         capture_id=tags.get("capture", ""),
         set_id=tags.get("set", ""),
+        inexact=tags.get(INEXACT_TAG, ""),
     )
 
 
@@ -457,12 +478,25 @@ async def _run(command: list[str], environment: dict[str, str], confine: str) ->
         return await _execute(command, environment | {"SSL_CERT_FILE": file.name}, confine)
 
 
+@functools.cache
+def _light_launcher() -> list[str]:
+    """Return a command that only stops restic when the agent exits, or []. Starting Python costs more than most runs of restic."""
+    command = [shutil.which("setpriv") or "setpriv", "--pdeathsig", "INT"]
+    try:
+        subprocess.run([*command, "true"], capture_output=True, check=True)
+    except (OSError, subprocess.CalledProcessError):
+        return []
+    return command
+
+
 async def _execute(
     command: list[str], environment: dict[str, str], confine: str
 ) -> tuple[bytes, str]:
+    launcher = [] if confine else await asyncio.to_thread(_light_launcher)
     try:
         process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-I", _CONFINE, confine, *command),
+            *(launcher or (sys.executable, "-I", _CONFINE, confine)),
+            *command,
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,

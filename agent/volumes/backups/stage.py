@@ -6,6 +6,7 @@ them from the volume, and the agent then has this worker confirm that they are s
 
 from __future__ import annotations
 
+import hashlib
 import os
 import stat
 from collections import Counter
@@ -38,6 +39,7 @@ class View(msgspec.Struct, frozen=True):
     """A directory to back up. mounts: see confine.py. is_live: some of it is read from the volume.
 
     could_copy: there was space for a full copy. inconsistent: why there is no capture. time_ns: the moment of the capture.
+    contents: a digest that two full copies share only if no file has changed between them.
     """
 
     path: str
@@ -46,6 +48,7 @@ class View(msgspec.Struct, frozen=True):
     could_copy: bool = False
     inconsistent: str = ""
     time_ns: int = 0
+    contents: str = ""
 
 
 class _Stage:
@@ -83,7 +86,8 @@ class _Stage:
         own = [entry for entry in entries if self._borrowed.isdisjoint(_parents(entry.path))]
         build_tree(root, own, self._place)
         if not self._borrowed:
-            return View(str(root))
+            versions = msgspec.msgpack.encode([(entry.path, entry.version) for entry in entries])
+            return View(str(root), contents=hashlib.sha256(versions).hexdigest()[:32])
         parts = [(path, self._cold[path].inode) for path in sorted(self._borrowed)]
         mounts = self._directory / "mounts"
         mounts.write_bytes(msgspec.msgpack.encode((str(self._tree.root), parts)))

@@ -136,7 +136,7 @@ class BackupTasks:
             if (await asyncio.wait([work], timeout=REPLY_WAIT_S / polls))[0]:
                 break
             if request.set_id and (capture := self._running.get(record.id)) and capture.is_final:
-                return VolumeTaskReply(captured=True, waiting=outages.current())
+                return VolumeTaskReply(captured=True)
         if work.done() and not work.cancelled():
             return work.result()
         return VolumeTaskReply(waiting=outages.current())

@@ -75,7 +75,7 @@ class VolumeBackup(Wire, frozen=True, kw_only=True):
     """A restic snapshot of a volume. `time` is in Unix nanoseconds. `consistent`: it is known to be a point-in-time copy.
 
     Backups of several volumes that were captured together have the same `capture_id`. Those of a stack that were captured in
-    dependency order have the same `set_id`.
+    dependency order have the same `set_id`. `inexact` counts the unusual files that restic may not restore exactly.
     """
 
     id: str
@@ -85,6 +85,7 @@ class VolumeBackup(Wire, frozen=True, kw_only=True):
     consistent: bool = False
     capture_id: str = ""
     set_id: str = ""
+    inexact: str = ""
 
 
 class VolumePlan(Wire, frozen=True, kw_only=True):

@@ -7,6 +7,7 @@ import asyncio
 import msgspec
 from msgspec.structs import replace
 
+from nomadpy.backups.selection import inexact_warning
 from nomadpy.models import calls
 from nomadpy.models.calls.volume_backups import VolumeCopyRequest, VolumeTask
 from nomadpy.models.envelope import Answer
@@ -118,9 +119,9 @@ class VolumeOperationEndpoints:
             return await self._relocate(plan, VolumeOperation(id="", kind="restore", step="create"))
         volume, backup_id = self._volumes.with_repository(request), _backup_id(request)
         check_idle(volume)
-        await self._volumes.require_backup(context, volume, backup_id)
+        backup = await self._volumes.require_backup(context, volume, backup_id)
         operation = VolumeOperation(id="", kind="restore", step="restore", backup_id=backup_id)
-        return await self._start(volume, operation)
+        return await self._start(volume, operation, inexact_warning(volume.name, backup))
 
     async def move(self, _: CallContext, request: calls.Write) -> Answer:
         """Start a move to the node in the `node_id` flag, or to the best one in the volume's pool."""

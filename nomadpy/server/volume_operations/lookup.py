@@ -99,10 +99,11 @@ class VolumeLookup:
 
     async def require_backup(
         self, context: CallContext, volume: HostVolume, backup_id: str
-    ) -> None:
-        """Raise NotFoundError unless the caller can see this backup."""
-        if any(backup.id == backup_id for backup in await self.visible_backups(context, volume)):
-            return
+    ) -> VolumeBackup:
+        """Return a backup. Raises NotFoundError unless the caller can see it."""
+        for backup in await self.visible_backups(context, volume):
+            if backup.id == backup_id:
+                return backup
         message = f'no volume named "{volume.name}" has a backup "{backup_id}"; list them with `nomadpy volume backup list`'
         if self.history_start(context, volume):
             message += (

@@ -5,7 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-from nomadpy.backups.selection import choose_together, is_same_moment, preferred, why_skipped
+from nomadpy.backups.selection import (
+    choose_together,
+    inexact_warning,
+    is_same_moment,
+    preferred,
+    why_skipped,
+)
 from nomadpy.fsm.formats import needs_finalization
 from nomadpy.jobspec.data_mounts import data_mounts
 from nomadpy.models.gotime import from_ns
@@ -166,6 +172,8 @@ def choose_in_set(
         required.update(row.capture_id for row in used)
     chosen = choose_together(candidates, required)
     backup, warnings = chosen[volume.id], []
+    if inexact := inexact_warning(volume.name, backup):
+        warnings.append(inexact)
     if not backup_id and backup != own[-1]:
         warnings.append(
             f"{why_skipped(own[-1])}; to use it anyway, recover with -backup {own[-1].id}"

@@ -121,8 +121,8 @@ async def test_a_restore_that_a_prune_disturbs_starts_over_with_the_lock(tmp_pat
     target = tmp_path / "restored"
     script = f"""case "$*" in
     *--help) ;;
-    *--no-lock) mkdir {target}; touch {target}/partial {tmp_path}/pruned; exit 1;;
-    *) [ -e {tmp_path}/pruned ] || {{ echo repository is already locked >&2; exit 11; }}; mkdir {target};;
+    *--no-lock) touch {target}/partial {tmp_path}/pruned; exit 1;;
+    *) [ -e {tmp_path}/pruned ] || {{ echo repository is already locked >&2; exit 11; }};;
     esac"""
     monkeypatch.setattr(restic, "RESTORE_LOCK_WAIT_S", 0)
     await replace_restic(tmp_path, monkeypatch, script).restore("id", target)
