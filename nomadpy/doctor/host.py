@@ -53,7 +53,7 @@ def check_updates(config: Config) -> Iterator[Finding]:
             fix = "Run `systemctl restart nomadpy`, on one host at a time. Tasks keep running."
             yield Finding("updates", "warn", f"The agent runs an outdated {files[0]}", fix)
         if files := Keepalived(Path(config.client.state_dir, "ingress")).replaced_files():
-            fix = "It restarts once this node does not hold the floating IP. Drain the node, or run `nomadpy cluster reboot`."
+            fix = "It restarts once this node gives up the floating IP. Drain the node, or run `nomadpy cluster reboot`."
             yield Finding("updates", "warn", f"keepalived runs an outdated {files[0]}", fix)
 
 
