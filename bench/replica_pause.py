@@ -41,7 +41,7 @@ async def database(root: Path, size_mb: int) -> AsyncIterator[Node]:
         await source.run(
             ["setpriv", "--reuid=postgres", "sh", "-c", script], "data", memory_mb=size_mb + 2000
         )
-        async with asyncio.timeout(900):
+        async with asyncio.timeout(1800):
             while not (sockets / "ready").exists():  # noqa: ASYNC110
                 await asyncio.sleep(1)
         await asyncio.sleep(WARM_UP_S)

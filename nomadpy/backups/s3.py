@@ -160,7 +160,7 @@ class Bucket:
         return any(_expires_versions(rule, prefix) for rule in response.get("Rules", ()))
 
     def can_delete_versions(self, key: str) -> bool:
-        """Write an object, and return whether the credentials can erase it for good. Raises StorageError."""
+        """Write an object, and return whether the credentials can erase it permanently. Raises StorageError."""
         self.upload(key, io.BytesIO(b"check"))
         location = {"Bucket": self._settings.s3_bucket, "Key": key}
         with self._client("delete", key) as client:

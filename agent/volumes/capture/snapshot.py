@@ -183,7 +183,7 @@ def _stage_until_quiet(snapshots: Sequence[Snapshot]) -> bool:
 
 
 def _prepare_pause(snapshots: Sequence[Snapshot], mappings: ExitStack) -> None:
-    """Leave as little as possible for the pause. The slowest steps come first, because changes pile up meanwhile."""
+    """Leave as little as possible for the pause. The slowest steps come first, because changes pile up in the meantime."""
     for snapshot in snapshots:
         snapshot.map_busy_files(mappings)
     for snapshot in snapshots:
