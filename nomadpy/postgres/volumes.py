@@ -35,10 +35,10 @@ def named(client: Client, name: str) -> list[HostVolumeStub]:
     return sorted((v for v in volumes if v.name == name), key=lambda v: v.create_index)
 
 
-def require_delete_permission(client: Client) -> None:
+def require_delete_permission(client: Client, doing: str = "deleting the database") -> None:
     """Raise ApiError if the token cannot delete volumes. Servers check that before they look a volume up."""
     try:
-        client.delete(f"/v1/volume/host/{_NO_VOLUME}/delete", doing="deleting the database")
+        client.delete(f"/v1/volume/host/{_NO_VOLUME}/delete", doing=doing)
     except ApiError as error:
         if error.code == 403:
             raise

@@ -66,6 +66,7 @@ def plan_application(
     lock: DeployLock | None = None,
 ) -> ApplicationPlan:
     """Choose the backups. databases: whether to include attached ones; by default, one that is shared is an error."""
+    database_volumes.require_delete_permission(client, f'restoring "{name}"')
     namespace = client.settings.namespace or "default"
     stack = read_stack(client, namespace, name)
     if lock:
@@ -89,7 +90,6 @@ def plan_application(
         raise CliError(
             f'Namespace "{namespace}" has no stack, job or database named "{name}". If it was removed, deploy it first.'
         )
-    database_volumes.require_delete_permission(client)
     parts = _volume_parts(client, stack, specs, until_ns)
     for database in _attached(client, name, specs) if databases is not False else ():
         others = set(database.allow_from.split()) - {f"{namespace}/{job.id}" for job in specs}

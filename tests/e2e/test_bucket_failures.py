@@ -115,6 +115,18 @@ def test_commands_report_a_bucket_that_does_not_respond(site):
     assert items(host)["data"]["Status"] == "ok"
 
 
+def test_a_restore_without_permission_is_rejected_as_a_restore(site, monkeypatch):
+    host = site.host
+    rules = 'namespace "default" {\npolicy = "read"\n}'
+    host.api.put("/v1/acl/policy/reader", {"Name": "reader", "Rules": rules})
+    token = host.api.put("/v1/acl/token", {"Type": "client", "Policies": ["reader"]})
+    monkeypatch.setattr(host, "token", token["SecretID"])
+    now = f"{datetime.now(UTC):%FT%TZ}"
+    assert 'restoring "shop"' in host.cli(
+        "backup", "restore", "-dry-run", "-to", now, "shop", status=1
+    )
+
+
 def test_restores_say_where_they_are_not_exact(site):
     host, warning = site.host, "symlink targets that are not UTF-8 (1)"
     route = f"/v1/volume/host/{items(host)['data']['ID']}"
