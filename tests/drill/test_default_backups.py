@@ -31,8 +31,10 @@ def bucket(site):
 
 
 def backups(site):
-    rows = sorted(site.get("/v1/volumes?type=host"), key=lambda row: row["Name"])
-    return [site.get(f"/v1/volume/host/{row['ID']}/backups") for row in rows]
+    ids = {row["Name"]: row["ID"] for row in site.get("/v1/volumes?type=host")}
+    return [
+        site.get(f"/v1/volume/host/{ids[name]}/backups") for name in ("notes-data", "notes-uploads")
+    ]
 
 
 def undo_a_mistaken_down(site, expected):
@@ -40,7 +42,7 @@ def undo_a_mistaken_down(site, expected):
     site.publish_database()
     with site.step("A mistaken down -v", outage=True):
         printed = site.nomadpy("down -v -yes")
-        assert (printed.count(expected), site.get("/v1/volumes?type=host")) == (2, [])
+        assert (printed.count(expected), site.get("/v1/volumes?type=host")) == (3, [])
         print(printed, site.laptop.type_in(re.search(r"nomadpy up -restore", printed)[0]))
     assert site.running_database_image() == image_id
 
