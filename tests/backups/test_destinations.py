@@ -1,8 +1,6 @@
 """A destination belongs to one cluster, and works with every program that uses it."""
 
 import asyncio
-import json
-import os
 import ssl
 import subprocess
 import threading
@@ -24,7 +22,6 @@ from nomadpy.models.cluster.backups import Storage
 from nomadpy.runtime.errors import ConflictError
 from tests.agent.volumes.test_restic_failures import replace_restic
 from tests.backups.test_backup_warnings import storage
-from tests.support.debian_sid import sid_programs
 from tests.support.s3_servers import free_port
 from tests.support.waiting import until
 
@@ -139,23 +136,3 @@ async def test_work_outlasts_a_short_outage_but_not_a_long_one(monkeypatch):
         async with outages.watched(endpoint, 0.05):
             await asyncio.Event().wait()
     assert outages.current() == ""
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("version", ["installed", pytest.param("sid", marks=pytest.mark.long)])
-@pytest.mark.parametrize(("password", "count"), [("ab" * 32, 2), ("a person's choice", 1)])
-async def test_only_a_generated_password_gets_a_key_that_is_cheap_to_open(
-    s3, tmp_path, monkeypatch, version, password, count
-):
-    if version == "sid":
-        programs = sid_programs("sid-restic", ["restic"], ["restic"])
-        monkeypatch.setenv("PATH", str(programs), prepend=os.pathsep)
-    place = replace(storage(s3, f"s3://{s3.new_bucket()}"), region="us-east-1")
-    repository = Repository(
-        volume_backups_block(layout.volume_settings(place, password)), tmp_path, "default", ""
-    )
-    assert await repository.ensure() == await repository.ensure() == []
-    keys = json.loads(await repository._restic("key", "list", "--json"))
-    (used,) = (key["userName"] for key in keys if key["current"])
-    assert (len(keys), used.startswith("nomadpy-")) == (count, count == 2)
-    await repository.check(None)

@@ -34,12 +34,6 @@ def repository_files(environment: Mapping[str, str]) -> RepositoryFiles | None:
     location = environment["RESTIC_REPOSITORY"]
     if os.path.isabs(location):
         return _Directory(Path(location))
-    return _S3(*in_s3) if (in_s3 := s3_location(environment)) else None
-
-
-def s3_location(environment: Mapping[str, str]) -> tuple[Bucket, str] | None:
-    """Return the repository's bucket and key prefix, if it is in S3."""
-    location = environment["RESTIC_REPOSITORY"]
     if not (match := re.fullmatch(r"s3:(?:(https?:)?//)?([^/]+)/([^/]+)(.*)", location)):
         return None
     scheme, host, bucket, prefix = match.groups()
@@ -56,7 +50,7 @@ def s3_location(environment: Mapping[str, str]) -> tuple[Bucket, str] | None:
         use_instance_role="AWS_ACCESS_KEY_ID" not in environment,
         ca_file=environment.get("RESTIC_CACERT") or environment.get("SSL_CERT_FILE", ""),
     )
-    return Bucket(settings, environment.get(CA_VARIABLE, "")), directory_of(prefix)
+    return _S3(Bucket(settings, environment.get(CA_VARIABLE, "")), directory_of(prefix))
 
 
 class _Directory:

@@ -141,15 +141,11 @@ class Repository:
 
     async def ensure(self) -> list[VolumeBackup]:
         """Create the repository if it does not exist, and return the backups."""
-        from nomadpy.agent.volumes.backups.repository_key import add_fast_key
-
         if (backups := await self._snapshots()) is None:
             async with self._lock(self._namespace):
                 if not await self._exists():
                     await self._create()
                     backups = []
-        if _READ_ONLY not in self._environment:
-            await add_fast_key(self._environment, self._attempt)
         return await self.backups() if backups is None else backups
 
     async def _exists(self) -> bool:
