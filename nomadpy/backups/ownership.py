@@ -41,4 +41,7 @@ def claim(storage: Storage, cluster_id: str, *, has_keys: bool, is_in_use: bool)
         if not is_in_use:
             bucket.delete([own])
             raise ConflictError(f"{conflict}. Choose another prefix")
-    return conflict and f"{conflict}. Move one of them with `nomadpy backup enable -force NEW_URL`"
+    return (
+        conflict
+        and f"{conflict}. To have one of them start over without its earlier backups, run `nomadpy backup enable -force NEW_URL`"
+    )

@@ -20,6 +20,7 @@ DESTROYS_DATA = re.compile(
 )
 REVIEWED = {
     ("agent/drivers/isolation/dynamic_users.py", "system gc"),
+    ("backups/ownership.py", "backup enable"),
     ("cli/commands/variable_items.py", "var purge"),
     ("cli/commands/acl/policy.py", "acl role update"),
     ("provisioning/local/init_steps.py", "volume recover"),

@@ -64,7 +64,7 @@ def before_start(environment: Path) -> None:
     advice = "From the machine that manages the cluster, run: nomadpy cluster repair USER@HOST"
     marker = environment / versions.NO_INDEX
     if marker.exists() and not is_broken(environment):
-        sys.exit(f"Warning: nomadpy uses a Python that the distribution has replaced. {advice}")
+        sys.exit(f"Warning: the agent uses a Python that the distribution has replaced. {advice}")
     try:
         files.write(marker, "")
         rebuild(print, environment)
