@@ -23,6 +23,7 @@ class Part(msgspec.Struct, omit_defaults=True):
 
     time_ns: the time that it is restored to, or 0 if unknown. error: why the latest attempt failed.
     set_id: the same for volumes that a service uses together. backup_set: the `set_id` of the chosen backup.
+    any_volume: that set may be from a former volume with the same name.
     """
 
     kind: Kind
@@ -38,6 +39,7 @@ class Part(msgspec.Struct, omit_defaults=True):
     set_id: str = ""
     stack: str = ""
     backup_set: str = ""
+    any_volume: bool = False
 
     @contextlib.contextmanager
     def attempt(self) -> Iterator[None]:

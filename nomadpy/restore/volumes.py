@@ -49,6 +49,7 @@ def choose_backup(
 
     is_undo: use the last backup even if it is not a point-in-time copy, because no other has the data to return to.
     """
+    part.any_volume = any_volume
     usable = [backup for backup in stored if any_volume or backup.volume_id == part.id]
     earlier = [backup for backup in usable if is_within(backup.time, until_ns)]
     if candidates := _candidates(part, stored, until_ns) or earlier:
@@ -130,7 +131,7 @@ def _align_stack(
     if len(services) > 1:
         chosen = choose_set(
             {
-                part.id: _candidates(part, stored[part.id], until_ns)
+                part.id: _candidates(part, stored[part.id], until_ns, any_volume=part.any_volume)
                 for part in parts
                 if part.id in stored
             },
@@ -154,10 +155,16 @@ def mismatch_warning(parts: list[Part]) -> str:
     )
 
 
-def _candidates(part: Part, stored: list[VolumeBackup], until_ns: int) -> list[VolumeBackup]:
+def _candidates(
+    part: Part, stored: list[VolumeBackup], until_ns: int, *, any_volume: bool = False
+) -> list[VolumeBackup]:
     """Once a former volume with the same name is chosen, its other backups are the alternatives."""
     source = next((row.volume_id for row in stored if row.id == part.backup_id), part.id)
-    return [row for row in stored if row.volume_id == source and is_within(row.time, until_ns)]
+    return [
+        row
+        for row in stored
+        if (any_volume or row.volume_id == source) and is_within(row.time, until_ns)
+    ]
 
 
 def _select(part: Part, backup: VolumeBackup) -> None:

@@ -185,6 +185,21 @@ def test_a_stack_gets_one_recent_set_or_a_warning(db, uploads, until_s, expected
     assert f'"uploads" is {gap}' in warnings[0] if gap else not warnings
 
 
+def test_a_time_within_the_first_set_after_an_undone_deletion_gets_the_set_before_it():
+    stored = {
+        name: [
+            VolumeBackup(id=key, time=s * 10**9, volume_id=owner, reason="", set_id=key)
+            for key, s, owner in (("before", 10, f"old-{name}"), ("after", second, name))
+        ]
+        for name, second in (("db", 50), ("uploads", 52))
+    }
+    parts = [Part("volume", "default", name, name, stack="shop") for name in stored]
+    for part in parts:
+        choose_backup(part, stored[part.id], 51 * 10**9, any_volume=True)
+    assert not align_backups(parts, stored, 51 * 10**9)
+    assert [part.backup_id for part in parts] == ["before", "before"]
+
+
 def test_the_volumes_of_one_old_node_stay_together_and_those_of_others_spread():
     successors = {"old-1": "new-1"}
     assert rank_targets("old-1", ["new-2", "new-1"], successors)[0] == "new-1"
