@@ -66,6 +66,8 @@ def restore_deleted(client: Client, sources: Sources, lock: DeployLock, time: st
     deletion = _choose(client, state, deletions, time)
     if deletion.record != Record():
         client.report(f"Undoing the `down -v` of {deletion.time}")
+    if others := ", ".join(other.time for other in deletions if other is not deletion):
+        client.report(f"Other deletions, which -restore-from selects: {others}")
     lock.confirm()
     save_deletions(client, state, deletions)
 
@@ -80,6 +82,9 @@ def restore_deleted(client: Client, sources: Sources, lock: DeployLock, time: st
     try:
         for volume in deletion.volumes:
             _fill(client, _recreate(client, deletion, volume, successors), deletion, volume.id)
+    except KeyboardInterrupt:
+        client.warn("No service was started. Run this command again to finish the restore.")
+        raise
     except CliError as error:
         raise CliError(
             f"{error}\nNo service was started. Run this command again, or give up on the data with "
@@ -117,8 +122,8 @@ def _choose(client: Client, state: StackState, deletions: list[Deletion], time: 
         down = proposed(client.settings, "down", ["-v"])
         up = proposed(client.settings, "up", ["-restore-from", deletion.time])
         raise CliError(
-            f"No changes were made: {', '.join(newer)} may have new data. To keep that, omit -restore. "
-            f"To replace it with the data that was deleted at {deletion.time}, run:\n  {down}\n  {up}"
+            f"No changes were made: {', '.join(newer)} may have new or already restored data. To keep that, omit -restore. "
+            f"To replace it with the data that was deleted at {deletion.time}, run both of these, which can be undone too:\n  {down}\n  {up}"
         )
     return deletion
 

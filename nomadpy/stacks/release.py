@@ -26,6 +26,7 @@ from nomadpy.stacks.data_changes import detached, remember_mounts
 from nomadpy.stacks.deployed import attached_volumes, volume_sources
 from nomadpy.stacks.history import History, abandon_after, add_release, digest, same_jobs
 from nomadpy.stacks.jobs import stack_jobs, task_names
+from nomadpy.stacks.operations.deletions import warn_of_empty_volumes
 from nomadpy.stacks.plan import StackPlan
 from nomadpy.stacks.prefetch import prefetch_images
 from nomadpy.stacks.record import (
@@ -62,6 +63,8 @@ class Deployer:
     def submit(self, *, allow_data_loss: bool = False) -> Applied:
         """Verify the plan, create and seed its volumes, register its jobs, and record the release."""
         self.plan.verify(self._client.settings, allow_data_loss=allow_data_loss)
+        if self._stack.volumes and not self._state.jobs:
+            warn_of_empty_volumes(self._client, self._state)
         prefetch_images(self._client, self.plan)
         self._open_ports = {
             change.job: open_ports(self._client, self._state.namespace, change.job)

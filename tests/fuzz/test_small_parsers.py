@@ -130,7 +130,7 @@ PARSERS = {
     "shared context": (shared_context, CONTEXT, CliError),
     "SSH destination": (parse_destination, "ssh://me%40corp@[::1]:22", CliError),
     "stack record": (
-        lambda text: record._decode({"Path": "a", "Items": {record._ITEM: text}}),
+        lambda text: record._decode("a", {record._ITEM: text}),
         record._items(
             record.Record([record.Release(1, 2, "a", "b", {"c": record.JobRelease(3, "d")})])
         )["record"],

@@ -507,6 +507,13 @@ def test_interrupted_deletions_and_restores_finish_when_they_are_repeated(app, s
     assert stored() == ["kept", "kept"]
 
 
+def test_later_commands_mention_the_data_that_down_v_kept(app, stored):
+    app.cli("down", "-v")
+    assert "does not erase" in app.cli("down", "-v", "-erase")
+    app.define(app.volumes("one"), a={"volumes": ["one:/one"]})
+    assert "nomadpy up -restore-from" in app.up()
+
+
 def test_new_volumes_are_not_replaced_by_deleted_ones_without_a_request(app, stored):
     app.cli("down", "-v")
     app.volumes("one", "two")

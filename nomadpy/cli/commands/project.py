@@ -51,7 +51,9 @@ def _shortcut(
         operands=(max(least - 1, 0), most and most - 1),
         flags_end_after=target.flags_end_after and target.flags_end_after - 1,
         function=run,
-        examples=(),
+        examples=tuple(
+            line.replace(target.name, name).replace(" shop", "") for line in target.examples
+        ),
     )
 
 

@@ -110,6 +110,7 @@ def exec_(call: Call) -> int:
     "stack services [options] [<stack>] [<service>...]",
     "List a stack's services with their release and health, and the last and next run of scheduled ones.",
     flags=(JSON,),
+    examples=("nomadpy stack services shop",),
     operands=(0, None),
 )
 def services(call: Call) -> int:

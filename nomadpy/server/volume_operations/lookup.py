@@ -51,7 +51,7 @@ class VolumeLookup:
         for node in snapshot.nodes():
             if node.status == "ready" and not backup_problem(node):
                 return HostVolume(namespace=namespace, id="deleted", name=name, node_id=node.id)
-        raise NotFoundError("no node that is up has a backup repository")
+        raise NotFoundError("backups are not enabled, or every node that can read them is down")
 
     def reachable(self, request: calls.Read | calls.Write) -> HostVolume:
         """Return it if its node is up."""

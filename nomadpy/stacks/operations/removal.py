@@ -35,6 +35,7 @@ from nomadpy.stacks.release import remember_generations, remember_pins
 from nomadpy.stacks.requests import delete_volume, host_volumes
 from nomadpy.stacks.stopping import stop_in_order
 
+_AFTER_DELETION = "This does not erase what an earlier `down -v` kept. See `nomadpy volume copy list` and `nomadpy volume backup list`."
 BackUp = Callable[[Client, list[HostVolume]], dict[str, str]]
 """Backs up the volumes that it can, and returns the backup's ID for each of theirs."""
 
@@ -64,9 +65,10 @@ def take_down(
     states = [read_stack(client, namespace, name) for namespace in sorted(namespaces)]
     for state in states:
         if volumes and not jobs and not _doomed_volumes(state, active):
+            advice = _AFTER_DELETION if load_deletions(client, state) else "Check its name."
             client.warn(
                 one_line(
-                    f'Stack "{name}" has no jobs or volumes to delete in namespace "{state.namespace}". Check its name.'
+                    f'Stack "{name}" has no jobs or volumes to delete in namespace "{state.namespace}". {advice}'
                 )
             )
         if volumes and (doomed := _doomed_volumes(state, active)):

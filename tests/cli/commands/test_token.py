@@ -14,6 +14,9 @@ from tests.support.cli.faking import fake_agent, run
 METHOD = ("-type=JWT", "-max-token-ttl=1h", "-token-locality=local", "-config={}")
 EXTRA_ARGUMENTS = {
     "stack env set": ("-env-file=.env",),
+    "env set": ("A=1",),
+    "scale": ("a=1",),
+    "stack scale": ("shop", "a=1"),
     "cluster address": ("-advertise=192.0.2.1",),
     "cluster set": ("a=b",),
     "cluster revoke": ("-serial=ab",),
@@ -48,6 +51,10 @@ EXTRA_ARGUMENTS = {
     "var set": ("a", "b=c"),
 }
 NO_OPERAND = {
+    "env set",
+    "rollback",
+    "scale",
+    "stack scale",
     "acl token create",
     "backup enable",
     "cluster set",
