@@ -299,7 +299,12 @@ def test_a_writer_that_saturates_the_disk(guest, flags):
 
 def test_an_alert_names_a_lasting_writer(guest):
     assert guest.run("sysctl -n vm.dirty_ratio") == "5"
-    inside(guest, "a", "while dd if=/dev/zero of=/big bs=4M count=75 conv=fsync; do :; done", "-d")
+    inside(
+        guest,
+        "a",
+        "for n in 1 2 3 4; do while dd if=/dev/zero of=/big$n bs=4M count=75 oflag=direct; do :; done & done; wait",
+        "-d",
+    )
     assert guest.until(lambda: alerts(guest, "disk-saturated"), "the alert").keys() == {
         "job/shop-a"
     }
