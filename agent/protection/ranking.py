@@ -125,7 +125,7 @@ def is_tight(tasks: Sequence[Consumer], share: Share, available_mb: int) -> bool
 
 
 def choose_suspect(tasks: Sequence[Consumer], previous: Consumer | None) -> Consumer:
-    """Return the task that a warning names. Similar leaks do not take turns, which would restart the alert's wait."""
+    """Return the task that a warning names. Similar leaks do not alternate, which would restart the alert's wait."""
     leaks = [task for task in tasks if task.forecast_mb and task.trend.growth_mb]
     if not leaks:
         return max(tasks, key=by_blame)

@@ -109,7 +109,7 @@ class VolumeOperationEndpoints:
         """Start replacing an unused volume's files with the backup in the `backup` flag.
 
         With the `replica` flag instead, restart the volume's jobs on that generation, on the replica's node.
-        With `deleted`, fill an empty volume at once with the data that its node has kept of the volume with that ID.
+        With `deleted`, immediately fill an empty volume with the data that its node has kept of the volume with that ID.
         """
         if deleted_id := request.flags.get("deleted", "")[:36]:
             return await self._undelete(context, self._volumes.reachable(request), deleted_id)
