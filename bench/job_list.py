@@ -2,7 +2,7 @@
 
     ./run bench job_list [--jobs 5000]
 
-Requests are answered with generated rows, and the cost is the scripts' CPU time per frame, as in topology.py.
+Requests are answered with generated rows, and the cost is the scripts' CPU time per frame, from the browser's trace.
 """
 
 from __future__ import annotations
@@ -10,10 +10,33 @@ from __future__ import annotations
 import argparse
 import json
 from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
 
-from playwright.sync_api import sync_playwright
+from playwright.sync_api import Route, sync_playwright
 
-from bench.topology import ADDRESS, TRACED, Json, frames_of, serve_route, show
+UI_DIST = Path(__file__).parents[1] / "nomadpy/ui/dist"
+ADDRESS = "http://bench.invalid"
+TYPES = {
+    ".css": "text/css",
+    ".html": "text/html",
+    ".js": "text/javascript",
+    ".svg": "image/svg+xml",
+}
+Json = dict[str, Any]
+
+SCRIPT = frozenset(
+    (
+        "FunctionCall",
+        "EvaluateScript",
+        "RunMicrotasks",
+        "FireAnimationFrame",
+        "EventDispatch",
+        "TimerFire",
+    )
+)
+TRACED = ["devtools.timeline", "disabled-by-default-devtools.timeline"]
 
 STATES = ("healthy", "healthy", "healthy", "deploying", "failing", "stopped")
 NO_USAGE = json.dumps({"Timestamps": [], "Series": [], "Unreachable": []})
@@ -25,6 +48,46 @@ def job(number: int) -> Json:
     health = {"State": STATES[number % len(STATES)], "Running": 2, "Desired": 3, "Reason": "exit 1"}
     fixed = {"Namespace": "default", "NodePool": "default", "Type": "service", "Priority": 50}
     return {"ID": name, "Name": name, "Health": health, "SubmitTime": 10**18, **fixed}
+
+
+def serve_route(route: Route, rows: dict[str, list[Json]]) -> None:
+    """Serve a UI file or a mock API response."""
+    url = urlsplit(route.request.url)
+    if url.path.startswith("/ui"):
+        file = UI_DIST / url.path.removeprefix("/ui/")
+        file = file if file.is_file() else UI_DIST / "index.html"
+        route.fulfill(body=file.read_bytes(), content_type=TYPES[file.suffix])
+    elif url.path == "/v1/event/stream":
+        route.fulfill(status=403, body="Permission denied")
+    else:
+        route.fulfill(body=json.dumps(rows.get(url.path, {} if "operator" in url.path else [])))
+
+
+def frames_of(trace: bytes) -> list[float]:
+    """Milliseconds of script in each frame."""
+    events = [event for event in json.loads(trace)["traceEvents"] if "ts" in event]
+    threads = {(event["pid"], event["tid"]) for event in events if event["name"] == "Commit"}
+    frames, spent_us, until_us = [], 0, 0
+    for entry in sorted(events, key=lambda event: event["ts"]):
+        if (entry["pid"], entry["tid"]) not in threads:
+            continue
+        if entry["name"] == "Commit":
+            frames.append(spent_us / 1000)
+            spent_us = 0
+        elif entry["name"] in SCRIPT and entry["ts"] >= until_us:
+            # Its duration includes nested calls.
+            until_us = entry["ts"] + entry.get("dur", 0)
+            spent_us += entry.get("tdur", entry.get("dur", 0))
+    return [*frames, spent_us / 1000]
+
+
+def show(what: str, frames: list[float]) -> None:
+    """Print the results for one kind of interaction."""
+    ordered = sorted(frames)
+    median, p99 = ordered[len(ordered) // 2], ordered[int(len(ordered) * 0.99)]
+    print(
+        f"{what:24} frames {len(ordered):5}  p50 {median:5.2f} ms  p99 {p99:5.2f} ms  max {ordered[-1]:5.2f} ms"
+    )
 
 
 def main() -> None:
