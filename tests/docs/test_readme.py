@@ -20,6 +20,7 @@ FIGURES = {
     "for jobs of # allocations": "| Placements per second: 1,000 jobs of # allocations",
     "holds # allocations": "| `scale million --servers 1` | # allocations",
     "allocations in # GB": "| `scale million --servers 1` | * | * | # GB |",
+    "Nomad # is faster": "| Work | Nomad # |",
     "manages # nodes": "| `scale nodes` | * on # nodes |",
 }
 
