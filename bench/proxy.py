@@ -208,7 +208,7 @@ async def _start_proxy(
         return ProxiedService(namespace="default", name=name, port=port, instances=instances)
 
     services = [service("small", small, backends), service("large", large, [sender])]
-    await client.ask(Request(op="table", table=Table(services=services, addresses=(HOST,))))
+    await client.request(Request(op="table", table=Table(services=services, addresses=(HOST,))))
     return status.pid
 
 
@@ -263,7 +263,7 @@ async def _start_mtls_proxies(
     for name, table in (("near", near_table), ("far", far_table)):
         client = ProxyClient(str(directory / name))
         pids.append((await client.ensure()).pid)
-        await client.ask(Request(op="table", table=table))
+        await client.request(Request(op="table", table=table))
     return pids[0], pids[1]
 
 

@@ -151,7 +151,7 @@ class ExternalPlugin:
         settings = self._settings
         params = {"protocol": wire.PROTOCOL, "name": settings.name, "config": settings.config}
         try:
-            await session.ask("configure", params, settings.timeout_s)
+            await session.request("configure", params, settings.timeout_s)
         except DeviceError as error:
             session.end(f"configuration failed: {error.message}")
         except TimeoutError:
@@ -164,7 +164,7 @@ class ExternalPlugin:
         if session is None:
             raise DeviceError(f"device plugin {self.name} is not running")
         try:
-            response = await session.ask(method, params, self._settings.timeout_s)
+            response = await session.request(method, params, self._settings.timeout_s)
             return msgspec.convert(response, kind)
         except TimeoutError as error:
             session.end(f"no response to {method}")
@@ -196,7 +196,7 @@ class _Session:
         """The PID of the plugin, which leads its own process group."""
         return self._process.pid
 
-    async def ask(self, method: str, params: dict[str, Any], timeout_s: float) -> Any:
+    async def request(self, method: str, params: dict[str, Any], timeout_s: float) -> Any:
         """Send a request and return its result. Raises TimeoutError, or DeviceError if the plugin fails or exits."""
         if self.reason:
             raise DeviceError(f"the plugin exited: {self.reason}")

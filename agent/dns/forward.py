@@ -34,7 +34,7 @@ class Forwarder:
         self.chosen: tuple[Address, ...] = ()
         self.own: Collection[Address] = ()
 
-    async def ask(self, data: bytes, *, stream: bool) -> bytes:
+    async def request(self, data: bytes, *, stream: bool) -> bytes:
         """Return the first good answer, else the last bad one; b"" if no server answers. stream: use TCP."""
         result, untried = b"", self._servers()
         queries: dict[asyncio.Task[bytes], Address] = {}

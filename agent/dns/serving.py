@@ -183,7 +183,7 @@ class NameServer:
 
     async def _forward(self, sock: socket.socket, data: bytes, client: Any) -> None:
         try:
-            response = await self._forwarder.ask(data, stream=False)
+            response = await self._forwarder.request(data, stream=False)
         finally:
             self._forwarded -= 1
         _send(sock, response or refusal(data, SERVER_FAILURE), client)
@@ -217,7 +217,9 @@ class NameServer:
     async def _resolve_tcp(self, data: bytes, origin: _Origin) -> bytes:
         response = self._respond(data, origin, stream=True)
         if response is None:
-            response = await self._forwarder.ask(data, stream=True) or refusal(data, SERVER_FAILURE)
+            response = await self._forwarder.request(data, stream=True) or refusal(
+                data, SERVER_FAILURE
+            )
         return response
 
 

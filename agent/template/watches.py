@@ -48,14 +48,14 @@ Read = Callable[[Input, int], Awaitable[Reading]]
 
 
 class _Watch:
-    """One input. known: whether it has been read. error: the current read error. away: the servers are unreachable."""
+    """One input. known: whether it has been read. error: the current read error. unreachable: no server responds."""
 
     def __init__(self, wanted: Input) -> None:
         self.wanted = wanted
         self.known = False
         self.value: Any = None
         self.problem = ""
-        self.away = False
+        self.unreachable = False
         self.users: dict[Followed, Read] = {}
         self.task: asyncio.Task[None] | None = None
 
@@ -129,7 +129,12 @@ class Watches:
                 continue
             backoff.reset()
             changed = not watch.known or bool(watch.problem) or reading.value != watch.value
-            watch.known, watch.value, watch.problem, watch.away = True, reading.value, "", False
+            watch.known, watch.value, watch.problem, watch.unreachable = (
+                True,
+                reading.value,
+                "",
+                False,
+            )
             # Restored servers begin with a lower index.
             index = reading.index if reading.index >= index else 0
             if changed:
@@ -142,7 +147,7 @@ class Watches:
         message = cause.message if isinstance(cause, NomadError) else "internal error"
         if watch.problem != message:
             log.info("failed to read template input", input=str(watch.wanted), error=message)
-            watch.problem, watch.away = message, not isinstance(cause, _REJECTIONS)
+            watch.problem, watch.unreachable = message, not isinstance(cause, _REJECTIONS)
             self._notify(watch)
 
     def _notify(self, watch: _Watch) -> None:
@@ -188,7 +193,7 @@ class Followed:
         """Return the values of the inputs that have been read."""
         values = {item: watch.value for item, watch in self._used.items() if watch.known}
         for item, watch in self._used.items():
-            if watch.away and not watch.known and item in self._before:
+            if watch.unreachable and not watch.known and item in self._before:
                 values[item] = self._before[item]
         return values
 

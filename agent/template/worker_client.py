@@ -57,7 +57,7 @@ class ProcessRenderer:
     async def render(self, request: RenderRequest) -> Rendered:
         """See Renderer."""
         try:
-            return await self._workers.ask(request)
+            return await self._workers.request(request)
         except TimeoutError:
             return Rendered(error=f"rendering timed out after {self._max_s:g} s")
         except WorkerEndedError:

@@ -21,6 +21,11 @@ FORMER = {
     "agent.proxy.messages": {"agent.proxy.messages": "Fault=ListenerError"},
     "agent.runner.alloc_runner": {"runtime.event_loop.notifier": "Pulse=ChangeNotifier"},
     "agent.runner.context": {"agent.hooks.base": "SetupError"},
+    "api_client.client": {"api_client.client": "Answered=Response"},
+    "api_client.monitoring.retrying_reads": {
+        "api_client.monitoring.retrying_reads": "SteadyReader=RetryingReader"
+    },
+    "api_client.settings": {"api_client.settings": "proposed=format_command"},
     "cli.alloc": {"cli.commands.alloc.commands": "status stop restart signal stats one_task"},
     "cli.commands.chaos": {
         "faults.chaos.summary": "judged UNWELL NOT_INJECTED",
@@ -89,6 +94,7 @@ FORMER = {
     "cli.commands.operator.snapshot_source": {"local.snapshots": "SnapshotSource"},
     "cli.commands.postgres.members": {"_compat.host_commands": "member_runner"},
     "restore.hosts": {"provisioning.profile": "profile_of"},
+    "cli.core.hints": {"api_client.settings": "proposed=format_command"},
     "cli.files.volume_spec": {"cli.files.spec_values": "size_in_bytes"},
     "cli.job": {"cli.commands.job.commands": "run stop scale revert evaluate"},
     "cli.main": {"cli.registry": "Entry"},
@@ -109,6 +115,7 @@ FORMER = {
     "daemon.settings": {
         "daemon.setup.client_settings": "agent_config fingerprint_config network_settings template_settings"
     },
+    "faults.chaos.probe": {"faults.chaos.probe": "ask=send_probe"},
     "fsm.commands": {"fsm.codec": "encode_entry EntryCodec unknown_tag decode_entry"},
     "jobspec.availability": {"jobspec.availability": "availability_faults=availability_errors"},
     "jobspec.dependencies": {
@@ -134,6 +141,7 @@ KEYWORDS = {
         "MkdirPlugin.create": {"anew": "is_new"},
         "ExternalPlugin.create": {"anew": "is_new"},
     },
+    "api_client.errors": {"CliError.__init__": {"away": "unreachable"}},
     "chaos.keeping": {"GuardianClient.__init__": {"tell": "on_event"}},
     "chaos.pictures": {"Axis.bar": {"told": "tooltip"}},
     "hcl.faults": {
@@ -155,10 +163,17 @@ GROUPED = {
 MEMBERS = {
     "agent.access": {"TokenCheck.hear": "set_enabled"},
     "agent.agent": {"Agent.say": "publish_attributes"},
+    "agent.dns.forward": {"Forwarder.ask": "request"},
     "agent.drivers.docker.image.images": {"Images.have": "ensure"},
     "agent.node.registration": {"Registration.look": "fingerprint_host"},
+    "agent.proxy.controller.client": {"ProxyClient.ask": "request"},
+    "api_client.client": {"Client.ask": "request"},
+    "api_client.errors": {"CliError.away": "unreachable"},
     "chaos.history": {"Call.told": "describe"},
     "hcl.faults": {"DiagnosticError.fault": "problem", "HclError.faults": "problems"},
+    "server.alerts.problems": {"Condition.found": "problem"},
+    "simulator.cluster": {"SimCluster.ask": "request"},
+    "workers.pool": {"WorkerPool.ask": "request"},
 }
 """For each current or former module, the current names of its classes' methods and attributes."""
 _EXTENDED = {*FORMER, *KEYWORDS, *GROUPED, *MEMBERS}
@@ -245,10 +260,14 @@ def adapt(former_name: str, module: "ModuleType") -> None:
                 owner, name, _ungrouped(getattr(owner, name), parameter, getattr(module, struct))
             )
     for path, current in MEMBERS.get(key, {}).items():
-        from operator import attrgetter
-
         owner, name = _locate(module, path)
-        setattr(owner, name, getattr(owner, current, None) or property(attrgetter(current)))
+        setattr(owner, name, getattr(owner, current, None) or _alias(current))
+
+
+def _alias(name: str) -> property:
+    return property(
+        lambda self: getattr(self, name), lambda self, value: setattr(self, name, value)
+    )
 
 
 def _locate(module: "ModuleType", path: str) -> tuple[object, str]:
@@ -284,4 +303,6 @@ def _with_keywords(function: "Any", renamed: dict[str, str]) -> object:
 
     # This is inspect.CO_COROUTINE, but inspect is slow to import.
     is_async = function.__code__.co_flags & 0x80
-    return functools.wraps(function)(call_async if is_async else call)
+    wrapper = functools.wraps(function)(call_async if is_async else call)
+    vars(wrapper)["former_keywords"] = tuple(renamed)  # Its signature does not show them.
+    return wrapper

@@ -105,7 +105,7 @@ class WebOperations:
                 )
                 listener = await server.serve_socket(listening.dup())
                 try:
-                    return await self._workers.ask(call)
+                    return await self._workers.request(call)
                 finally:
                     listener.close()
         except TimeoutError:

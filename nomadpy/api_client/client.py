@@ -42,7 +42,7 @@ Query = dict[str, Any]
 _RequestKey = tuple[str, str, bytes | None]
 
 
-class Answered(NamedTuple):
+class Response(NamedTuple):
     """A complete HTTP response."""
 
     status: int
@@ -91,7 +91,7 @@ class Client:
         self._route = self.settings
         """The settings of the latest connection."""
         self._is_pinned = self._is_connecting = False
-        self._ahead: dict[_RequestKey, tuple[float, Answered]] = {}
+        self._ahead: dict[_RequestKey, tuple[float, Response]] = {}
         """The unused responses of `read_ahead`, each after its expiration time."""
         self._can_pipeline = True
 
@@ -126,25 +126,25 @@ class Client:
         self, path: str, query: Query | None = None, *, doing: str = "querying the agent"
     ) -> Any:
         """Send a GET and return the JSON body. Raises ApiError for any status other than 2xx."""
-        return self.ask("GET", path, query=query, doing=doing)[0]
+        return self.request("GET", path, query=query, doing=doing)[0]
 
     def get_indexed(
         self, path: str, query: Query | None = None, *, doing: str = "querying the agent"
     ) -> tuple[Any, int]:
         """Send a GET and return the JSON body and the index for a subsequent blocking query."""
-        return self.ask("GET", path, query=query, doing=doing)
+        return self.request("GET", path, query=query, doing=doing)
 
     def put(
         self, path: str, body: Any = None, query: Query | None = None, *, doing: str = "writing"
     ) -> Any:
         """Send a PUT and return the JSON body, or None if it is empty."""
-        return self.ask("PUT", path, body=body, query=query, doing=doing)[0]
+        return self.request("PUT", path, body=body, query=query, doing=doing)[0]
 
     def delete(self, path: str, query: Query | None = None, *, doing: str = "deleting") -> Any:
         """Send a DELETE and return the JSON body, or None if it is empty."""
-        return self.ask("DELETE", path, query=query, doing=doing)[0]
+        return self.request("DELETE", path, query=query, doing=doing)[0]
 
-    def ask(
+    def request(
         self, method: str, path: str, *, body: Any = None, query: Query | None = None, doing: str
     ) -> tuple[Any, int]:
         """Return a response's JSON body and index. Raises ApiError, or CliError if there is no response."""
@@ -162,7 +162,7 @@ class Client:
                 "Check NOMAD_ADDR."
             ) from cause
 
-    def failed(self, answer: Answered, doing: str) -> ApiError:
+    def failed(self, answer: Response, doing: str) -> ApiError:
         """Convert a response to an error. Explaining a permission error may require looking up the token."""
         text, advice = answer.body.decode("utf-8", "replace"), ""
         if answer.status == 403:
@@ -179,7 +179,7 @@ class Client:
         data: bytes | None = None,
         query: Query | None = None,
         headers: dict[str, str] | None = None,
-    ) -> Answered:
+    ) -> Response:
         """Send a request and return the response, whatever its status. Raises CliError if there is no response."""
         if self.settings.context and _is_write(method, path):
             _announce(self.settings.context)
@@ -198,7 +198,7 @@ class Client:
             try:
                 response = self._send(method, path, data, query, headers)
                 self._has_responded = True
-                answer = Answered(response.status, _lower(response), response.read())
+                answer = Response(response.status, _lower(response), response.read())
             except (OSError, http.client.HTTPException) as error:
                 was_connected = self._connection is not None
                 self.close()
@@ -258,7 +258,7 @@ class Client:
         for key, (response, body) in zip(keys, responses, strict=True):
             if response.status not in (200, 403, 404):
                 break  # Later responses would be older than this read's repetition.
-            self._ahead[key] = expires_s, Answered(response.status, _lower(response), body)
+            self._ahead[key] = expires_s, Response(response.status, _lower(response), body)
 
     @contextmanager
     def stream(
@@ -272,7 +272,7 @@ class Client:
             response = connection.getresponse()
             if response.status != 200:
                 raise self.failed(
-                    Answered(response.status, _lower(response), response.read()), doing
+                    Response(response.status, _lower(response), response.read()), doing
                 )
             yield iter(lambda: response.read1(65536), b"")
         except (OSError, http.client.HTTPException) as error:
@@ -443,14 +443,14 @@ class Client:
                 return CliError(
                     f"Got no complete response from {settings.ssh or settings.address}: {error}.\n"
                     "Check whether the command took effect, and try again. Another server is used if this one is down.",
-                    away=True,
+                    unreachable=True,
                 )
         untrusted = type(error).__name__ == "SSLCertVerificationError"
         if settings.ssh and not untrusted:
             return CliError(
                 f"Cannot reach the agent at {settings.address} through {settings.ssh}.\n"
                 f"Check that `ssh {settings.ssh}` works, that its sshd allows TCP forwarding, and that the agent is running.{others}",
-                away=True,
+                unreachable=True,
             )
         if not settings.context:
             return general
@@ -461,7 +461,7 @@ class Client:
         cause = str(general).partition("\n")[0]
         return CliError(
             f'{cause}{others}\nThe context is "{settings.context}". {advice}',
-            away=general.away or (bool(others) and not untrusted),
+            unreachable=general.unreachable or (bool(others) and not untrusted),
         )
 
     def _connection_error(self, error: Exception) -> CliError:
@@ -471,7 +471,7 @@ class Client:
             return CliError(
                 f"Cannot connect to the agent at {address}: connection refused.\n"
                 "Check that the agent is running and that NOMAD_ADDR is correct. For a local test cluster, run: nomadpy agent -dev",
-                away=True,
+                unreachable=True,
             )
         if isinstance(error, socket.gaierror):
             return CliError(
@@ -491,7 +491,7 @@ class Client:
             return CliError(
                 f"{address} closed the connection without responding.\n"
                 "The agent may be restarting. Check whether the command took effect, and try again.",
-                away=True,
+                unreachable=True,
             )
         if name.startswith("SSL"):
             return CliError(
@@ -503,10 +503,12 @@ class Client:
             return CliError(
                 f"The request to the agent at {address} timed out.\n"
                 "Check the address and any firewalls between you and the agent.",
-                away=True,
+                unreachable=True,
             )
         if isinstance(error, http.client.IncompleteRead):
-            return CliError(f"The response from {address} was cut off.\nTry again.", away=True)
+            return CliError(
+                f"The response from {address} was cut off.\nTry again.", unreachable=True
+            )
         if isinstance(error, http.client.HTTPException | ConnectionResetError | BrokenPipeError):
             advice = (
                 "If the agent uses TLS, use https:// in NOMAD_ADDR and set NOMAD_CACERT. "
@@ -517,7 +519,7 @@ class Client:
                 if self.settings.client_cert:
                     advice = "Check that the client certificate was issued by the cluster's CA and has not expired."
             text = f"{address} closed the connection without responding.\n{advice}"
-            return CliError(text, away=True)
+            return CliError(text, unreachable=True)
         return CliError(f"Cannot connect to the agent at {address}: {error}.\nCheck NOMAD_ADDR.")
 
 

@@ -32,13 +32,13 @@ _FORMER_TEXT = {
 class CliError(Exception):
     """An error that stops the command. The message states what failed, why, and what to do next.
 
-    `away` is true if the agent did not respond, which may be temporary.
+    `unreachable` is true if the agent did not respond, which may be temporary.
     """
 
-    def __init__(self, message: str, *, status: int = 1, away: bool = False) -> None:
+    def __init__(self, message: str, *, status: int = 1, unreachable: bool = False) -> None:
         super().__init__(message)
         self.status = status
-        self.away = away
+        self.unreachable = unreachable
 
     def has_code(self, _name: str, /) -> bool:
         """Return whether the agent responded with this code or subcode."""
@@ -47,7 +47,7 @@ class CliError(Exception):
     @property
     def is_temporary(self) -> bool:
         """Whether the same request is likely to succeed soon, as it does after a restart or an election."""
-        return self.away
+        return self.unreachable
 
     @property
     def is_rejection(self) -> bool:

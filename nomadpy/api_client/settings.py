@@ -59,7 +59,7 @@ def _context_settings(name: str) -> Settings:
     return get_context(name).settings() if name else Settings()
 
 
-def proposed(
+def format_command(
     settings: Settings,
     command: str,
     words: Iterable[str] = (),

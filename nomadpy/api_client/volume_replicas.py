@@ -9,7 +9,7 @@ import msgspec
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.polling import poll
-from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.routes.volumes import list_volumes
 from nomadpy.api_client.views import view
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeStub
@@ -90,7 +90,7 @@ def describe_policy(policy: ReplicationPolicy) -> str:
 
 def _steady_status(client: Client, volume: Volume) -> ReplicationStatus:
     """A copy continues through elections and agent restarts, so the wait for it does too."""
-    return SteadyReader(client, client.warn).retry(lambda: replication_status(client, volume))
+    return RetryingReader(client, client.warn).retry(lambda: replication_status(client, volume))
 
 
 def _route(volume: Volume) -> str:

@@ -110,7 +110,7 @@ async def _remove_workloads(config: Config, report: Report) -> list[str]:
             os.kill(exiting[-1], signal.SIGTERM)
     with contextlib.suppress(ProxyError):
         proxy = ProxyClient(os.path.join(client.state_dir, "proxy"))
-        exiting.append((await proxy.ask(Request(op="stop"))).pid)
+        exiting.append((await proxy.request(Request(op="stop"))).pid)
         report("Stopped the service proxy")
     haproxy = Haproxy(Path(client.state_dir) / "ingress")
     if (keepalived := Keepalived(haproxy.directory)).installed():

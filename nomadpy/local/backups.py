@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.polling import poll
-from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.views import view
 from nomadpy.backups import layout, recovery_file
 from nomadpy.backups.access import REQUEST_TIMEOUT_S, in_thread
@@ -194,7 +194,7 @@ class RecoveryTarget:
 
 def wait(client: Client, *, backups: bool, tests: bool) -> BackupOverview:
     """Report progress until each item that is due has had an attempt. The servers continue if this is interrupted."""
-    reader, shown = SteadyReader(client, client.warn), ""
+    reader, shown = RetryingReader(client, client.warn), ""
     done: set[tuple[str, ItemKey]] = set()
     clock, outage = SystemClock(), ""
     probed_s = clock.monotonic()

@@ -17,7 +17,7 @@ from functools import cached_property, partial
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.progress import Meter, meter_of
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.importers.target import ImageSource
 from nomadpy.local.build_order import predecessors
 from nomadpy.local.docker_cli import (
@@ -190,7 +190,9 @@ class ImageBuilder:
         ):
             return tag
         words = ["-username", "USER", parsed.registry]
-        hint = proposed(self._client.settings, "registry login", words, namespace=self._namespace)
+        hint = format_command(
+            self._client.settings, "registry login", words, namespace=self._namespace
+        )
         advice = f"To let the nodes pull it themselves, run: {hint}"
         if image is None or self._pull or not self._can_run(source, image):
             self._client.report(one_line(f"Pulling {tag}"), "image", tag)

@@ -19,7 +19,7 @@ import msgspec
 from nomadpy.agent.images.saved import ImageArchive
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.progress import meter_of
 from nomadpy.local.docker_cli import Docker, LocalImage
 from nomadpy.local.image_archive import read_archive
@@ -353,7 +353,7 @@ class _Upload:
                 "index": str(index),
                 "wait": "5s",
             }
-            listed, index = SteadyReader(self._client, self._client.warn).get_indexed(
+            listed, index = RetryingReader(self._client, self._client.warn).get_indexed(
                 "/v1/images", query, doing="replicating image"
             )
             copies = sum(

@@ -7,10 +7,10 @@ from collections.abc import Callable
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.polling import poll
-from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.routes.jobs import read_health
 from nomadpy.api_client.routes.lookups import find
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import Job
@@ -43,7 +43,7 @@ class BackupError(CliError):
 
 def hint(client: Client, command: str, *words: str) -> str:
     """Return a `postgres` command line for the same cluster and namespace."""
-    return proposed(client.settings, f"postgres {command}", words)
+    return format_command(client.settings, f"postgres {command}", words)
 
 
 def load(client: Client, name: str) -> Database | None:
@@ -139,7 +139,7 @@ def perform(run: Runner, member: Member, action: str) -> None:
 def wait_until_ready(client: Client, database: Database, *, backups: bool = False) -> list[Member]:
     """Report progress until the job is deployed and fully replicated, and optionally backed up. Raises CliError."""
     name, seen, progress_ns = database.name, set(), SystemClock.now_ns()
-    reader = SteadyReader(client, client.warn)
+    reader = RetryingReader(client, client.warn)
     for _ in poll():
         listed = reader.retry(lambda: members.read(client, name))
         current = [m for m in listed if m.state != "disconnected"]
@@ -167,7 +167,7 @@ def wait_until_ready(client: Client, database: Database, *, backups: bool = Fals
             progress_ns = SystemClock.now_ns()
         if SystemClock.now_ns() - progress_ns > STALL_S * 1e9:
             break
-    details = proposed(client.settings, "job status", [name])
+    details = format_command(client.settings, "job status", [name])
     raise StalledError(
         one_line(f'Database "{name}" is not ready: {reason}. It keeps trying. See: {details}')
     )
@@ -181,7 +181,7 @@ def _wait_for_checks(client: Client, name: str) -> None:
         if health.state == "healthy":
             return
     reason = f": {health.reason}" if health.reason else ""
-    details = proposed(client.settings, "job status", [name])
+    details = format_command(client.settings, "job status", [name])
     client.warn(
         one_line(
             f'Warning: the members of database "{name}" are running, but its job is not healthy yet{reason}. See: {details}'
@@ -201,7 +201,7 @@ def _deployment_wait(client: Client, name: str) -> str:
     if status == "successful" or health.state == "healthy":
         return ""
     if status == "failed":
-        undo = proposed(client.settings, "job rollback", [name])
+        undo = format_command(client.settings, "job rollback", [name])
         raise CliError(one_line(f"{health.reason}. To undo the change, run: {undo}"))
     # Checks fail while members start, and their states say more.
     is_routine = health.state == "deploying" or "check" in health.reason

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.postgres import control, members, sessions, tls, volumes
 from nomadpy.postgres.changes import (
     Changes,
@@ -75,7 +75,7 @@ def update(client: Client, previous: Database, changes: Changes) -> Database:
     try:
         control.wait_until_ready(client, database, backups=has_new_backup)
     except control.StalledError as error:
-        undo = proposed(client.settings, "job rollback", [database.name])
+        undo = format_command(client.settings, "job rollback", [database.name])
         raise CliError(f"{error}\nTo undo a change to its job, run: {undo}") from error
     except control.BackupError as error:
         # WAL that cannot be archived would fill the disk.

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.monitoring.polling import poll
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.postgres import control, members, operations, sessions
 from nomadpy.postgres.control import Runner
 from nomadpy.postgres.members import Member
@@ -83,7 +83,7 @@ def _reject_overridden(client: Client, database: Database, values: Row) -> None:
         for name in sessions.call(client, member, "overridden-parameters"):
             if name.lower() in values:
                 words = [member.alloc_id[:8], "psql", "-c", f"ALTER SYSTEM RESET {name}"]
-                reset = proposed(client.settings, "alloc exec", words)
+                reset = format_command(client.settings, "alloc exec", words)
                 raise CliError(
                     one_line(f"ALTER SYSTEM overrides {name} on {member.node}. First run: {reset}")
                 )
@@ -141,7 +141,7 @@ def _require_rejoin(client: Client, database: Database, member: Member) -> None:
 
 
 def _failure(client: Client, member: Member, reason: str) -> RestartError:
-    logs = proposed(client.settings, "alloc logs", ["-stderr", member.alloc_id[:8]])
+    logs = format_command(client.settings, "alloc logs", ["-stderr", member.alloc_id[:8]])
     return RestartError(
         one_line(
             f"The rollout stopped, because {member.node} did not come back ({reason}). See: {logs}"

@@ -13,7 +13,7 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.jobs import read_health
 from nomadpy.api_client.routes.lookups import find
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import views
 from nomadpy.models.access.variable import Variable
 from nomadpy.models.base import Wire
@@ -193,7 +193,7 @@ def _failover_advice(client: Client, current: list[Member], replication: str) ->
     if any(member.can_take_over for member in current):
         return []
     replica = next(member for member in current if member.state == "not streaming")
-    patronictl = proposed(client.settings, "alloc exec", [replica.alloc_id[:8], "patronictl"])
+    patronictl = format_command(client.settings, "alloc exec", [replica.alloc_id[:8], "patronictl"])
     lacking = "is over 1 MiB behind" if replication == "async" else "may lack commits"
     return [
         f"There is no primary. A replica that {lacking} does not take over on its own.",

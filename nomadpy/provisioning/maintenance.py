@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.routes.jobs import job_document, job_stubs
 from nomadpy.api_client.routes.nodes import list_nodes, node_allocations, read_node
 from nomadpy.api_client.views import view
@@ -147,7 +147,7 @@ def drained(client: Client, node: Node) -> Iterator[None]:
         yield
     finally:
         try:
-            SteadyReader(client, client.warn).retry(restore)
+            RetryingReader(client, client.warn).retry(restore)
         except CliError as error:
             raise CliError(
                 f"{error}\n{node.name} may still be ineligible. Run: nomadpy node drain -disable {node.id[:8]}"

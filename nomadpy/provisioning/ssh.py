@@ -113,13 +113,13 @@ class Session:
             self._connect()
 
     def call(self, operation: str, **arguments: object) -> Any:
-        """Run an operation once and return its result. Raises CliError, with `away` set if the outcome is unknown."""
+        """Run an operation once and return its result. Raises CliError, with `unreachable` set if the outcome is unknown."""
         request = {"id": SystemEntropy().uuid(), "operation": operation, "arguments": arguments}
         for delay_s in _RECONNECT_DELAYS_S:
             try:
                 return self._exchange(request)
             except CliError as error:
-                if not (error.away and self._may_reconnect) or self._is_closed:
+                if not (error.unreachable and self._may_reconnect) or self._is_closed:
                     raise
             self.report("Lost the connection. Reconnecting")
             time.sleep(delay_s)  # noqa: TID251
@@ -133,7 +133,7 @@ class Session:
             self._connect_if_up()
             return self._exchange(request)
         except CliError as error:
-            if not error.away:
+            if not error.unreachable:
                 raise
             return None
         finally:
@@ -184,7 +184,7 @@ class Session:
                 self._connect(stderr=errors.fileno(), timeout_s=_PROBE_TIMEOUT_S)
             except CliError as error:
                 errors.seek(0)
-                if not error.away or b"ssh: connect to host" in errors.read(_MAX_LINE_BYTES):
+                if not error.unreachable or b"ssh: connect to host" in errors.read(_MAX_LINE_BYTES):
                     raise
                 self._connect(stderr=subprocess.DEVNULL)
 
@@ -238,7 +238,7 @@ class Session:
         check = shlex.join(["ssh", *self.options, self.destination])
         raise CliError(
             f"The SSH connection to {self.destination} failed. Check that `{check}` works, and rerun this command.",
-            away=True,
+            unreachable=True,
         )
 
 

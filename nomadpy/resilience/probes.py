@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError, UsageError
-from nomadpy.faults.chaos.probe import TLS_FAILED, Target, ask, checked_url, session
+from nomadpy.faults.chaos.probe import TLS_FAILED, Target, checked_url, send_probe, session
 from nomadpy.importers.jobs.stack import JOB_FILE_KEY
 from nomadpy.pki.pem import plain_path, verifying_context
 from nomadpy.resilience.services import Service, Services
@@ -261,4 +261,4 @@ def _serving(urls: Sequence[str], rotation: _Rotation) -> list[str]:
 
 async def _failures(targets: Sequence[Target]) -> list[str]:
     async with session() as client:
-        return list(await asyncio.gather(*(ask(client, target) for target in targets)))
+        return list(await asyncio.gather(*(send_probe(client, target) for target in targets)))

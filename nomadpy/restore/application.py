@@ -16,7 +16,7 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.routes.jobs import job_document, job_stubs
 from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.routes.variables import read_items, write_items
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view, views
 from nomadpy.models.jobs.job import DATABASE_META, Job
 from nomadpy.models.nodes.host_volume import HostVolumeStub, host_requests, index_of, source_of
@@ -218,7 +218,7 @@ def _release_warnings(client: Client, stack: StackState, until_ns: int) -> list[
     earlier = [release for release in releases if release.time_ns <= until_ns]
     if earlier == releases:
         return []
-    history = proposed(client.settings, "stack history", [stack.name])
+    history = format_command(client.settings, "stack history", [stack.name])
     which = f"release {earlier[-1].number}" if earlier else "an earlier release"
     return [
         f"The data is from {which}, but the current code keeps running, and migrations are not repeated. See: {history}"
@@ -268,7 +268,7 @@ def _back_up_result(client: Client, parts: list[Part]) -> None:
         reason = problem or "the cluster's state has yet to record the restored database"
         client.warn(
             f"A backup of the result is pending: {reason.rstrip('.')}. Until it is done, losing the cluster would undo "
-            f"this restore. To finish it, run: {proposed(client.settings, 'backup run')}"
+            f"this restore. To finish it, run: {format_command(client.settings, 'backup run')}"
         )
 
 

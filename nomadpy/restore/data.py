@@ -7,7 +7,7 @@ from collections.abc import Callable
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.polling import poll
-from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.routes.volumes import remove_volume
 from nomadpy.api_client.views import view, views
@@ -35,7 +35,7 @@ class DataRestore:
     def __init__(self, client: Client, journal: Journal, save: Callable[[], object]) -> None:
         """save: stores the journal."""
         self._client, self._journal, self._save = client, journal, save
-        self._reader = SteadyReader(client, client.warn)
+        self._reader = RetryingReader(client, client.warn)
 
     def update_storage(self, recovery: RecoveryFile) -> None:
         """Give the cluster the recovery file's storage key, if the one in the snapshot no longer works."""

@@ -12,7 +12,7 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.routes.lookups import readable
 from nomadpy.api_client.routes.volumes import backups_by_name
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view, views
 from nomadpy.api_client.volumes import default_pool, finish_creation, wait_until_offered
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeStub
@@ -88,7 +88,7 @@ def restore_deleted(client: Client, sources: Sources, lock: DeployLock, time: st
     except CliError as error:
         raise CliError(
             f"{error}\nNo service was started. Run this command again, or give up on the data with "
-            f"`{proposed(client.settings, 'down', ['-v'])}`."
+            f"`{format_command(client.settings, 'down', ['-v'])}`."
         ) from error
     update_record(client, namespace, name, end_restore)
     save_deletions(client, state, [other for other in deletions if other is not deletion])
@@ -119,8 +119,8 @@ def _choose(client: Client, state: StackState, deletions: list[Deletion], time: 
     deletion, existing = matches[-1], views(HostVolumeStub, state.volumes)
     names, ids = {v.name for v in deletion.volumes}, {v.id for v in deletion.volumes}
     if newer := sorted(v.name for v in existing if v.name in names and v.id not in ids):
-        down = proposed(client.settings, "down", ["-v"])
-        up = proposed(client.settings, "up", ["-restore-from", deletion.time])
+        down = format_command(client.settings, "down", ["-v"])
+        up = format_command(client.settings, "up", ["-restore-from", deletion.time])
         raise CliError(
             f"No changes were made: {', '.join(newer)} may have new or already restored data. To keep that, omit -restore. "
             f"To replace it with the data that was deleted at {deletion.time}, run both of these, which can be undone too:\n  {down}\n  {up}"

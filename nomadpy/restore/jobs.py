@@ -5,8 +5,8 @@ from __future__ import annotations
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError
 from nomadpy.api_client.monitoring.polling import poll
-from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
+from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view
 from nomadpy.models.jobs import health
 from nomadpy.models.jobs.health import JobHealth
@@ -28,7 +28,7 @@ def wait_until_healthy(client: Client, parts: list[Part]) -> None:
         for part in (part for part in parts if not part.is_done):
             status = _health(client, part)
             if status.state == health.STOPPED and part.note:
-                start = proposed(
+                start = format_command(
                     client.settings, "job start", [part.name], namespace=part.namespace
                 )
                 part.error = (
@@ -68,7 +68,7 @@ def wait_until_healthy(client: Client, parts: list[Part]) -> None:
 def _health(client: Client, part: Part) -> JobHealth:
     path, query = f"/v1/job/{escaped(part.name)}/health", {"namespace": part.namespace}
     try:
-        document, _ = SteadyReader(client, client.warn).get_indexed(
+        document, _ = RetryingReader(client, client.warn).get_indexed(
             path, query, doing="reading a job's health"
         )
     except ApiError as error:

@@ -7,8 +7,8 @@ from typing import Any
 
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
+from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view, views
 from nomadpy.backups.selection import (
     choose_set,
@@ -78,7 +78,7 @@ def newer_backup_warning(
     candidates = _candidates(part, stored, until_ns)
     if not candidates or (newest := candidates[-1]).id == part.backup_id:
         return ""
-    restore = proposed(
+    restore = format_command(
         settings, "volume backup restore", [part.id[:8], newest.id], namespace=part.namespace
     )
     return (
@@ -252,6 +252,6 @@ def back_up_together(client: Client, parts: list[Part]) -> dict[str, str]:
 
 def _get(client: Client, part: Part, route: str = "", **query: Any) -> tuple[Any, int]:
     path, doing = f"/v1/volume/host/{part.id}{route}", f'reading volume "{part.name}"'
-    return SteadyReader(client, client.warn).get_indexed(
+    return RetryingReader(client, client.warn).get_indexed(
         path, {"namespace": part.namespace, **query}, doing=doing
     )

@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable, Iterator
 from datetime import timedelta
 
-from nomadpy.api_client.client import Answered
+from nomadpy.api_client.client import Response
 from nomadpy.models.access.variable import Variable
 from nomadpy.runtime.errors import ConflictError, NomadError, NotFoundError
 from nomadpy.sdk._cancellation import CURRENT, Canceled, CancelScope, Deadline
@@ -41,7 +41,7 @@ class Lock:
         """Whether the lease is still valid."""
         return self._lease.remaining_s > 0
 
-    def _send(self, operation: str, send: Callable[..., Answered]) -> bool:
+    def _send(self, operation: str, send: Callable[..., Response]) -> bool:
         """Return whether this process was still the holder."""
         timeout_s = min(self._ttl.total_seconds() / 4, RESPONSE_S)
         try:

@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from nomadpy.api_client.client import Answered, Query, Settings
+from nomadpy.api_client.client import Query, Response, Settings
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import resolve_settings
 from nomadpy.runtime.entropy import SystemEntropy
@@ -128,7 +128,7 @@ class Transport:
         query: Query | None = None,
         *,
         timeout_s: float = RESPONSE_S,
-    ) -> Answered:
+    ) -> Response:
         """Return a 2xx response, or a 409 with a JSON body, which may hold secrets and must not become a message."""
         data = None if body is None else msgspec.json.encode(body)
         with self.connection(timeout_s, reuse=True) as connection:
@@ -141,12 +141,12 @@ class Transport:
 
     def retry(
         self,
-        attempt: Callable[[], Answered],
+        attempt: Callable[[], Response],
         *,
         is_write: bool = False,
         is_idempotent: bool = True,
         within: timedelta = timedelta.max,
-    ) -> Answered:
+    ) -> Response:
         """Repeat a request while it fails temporarily. Once a write may have happened, every error is indefinite."""
         deadline, in_doubt = Deadline(min(self._retry_for, within)), False
         while True:
@@ -167,7 +167,7 @@ class Transport:
                     raise UnreachableError(error.message, status=error.status) from None
                 raise
 
-    def get(self, path: str, query: Query | None = None) -> Answered:
+    def get(self, path: str, query: Query | None = None) -> Response:
         """Send a GET."""
         return self.retry(lambda: self.send_once("GET", path, query=query))
 
@@ -184,7 +184,7 @@ class Transport:
         *,
         timeout_s: float = RESPONSE_S,
         within: timedelta = timedelta.max,
-    ) -> Answered:
+    ) -> Response:
         """Send a write to a route that honors `idempotency_token`. timeout_s limits each attempt, and `within` the retries."""
         query = {"idempotency_token": _entropy.uuid(), **(query or {})}
         # Servers recognize a retry only if its body is identical.
@@ -227,7 +227,7 @@ class Transport:
                 raise UnreachableError(reason)
 
 
-def decode(response: Answered, kind: type[T]) -> T:
+def decode(response: Response, kind: type[T]) -> T:
     """Decode a JSON response. An empty one is null."""
     try:
         return msgspec.json.decode(response.body or b"null", type=kind)

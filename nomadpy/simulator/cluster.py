@@ -347,7 +347,7 @@ class SimCluster:
         """Return the running servers."""
         return [s for s in self.servers if s.process is not None]
 
-    async def ask(
+    async def request(
         self, chance: SeededEntropy, method: Method[Q, R], request: Q, *, within_s: float
     ) -> R:
         """Call a random live server. Raises NomadError, TimeoutError."""

@@ -104,7 +104,9 @@ class Faults:
         if not self._may_be_finalized and max(formats, default=0) > cluster.first_formats[1]:
             cluster.broken.append("the log format rose before the upgrade was finalized")
         try:
-            await cluster.ask(self._entropy, operator.FINALIZE, Write(), within_s=CALL_TIMEOUT_S)
+            await cluster.request(
+                self._entropy, operator.FINALIZE, Write(), within_s=CALL_TIMEOUT_S
+            )
         except ConflictError:
             return False
         except (NomadError, TimeoutError):
@@ -242,7 +244,7 @@ class Faults:
         if not self._cluster.live():
             return
         try:
-            await self._cluster.ask(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
+            await self._cluster.request(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
         except (NomadError, TimeoutError):
             # This is a fault in itself: the operator does not know the outcome.
             self.done.append(f"{method}-unanswered")

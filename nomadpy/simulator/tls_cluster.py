@@ -185,7 +185,7 @@ class TlsCluster(SimCluster):
         """Store the initial CA in the cluster."""
         certificate, key = (pem.decode() for pem in self.first_ca)
         request = AuthorityWrite(authority=AuthorityRequest(certificate=certificate, key=key))
-        await self.ask(self.entropy, joining.SET_AUTHORITY, request, within_s=30)
+        await self.request(self.entropy, joining.SET_AUTHORITY, request, within_s=30)
 
     async def close(self) -> None:
         """Stop every process and close every connection."""

@@ -12,7 +12,7 @@ import msgspec
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.lookups import readable
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.service_inputs import ProjectIdentity
@@ -130,7 +130,7 @@ class StackPlan:
         if self.state.record.restoring_ns:
             raise CliError(
                 "No changes were made: a restore of the stack's volumes did not finish, so some may be empty. "
-                f"Finish it with `{proposed(settings, 'up', ['-restore'])}`, or give up on the data with `{proposed(settings, 'down', ['-v'])}`."
+                f"Finish it with `{format_command(settings, 'up', ['-restore'])}`, or give up on the data with `{format_command(settings, 'down', ['-v'])}`."
             )
         if not allow_data_loss:
             self.check_losses(settings, from_files=not self.scope.rollback_to)
@@ -152,7 +152,7 @@ class StackPlan:
             if isinstance(loss, Discarded):
                 words = ["-t=false", "-task", loss.task, loss.alloc_id[:8]]
                 words += ["tar", "-cC", loss.target, "."]
-                save = proposed(settings, "alloc exec", words, namespace=self.state.namespace)
+                save = format_command(settings, "alloc exec", words, namespace=self.state.namespace)
                 lines.append(f"    To keep it, pause writes and run: {save} | tar -xC ./DIRECTORY")
                 lines.append(
                     f"    Then mount ./DIRECTORY at {loss.target}, and add -reseed ./DIRECTORY."

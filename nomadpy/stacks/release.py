@@ -9,10 +9,10 @@ import msgspec
 
 from nomadpy.api_client.client import Client, Read, escaped
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.routes.jobs import deregister
 from nomadpy.api_client.routes.lookups import find
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.service_inputs import ServiceInputs
 from nomadpy.importers.stack_storage import base_name
@@ -157,7 +157,7 @@ class Deployer:
 
     def _replaced_jobs(self) -> list[Job]:
         """Return the jobs whose specification is no longer the one that this command registered."""
-        reader, replaced = SteadyReader(self._client, self._client.warn), []
+        reader, replaced = RetryingReader(self._client, self._client.warn), []
         listed = reader.retry(self._listed_indexes) if len(self._registered) > 1 else {}
         for document in self._registered:
             job = view(Job, document)
@@ -302,9 +302,9 @@ class Deployer:
         if history.is_current(target):
             if not history.is_reverting(target):
                 return f"Every service of release {target.number} is back on that release."
-            hint = proposed(settings, "stack ps", [state.name], namespace=state.namespace)
+            hint = format_command(settings, "stack ps", [state.name], namespace=state.namespace)
             return f"The return to release {target.number} has not finished. To check on it, run: {hint}"
-        hint = proposed(settings, "stack rollback", [state.name], namespace=state.namespace)
+        hint = format_command(settings, "stack rollback", [state.name], namespace=state.namespace)
         return f"The failed changes are still in place.\nTo return every service to release {target.number}, run: {hint}"
 
 

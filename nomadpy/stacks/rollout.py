@@ -14,10 +14,10 @@ import msgspec
 from nomadpy.api_client.client import Client, Read, escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.placement import waits
-from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.routes.jobs import deregister, read_health
 from nomadpy.api_client.routes.lookups import find
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import View, view, views
 from nomadpy.importers.jobs.stack import JobText
 from nomadpy.models.allocations.allocation import AllocationListStub, TaskState
@@ -96,7 +96,7 @@ def watch_job(
     client: Client, kind: type[View], job: Job | JobText | JobListStub, part: str
 ) -> Iterator[list[View]]:
     """Yield a job's evaluations or allocations at least once a second."""
-    reader, index = SteadyReader(client, client.warn), 0
+    reader, index = RetryingReader(client, client.warn), 0
     while True:
         path, query, _ = _watch_request(job, part, index)
         rows, index = reader.get_indexed(path, query, doing=f"listing {part}")
@@ -178,7 +178,7 @@ def _confirm(rollout: Rollout, registered: list[tuple[JobText, Row]]) -> int:
 def _health(client: Client, job: JobText) -> JobHealth | None:
     """Return None if the job has been purged, or the servers are too old to report health."""
     read = partial(read_health, client, job.id, job.namespace)
-    return SteadyReader(client, client.warn).retry(read)
+    return RetryingReader(client, client.warn).retry(read)
 
 
 def _describe(job: JobText, health: JobHealth) -> str:
@@ -225,7 +225,7 @@ def _started(rollout: Rollout, job: JobText, response: JobRegisterResponse, *, t
             settled_ns = 0
         is_crash_looping = not to_end and len(restart_counts) > _MAX_RESTARTS
         if is_crash_looping or any(_has_failed(alloc) or _is_unhealthy(alloc) for alloc in current):
-            hint = proposed(client.settings, "job status", [job.id], namespace=job.namespace)
+            hint = format_command(client.settings, "job status", [job.id], namespace=job.namespace)
             client.warn(
                 one_line(f'Job "{job.id}" has failed or is unhealthy. For details, run: {hint}')
             )

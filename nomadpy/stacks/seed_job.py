@@ -6,7 +6,7 @@ import contextlib
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.views import view
 from nomadpy.models.images import ARCHITECTURE_TARGET, DATA_DIRECTORY
 from nomadpy.models.jobs.health import JobHealth
@@ -31,7 +31,7 @@ def run_to_completion(client: Client, job: Row, operation: str) -> str:
     """Run a batch job, and return why it failed or cannot be placed, or "". Raises CliError."""
     query = {"namespace": job["Namespace"]}
     client.put("/v1/jobs", {"Job": job}, query, doing=operation)
-    reader, index, blocked = SteadyReader(client, client.warn), 0, 0
+    reader, index, blocked = RetryingReader(client, client.warn), 0, 0
     while True:
         waiting = {**query, "index": index or None, "wait": "2s"}
         document, index = reader.get_indexed(

@@ -11,7 +11,7 @@ from functools import partial
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import views
 from nomadpy.importers.jobs.stack import Stack
 from nomadpy.importers.model import slug
@@ -84,7 +84,9 @@ class Seeding:
 
     def _warn_incomplete(self, volume: HostVolumeStub) -> None:
         words = ["-type=host", volume.id]
-        delete = proposed(self._client.settings, "volume delete", words, namespace=self._namespace)
+        delete = format_command(
+            self._client.settings, "volume delete", words, namespace=self._namespace
+        )
         self._client.warn(
             f'The volume "{volume.name}" is incomplete and will not be used. To delete it, run: {delete}'
         )

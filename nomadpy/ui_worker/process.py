@@ -11,7 +11,7 @@ from urllib.parse import unquote
 import msgspec
 
 from nomadpy.acl.missing_permission import HEADER
-from nomadpy.api_client.client import Answered, Client, Settings
+from nomadpy.api_client.client import Client, Response, Settings
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.progress import ProgressEvent
 from nomadpy.runtime.printable import printable
@@ -23,7 +23,7 @@ from nomadpy.workers.web_operations import OperationRequest, OperationResult
 class _BrowserClient(Client):
     """Reports a denial's reason instead of advice about environment variables."""
 
-    def failed(self, answer: Answered, doing: str) -> ApiError:
+    def failed(self, answer: Response, doing: str) -> ApiError:
         reason = unquote(answer.headers.get(HEADER.lower(), ""))
         return ApiError(
             answer.status, answer.body.decode("utf-8", "replace"), doing, reason, answer.headers

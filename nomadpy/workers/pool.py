@@ -52,7 +52,7 @@ class WorkerPool(Generic[R]):
         self._idle: list[_Worker] = []
         self._slots = asyncio.Semaphore(processes)
 
-    async def ask(self, request: object) -> R:
+    async def request(self, request: object) -> R:
         """Return the reply. Raises TimeoutError, WorkerEndedError, WorkerStartError."""
         async with self._slots:
             if self._idle:
@@ -74,7 +74,7 @@ class WorkerPool(Generic[R]):
         worker.stay()
         try:
             async with asyncio.timeout(self._max_s):
-                response = await worker.ask(request, self._max_bytes)
+                response = await worker.request(request, self._max_bytes)
         except TimeoutError:
             await worker.end()
             raise
@@ -100,7 +100,7 @@ class _Worker:
         assert self._process.stdout is not None
         await self._process.stdout.readexactly(4)
 
-    async def ask(self, request: object, max_bytes: int) -> bytes:
+    async def request(self, request: object, max_bytes: int) -> bytes:
         """Raises OSError or EOFError if the worker has exited."""
         pipe, responses = self._process.stdin, self._process.stdout
         assert pipe is not None

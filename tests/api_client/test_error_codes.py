@@ -61,7 +61,7 @@ def test_a_real_agent_sends_the_codes():
             ("stale-index", "PUT", "/v1/jobs", {"Job": job, "EnforceIndex": True}),
         ):
             with pytest.raises(ApiError) as raised:
-                client.ask(method, path, body=body, doing="testing")
+                client.request(method, path, body=body, doing="testing")
             raised.value.body = "reworded"
             assert raised.value.has_code(code), raised.value
         client.close()

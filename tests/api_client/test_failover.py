@@ -70,7 +70,7 @@ def request(method="GET", path="/v1/jobs", **changes):
     failover._by_context.clear()
     settings = contexts.get_context("prod").settings()._replace(**changes)
     with contextlib.closing(Client(settings)) as client:
-        return client.ask(method, path, doing="testing")[0]
+        return client.request(method, path, doing="testing")[0]
 
 
 def crash(agent):

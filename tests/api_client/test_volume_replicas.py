@@ -11,7 +11,7 @@ from nomadpy.models.nodes.volume_replica import ReplicationStatus
 
 def test_the_wait_for_a_copy_survives_an_agent_restart(monkeypatch):
     monkeypatch.setattr(retrying_reads, "_PAUSE_S", 0)
-    responses = [CliError("connection refused", away=True), {"State": "current", "Time": 2}]
+    responses = [CliError("connection refused", unreachable=True), {"State": "current", "Time": 2}]
     client = Mock(**{"get.side_effect": responses})
     before = ReplicationStatus(state="current", time=1)
     assert volume_replicas.wait_for_copy(client, HostVolumeStub(), before).time == 2

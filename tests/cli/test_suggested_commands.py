@@ -14,7 +14,7 @@ COMPUTED = "\0"
 """Stands for an expression, which can produce any number of words."""
 QUOTED = re.compile(r"`nomadpy ([^`]+)`")
 TO_PASTE = re.compile(r"(?::\s+|\n  +)nomadpy ((?:(?!  |[.,;] | [(|]).)+)")
-MAY_SUGGEST = re.compile(r'(`|: |  |")nomadpy |proposed\(')
+MAY_SUGGEST = re.compile(r'(`|: |  |")nomadpy |format_command\(')
 DESTROYS_DATA = re.compile(
     r"var put|var purge|system gc|volume (claim )?delete|.* -(force|purge|no-merge)\b(?!-)"
 )
@@ -53,7 +53,7 @@ def suggestions(node):
     """Yield each command line, and whether it is meant to be complete."""
     if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
         return
-    if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "proposed":
+    if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "format_command":
         yield " ".join(map(text_of, node.args[1:])), True
     if isinstance(node, ast.Constant | ast.JoinedStr):
         yield from ((line, False) for line in QUOTED.findall(text_of(node)))
@@ -106,7 +106,7 @@ def suggested():
         ('f"To retry, run: nomadpy job run -retry {path}"', "not defined: -retry"),
         ('"To create it, run: nomadpy acl policy apply"', "too few"),
         ('"run `nomadpy system gc now`"', "too many"),
-        ('proposed(settings, "job stop", ["-delete", name])', "not defined: -delete"),
+        ('format_command(settings, "job stop", ["-delete", name])', "not defined: -delete"),
     ],
 )
 def test_the_check_recognizes_a_broken_suggestion(source, expected):

@@ -133,7 +133,7 @@ def test_a_task_starts_with_cluster_dns_after_a_reboot(cluster):
     first = cluster.wait_log(alloc, "start: nameserver 172.26.64.1\n")
     agent = cluster.clients[0]
     proxy = ProxyClient(str(agent.folder / "data" / "client" / "proxy"))
-    proxy_pid = asyncio.run(proxy.ask(Request(op="status"))).pid
+    proxy_pid = asyncio.run(proxy.request(Request(op="status"))).pid
     agent.kill()
     pids = [proxy_pid, *processes_in({alloc["ID"]})]
     for pid in pids:

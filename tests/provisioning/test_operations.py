@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from nomadpy.api_client.client import Answered
+from nomadpy.api_client.client import Response
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.command_lock import CommandLock
 from nomadpy.config.load import load
@@ -208,7 +208,7 @@ def test_a_volume_that_was_moving_when_its_host_died_is_not_given_up(
     hosts.add_volume("db", "h3")
     move = {"ID": "m", "Kind": "move", "Step": "stop", "NodeID": "other"}
     hosts.responses["/v1/volume/host/db"] = hosts.volumes["db"] | {"Operation": move}
-    hosts.responses["/v1/volume/host/db/recover"] = Answered(409, {}, b"a move is in progress")
+    hosts.responses["/v1/volume/host/db/recover"] = Response(409, {}, b"a move is in progress")
     if ends:
         monkeypatch.setattr(time, "sleep", lambda _: hosts.responses.clear())
     expected = (

@@ -66,12 +66,12 @@ async def install(cluster: SimCluster, formats: Formats) -> None:
 
 
 async def finalize(cluster: SimCluster) -> dict:
-    response = await cluster.ask(cluster.entropy, operator.FINALIZE, Write(), within_s=30)
+    response = await cluster.request(cluster.entropy, operator.FINALIZE, Write(), within_s=30)
     return json.loads(response.body)
 
 
 async def upgrade_status(cluster: SimCluster) -> dict:
-    response = await cluster.ask(cluster.entropy, operator.CLUSTER_STATUS, Read(), within_s=30)
+    response = await cluster.request(cluster.entropy, operator.CLUSTER_STATUS, Read(), within_s=30)
     return json.loads(response.body)["Upgrade"]
 
 
@@ -128,7 +128,7 @@ def test_a_removed_server_does_not_block_finalization() -> None:
         old = cluster.servers[2]
         await old.crash(power=True)
         await asyncio.sleep(10)
-        await cluster.ask(cluster.entropy, operator.REMOVE_PEER, Write(id=old.id), within_s=30)
+        await cluster.request(cluster.entropy, operator.REMOVE_PEER, Write(id=old.id), within_s=30)
         assert (await finalize(cluster))["LogFormat"] == HIGHEST
 
     run_scenario(scenario, old=True)

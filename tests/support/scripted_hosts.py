@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from nomadpy.api_client import contexts, logins
-from nomadpy.api_client.client import Answered, Client
+from nomadpy.api_client.client import Client, Response
 from nomadpy.api_client.errors import CliError
 from nomadpy.backups import recovery_file
 from nomadpy.backups.s3 import StoredBackup
@@ -192,7 +192,7 @@ class ScriptedHosts:
                 (h for h in self.hosts.values() if h.is_on and h.address == host.address), None
             )
         if host is None:
-            raise CliError(f"The SSH connection to {session.destination} failed.", away=True)
+            raise CliError(f"The SSH connection to {session.destination} failed.", unreachable=True)
         return host
 
     def _exchange(self, session, request):
@@ -289,7 +289,7 @@ class ScriptedHosts:
             if not (
                 agent := next((h for h in self.members if h.address == address and h.is_on), None)
             ):
-                raise CliError(f"{address} is unreachable", away=True)
+                raise CliError(f"{address} is unreachable", unreachable=True)
             if method != "GET":
                 body = self._write(path, query, json.loads(data or "{}"))
                 self._step(f"{method} {path}")
@@ -298,7 +298,7 @@ class ScriptedHosts:
             else:
                 body = self._documents(agent, query or {})[path]
             return (
-                body if isinstance(body, Answered) else Answered(200, {}, msgspec.json.encode(body))
+                body if isinstance(body, Response) else Response(200, {}, msgspec.json.encode(body))
             )
 
     def _documents(self, agent, query):

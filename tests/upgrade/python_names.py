@@ -105,10 +105,12 @@ def _parameters(value: object) -> list[str]:
             return []
         if not is_record and not getattr(value.__init__, "__module__", "").startswith("nomadpy"):
             return [UNKNOWN]
+    function = value.__init__ if inspect.isclass(value) else value
+    former = [f":{name}=" for name in getattr(function, "former_keywords", ())]
     return [
         _PREFIXES[p.kind] + p.name + "=" * (p.default is not Parameter.empty)
         for p in inspect.signature(value).parameters.values()
-    ]
+    ] + former
 
 
 def _call_problems(old: list[str], new: list[str]) -> Iterator[str]:

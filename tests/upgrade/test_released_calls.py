@@ -16,6 +16,20 @@ AGENT = 'data_dir = "/data"\nserver { enabled = true }\n'
 
 # Each program also passes on its release.
 PROGRAMS = {
+    "f042360d": """
+from nomadpy.api_client.client import Answered, Client, Settings
+from nomadpy.api_client.errors import CliError
+from nomadpy.cli.core.hints import proposed
+
+error = CliError("no response", away=True)
+assert error.away
+error.away = False
+assert not error.away
+client = Client(Settings())
+client.raw = lambda *_, **__: Answered(200, {"x-nomad-index": "7"}, b"[]")
+assert client.ask("GET", "/v1/jobs", doing="listing") == ([], 7)
+assert proposed(Settings(), "job status") == "nomadpy job status"
+""",
     "7652b5c": """
 from nomadpy import mutations
 from nomadpy.errors import ConfigError

@@ -42,7 +42,7 @@ class ProxyClient:
         self._version = code_version()
         self._moved = 0
 
-    async def ask(self, request: Request) -> Status:
+    async def request(self, request: Request) -> Status:
         """Send a request. Raises ProxyError if the process does not respond."""
         try:
             async with asyncio.timeout(ANSWER_S + request.wait_s):
@@ -72,7 +72,7 @@ class ProxyClient:
 
     async def _ensure(self) -> Status:
         try:
-            status = await self.ask(Request(op="status"))
+            status = await self.request(Request(op="status"))
         except ProxyError:
             status = None
         if status is not None and status.version == self._version:
@@ -88,7 +88,7 @@ class ProxyClient:
                 while True:
                     await asyncio.sleep(0.02)
                     try:
-                        started = await self.ask(Request(op="status"))
+                        started = await self.request(Request(op="status"))
                     except ProxyError:
                         continue
                     if started.version == self._version and started.pid != old_pid:

@@ -145,7 +145,7 @@ class NodeProxy:
         finally:
             if self._end_with_agent and self._runs:
                 try:
-                    await self._client.ask(Request(op="stop"))
+                    await self._client.request(Request(op="stop"))
                 except ProxyError as error:
                     log.warning("failed to stop service proxy", error=error.message)
 
@@ -153,7 +153,7 @@ class NodeProxy:
         """Fetch the latest stats."""
         if self._runs:
             try:
-                self._apply_status(await self._client.ask(Request(op="status")))
+                self._apply_status(await self._client.request(Request(op="status")))
             except ProxyError:
                 # `_feed` reports the error.
                 return
@@ -248,7 +248,7 @@ class NodeProxy:
         status = await self._client.ensure()
         self._runs = True
         if sent != (status.pid, table):
-            status = await self._client.ask(Request(op="table", table=table))
+            status = await self._client.request(Request(op="table", table=table))
             self._apply_status(status)
             self._feed_updated.beat()
         await self._open_firewall(table)
@@ -278,7 +278,7 @@ class NodeProxy:
     async def _is_process_running(self) -> bool:
         """Whether an earlier agent's proxy process is running. It may still serve deleted services."""
         try:
-            await self._client.ask(Request(op="status"))
+            await self._client.request(Request(op="status"))
         except ProxyError:
             return False
         return True
@@ -292,7 +292,7 @@ class NodeProxy:
                 self.figures = []
                 await upcoming.wait()
             try:
-                status = await self._client.ask(
+                status = await self._client.request(
                     Request(op="status", alarms=alarms, wait_s=REPORT_S)
                 )
             except ProxyError:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.views import view, views
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.serving import is_unready
@@ -26,7 +26,7 @@ def watched_services(group: TaskGroup | None) -> list[Service]:
 
 
 def read_services(
-    reader: SteadyReader, alloc_id: str, index: int = 0
+    reader: RetryingReader, alloc_id: str, index: int = 0
 ) -> tuple[list[ServiceRegistration], int]:
     """Return an allocation's registrations and their index. With `index`, wait briefly for a change."""
     query = {"index": str(index), "wait": "2s"} if index else None
@@ -36,7 +36,7 @@ def read_services(
     return views(ServiceRegistration, rows or []), index
 
 
-def wait_for_checks(reader: SteadyReader, alloc_id: str) -> str:
+def wait_for_checks(reader: RetryingReader, alloc_id: str) -> str:
     """Return "" once the allocation's checks pass, or the reason if it stops or its `healthy_deadline` passes. Raises CliError."""
     clock = SystemClock()
     started_s, index = clock.monotonic(), 0

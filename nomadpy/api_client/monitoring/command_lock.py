@@ -15,7 +15,7 @@ from typing import Any, ClassVar, Self, TypeVar
 
 from nomadpy.api_client.client import Client, Read
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.printable import one_line
@@ -176,7 +176,7 @@ class CommandLock:
                     return False
                 if stored.get("Lock"):
                     raise CliError(
-                        f"The lock on {self._subject} is expiring.", away=True
+                        f"The lock on {self._subject} is expiring.", unreachable=True
                     ) from error
                 self._lock(client)
             return True
@@ -198,7 +198,7 @@ class CommandLock:
         return dict(client.put(self._path, body, query, doing=f"locking {self._subject}"))
 
     def _retry(self, request: Callable[[], _T]) -> _T:
-        return SteadyReader(self._client, self._client.warn).retry(request)
+        return RetryingReader(self._client, self._client.warn).retry(request)
 
     def _connect(self) -> contextlib.closing[Client]:
         return contextlib.closing(Client(self._client.settings, answer_s=TTL_S / 3))

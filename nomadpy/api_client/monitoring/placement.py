@@ -6,7 +6,7 @@ from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 
 
 def failure_lines(client: Client, metrics: dict[str, Any], indent: str = "  ") -> list[str]:
@@ -44,7 +44,7 @@ def _quota_hint(client: Client, quota: str) -> str:
             "Stop unneeded jobs or ask an operator to raise the quota. "
             'To view the quota, your token needs quota { policy = "read" }'
         )
-    command = proposed(client.settings, "quota status", [quota], namespace="")
+    command = format_command(client.settings, "quota status", [quota], namespace="")
     return f"To see quota usage, run: {command}"
 
 

@@ -17,7 +17,7 @@ _PAUSE_S = 1.0
 _T = TypeVar("_T")
 
 
-class SteadyReader:
+class RetryingReader:
     """Blocking reads that survive restarts and elections. `report` is called once per outage and once on recovery."""
 
     def __init__(self, client: Client, report: Callable[[str], None]) -> None:

@@ -6,7 +6,7 @@ from typing import Any
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 
 Row = dict[str, Any]
 
@@ -38,7 +38,7 @@ def follow_operation(client: Client, volume: Row, started: Row) -> Row:
     namespace, source_id = _scope(volume), volume["NodeID"]
     index, reported = 0, ""
     while True:
-        volume, index = SteadyReader(client, client.warn).get_indexed(
+        volume, index = RetryingReader(client, client.warn).get_indexed(
             f"/v1/volume/host/{volume['ID']}",
             {**namespace, "index": index or None, "wait": "30s"},
             doing=f"following the {kind}",

@@ -309,7 +309,7 @@ def _channel_path(name: str) -> str:
 def _write(call: Call, method: str, path: str, body: Json | None, doing: str) -> Any:
     scope = _scope(call)
     try:
-        return call.client.ask(method, path, body=body, query=scope, doing=doing)[0]
+        return call.client.request(method, path, body=body, query=scope, doing=doing)[0]
     except ApiError as error:
         if error.code == 403 and scope["namespace"] == "*":
             raise CliError(f"{error}\nTo cover only your own namespace, add -namespace.") from error

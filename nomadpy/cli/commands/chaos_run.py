@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands import chaos_cluster
 from nomadpy.cli.commands.chaos_options import options_of, service_faults, tests_application
 from nomadpy.cli.commands.node.faults import LEADER, parse_fault
@@ -193,7 +193,7 @@ def _suggest_repair(services: Services, outcome: Outcome) -> None:
     for name in dict.fromkeys(name for result in broken for name in result.suspects):
         job = services.by_name[name].job
         command = "job status" if name in down else "job restart"
-        hint = proposed(services.client.settings, command, [job.id], namespace=job.namespace)
+        hint = format_command(services.client.settings, command, [job.id], namespace=job.namespace)
         warn(f"{name} may still be broken. Run: {hint}")
 
 

@@ -18,7 +18,7 @@ from nomadpy.api_client.server_routes import with_public_host
 from nomadpy.cli.commands.context import REPLACE, SSH_FLAGS, USE, from_settings, verify_and_save
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import UsageError, text
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import parse_duration, say, stamp_text, warn
 from nomadpy.local.text_input import read_file
 
@@ -70,7 +70,9 @@ def share(call: Call) -> int:
     known = _servers_to_share(client)
     token = client.put("/v1/acl/token", request, doing="creating the token")
     expiry = f" until {stamp_text(token['ExpirationTime'])}" if token.get("ExpirationTime") else ""
-    revoke = proposed(client.settings, "acl token delete", [token["AccessorID"]], namespace="")
+    revoke = format_command(
+        client.settings, "acl token delete", [token["AccessorID"]], namespace=""
+    )
     warn(
         f"Gave {call.operand()} the {role} role in {scope}{expiry}. To revoke it, run: {revoke}\n"
         "Send the output privately. The recipient runs: nomadpy context import -name NAME -use FILE"

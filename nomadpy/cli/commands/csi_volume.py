@@ -10,7 +10,7 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.commands.job.status import allocs_table
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.id_lookup import Row, _namespace_note, full_node_id, in_namespace, say_none
 from nomadpy.cli.core.output import pairs, say, section, short, size, table, warn
 
@@ -139,7 +139,7 @@ def find_volume(client: Client, wanted: str) -> Row:
         raise CliError(f"{wanted!r} matches multiple volumes.\n\n{volumes_table(matches)}")
     raise CliError(
         f'No CSI volume matches the ID or prefix "{wanted}"{_namespace_note(client)}. To list volumes, run: '
-        f"{proposed(client.settings, 'volume status')}"
+        f"{format_command(client.settings, 'volume status')}"
     )
 
 

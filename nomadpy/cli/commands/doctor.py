@@ -182,4 +182,6 @@ def _cluster(settings: Settings, fix: str) -> Iterator[Finding]:
         yield from _check_alerts(get, is_limited=403 in statuses)
     except CliError as error:
         message, _, advice = str(error).partition("\n")
-        yield Finding("api", "fail", message.rstrip("."), fix if error.away else advice or fix)
+        yield Finding(
+            "api", "fail", message.rstrip("."), fix if error.unreachable else advice or fix
+        )

@@ -7,7 +7,7 @@ from nomadpy.api_client.monitoring.placement import failures
 from nomadpy.cli.commands.job.status import allocs_table, evaluations_table
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.id_lookup import find_eval, say_none
 from nomadpy.cli.core.open_ui import UI, open_page
 from nomadpy.cli.core.output import agreed, each_line, pairs, say, section, short, stamp, warn
@@ -121,7 +121,7 @@ def delete(call: Call) -> int:
     if bool(expression) == bool(call.operands):
         raise UsageError("Specify either an evaluation ID or -filter")
     response = client.get("/v1/operator/scheduler/configuration", doing="querying the scheduler")
-    configure = proposed(client.settings, "operator scheduler set-config", namespace="")
+    configure = format_command(client.settings, "operator scheduler set-config", namespace="")
     if not response["SchedulerConfig"]["PauseEvalBroker"]:
         raise CliError(
             "The eval broker must be paused before you can delete evaluations.\n"
@@ -141,7 +141,7 @@ def delete(call: Call) -> int:
             say("Canceled. Nothing was deleted.")
             return 0
         body = {"Filter": expression}
-    done, _ = client.ask("DELETE", "/v1/evaluations", body=body, doing="deleting evaluations")
+    done, _ = client.request("DELETE", "/v1/evaluations", body=body, doing="deleting evaluations")
     say(f"Deleted {_evaluations(done['Count'])}")
     if remaining := count - done["Count"]:
         say(f"Kept {_evaluations(remaining)} that active jobs still need")

@@ -14,7 +14,7 @@ from nomadpy.api_client.views import view
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.connection import settings_from
 from nomadpy.cli.core.flags import Flag, UsageError, text
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import each_line, parse_duration, say, warn
 from nomadpy.cli.files.variable_flags import variables
 from nomadpy.cli.progress.follow import Follower
@@ -336,7 +336,7 @@ def apply(call: Call, stack: Stack, lock: DeployLock | None = None) -> int:
     if release is not None:
         status = conclude(call, release, status)
     for namespace in namespaces:
-        hint = proposed(call.client.settings, "stack ps", [stack.name], namespace=namespace)
+        hint = format_command(call.client.settings, "stack ps", [stack.name], namespace=namespace)
         say(f"To list the stack's allocations, run: {hint}")
         if not status:
             show_stack_protection(call, namespace, stack)

@@ -13,7 +13,7 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.kv import RolledBackError, transact
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.id_lookup import note_hidden, say_none
 from nomadpy.cli.core.output import say, warn
 from nomadpy.local.text_input import read_bytes, read_file
@@ -46,7 +46,7 @@ def get(call: Call) -> int:
         entry = call.client.get("/v1/kv/entry", {"key": key}, doing="reading key")
     except ApiError as error:
         if error.code == 404 and error.body.strip() and error.has_code("not-found"):
-            hint = proposed(call.client.settings, "kv list")
+            hint = format_command(call.client.settings, "kv list")
             raise CliError(f'Key "{key}" not found. To list keys, run: {hint}') from error
         raise
     if call.formatted(entry):
@@ -206,7 +206,7 @@ def _write(call: Call, operation: Entry, verbs: tuple[str, str], *, doing: str) 
     except RolledBackError as error:
         if not str(error).endswith("index is stale"):
             raise
-        hint = proposed(call.client.settings, "kv get", ["-json", operation["Key"]])
+        hint = format_command(call.client.settings, "kv get", ["-json", operation["Key"]])
         problem = f"does not have modify index {index}" if index else "already exists"
         raise CliError(
             f'Key "{operation["Key"]}" {problem}. To see its current index, run: {hint}'

@@ -8,7 +8,7 @@ from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.namespaces import separation_gaps
 from nomadpy.cli.core.flags import Flag, Options, UsageError, text
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import say, warn
 
 FLAGS = (
@@ -77,7 +77,7 @@ def report(client: Client, namespace: dict[str, Any]) -> None:
     for gap in separation_gaps(client, namespace["Name"]):
         warn(f"Warning: {gap}")
     say("To check the settings that each host must have, run `nomadpy doctor` there.")
-    share = proposed(
+    share = format_command(
         client.settings, "context share", ["-role=deployer", "NAME"], namespace=namespace["Name"]
     )
     say(f"To give someone access, run: {share}")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import say, section, short, table
 
 
@@ -65,6 +65,6 @@ def rebalance(call: Call) -> int:
     if not options.on("run"):
         names = ("goal", "max-moves", "max-per-job", "job")
         flags = [f"-{name}={options.text(name)}" for name in names if name in options.given]
-        hint = proposed(call.client.settings, "rebalance", ["-run", *flags])
+        hint = format_command(call.client.settings, "rebalance", ["-run", *flags])
         say(f"To apply these moves, run: {hint}")
     return 0

@@ -7,7 +7,7 @@ from datetime import datetime
 from nomadpy.cli.commands.cluster.remote.commands import CHECK_FLAGS, INIT_FLAGS, VERBOSE_INSTALL
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import say, stamp
 from nomadpy.runtime.units import SECOND
 
@@ -125,7 +125,7 @@ def application(call: Call) -> int:
     if undo_ns := plan.progress.undo_ns:
         flags = [f"-databases={options.on('databases')}".lower()] * ("databases" in options.given)
         say(
-            f"To undo the restore, run: {proposed(client.settings, 'backup restore', [*flags, '-to', stamp(undo_ns), name])}"
+            f"To undo the restore, run: {format_command(client.settings, 'backup restore', [*flags, '-to', stamp(undo_ns), name])}"
         )
     check_complete(parts, "The data is restored, but these jobs do not work:")
     return 0

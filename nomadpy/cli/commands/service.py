@@ -8,7 +8,7 @@ from typing import Any
 from nomadpy.api_client.client import escaped
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import number, text
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.id_lookup import find_alloc, say_none
 from nomadpy.cli.core.output import pairs, say, short, stamp, table, warn
 
@@ -78,7 +78,7 @@ def info(call: Call) -> int:
     token = response.headers.get("x-nomad-nexttoken", "")
     if token:
         words = [f"-per-page={options.number('per-page')}", "-page-token", token, name]
-        next_page = proposed(call.client.settings, "service info", words)
+        next_page = format_command(call.client.settings, "service info", words)
         warn(f"More results are available. To see the next page, run:\n\n{next_page}")
     return 0
 

@@ -7,7 +7,7 @@ import msgspec
 from nomadpy.cli.commands.importing import ALLOW_DATA_LOSS, LOCKING, deploy_lock, named_stack
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import age, say, section, table, warn
 from nomadpy.cli.progress.stacks import (
     conclude,
@@ -82,7 +82,7 @@ def outdated(call: Call) -> int:
             name, words = "up", ["-pull", "-no-deps", *stale]
             if not is_from_up:
                 name, words = "stack deploy", ["-pull", "-c", "FILE", named_stack(call)]
-            hint = proposed(call.client.settings, name, words, namespace=images[0].namespace)
+            hint = format_command(call.client.settings, name, words, namespace=images[0].namespace)
             say(f"\nTo update, run this next to the Compose file: {hint}")
     for tag, problem in problems.items():
         warn(one_line(f"Cannot check {tag}: {problem}."))

@@ -21,7 +21,7 @@ from nomadpy.cli.commands.job.logs import _Reading
 from nomadpy.cli.core import task_output
 from nomadpy.cli.core.command import DETACH, JSON, Call, command
 from nomadpy.cli.core.flags import UsageError, number
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import say, table
 from nomadpy.models.nodes.host_volume import index_of
 from nomadpy.runtime.printable import each_line, one_line
@@ -93,7 +93,7 @@ def exec_(call: Call) -> int:
     if not running:
         flags = ["-read-only"] if exclusive_mounts(Service(job, group, task)) else []
         words = [*flags, *call.operands[:2], "COMMAND"]
-        hint = proposed(call.client.settings, "stack run", words, namespace=job["Namespace"])
+        hint = format_command(call.client.settings, "stack run", words, namespace=job["Namespace"])
         raise CliError(
             f'Service "{call.operand(1)}" has no running instance'
             f"{'' if index is None else f' with index {index}'}. To use a new container, run: {hint}"

@@ -10,7 +10,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.alloc.files import frames
 from nomadpy.cli.core.command import GENERAL, JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, text
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.id_lookup import find_node
 from nomadpy.cli.core.open_ui import UI, open_page
 from nomadpy.cli.core.output import pairs, say, section, table
@@ -61,11 +61,11 @@ def status(call: Call) -> int:
     if not kinds:
         raise CliError(
             f'No object matches the prefix or ID "{name}". To list jobs, run: '
-            f"{proposed(call.client.settings, 'job status')}"
+            f"{format_command(call.client.settings, 'job status')}"
         )
     if len(kinds) > 1:
         options = ", ".join(
-            proposed(call.client.settings, _KINDS.get(kind, "job status"), [name])
+            format_command(call.client.settings, _KINDS.get(kind, "job status"), [name])
             for kind in sorted(kinds)
         )
         raise CliError(f'"{name}" matches multiple object types. Run one of: {options}')

@@ -11,7 +11,7 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import pairs, say, section, short, stamp_text, table, warn
 
 Row = dict[str, Any]
@@ -74,7 +74,9 @@ def _revoke(call: Call, body: Row) -> int:
             else:
                 say(f"Revoked {entry['Kind']} {entry['Name']} ({short(entry['ID'])})")
     if any(entry["Kind"] == "client" for entry in response["Revoked"]):
-        renew = proposed(call.client.settings, "ingress certificate renew", ["-all"], namespace="*")
+        renew = format_command(
+            call.client.settings, "ingress certificate renew", ["-all"], namespace="*"
+        )
         warn(
             "A client holds its jobs' secrets and the keys of all ingress certificates. "
             f"If it was compromised, change those secrets, and run: {renew}"
@@ -132,13 +134,13 @@ def rotate_ca(call: Call) -> int:
     if status["Phase"]:
         say(
             "The CA rotation is in progress. To check on it, run: "
-            + proposed(client.settings, "cluster rotate-ca", ["-status"], namespace="")
+            + format_command(client.settings, "cluster rotate-ca", ["-status"], namespace="")
         )
         return 0
     say(f"The CA rotation is complete. New CA: SHA-256 {status['Fingerprint']}")
     say(
         "Earlier join tokens no longer work. To update a copy of the CA file, run: "
-        + proposed(client.settings, "cluster ca", ["-update"], namespace="")
+        + format_command(client.settings, "cluster ca", ["-update"], namespace="")
     )
     say("Earlier snapshots contain the old CA, so save a new one.")
     _show_leftovers(client, status)
@@ -208,7 +210,7 @@ def _show_leftovers(client: Client, status: Row) -> None:
     if status["Exposed"] and not status["Phase"]:
         warn(
             "Warning: A revoked server holds the key of the current CA. Run: "
-            + proposed(client.settings, "cluster rotate-ca", namespace="")
+            + format_command(client.settings, "cluster rotate-ca", namespace="")
         )
 
 

@@ -12,7 +12,7 @@ from nomadpy.cli.commands.importing import (
 )
 from nomadpy.cli.core.command import CONFIRMED, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import parse_duration, say
 from nomadpy.cli.files.variable_flags import VARIABLES
 from nomadpy.cli.progress.stacks import (
@@ -145,7 +145,9 @@ def _deploy(call: Call, plan: StackPlan) -> int:
     applied = deployer.submit(allow_data_loss=call.options.on("allow-data-loss"))
     applied.report_warnings(call.client.warn)
     status = 0 if call.options.on("detach") else follow_stack(call, applied.registered)
-    hint = proposed(call.client.settings, "stack ps", [stack.name], namespace=plan.state.namespace)
+    hint = format_command(
+        call.client.settings, "stack ps", [stack.name], namespace=plan.state.namespace
+    )
     if status := conclude(call, deployer, status):
         label = f" release {deployer.number}" if deployer.number else ""
         call.client.warn(
@@ -226,6 +228,8 @@ def down(call: Call) -> int:
         )
     say(f'Stack "{name}" is down.')
     if kept:
-        hint = proposed(call.client.settings, "volume delete", ["NAME"], namespace=min(namespaces))
+        hint = format_command(
+            call.client.settings, "volume delete", ["NAME"], namespace=min(namespaces)
+        )
         say(f"Volumes are kept: {', '.join(kept)}. To delete one, run: {hint}")
     return 0

@@ -7,11 +7,11 @@ from pathlib import Path
 from typing import Any, BinaryIO, NoReturn
 from urllib.parse import quote
 
-from nomadpy.api_client.client import Answered, Client
+from nomadpy.api_client.client import Client, Response
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core.command import Call, by_template, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.id_lookup import say_no_variables
 from nomadpy.cli.core.open_ui import UI, open_page
 from nomadpy.cli.core.output import say, stamp, table, warn
@@ -76,7 +76,7 @@ def get(call: Call) -> int:
         variable = call.client.get(path_of(call.operand()), doing="retrieving variable")
     except ApiError as error:
         if error.code == 404 and error.body.strip() and error.has_code("not-found"):
-            hint = proposed(call.client.settings, "var list")
+            hint = format_command(call.client.settings, "var list")
             raise CliError(
                 f'Variable "{call.operand()}" not found. To list variables, run: {hint}'
             ) from error
@@ -203,7 +203,7 @@ def list_(call: Call) -> int:
         if size := options.number("per-page"):
             flags.append(f"-per-page={size}")
         words = [*flags, "-page-token", token, *call.operands]
-        next_page = proposed(call.client.settings, "var list", words)
+        next_page = format_command(call.client.settings, "var list", words)
         warn(f"More results are available. To see the next page, run:\n\n{next_page}")
     return 0
 
@@ -262,7 +262,7 @@ def described(call: Call, words: list[str]) -> dict[str, Any]:
     return variable
 
 
-def decoded(client: Client, answer: Answered, doing: str) -> Any:
+def decoded(client: Client, answer: Response, doing: str) -> Any:
     """Return a response's JSON body, or None if it is empty. Raises ApiError for any status other than 2xx."""
     import json
 
@@ -356,7 +356,7 @@ def _file(path: str) -> str:
 
 def _send(
     call: Call, method: str, path: str, variable: dict[str, Any], query: dict[str, Any]
-) -> Answered:
+) -> Response:
     import json
 
     try:
@@ -367,7 +367,7 @@ def _send(
     return call.client.raw(method, path, data=data, query=query)
 
 
-def _explain_conflict(response: Answered, check: int | None, *, force: bool) -> NoReturn:
+def _explain_conflict(response: Response, check: int | None, *, force: bool) -> NoReturn:
     import json
 
     other = json.loads(response.body)

@@ -8,7 +8,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.variable import _send, decoded, described, path_of
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import UsageError
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import say
 from nomadpy.runtime.printable import one_line
 
@@ -50,7 +50,7 @@ def unset(call: Call) -> int:
             present = f"Its items are: {', '.join(items)}" if items else "It does not exist."
             raise CliError(one_line(f'Cannot remove {", ".join(missing)} from "{path}". {present}'))
         if items.keys() <= set(keys):
-            purge = proposed(call.client.settings, "var purge", [path])
+            purge = format_command(call.client.settings, "var purge", [path])
             raise CliError(f"A variable needs at least one item. To delete it, run: {purge}")
         return {key: value for key, value in items.items() if key not in keys}
 

@@ -16,7 +16,7 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import Any, NamedTuple
 
-from nomadpy.api_client.client import Answered, Client
+from nomadpy.api_client.client import Client, Response
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.commands.variable import decoded, described, path_of
 from nomadpy.cli.core.command import Call, command
@@ -224,7 +224,7 @@ def _release(client: Callable[[], Client], target: str, body: dict[str, Any]) ->
         warn(f"Could not release the lock, so it will expire after its TTL: {error}")
 
 
-def _put(client: Client, target: str, operation: str, body: dict[str, Any]) -> Answered:
+def _put(client: Client, target: str, operation: str, body: dict[str, Any]) -> Response:
     return client.raw("PUT", target, data=json.dumps(body).encode(), query={operation: ""})
 
 

@@ -16,7 +16,7 @@ from nomadpy.cli.commands import csi_volume
 from nomadpy.cli.commands.job.status import allocs_table
 from nomadpy.cli.core.command import CONFIRMED, JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.id_lookup import (
     UUID_LENGTH,
     Row,
@@ -258,7 +258,7 @@ def claim_delete(call: Call) -> int:
     if len(rows) != 1:
         raise CliError(
             f'{"Multiple volume claims" if rows else "No volume claims"} match the prefix or ID "{prefix}". '
-            f"To list claims, run: {proposed(call.client.settings, 'volume claim list')}"
+            f"To list claims, run: {format_command(call.client.settings, 'volume claim list')}"
         )
     claim = rows[0]
     call.client.delete(
@@ -295,7 +295,7 @@ def find_volume(client: Client, wanted: str, query: Query | None = None) -> Row:
             )
     raise NoVolumeError(
         f'No volume matches the ID, prefix, or name "{wanted}"{_namespace_note(client, query)}. To list volumes, run: '
-        f"{proposed(client.settings, 'volume status')}"
+        f"{format_command(client.settings, 'volume status')}"
     )
 
 
@@ -317,7 +317,7 @@ def _write(call: Call, verb: str, done: str, doing: str) -> int:
     if call.options.on("detach"):
         return 0
     if not wait_until_offered(call.client, created):
-        hint = proposed(
+        hint = format_command(
             call.client.settings, "volume status", [created["ID"]], namespace=created["Namespace"]
         )
         raise CliError(

@@ -7,7 +7,7 @@ from nomadpy.api_client.monitoring.volume_operations import follow_operation, re
 from nomadpy.cli.commands.volume import NoVolumeError, find_volume
 from nomadpy.cli.core.command import CONFIRMED, JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, number, text
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.id_lookup import Row, full_node_id, in_namespace
 from nomadpy.cli.core.output import say, short, stamp, table, warn
 
@@ -200,7 +200,7 @@ def _operate(call: Call, kind: str, query: dict[str, str], success: str) -> int:
     try:
         volume = follow_operation(call.client, volume, started)
     except KeyboardInterrupt:
-        stop = proposed(
+        stop = format_command(
             call.client.settings,
             "volume cancel",
             [short(volume["ID"])],

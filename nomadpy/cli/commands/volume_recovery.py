@@ -11,7 +11,7 @@ from nomadpy.api_client.monitoring.volume_operations import follow_operation, re
 from nomadpy.cli.commands.volume import find_volume
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.id_lookup import Row, full_node_id, in_namespace
 from nomadpy.cli.core.output import age, agreed, pairs, say, short, stamp, table, warn
 
@@ -115,7 +115,7 @@ def delete_copy(call: Call) -> int:
     if len(matches) != 1:
         raise CliError(
             f'{"Multiple" if matches else "No"} volume copies match the prefix or ID "{prefix}". '
-            f"To list them, run: {proposed(call.client.settings, 'volume copy list')}"
+            f"To list them, run: {format_command(call.client.settings, 'volume copy list')}"
         )
     (copy,) = matches
     location = f"{copy['HostPath']} on node {copy['NodeName']}"
@@ -209,7 +209,7 @@ def _start(call: Call, volume: Row, plan: Row) -> Row:
 def _report(client: Client, volume: Row) -> None:
     backup_id = volume["Operation"]["BackupID"]
     source = f"backup {backup_id}" if backup_id else "its replica"
-    status = proposed(
+    status = format_command(
         client.settings, "volume status", [short(volume["ID"])], namespace=volume["Namespace"]
     )
     say(

@@ -7,7 +7,7 @@ from typing import Any
 
 from nomadpy.api_client.client import Client, Query, escaped
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.id_suggestions import known_ids, similar_name
 from nomadpy.cli.core.output import say, short, table, warn
 
@@ -237,7 +237,7 @@ def find_job(client: Client, prefix: str) -> Row:
         raise CliError(
             f'No job(s) with prefix or ID "{prefix}" found{_namespace_note(client)}.'
             f"{similar_name(client, '/v1/jobs', prefix)}\n"
-            f"To list jobs, run: {proposed(client.settings, 'job status')}"
+            f"To list jobs, run: {format_command(client.settings, 'job status')}"
         )
     if len(matches) > 1:
         lines = table(

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import short
 from nomadpy.runtime.printable import one_line
 
@@ -41,7 +41,7 @@ _SOURCES = {
 def known_ids(client: Client, path: str, typed: str) -> str:
     """Return a line with the most recent IDs and the command that lists them all. `typed` is the user's input."""
     source = _SOURCES[path]
-    hint = f"To list them, run: {proposed(client.settings, source.command)}"
+    hint = f"To list them, run: {format_command(client.settings, source.command)}"
     if path == "/v1/allocations" and re.fullmatch(r"[\w./-]+", typed):
         # A job name in place of an allocation ID probably means one of that job's allocations.
         job_source = source._replace(chosen=f'JobID == "{typed}" and {_RUNNING}')
@@ -68,7 +68,7 @@ def similar_name(client: Client, path: str, typed: str) -> str:
     selected = client.settings.namespace or "default"
     names = [row["ID"] for row in rows if row["Namespace"] == selected]
     if typed in names:
-        explain = proposed(client.settings, "job status", [typed])
+        explain = format_command(client.settings, "job status", [typed])
         return f" The job has none. For the reason, run: {explain}"
     if others := [row["Namespace"] for row in rows if row["ID"] == typed]:
         return one_line(

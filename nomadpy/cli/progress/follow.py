@@ -10,10 +10,10 @@ from typing import Any
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.placement import advice, failures, waits
-from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.monitoring.task_failure import health_notes, task_failures
 from nomadpy.cli.core.command import Call
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import each_line, say, short, stamp
 from nomadpy.cli.core.terminal import is_terminal, wants_color
 from nomadpy.cli.progress.deployment_rows import deployed_table
@@ -45,7 +45,7 @@ class Follower:
         self._client = client
         self._length = length
         self._view = LiveView(client, color=color) if live else None
-        self._reader = SteadyReader(client, lambda text: self._event(text, keep=True))
+        self._reader = RetryingReader(client, lambda text: self._event(text, keep=True))
         self._seen: dict[str, str] = {}
         self._deployment = ""
         self._status = ""
@@ -105,7 +105,7 @@ class Follower:
         if self._job:
             lines[0] += f" To check on it, run: {self._for_job('job status')}"
         if self._deployment:
-            resume_command = proposed(
+            resume_command = format_command(
                 self._client.settings,
                 "deployment status",
                 ["-monitor", self._short(self._deployment)],
@@ -197,7 +197,7 @@ class Follower:
         self._judged.update(alloc["ID"] for alloc in failed)
         groups = deployment["TaskGroups"]
         reverts = any(group.get("AutoRevert") for group in groups.values())
-        fail = proposed(
+        fail = format_command(
             self._client.settings,
             "deployment fail",
             [self._short(deployment["ID"])],
@@ -240,7 +240,7 @@ class Follower:
         if self._view is not None:
             say(self._view.deployed(deployment))
         if not successful:
-            hint = proposed(
+            hint = format_command(
                 self._client.settings,
                 "deployment status",
                 [identity],
@@ -261,7 +261,9 @@ class Follower:
             # Earlier servers have no such route.
             return
         if plan["TargetVersion"] is not None and not plan["CurrentReleaseStable"]:
-            hint = proposed(self._client.settings, "job rollback", [job_id], namespace=namespace)
+            hint = format_command(
+                self._client.settings, "job rollback", [job_id], namespace=namespace
+            )
             self._event(f"To return to version {plan['TargetVersion']}, run: {hint}", keep=True)
 
     def _rollback(self, failed: dict[str, Any]) -> None:
@@ -378,7 +380,9 @@ class Follower:
 
     def _for_job(self, command: str) -> str:
         """Return a suggested command for the evaluation's job."""
-        return proposed(self._client.settings, command, [self._job], namespace=self._namespace)
+        return format_command(
+            self._client.settings, command, [self._job], namespace=self._namespace
+        )
 
     def _short(self, identity: str) -> str:
         return short(identity, self._length)

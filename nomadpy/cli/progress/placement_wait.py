@@ -7,7 +7,7 @@ from typing import Any
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError
-from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.models.statuses import REBOOTING
 from nomadpy.runtime.clock import SystemClock
 
@@ -20,7 +20,7 @@ _REBOOT_S = 600
 """The wait needs a limit, because a killed `cluster reboot` leaves its node out of service."""
 
 
-def await_placement(reader: SteadyReader, failed: Row, report: Callable[[str], None]) -> str:
+def await_placement(reader: RetryingReader, failed: Row, report: Callable[[str], None]) -> str:
     """Return the evaluation that placed the job once its volumes or nodes were back, or "" if the failure stands."""
     wait, polls = _Wait(reader, failed, report), 0
     for step in (wait.for_volumes, wait.for_reboots):
@@ -36,7 +36,7 @@ def await_placement(reader: SteadyReader, failed: Row, report: Callable[[str], N
 class _Wait:
     """`for_volumes` and `for_reboots` return how many polls the scheduler then gets to place the job."""
 
-    def __init__(self, reader: SteadyReader, failed: Row, report: Callable[[str], None]) -> None:
+    def __init__(self, reader: RetryingReader, failed: Row, report: Callable[[str], None]) -> None:
         self._reader, self._failed, self._report = reader, failed, report
         self._job_path = f"/v1/job/{escaped(failed['JobID'])}"
 

@@ -184,8 +184,8 @@ class WorkerSender:
         try:
             if delivery.reach is not None:
                 # A proxy would hide the real destination from the address check.
-                return await self._restricted.ask(delivery)
-            return await self._trusted.ask(replace(delivery, environment=_proxy_environment()))
+                return await self._restricted.request(delivery)
+            return await self._trusted.request(replace(delivery, environment=_proxy_environment()))
         except TimeoutError:
             return "timed out"
         except (WorkerEndedError, WorkerStartError):

@@ -106,7 +106,7 @@ def session() -> aiohttp.ClientSession:
     return client
 
 
-async def ask(client: aiohttp.ClientSession, target: Target) -> str:
+async def send_probe(client: aiohttp.ClientSession, target: Target) -> str:
     """Probe once. Return a short failure reason, or ""."""
     if target.command:
         return await command_failure(target.command, target.timeout_s)
@@ -189,7 +189,7 @@ def reason(error: Exception) -> str:
 
 
 async def _get(client: aiohttp.ClientSession, target: Target) -> tuple[None, str]:
-    return None, await ask(client, target)
+    return None, await send_probe(client, target)
 
 
 class Prober:

@@ -21,7 +21,7 @@ from nomadpy.faults.chaos.guardian import Fault, FaultEvent
 from nomadpy.faults.chaos.guardian_client import GuardianClient
 from nomadpy.faults.chaos.ledger import WRITE, CommandLedger
 from nomadpy.faults.chaos.outcome import Criteria, Observation, Outage, Outcome, TaskChange
-from nomadpy.faults.chaos.probe import Prober, Target, ask, session
+from nomadpy.faults.chaos.probe import Prober, Target, send_probe, session
 from nomadpy.faults.chaos.verdict import PAUSE_S, Strike, next_fault_ns
 from nomadpy.faults.history import Call
 from nomadpy.faults.schedule import MAX_S, Step
@@ -102,7 +102,7 @@ async def not_answering(targets: Sequence[Target]) -> str:
     """Probe each target once. Return the first failing target and the reason, or ""."""
     async with session() as client:
         for target in targets:
-            if reason := await ask(client, target):
+            if reason := await send_probe(client, target):
                 return f"{target.name}: {reason}"
     return ""
 

@@ -96,7 +96,7 @@ def measure(peers: Sequence[Peer], sessions: Mapping[Peer, Session]) -> Paths:
     if lost := [peer.name for peer, rows in received.items() if rows is None]:
         raise CliError(
             f"The connection to {lost[0]} dropped during the network check. Rerun this command.",
-            away=True,
+            unreachable=True,
         )
     sources = {number: source for rows in sent.values() for number, source in rows}
     arrivals = {

@@ -298,7 +298,7 @@ def _connect(connections: Connections, name: str, members: Sequence[Member]) -> 
     try:
         return connections.open_named(name, members)
     except CliError as error:
-        if error.away:
+        if error.unreachable:
             raise CliError(
                 f"{error}\nIf the host is gone, use `nomadpy cluster replace`, or `nomadpy node revoke` if it needs no successor."
             ) from error
@@ -325,7 +325,7 @@ def _successor(
             return None
     except CliError as error:
         # A context whose own server is down may be relying on this host.
-        if not (error.away and client.failover):
+        if not (error.unreachable and client.failover):
             raise
     if not client.settings.context:
         raise CliError(

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.nodes import read_node
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view
 from nomadpy.local.snapshots import save_snapshot
 from nomadpy.models.cluster.cluster_status import ClusterStatus, ServerStatus
@@ -289,7 +289,7 @@ def _report_next_step(client: Client, handled: set[str]) -> None:
             f"Warning: these hosts are down or were not selected, and run another version: {', '.join(names)}"
         )
     if inventory.cluster_status(client)["Upgrade"]["State"] == "pending":
-        finalize = proposed(client.settings, "cluster finalize", namespace="")
+        finalize = format_command(client.settings, "cluster finalize", namespace="")
         client.report(
             "The log format is unchanged, so you can still go back with -to VERSION. To enable the new features, run\n"
             f"`{finalize}`, which cannot be undone. `nomadpy cluster status` shows when the cluster will do that on its own."

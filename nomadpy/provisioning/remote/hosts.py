@@ -187,7 +187,8 @@ class Connections(ExitStack):
             host = self.open(self.login(member))
         except CliError as error:
             raise CliError(
-                f"{error}\n{advice}" if error.away else str(error), away=error.away
+                f"{error}\n{advice}" if error.unreachable else str(error),
+                unreachable=error.unreachable,
             ) from error
         if member.id not in host.ids:
             raise CliError(

@@ -41,7 +41,7 @@ def _measured(peers: Sequence[Peer], sessions: dict[Peer, Host], progress: Progr
     try:
         return measure(peers, sessions)
     except CliError as error:
-        if error.away:
+        if error.unreachable:
             raise
         progress.warn(
             f"Warning: the network was not checked, so hosts use their default addresses. {error}"

@@ -65,7 +65,7 @@ class ClusterOperation(Operation[OptionsT]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> bool | None:
-        if isinstance(error, CliError) and error.away and self.hosts.is_unused:
+        if isinstance(error, CliError) and error.unreachable and self.hosts.is_unused:
             self.progress.warn(
                 "If the agents stopped after a distribution upgrade, run: nomadpy cluster repair USER@HOST..."
             )

@@ -31,7 +31,7 @@ def replicas(facts: Facts) -> Results:
             cause = "No other node has a copy of the volume"
         else:
             continue
-        yield condition.found(
+        yield condition.problem(
             "warning",
             ". ".join(filter(None, (cause, status.problem))),
             f"{status.remedy} {inspect}",
@@ -45,14 +45,14 @@ def volume_events(facts: Facts) -> Results:
     for volume in facts.state.host_volumes():
         last = volume.last_failover
         if last and last.generation and facts.now_ns - last.start_time < HOUR:
-            yield _condition("volume-failed-over", volume).found(
+            yield _condition("volume-failed-over", volume).problem(
                 "critical",
                 f"The volume failed over to its replica. Writes made after {timestamp(last.generation.time)} are lost",
                 "If the old host returns, `nomadpy volume copy list` shows where it has kept them.",
                 group=last.id,
             )
         if volume.backup_warning:
-            yield _condition("volume-backup-inconsistent", volume).found(
+            yield _condition("volume-backup-inconsistent", volume).problem(
                 "warning",
                 f"The last backup is not a point-in-time copy, so a database in it may be corrupt: {volume.backup_warning}",
                 "Write a dump in a before-backup command, keep volumes on XFS or Btrfs, or use `nomadpy postgres`. "

@@ -44,12 +44,12 @@ def snapshots(facts: Facts) -> Results:
             cause = f"The last snapshot failed: {backup.last_error}"
             next_step = f"Make sure that every server can write to {backup.destination}."
             # The first retry comes after a minute.
-            yield condition.found("critical", cause, next_step, wait_s=75)
+            yield condition.problem("critical", cause, next_step, wait_s=75)
         elif facts.now_ns - saved_ns > 2 * interval_ns + MINUTE:
             since = f"since {timestamp(saved_ns)}" if saved_ns else "yet"
             cause = f"No snapshot has been saved to {backup.destination} {since}"
             next_step = "Check the leader's log, and run `nomadpy backup status`."
-            yield condition.found("critical", cause, next_step, wait_s=600)
+            yield condition.problem("critical", cause, next_step, wait_s=600)
 
 
 def volumes(facts: Facts) -> Results:
@@ -74,7 +74,7 @@ def images(facts: Facts) -> Results:
         condition = Condition("image-backup-failed", f"image/{image.name}", image.namespace)
         if error := facts.image_errors.get(image.key):
             next_step = f"{_CHECK_REPOSITORY}. The backup is retried every 5 minutes."
-            yield condition.found(
+            yield condition.problem(
                 "warning", error[0].upper() + error[1:], next_step, wait_s=360, group=_REPOSITORY
             )
         else:
@@ -89,7 +89,7 @@ def restore_tests(facts: Facts) -> Results:
             condition = Condition("restore-test-failed", subject, record.namespace, record.id)
             cause = f"The backup failed its test restore: {record.test.error}"
             next_step = "Check the backup storage, and repair or replace it if it is damaged. Then run `nomadpy backup test`."
-            yield condition.found("critical", cause, next_step, group=condition.kind)
+            yield condition.problem("critical", cause, next_step, group=condition.kind)
 
 
 def _condition(kind: str, volume: HostVolume) -> Condition:
@@ -111,7 +111,7 @@ def _unscheduled(facts: Facts, volume: HostVolume) -> Results:
         fix += ", or `nomadpy backup enable` for the whole cluster"
     condition = _condition("volume-not-backed-up", volume)
     next_step = f"Run {fix}, or silence this alert if the data is disposable."
-    yield condition.found("warning", cause, next_step, wait_s=600, group=condition.kind)
+    yield condition.problem("warning", cause, next_step, wait_s=600, group=condition.kind)
 
 
 def _backups(facts: Facts, volume: HostVolume) -> Results:
@@ -125,11 +125,11 @@ def _backups(facts: Facts, volume: HostVolume) -> Results:
     next_step = f"{_CHECK_REPOSITORY}, then run {command('volume backup create', volume.namespace, volume.id[:8])}."
     if operation and operation.kind == "backup" and operation.error not in ("", CANCELED):
         cause = f"{last}. The latest attempt failed: {operation.error}"
-        yield condition.found("critical", cause, next_step, group=_REPOSITORY)
+        yield condition.problem("critical", cause, next_step, group=_REPOSITORY)
     elif _is_overdue(facts, volume):
         reason = f": {operation.waiting}" if operation and operation.waiting else ""
         cause = f"{last}. The scheduled one is overdue{reason}"
-        yield condition.found("critical", cause, next_step, wait_s=60, group=_REPOSITORY)
+        yield condition.problem("critical", cause, next_step, wait_s=60, group=_REPOSITORY)
     elif operation and operation.start_time > last_ns:
         # A new operation replaces the record of a failure, but only a successful backup ends the problem.
         yield condition.unknown()
@@ -155,7 +155,7 @@ def _space(facts: Facts, volume: HostVolume, used: int) -> Results:
     usage = f"The volume uses {used // _MIB} of {limit // _MIB} MiB"
     next_step = "Free up space in the volume, or raise its capacity_max."
     if used >= 0.85 * limit:
-        yield condition.found("critical" if used >= 0.95 * limit else "warning", usage, next_step)
+        yield condition.problem("critical" if used >= 0.95 * limit else "warning", usage, next_step)
     else:
         yield from filling(
             facts, condition, (volume.namespace, volume.id), limit - used, usage, next_step

@@ -51,7 +51,7 @@ def filling(
             yield condition.unknown()
     elif 0 <= free_bytes < rate * _DAY_S:
         cause = f"{usage}, and will be full within {free_bytes / rate // 3600 + 1:.0f}h {_FORECAST}"
-        yield condition.found("warning", cause, next_step)
+        yield condition.problem("warning", cause, next_step)
 
 
 def _rate(samples: Sequence[_Sample], half: int) -> float:

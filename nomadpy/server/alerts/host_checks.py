@@ -37,7 +37,7 @@ def lost_nodes(facts: Facts) -> Results:
         next_step = f"{_CHECK_HOST} `nomadpy node status {node.id[:8]}` shows what ran there. {_replace(node.name)}"
         if any(certificate.jobs for certificate in values(facts.state.rows(WEB_CERTIFICATES))):
             next_step += " If your sites' DNS records list it, remove its address until it is back."
-        problem = condition.found(
+        problem = condition.problem(
             "critical",
             f"The node is {'not responding' if node.status == 'ready' else node.status}",
             next_step,
@@ -59,7 +59,7 @@ def lost_servers(facts: Facts) -> Results:
         planned = any(
             node.name == server.name and _in_maintenance(node) for node in facts.state.nodes()
         )
-        yield condition.found(
+        yield condition.problem(
             "critical",
             "The server is not responding"
             + ("" if server.is_peer else ", and no longer counts toward the quorum"),
@@ -70,7 +70,7 @@ def lost_servers(facts: Facts) -> Results:
     voters = [server for server in facts.servers if server.is_voter]
     alive = sum(server.is_alive for server in voters)
     if len(facts.servers) > 1 and alive <= len(voters) // 2 + 1:
-        yield Condition("no-failure-tolerance", "servers").found(
+        yield Condition("no-failure-tolerance", "servers").problem(
             "warning",
             f"The cluster cannot survive the loss of another server ({alive} of {len(facts.servers)} are voting)",
             "Start the stopped servers, replace a dead one with `nomadpy cluster replace`, or add one with `nomadpy cluster add -server`.",
@@ -93,7 +93,7 @@ def hosts(facts: Facts) -> Results:
         if problem := _worst(certificate, host.report.certificates, group="agent certificates"):
             yield problem
         if host.skew_s > MAX_CLOCK_SKEW_S:
-            yield clock.found(
+            yield clock.problem(
                 "warning",
                 f"The clock differs from the leader's by at least {host.skew_s:.0f} seconds",
                 "Run `timedatectl set-ntp true` on both hosts.",
@@ -116,14 +116,14 @@ def tunnels(facts: Facts) -> Results:
         condition = Condition("tunnel-broken", f"host/{node.name}")
         if responds(node) and (reason := (node.attributes or {}).get(PROBLEM_ATTRIBUTE)):
             cause = f"The node is outside the cluster network: {reason}"
-            yield condition.found(
+            yield condition.problem(
                 "warning", cause, "See `nomadpy network status`.", wait_s=300, group="tunnels"
             )
         elif (host := facts.hosts.get(node.name)) is None:
             if (stored := state.rows(ALERTS).get(condition.id)) and stored.severity == "critical":
                 yield condition.unknown()
         elif peers := [live[subnet] for subnet in host.report.unreachable if subnet in live]:
-            yield condition.found(
+            yield condition.problem(
                 "critical",
                 f"Cannot reach {', '.join(peers)} through the cluster network",
                 "Run `nomadpy doctor` on both hosts, and check any cloud firewall between them.",
@@ -162,6 +162,6 @@ def _worst(
     if not problems:
         return None
     worst = max(problems, key=lambda finding: finding.status == "fail")
-    return condition.found(
+    return condition.problem(
         "critical" if worst.status == "fail" else "warning", worst.message, worst.fix, group=group
     )

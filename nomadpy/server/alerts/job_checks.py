@@ -57,7 +57,7 @@ def health(facts: Facts) -> Results:
             )
         elif job.periodic and state == states.FAILED:
             wait_s = 0
-        yield condition.found(
+        yield condition.problem(
             "warning" if is_batch or state == states.DEGRADED else "critical",
             f"The job {'has' if state == states.FAILED else 'is'} {state}: {reason}",
             _inspect(job),
@@ -77,7 +77,7 @@ def memory(facts: Facts) -> Results:
                 cause = f"{found.message} (on {name})"
                 # The warning is an incident of its own, so that it does not absorb the message about the kill.
                 group = "" if found.kind == "memory-pressure" else _group(job)
-                problems[condition.id] = condition.found(
+                problems[condition.id] = condition.problem(
                     "warning", cause, found.fix, wait_s=wait_s, group=group
                 )
     yield from problems.values()
@@ -99,7 +99,7 @@ def failovers(facts: Facts) -> Results:
         if job and node and elected(state.services_by_alloc(row.alloc_id)):
             # Each failover is a new incident, so that no earlier alert about the job absorbs its message.
             condition = _condition("job-failed-over", job)._replace(object_id=str(row.modify_index))
-            yield condition.found(
+            yield condition.problem(
                 "warning",
                 f'The primary failed, and the instance on node "{node.name}" took over',
                 _inspect(job),
@@ -117,7 +117,7 @@ def deployments(facts: Facts) -> Results:
             continue
         rolled_back = "- rolling back" in deployment.status_description
         if job.version <= deployment.job_version + rolled_back:
-            yield _condition("deployment-failed", job).found(
+            yield _condition("deployment-failed", job).problem(
                 "warning",
                 f"Version {deployment.job_version}: {deployment.status_description}",
                 f"See {command('deployment status', job.namespace, deployment.id[:8])}, then deploy a fix.",
@@ -140,7 +140,7 @@ def periodic_runs(facts: Facts) -> Results:
         due_ns = launch_after(job, last_ns)
         if due_ns is not None and facts.now_ns > due_ns + _LATE_NS:
             cause = f"The run that was due at {timestamp(due_ns)} did not start{reason}"
-            yield _condition("periodic-run-missed", job).found(
+            yield _condition("periodic-run-missed", job).problem(
                 "warning", cause, _inspect(job), wait_s=45, group=_group(job)
             )
 
@@ -166,7 +166,7 @@ def certificates(facts: Facts) -> Results:
                 if served.not_after_ns
                 else "No certificate"
             )
-            yield condition.found(
+            yield condition.problem(
                 "critical" if is_urgent else "warning",
                 f"{validity}: {row.error or 'it has not been renewed'}",
                 f"See {command('ingress certificate list', row.namespace)}.",
@@ -182,7 +182,7 @@ def ingress_errors(facts: Facts) -> Results:
         if ratio >= MIN_ERROR_RATIO:
             yield Condition(
                 "ingress-errors", f"service/{traffic.service}", traffic.namespace
-            ).found(
+            ).problem(
                 "critical" if ratio >= 0.5 else "warning",
                 f"{ratio:.0%} of ingress requests fail with a 5xx status",
                 f"See {command('ingress routes', traffic.namespace)} and the job's logs.",
@@ -196,7 +196,7 @@ def channels(facts: Facts) -> Results:
         if channel.error:
             namespace = "" if channel.namespace == ALL_NAMESPACES else channel.namespace
             test = f"nomadpy alerts channel test -namespace '{channel.namespace}' {channel.name}"
-            yield Condition("channel-failing", f"channel/{channel.name}", namespace).found(
+            yield Condition("channel-failing", f"channel/{channel.name}", namespace).problem(
                 "warning",
                 f"Delivery failed: {channel.error}",
                 f"Fix the receiver or replace the channel, then run `{test}`.",

@@ -65,7 +65,7 @@ def outage_notices(facts: Facts, outage: LeaderGap) -> Changes:
     if 2 * len(voters - restarting_hosts(state, outage.end_ns)) <= len(voters):
         return
     duration = format_duration((outage.end_ns - outage.start_ns) // SECOND * SECOND)
-    problem = Condition(OUTAGE, "servers", object_id=str(outage.start_ns)).found(
+    problem = Condition(OUTAGE, "servers", object_id=str(outage.start_ns)).problem(
         "critical",
         f"The cluster was out for {duration}, because a majority of its servers were down or unreachable",
         "It has a leader again. Check it with `nomadpy doctor`.",

@@ -81,7 +81,7 @@ class Condition(NamedTuple):
         """The ID of its alert."""
         return digest(*self)
 
-    def found(
+    def problem(
         self, severity: Severity, cause: str, next_step: str, *, wait_s: float = 0, group: str = ""
     ) -> Problem:
         """Report the problem. Those with the same `group` form one incident."""

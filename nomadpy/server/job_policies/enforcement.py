@@ -105,7 +105,7 @@ class Enforcement:
 
     async def _in_worker(self, question: Question) -> Verdict:
         try:
-            return await self._workers.ask(question)
+            return await self._workers.request(question)
         except TimeoutError:
             return Verdict(passed=False, reason=f"evaluation took longer than {MAX_S:g}s")
         except WorkerEndedError:

@@ -208,7 +208,7 @@ class _Scenario:
 
     async def _request(self, method: Method[Q, R], request: Q) -> bool:
         with contextlib.suppress(NomadError, TimeoutError):
-            await self._cluster.ask(self._rng, method, request, within_s=CALL_TIMEOUT_S)
+            await self._cluster.request(self._rng, method, request, within_s=CALL_TIMEOUT_S)
             self._verdict.acknowledged += 1
             return True
         return False

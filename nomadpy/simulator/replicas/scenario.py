@@ -124,7 +124,7 @@ class ReplicatedDatabase:
 
     async def call(self, method: Method[Q, R], request: Q) -> R:
         """Send a user's request."""
-        return await self.cluster.ask(self._rng, method, request, within_s=30.0)
+        return await self.cluster.request(self._rng, method, request, within_s=30.0)
 
     async def until(self, condition: Callable[[], object], what: str) -> None:
         """Wait for a condition. Raises ViolationError."""

@@ -134,7 +134,9 @@ class _SimulatedCluster:
     async def request(self, method: str, path: str, body: Row | None = None) -> Any:
         call, request = _route(method, path, body or {})
         try:
-            reply = await self._cluster.ask(self._cluster.entropy, call, request, within_s=FORM_S)
+            reply = await self._cluster.request(
+                self._cluster.entropy, call, request, within_s=FORM_S
+            )
         except NomadError as error:
             raise RejectedError(f"{method} {path}: {error}") from error
         return msgspec.json.decode(reply.body or b"null") if isinstance(reply, Answer) else None

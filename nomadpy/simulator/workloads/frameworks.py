@@ -147,7 +147,7 @@ class SimFramework:
         )
 
     async def _call(self, method: Method[Q, Answer], request: Q) -> Answer:
-        return await self._cluster.ask(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
+        return await self._cluster.request(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
 
 
 class FrameworkWorkload:

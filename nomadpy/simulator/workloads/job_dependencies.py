@@ -206,7 +206,7 @@ class GraphUser:
 
     async def _call(self, method: Method[Q, Answer], request: Q) -> bool:
         try:
-            await self._cluster.ask(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
+            await self._cluster.request(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
         except (TimeoutError, NomadError) as error:
             self._last = str(error)
             return False

@@ -144,7 +144,7 @@ class KVWorkload:
         return WriteOptions(request_id=self._entropy.uuid())
 
     async def _call(self, method: Method[Q, R], request: Q) -> R:
-        return await self._cluster.ask(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
+        return await self._cluster.request(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
 
     # -- invariants of the log ------------------------------------------------------------------------
 

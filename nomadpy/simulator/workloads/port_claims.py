@@ -64,7 +64,7 @@ class ClaimUsers:
     async def _call(self, method: Method[Q, Answer], request: Q) -> None:
         # Most are rejected. The invariant checks what was stored.
         with contextlib.suppress(TimeoutError, NomadError):
-            await self._cluster.ask(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
+            await self._cluster.request(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
 
 
 def _job(name: str, kind: str, port: int) -> dict[str, Any]:

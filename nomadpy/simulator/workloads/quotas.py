@@ -70,7 +70,7 @@ class QuotaUser:
 
     async def _call(self, method: Method[Q, Answer], request: Q) -> bool:
         try:
-            await self._cluster.ask(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
+            await self._cluster.request(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
         except (TimeoutError, NomadError):
             return False
         return True

@@ -101,5 +101,7 @@ class SubnetUsers:
 
     async def _call(self, method: Method[Q, R], request: Q) -> R | None:
         with contextlib.suppress(TimeoutError, NomadError):
-            return await self._cluster.ask(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
+            return await self._cluster.request(
+                self._entropy, method, request, within_s=CALL_TIMEOUT_S
+            )
         return None

@@ -136,7 +136,7 @@ class UpdateUser(User):
 
     async def _try_call(self, method: Method[Q, R], request: Q) -> None:
         try:
-            await self._cluster.ask(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
+            await self._cluster.request(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
         except (NomadError, TimeoutError):
             # Usually too early or too late. Nothing depends on it.
             return

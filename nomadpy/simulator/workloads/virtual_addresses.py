@@ -75,4 +75,4 @@ class VirtualAddressUsers:
 
     async def _call(self, method: Method[Q, Answer], request: Q) -> None:
         with contextlib.suppress(TimeoutError, NomadError):
-            await self._cluster.ask(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
+            await self._cluster.request(self._entropy, method, request, within_s=CALL_TIMEOUT_S)

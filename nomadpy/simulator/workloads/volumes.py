@@ -125,7 +125,7 @@ class VolumeUser:
         if not self._cluster.live():
             return None
         try:
-            response = await self._cluster.ask(
+            response = await self._cluster.request(
                 self._entropy, method, request, within_s=CALL_TIMEOUT_S
             )
         except TimeoutError:

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator, Sequence
 
 from nomadpy.api_client.client import Client, Read, escaped
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.importers.compose.binds import is_absent
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.model import slug
@@ -133,7 +133,7 @@ class RunningInputs:
                 "-clear-missing to deploy without them."
             ]
         words, namespace = ["-env-file", ".env", self._state.name], self._state.namespace
-        share = proposed(self._client.settings, "stack env set", words, namespace=namespace)
+        share = format_command(self._client.settings, "stack env set", words, namespace=namespace)
         return [
             "Check for a missing .env, -env-file or -f.",
             "To keep the deployed values, add -keep-missing.",

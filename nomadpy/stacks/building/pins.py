@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import views
 from nomadpy.models.image_pins import (
     MAX_LOOKUPS,
@@ -105,7 +105,9 @@ class Pinner:
             job = next(
                 j for j in self._state.specs for _, task in job_tasks(j) if task.name == row.task
             )
-            hint = proposed(self._client.settings, "job restart", [job.id], namespace=job.namespace)
+            hint = format_command(
+                self._client.settings, "job restart", [job.id], namespace=job.namespace
+            )
             self._warn(
                 f'The replicas of "{row.task}" run different images of {row.tag}: '
                 f"{in_sentence(pin.label for pin in running)}. The release uses the newest, {running[0].label}. "

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError, UsageError
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view
 from nomadpy.importers.compose.project import Project, project_name
 from nomadpy.importers.compose.storage import named_volumes
@@ -289,7 +289,7 @@ def _check_types(client: Client, stack: Stack, state: StackState) -> None:
     for job in stack.jobs:
         old, new = present.get(job.id), view(Job, job.job).type or "service"
         if old and old.type != new:
-            hint = proposed(
+            hint = format_command(
                 client.settings, "job stop", ["-purge", job.id], namespace=job.namespace
             )
             raise CliError(

@@ -9,7 +9,7 @@ import msgspec
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.variables import read_items, write_items
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.importers.jobs.stack import MAX_VARIABLE_BYTES
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.nodes.host_volume import HostVolume
@@ -58,7 +58,7 @@ def warn_of_empty_volumes(client: Client, state: StackState) -> None:
     for deletion in load_deletions(client, state)[-1:]:
         if not existing.issuperset(volume.name for volume in deletion.volumes):
             words = ["-restore-from", deletion.time]
-            undo = proposed(client.settings, "up", words, namespace=state.namespace)
+            undo = format_command(client.settings, "up", words, namespace=state.namespace)
             client.warn(
                 f"The stack starts without the data that `down -v` deleted. To get that back, within a day unless it was backed up, run: {undo}"
             )

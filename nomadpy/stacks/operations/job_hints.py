@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.runtime.printable import one_line
 
@@ -12,7 +12,7 @@ from nomadpy.runtime.printable import one_line
 def warn_if_stack(client: Client, name: str) -> None:
     """Explain how to stop a stack, if there is one with this name."""
     if name in _stacks_by_job(client).values():
-        remove = proposed(client.settings, "stack rm", [name])
+        remove = format_command(client.settings, "stack rm", [name])
         client.warn(
             f'"{one_line(name)}" is a stack, not a job. To remove all of its jobs and keep its volumes, '
             f"run `nomadpy down` in its directory, or: {remove}"
@@ -24,7 +24,7 @@ def warn_of_split_stack(client: Client, job_id: str, namespace: str) -> None:
     stacks = _stacks_by_job(client, namespace=namespace)
     stack = stacks.pop(job_id, "")
     if stack in stacks.values():
-        rollback = proposed(client.settings, "stack rollback", [stack], namespace=namespace)
+        rollback = format_command(client.settings, "stack rollback", [stack], namespace=namespace)
         client.warn(
             one_line(
                 f'The other jobs of the stack "{stack}" stay on their current release. '

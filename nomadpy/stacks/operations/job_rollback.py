@@ -6,7 +6,7 @@ import msgspec
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view, views
 from nomadpy.jobspec.diff_text import diff_lines
 from nomadpy.models.jobs.job import Job
@@ -24,7 +24,7 @@ def plan_job_rollback(
     path, query = f"/v1/job/{escaped(job_id)}/rollback", {"namespace": namespace}
     plan = view(JobRollbackPlan, client.get(path, query, doing="planning the rollback"))
     if plan.target_version is None:
-        history = proposed(client.settings, "job history", [job_id], namespace=namespace)
+        history = format_command(client.settings, "job history", [job_id], namespace=namespace)
         raise CliError(
             f'Job "{job_id}" has no earlier release that deployed successfully. To choose a version for'
             f" `nomadpy job revert`, run: {history}"
@@ -64,6 +64,6 @@ def _check_stack_job(
     losses += [f'  It reverts what was written to the variable "{path}"' for path in edited]
     if losses:
         words = [job_id, str(version)]
-        revert = proposed(client.settings, "job revert", words, namespace=namespace)
+        revert = format_command(client.settings, "job revert", words, namespace=namespace)
         head = "No changes were made, because the rollback affects stored data:"
         raise CliError(each_line([head, *losses, f"To proceed anyway, run: {revert}"]))

@@ -10,7 +10,7 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.routes.lookups import readable
 from nomadpy.api_client.routes.volumes import NO_VOLUME, set_volume_aside, volume_details
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import views
 from nomadpy.importers.compose.storage import anonymous_volume
 from nomadpy.importers.stack_storage import base_name
@@ -197,7 +197,7 @@ def delete_volumes(
             "\n".join([*map(str, errors), f"The stack is down. Run the command again {how}."])
         )
     if can_undo:
-        undo = proposed(client.settings, "up", ["-restore"], namespace=state.namespace)
+        undo = format_command(client.settings, "up", ["-restore"], namespace=state.namespace)
         client.report(f"To undo this, run with your usual flags: {undo}")
 
 

@@ -12,7 +12,7 @@ from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.routes.variables import read_variable
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.models.image_pins import PIN_KEY, pin_of, pins_of, registry_tag
@@ -156,4 +156,4 @@ def _restored(client: Client, state: StackState, version: Row) -> JobText:
 
 
 def _history_hint(client: Client, state: StackState) -> str:
-    return proposed(client.settings, "stack history", [state.name], namespace=state.namespace)
+    return format_command(client.settings, "stack history", [state.name], namespace=state.namespace)

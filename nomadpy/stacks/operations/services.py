@@ -12,7 +12,7 @@ from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.monitoring.task_failure import troubles
 from nomadpy.api_client.routes.jobs import job_document, read_health
 from nomadpy.api_client.routes.lookups import find
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.model import slug
 from nomadpy.jobspec.validation.hazards import shared_database_warnings
@@ -142,7 +142,7 @@ def _check_no_writer(
         children = (stub for stub in listed if stub.parent_id == job_id)
         writer = next((stub.id for stub in children if stub.status != "dead"), "")
     if writer:
-        stop = proposed(client.settings, "job stop", [writer], namespace=namespace)
+        stop = format_command(client.settings, "job stop", [writer], namespace=namespace)
         raise CliError(
             one_line(f'The command did not run: job "{writer}" can write to {", ".join(mounts)}.')
             + "\nAdd -read-only, or -share-volumes if two writers are safe (as for uploads, but not "

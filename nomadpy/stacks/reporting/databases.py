@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from nomadpy.api_client.client import Client, Settings, escaped
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import Stack
 from nomadpy.models.cluster.backups import BackupItem, BackupOverview
@@ -74,7 +74,7 @@ def _describe(
 
     def suggest(purpose: str, command: str, *operands: str, scope: str = namespace) -> None:
         steps.append(
-            f"  To {purpose}, run: {proposed(settings, command, operands, namespace=scope)}"
+            f"  To {purpose}, run: {format_command(settings, command, operands, namespace=scope)}"
         )
 
     groups = (stub.job_summary and stub.job_summary.summary) or {}

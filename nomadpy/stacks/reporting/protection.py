@@ -8,7 +8,7 @@ from typing import NamedTuple
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.volumes import volume_details
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view, views
 from nomadpy.api_client.volume_replicas import replication_status
 from nomadpy.importers.jobs.stack import Stack
@@ -111,7 +111,7 @@ def summarize(
 
     def suggest(purpose: str, command: str, *operands: str, scope: str = "") -> None:
         steps.append(
-            f"  To {purpose}, run: {proposed(settings, command, operands, namespace=scope)}"
+            f"  To {purpose}, run: {format_command(settings, command, operands, namespace=scope)}"
         )
 
     for volume, replica in volumes:

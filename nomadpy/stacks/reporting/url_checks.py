@@ -18,7 +18,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.routes.lookups import readable
 from nomadpy.api_client.routes.nodes import list_nodes, node_attributes
-from nomadpy.api_client.settings import proposed
+from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import views
 from nomadpy.models.network.certificates import IngressCertificate
 from nomadpy.models.network.ingress import (
@@ -221,17 +221,17 @@ def _certificate_notes(
         yield f"The certificate could not be {verb}: {certificate.error}"
         if certificate.source == "acme":
             words = [certificate.name]
-            hint = proposed(
+            hint = format_command(
                 client.settings, "ingress certificate retry", words, namespace=namespace
             )
             yield f"After you fix that, run: {hint}"
     elif certificate and certificate.status == "pending" and probe.error:
-        hint = proposed(client.settings, "ingress certificate list", [], namespace=namespace)
+        hint = format_command(client.settings, "ingress certificate list", [], namespace=namespace)
         yield f"The certificate has not been issued yet. To check on it, run: {hint}"
     elif probe.untrusted and certificate and certificate.source == "cluster":
         yield "The certificate is from the cluster's CA, which browsers do not trust."
         words = ["acme.accept_terms=true"]
-        yield f"To use Let's Encrypt, run: {proposed(client.settings, 'cluster set', words)}"
+        yield f"To use Let's Encrypt, run: {format_command(client.settings, 'cluster set', words)}"
     elif probe.untrusted:
         yield f"This machine does not trust the certificate: {probe.untrusted.rstrip('.')}."
 

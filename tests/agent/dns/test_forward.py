@@ -34,5 +34,5 @@ async def test_the_first_good_answer_within_five_seconds_wins(
     forwarder, started_s = Forwarder(loop), loop.time()
     forwarder.chosen = tuple(("127.0.0.1", number) for number in range(len(servers)))
     monkeypatch.setattr(forwarder, "_by_udp", respond)
-    assert await forwarder.ask(QUERY, stream=False) == response
+    assert await forwarder.request(QUERY, stream=False) == response
     assert loop.time() - started_s == pytest.approx(after_s, abs=0.01)

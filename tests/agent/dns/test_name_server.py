@@ -91,7 +91,7 @@ class World:
             names=[ProxiedService(namespace="default", name="db", instances=instances)],
             dns=DnsSettings(listen=((LOCALHOST, self.port),), forward=forward),
         )
-        return await self.client.ask(Request(op="table", table=table))
+        return await self.client.request(Request(op="table", table=table))
 
     async def query(self, name: str, *, stream: bool = False) -> dns.message.Message:
         """Return the response, retrying on timeout as resolvers do."""
@@ -126,17 +126,17 @@ async def test_records_follow_the_table_across_a_process_replacement(
     assert await world.addresses("db.service.nomad") == ["10.0.0.0"]
     assert (await world.query("1.db.service.nomad")).rcode() == dns.rcode.NXDOMAIN
     assert (await world.query("example.org")).rcode() == dns.rcode.REFUSED
-    before = await world.client.ask(Request(op="status"))
-    real_request = world.client.ask
+    before = await world.client.request(Request(op="status"))
+    real_request = world.client.request
 
     async def fake_request(request: Request) -> Status:
         """Make the first process look like one from an earlier release."""
         status = await real_request(request)
         return Status(version="earlier", pid=status.pid) if status.pid == before.pid else status
 
-    monkeypatch.setattr(world.client, "ask", fake_request)
+    monkeypatch.setattr(world.client, "request", fake_request)
     await world.client.ensure()
-    after = await world.client.ask(Request(op="status"))
+    after = await world.client.request(Request(op="status"))
     assert after.pid != before.pid
     assert after.name_errors == []
     assert await world.addresses("db.service.nomad") == ["10.0.0.0"]
@@ -177,6 +177,6 @@ async def test_a_busy_port_is_reported_and_retried(world: World) -> None:
             "another process on the node is using this port",
         )
     async with asyncio.timeout(TIMEOUT_S):
-        while (await world.client.ask(Request(op="status"))).name_errors:
+        while (await world.client.request(Request(op="status"))).name_errors:
             await asyncio.sleep(0.05)
     assert await world.addresses("db.service.nomad") == ["10.0.0.0"]

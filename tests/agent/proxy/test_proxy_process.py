@@ -137,7 +137,7 @@ async def test_an_instance_that_left_keeps_its_connections_and_gets_no_new_ones(
 async def test_a_service_can_leave_and_come_back(world: World, backends: list[Backend]) -> None:
     before = await world.serve(backends[0])
     for _ in range(3):
-        emptied = await world.client.ask(Request(op="table", table=Table()))
+        emptied = await world.client.request(Request(op="table", table=Table()))
         with pytest.raises(ConnectionRefusedError):
             await world.connect()
         restored = await world.serve(backends[0])
@@ -191,7 +191,7 @@ async def test_a_connection_waiting_for_an_instance_is_reported_immediately(
     status = await world.serve()
     async with asyncio.timeout(TIMEOUT_S), asyncio.TaskGroup() as group:
         alarm = group.create_task(
-            world.client.ask(Request(op="status", alarms=status.alarms, wait_s=60))
+            world.client.request(Request(op="status", alarms=status.alarms, wait_s=60))
         )
         reader, writer = await world.connect()
         waiting = await alarm
@@ -221,7 +221,7 @@ async def test_a_busy_port_is_reported_and_bound_once_it_is_free(
         )
 
     async def free() -> bool:
-        return not (await world.client.ask(Request(op="status"))).problems
+        return not (await world.client.request(Request(op="status"))).problems
 
     await until(free)
     assert await world.greeting() == "a"
@@ -232,7 +232,7 @@ async def test_the_agents_ports_are_not_bound(world: World, backends: list[Backe
         namespace="default", name="web", port=world.port, instances=[backends[0].instance]
     )
     table = Table(services=[service], addresses=("127.0.0.1",), kept=(world.port,))
-    (problem,) = (await world.client.ask(Request(op="table", table=table))).problems
+    (problem,) = (await world.client.request(Request(op="table", table=table))).problems
     assert problem.reason == "the agent is already using this port"
     with socket.create_server(("127.0.0.1", world.port)):
         pass
@@ -242,7 +242,7 @@ async def test_a_new_version_takes_over_without_refusing_a_connection(
     world: World, backends: list[Backend], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await world.serve(*backends)
-    old = await world.client.ask(Request(op="status"))
+    old = await world.client.request(Request(op="status"))
     kept_reader, kept_writer = await world.connect()
     await kept_reader.readexactly(1)
     rejected: list[BaseException] = []
@@ -260,7 +260,7 @@ async def test_a_new_version_takes_over_without_refusing_a_connection(
 
     # Make the process look like one from an earlier release.
     newer = ProxyClient(world.directory)
-    real_request = newer.ask
+    real_request = newer.request
 
     async def fake_request(request: Request) -> Status:
         status = await real_request(request)
@@ -268,7 +268,7 @@ async def test_a_new_version_takes_over_without_refusing_a_connection(
             return status
         return Status(version="earlier", pid=status.pid)
 
-    monkeypatch.setattr(newer, "ask", fake_request)
+    monkeypatch.setattr(newer, "request", fake_request)
     async with asyncio.TaskGroup() as group:
         clients = [group.create_task(keep_connecting()) for _ in range(4)]
         await asyncio.sleep(0.1)
@@ -313,7 +313,7 @@ async def test_the_proxy_restarts_if_killed_and_exits_without_its_directory(
     os.kill(first.pid, signal.SIGKILL)
     with pytest.raises(ProxyError, match="is not responding"):
         while True:
-            await world.client.ask(Request(op="status"))
+            await world.client.request(Request(op="status"))
     second = await world.client.ensure()
     await world.serve(backends[0])
     assert await world.greeting() == "a"
@@ -371,7 +371,7 @@ async def test_a_udp_client_sticks_to_one_instance(world: World, publish: bool) 
             instances=list(instances),
         )
         table = Table(services=[service], addresses=("127.0.0.1",))
-        assert (await world.client.ask(Request(op="table", table=table))).problems == []
+        assert (await world.client.request(Request(op="table", table=table))).problems == []
 
     async def round_trip(sock: socket.socket, data: bytes) -> str:
         async with asyncio.timeout(TIMEOUT_S):
@@ -464,7 +464,7 @@ async def test_a_shared_port_routes_by_host_name(world: World, tmp_path: Any) ->
             )
         )
     table = Table(services=services, addresses=("127.0.0.1",), web_port=world.port)
-    await world.client.ask(Request(op="table", table=table))
+    await world.client.request(Request(op="table", table=table))
     assert await http_response(world.port, "a.example") == "a"
     assert "No service has this host name" in await http_response(world.port, "c.example")
     # At a gateway, only the callers behind a task bridge get an unpublished name.
@@ -472,7 +472,7 @@ async def test_a_shared_port_routes_by_host_name(world: World, tmp_path: Any) ->
         confined = msgspec.structs.replace(
             table, gateways=table.addresses, interfaces=(1,), subnets=(subnet,)
         )
-        await world.client.ask(Request(op="table", table=confined))
+        await world.client.request(Request(op="table", table=confined))
         assert (await http_response(world.port, "a.example") == "a") == is_served
     # A client that closes before it sends a host name is handled immediately.
     reader, writer = await world.connect()
@@ -486,7 +486,7 @@ async def test_a_shared_port_routes_by_host_name(world: World, tmp_path: Any) ->
     # With an operator's certificate, the proxy terminates TLS and forwards plaintext.
     proxy_cert = certificate(tmp_path, "a.example")
     table = msgspec.structs.replace(table, web_certificate=proxy_cert)
-    await world.client.ask(Request(op="table", table=table))
+    await world.client.request(Request(op="table", table=table))
     assert (
         await http_response(world.port, "a.example", ssl.create_default_context(cafile=proxy_cert))
         == "a"
@@ -501,7 +501,7 @@ async def test_the_proxy_survives_file_descriptor_exhaustion(
     resource.prlimit(pid, resource.RLIMIT_NOFILE, (0, limits[1]))
     with socket.socket(type=socket.SOCK_DGRAM) as client:
         client.sendto(b"x", ("127.0.0.1", world.port))
-    pending = asyncio.ensure_future(world.client.ask(Request(op="status")))
+    pending = asyncio.ensure_future(world.client.request(Request(op="status")))
     await asyncio.wait([pending], timeout=0.2)
     resource.prlimit(pid, resource.RLIMIT_NOFILE, limits)
     assert (await pending).pid == pid

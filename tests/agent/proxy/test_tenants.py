@@ -35,7 +35,7 @@ GRANT = LookupGrant(namespace="a", job="web", readable=["b"])
 
 
 async def send(world, **fields):
-    return await world.client.ask(
+    return await world.client.request(
         Request(op="table", table=Table(addresses=(LOCALHOST,), **fields))
     )
 

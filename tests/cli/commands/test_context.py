@@ -15,7 +15,7 @@ from nomadpy.api_client.contexts import Context, save_context
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.connection import settings_from
 from nomadpy.cli.core.flags import Options
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from tests.support.cli.faking import fake_agent, run
 
 PROD = Context("prod", "https://127.0.0.1:1", "secret", "PEM", "shop", ssh="root@127.0.0.1")
@@ -64,10 +64,13 @@ def test_an_address_and_a_context_share_no_settings(monkeypatch):
 
 def test_suggested_commands_target_the_same_cluster():
     save_context(PROD)
-    assert proposed(PROD.settings(), "up") == "nomadpy up -context prod -namespace shop"
+    assert format_command(PROD.settings(), "up") == "nomadpy up -context prod -namespace shop"
     contexts.select_context("prod")
-    assert proposed(PROD.settings(), "up", namespace="default") == "nomadpy up -namespace default"
-    assert proposed(client.Settings(), "up") == "nomadpy up -address http://127.0.0.1:4646"
+    assert (
+        format_command(PROD.settings(), "up", namespace="default")
+        == "nomadpy up -namespace default"
+    )
+    assert format_command(client.Settings(), "up") == "nomadpy up -address http://127.0.0.1:4646"
 
 
 def test_a_saved_token_is_not_replaced_by_accident_or_by_a_rejected_one(capsys, monkeypatch):

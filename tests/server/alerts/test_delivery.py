@@ -32,7 +32,7 @@ from tests.support.partners import debian_program
 MARKUP = "<b>@channel</b> *bold* [text](link) &lt;é"
 ALERT = (
     Condition("job-unhealthy", "job/web\r\nX-Extra: 1", "default")
-    .found("critical", MARKUP, "Fix it.")
+    .problem("critical", MARKUP, "Fix it.")
     .alert
 )
 NOTICE = Notice(

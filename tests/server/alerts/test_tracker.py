@@ -9,8 +9,8 @@ from nomadpy.server.alerts.tracker import Tracker
 
 @pytest.mark.parametrize(("healthy_s", "incidents"), [(range(20, 60), 1), (range(0), 2)])
 def test_a_job_that_recovered_before_the_loss_joins_the_hosts_incident(healthy_s, incidents):
-    job = Condition("job-unhealthy", "job/db", "shop").found("warning", "", "", wait_s=60)
-    host = Condition("node-lost", "host/db1").found("critical", "", "", wait_s=15)
+    job = Condition("job-unhealthy", "job/db", "shop").problem("warning", "", "", wait_s=60)
+    host = Condition("node-lost", "host/db1").problem("critical", "", "", wait_s=15)
     host = host._replace(affects=frozenset({"shop"}))
     tracker, alerts = Tracker(), {}
     for now_s in range(5, 180, 5):

@@ -121,7 +121,7 @@ class IngressNode:
         table = await self.controller.take(list(routes), table)
         if services:
             await self._proxy.ensure()
-            await self._proxy.ask(Request(op="table", table=table))
+            await self._proxy.request(Request(op="table", table=table))
         expected = {(route.service, at.alloc_id) for route in routes for at in route.instances}
 
         async def applied():

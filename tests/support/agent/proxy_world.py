@@ -63,10 +63,10 @@ class World:
         table = Table(
             services=[ProxiedService(instances=instances, **fields)], addresses=("127.0.0.1",)
         )
-        return await self.client.ask(Request(op="table", table=table))
+        return await self.client.request(Request(op="table", table=table))
 
     async def stats(self) -> ServiceFigures:
-        return (await self.client.ask(Request(op="status"))).services[0]
+        return (await self.client.request(Request(op="status"))).services[0]
 
     async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         return await asyncio.open_connection("127.0.0.1", self.port)

@@ -64,7 +64,9 @@ class TrustWorld(TlsCluster):
         }
         job = {"ID": name, "Name": name, "Datacenters": ["dc1"], "TaskGroups": [group]}
         options = WriteOptions(request_id=self.entropy.uuid())
-        await self.ask(self.entropy, jobs.REGISTER, JobWrite(job=job, options=options), within_s=30)
+        await self.request(
+            self.entropy, jobs.REGISTER, JobWrite(job=job, options=options), within_s=30
+        )
 
     def running(self):
         return sorted(alloc for client in self.clients for alloc in client.running)

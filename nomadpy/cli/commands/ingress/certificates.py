@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError
 from nomadpy.cli.core.output import each_line, say, section, stamp, table, warn
@@ -140,7 +140,7 @@ def _await_renewals(call: Call, waiting: set[tuple[str, str]]) -> list[str]:
     """Return the errors. waiting: namespaces and host names."""
     problems, index = [], 0
     while waiting:
-        rows, index = SteadyReader(call.client, warn).get_indexed(
+        rows, index = RetryingReader(call.client, warn).get_indexed(
             "/v1/ingress/certificates",
             {"index": index, "wait": "10s"},
             doing="listing certificates",

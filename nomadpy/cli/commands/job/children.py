@@ -10,7 +10,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.job.health import wait_for
 from nomadpy.cli.core.command import DETACH, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, number, text
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.id_lookup import find_job, in_namespace
 from nomadpy.cli.core.open_ui import UI, job_page, open_page
 from nomadpy.cli.core.output import pairs, say
@@ -128,7 +128,9 @@ def _wait(call: Call, parent: dict[str, Any], job_id: str) -> int:
     try:
         return _poll_until_finished(call, parent, job_id)
     except KeyboardInterrupt as cause:
-        hint = proposed(call.client.settings, "job status", [job_id], namespace=parent["Namespace"])
+        hint = format_command(
+            call.client.settings, "job status", [job_id], namespace=parent["Namespace"]
+        )
         raise CliError(
             f"Stopped waiting. The job is still running. To check on it, run: {hint}", status=130
         ) from cause

@@ -16,7 +16,7 @@ from nomadpy.cli.commands.job.regions import is_spread
 from nomadpy.cli.commands.job.urls import show_urls
 from nomadpy.cli.core.command import DETACH, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.id_lookup import find_job, in_namespace
 from nomadpy.cli.core.open_ui import UI, job_page, open_page
 from nomadpy.cli.core.output import agreed, say, warn
@@ -94,7 +94,7 @@ def run(call: Call) -> int:
     except ApiError as error:
         if error.has_code("stale-index"):
             words = [*repeated(options), *as_given(options), call.operand()]
-            plan_command = proposed(
+            plan_command = format_command(
                 settings, "job plan", words, usual=str(file.job.get("Namespace") or "")
             )
             raise CliError(
@@ -125,7 +125,7 @@ def run(call: Call) -> int:
         batch = file.job.get("Type") in ("batch", "sysbatch")
         return wait_for(call.client, file.job["ID"], job_namespace, batch=batch)
     if status == 0 and not follower.saw_deployment:
-        hint = proposed(settings, "job status", [file.job["ID"]], namespace=job_namespace)
+        hint = format_command(settings, "job status", [file.job["ID"]], namespace=job_namespace)
         say(one_line(f"To see whether its tasks succeed, run: {hint}"))
     return status
 
@@ -272,7 +272,9 @@ def revert(call: Call) -> int:
     stub = find_job(call.client, call.operand())
     version = call.operand(1)
     body: dict[str, Any] = {"JobID": stub["ID"], "JobVersion": 0}
-    hint = proposed(call.client.settings, "job history", [stub["ID"]], namespace=stub["Namespace"])
+    hint = format_command(
+        call.client.settings, "job history", [stub["ID"]], namespace=stub["Namespace"]
+    )
     if len(call.operands) == 1:
         current, *earlier = call.client.get(
             f"/v1/job/{escaped(stub['ID'])}/versions",
@@ -290,7 +292,7 @@ def revert(call: Call) -> int:
             )
         body |= {"JobVersion": stable["Version"], "EnforcePriorVersion": current["Version"]}
         warn(f"Reverting to version {stable['Version']}, the last stable version")
-        rollback = proposed(
+        rollback = format_command(
             call.client.settings, "job rollback", [stub["ID"]], namespace=stub["Namespace"]
         )
         warn(

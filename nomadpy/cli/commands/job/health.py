@@ -6,9 +6,9 @@ from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.cli.commands.job.rows import running_of
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import age, each_line, pairs, say, section, stamp
 from nomadpy.cli.progress.stderr_tail import stderr_tail
 from nomadpy.runtime.printable import one_line
@@ -57,7 +57,7 @@ def wait_for(client: Client, job_id: str, namespace: str, *, batch: bool) -> int
 
     Raises CliError if the user interrupts or the servers do not report health.
     """
-    reader = SteadyReader(client, lambda text: say(one_line(text)))
+    reader = RetryingReader(client, lambda text: say(one_line(text)))
     path, index, last_printed = f"/v1/job/{escaped(job_id)}/health", 0, None
     try:
         while True:
@@ -72,7 +72,7 @@ def wait_for(client: Client, job_id: str, namespace: str, *, batch: bool) -> int
     except KeyboardInterrupt as cause:
         from nomadpy.cli.progress.follow import INTERRUPTED
 
-        hint = proposed(client.settings, "job status", [job_id], namespace=namespace)
+        hint = format_command(client.settings, "job status", [job_id], namespace=namespace)
         raise CliError(
             f"Stopped waiting. The job is still running. To check on it, run: {hint}",
             status=INTERRUPTED,

@@ -12,7 +12,7 @@ from nomadpy.cli.commands.job.preserved import PRESERVE, preserved, repeated
 from nomadpy.cli.commands.job.regions import regions_of
 from nomadpy.cli.core.command import TEMPLATE, VERBOSE, Call, by_template, command
 from nomadpy.cli.core.flags import Flag
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import each_line, say, say_json, short, warn
 from nomadpy.cli.files import job_file
 from nomadpy.cli.files.variable_flags import VARIABLES, as_given, variables
@@ -75,7 +75,7 @@ def plan(call: Call) -> int:
         say("")
         status = max(status, _status(region_plan))
     index = plan["JobModifyIndex"]
-    run_command = proposed(
+    run_command = format_command(
         settings,
         "job run",
         [
@@ -144,7 +144,7 @@ def validate(call: Call) -> int:
             "/v1/validate/job", {"Job": file.job}, query, doing="validating job"
         )
     except CliError as error:
-        if not error.away and not isinstance(error.__cause__, socket.gaierror):
+        if not error.unreachable and not isinstance(error.__cause__, socket.gaierror):
             raise
         result = _validate_locally(file.job, settings.namespace)
         warn(

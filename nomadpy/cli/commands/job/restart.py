@@ -14,11 +14,11 @@ from nomadpy.api_client.monitoring.alloc_checks import (
     wait_for_checks,
     watched_services,
 )
-from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.views import view
 from nomadpy.cli.core.command import VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.id_lookup import find_job, in_namespace
 from nomadpy.cli.core.output import agreed, duration, parse_duration, say, short, stamp, warn
 from nomadpy.models.allocations.serving import is_unready
@@ -176,7 +176,7 @@ def _select_allocs(call: Call, stub: Row, job: Row) -> list[Row]:
 def _is_serving(call: Call, row: Row, checked: set[str]) -> bool:
     if row["TaskGroup"] not in checked:
         return True
-    services, _ = read_services(SteadyReader(call.client, warn), row["ID"])
+    services, _ = read_services(RetryingReader(call.client, warn), row["ID"])
     return not any(map(is_unready, services))
 
 
@@ -196,8 +196,8 @@ def _batch(call: Call, stub: Row, rows: list[Row], checked: set[str]) -> None:
         if row["TaskGroup"] not in checked:
             continue
         _event(f'Waiting for allocation "{short(alloc_id, call.id_length)}" to be healthy')
-        if problem := wait_for_checks(SteadyReader(call.client, warn), alloc_id):
-            details = proposed(
+        if problem := wait_for_checks(RetryingReader(call.client, warn), alloc_id):
+            details = format_command(
                 call.client.settings, "alloc status", [alloc_id], namespace=stub["Namespace"]
             )
             raise CliError(
@@ -225,7 +225,7 @@ def _restart(call: Call, row: Row) -> Callable[[], str]:
         index = 0
         while True:
             query = {"index": index, "wait": _WAIT} if index else None
-            now, index = SteadyReader(client, warn).get_indexed(
+            now, index = RetryingReader(client, warn).get_indexed(
                 path, query, doing="querying allocation"
             )
             states = now["TaskStates"] or {}
@@ -234,7 +234,7 @@ def _restart(call: Call, row: Row) -> Callable[[], str]:
             if now["ClientStatus"] in CLIENT_TERMINAL:
                 raise CliError(
                     f"Allocation {row['ID']} did not come back up (status: {now['ClientStatus']}). For details, run: "
-                    + proposed(
+                    + format_command(
                         client.settings, "alloc status", [row["ID"]], namespace=now["Namespace"]
                     )
                 )
@@ -261,7 +261,7 @@ def _replace(call: Call, stub: Row, row: Row) -> Callable[[], str]:
         index, evaluated = 0, stub["Type"] != "system"
         while True:
             query = {**scope, "index": index, "wait": _WAIT} if index else scope
-            rows, index = SteadyReader(client, warn).get_indexed(
+            rows, index = RetryingReader(client, warn).get_indexed(
                 path, query, doing="querying job allocations"
             )
             new = _successor(rows, row, by_node=stub["Type"] == "system")
@@ -299,7 +299,7 @@ def _successor(rows: list[Row], old: Row, *, by_node: bool) -> Row | None:
 
 
 def _check_placed(client: Client, stub: Row, row: Row, evaluation: str) -> None:
-    result = SteadyReader(client, warn).get(
+    result = RetryingReader(client, warn).get(
         f"/v1/evaluation/{evaluation}", doing="reading evaluation"
     )
     if result.get("FailedTGAllocs"):
@@ -307,7 +307,9 @@ def _check_placed(client: Client, stub: Row, row: Row, evaluation: str) -> None:
 
 
 def _not_replaced(client: Client, stub: Row, row: Row, reason: str) -> CliError:
-    explain = proposed(client.settings, "job explain", [stub["ID"]], namespace=stub["Namespace"])
+    explain = format_command(
+        client.settings, "job explain", [stub["ID"]], namespace=stub["Namespace"]
+    )
     return CliError(
         f"Allocation {row['ID']} was not replaced: {reason}. For details, run: {explain}"
     )

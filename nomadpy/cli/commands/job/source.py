@@ -14,7 +14,7 @@ from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, text
-from nomadpy.cli.core.hints import proposed, target_flags
+from nomadpy.cli.core.hints import format_command, target_flags
 from nomadpy.cli.core.id_lookup import say_no_variables
 from nomadpy.cli.core.output import say, warn
 from nomadpy.local.text_input import read_file, write_new
@@ -93,7 +93,7 @@ def _list_templates(call: Call) -> int:
             call.client,
             _TEMPLATES,
             "No job templates found. To create one, run: "
-            + proposed(
+            + format_command(
                 call.client.settings, "var set", [f"{_TEMPLATES}NAME", "template=@job.nomad.hcl"]
             ),
         )

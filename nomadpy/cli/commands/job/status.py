@@ -20,7 +20,7 @@ from nomadpy.cli.commands.job.rows import jobs_table, status_of
 from nomadpy.cli.commands.job.urls import show_urls
 from nomadpy.cli.core.command import JSON, TEMPLATE, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, text
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.id_lookup import find_job, in_namespace, say_none
 from nomadpy.cli.core.open_ui import UI, job_page, open_page
 from nomadpy.cli.core.output import (
@@ -229,7 +229,7 @@ def inspect(call: Call) -> int:
         if str(version["Version"]) == requested:
             _print_job(call, version)
             return 0
-    history_of = proposed(
+    history_of = format_command(
         call.client.settings, "job history", [stub["ID"]], namespace=stub["Namespace"]
     )
     raise CliError(

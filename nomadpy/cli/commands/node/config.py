@@ -82,7 +82,7 @@ def apply(call: Call) -> int:
         raise UsageError("Specify at least one key=value pair or -unset key")
     query = _query(call.client, call)
     body = {"NodeID": query.get("node_id", ""), "Meta": changes}
-    call.client.ask("POST", _META, body=body, query=query, doing="applying metadata")
+    call.client.request("POST", _META, body=body, query=query, doing="applying metadata")
     return 0
 
 

@@ -7,10 +7,10 @@ from typing import Any
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.monitoring.retrying_reads import SteadyReader
+from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.cli.commands.node.status import drain_progress, why_it_stays
 from nomadpy.cli.core.command import Call
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import say, short, stamp
 from nomadpy.cli.core.terminal import Line, LiveBlock, Span, is_terminal, wants_color
 from nomadpy.cli.progress.follow import INTERRUPTED
@@ -33,8 +33,10 @@ def follow_drain(call: Call, identity: str) -> int:
         node = _wait_for_drain(call.client, identity, view)
     except KeyboardInterrupt as cause:
         view.close()
-        resume_command = proposed(call.client.settings, "node drain", ["-monitor", short(identity)])
-        end = proposed(call.client.settings, "node drain", ["-disable", short(identity)])
+        resume_command = format_command(
+            call.client.settings, "node drain", ["-monitor", short(identity)]
+        )
+        end = format_command(call.client.settings, "node drain", ["-disable", short(identity)])
         raise CliError(
             "Stopped monitoring. The drain is still in progress.\n"
             f"To resume monitoring, run: {resume_command}\n"
@@ -54,7 +56,7 @@ def follow_drain(call: Call, identity: str) -> int:
 
 
 def _wait_for_drain(client: Client, identity: str, view: _Lines | _Live) -> Row:
-    index, reader = 0, SteadyReader(client, view.say)
+    index, reader = 0, RetryingReader(client, view.say)
     while True:
         node, index = reader.get_indexed(
             f"/v1/node/{identity}",

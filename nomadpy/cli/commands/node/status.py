@@ -202,7 +202,9 @@ def drain_progress(client: Client, node: Row) -> Row:
     try:
         progress = client.get(f"/v1/node/{node['ID']}/drain", doing="querying the drain")
     except CliError as error:
-        if error.away or (isinstance(error, ApiError) and error.code in (404, 405, 500, 501)):
+        if error.unreachable or (
+            isinstance(error, ApiError) and error.code in (404, 405, 500, 501)
+        ):
             return {}
         raise
     return progress if isinstance(progress, dict) else {}

@@ -8,7 +8,7 @@ from nomadpy.cli.commands.postgres.status import show_status
 from nomadpy.cli.commands.volume_recovery import confirm_loss
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, Options, UsageError, many, number, text
-from nomadpy.cli.core.hints import proposed
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import say, warn
 from nomadpy.postgres import (
     cluster_backups,
@@ -196,7 +196,7 @@ def _start(call: Call, plan: lifecycle.StartPlan) -> int:
 
 def _warn_of_risks(call: Call, database: Database) -> None:
     """Name the settings with which a database can lose commits."""
-    enable = proposed(call.client.settings, "backup enable", ["URL"], namespace="")
+    enable = format_command(call.client.settings, "backup enable", ["URL"], namespace="")
     if not database.backup:
         warn(
             f"Warning: The database has no backups, so a mistake or the loss of its hosts is final. Run: {enable}"
