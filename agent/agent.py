@@ -35,6 +35,7 @@ from nomadpy.agent.images.releases import ReleaseImages
 from nomadpy.agent.node.capacity import with_compute_for
 from nomadpy.agent.node.container_files import ContainerFiles
 from nomadpy.agent.node.events import NodeEvents
+from nomadpy.agent.node.grants import GrantsHook
 from nomadpy.agent.node.metadata import Metadata
 from nomadpy.agent.node.pressure import Pressure
 from nomadpy.agent.node.registration import Fingerprint, Registration, load_identity
@@ -378,6 +379,7 @@ class Agent:
             migration=migration(self._caller, self._directories, lambda: self._identity),
             node=lambda: self.registration.node,
             clock=self._clock,
+            grants=GrantsHook(self._caller, self.credentials, lambda: self.registration.node),
             disk_enforced=disk_rule not in ("0", "false", "pressure"),
             disk_evict_percent=self._full_percent if disk_rule == "pressure" else 0.0,
             volumes=self.volumes.meter,

@@ -139,6 +139,8 @@ class TaskConfig(msgspec.Struct, frozen=True, kw_only=True):
     pinned_image: str = ""
     default_pids_limit: int = 0
     """Applies if neither the task nor the driver sets a limit."""
+    grants: list[str] = []
+    """The access that the task has beyond the driver's settings; see nomadpy/models/access/grant.py."""
 
 
 class TaskHandle(msgspec.Struct, frozen=True, kw_only=True):

@@ -69,7 +69,7 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True):
     env: environment variables that the job's `Env` overrides. chosen_env: variables that the job loads from
     elsewhere, which override its `Env`. device_env: variables that the job cannot override. names: extra values for
     `${...}` interpolation; the task gets only those that its definition uses. network: set by an allocation hook;
-    tasks start in that namespace. name_server: the DNS server for a container whose job names none.
+    tasks start in that namespace. name_server: the DNS server for a container whose job names none. grants: see TaskConfig.
     """
 
     env: dict[str, str] = {}
@@ -81,6 +81,7 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True):
     volumes: list[TaskVolume] = []
     network: HookNetwork | None = None
     name_server: str = ""
+    grants: list[str] = []
 
 
 def combined(parts: Iterable[Prepared]) -> Prepared:
@@ -94,6 +95,7 @@ def combined(parts: Iterable[Prepared]) -> Prepared:
         mounts=[mount for part in known for mount in part.mounts],
         devices=[device for part in known for device in part.devices],
         volumes=[volume for part in known for volume in part.volumes],
+        grants=[access for part in known for access in part.grants],
         network=next((part.network for part in reversed(known) if part.network), None),
         name_server=next((part.name_server for part in known if part.name_server), ""),
     )

@@ -68,6 +68,7 @@ def standard_hooks(
     drivers: Mapping[str, Driver],
     consul: TaskHook | None = None,
     vault_api: TaskHook | None = None,
+    grants: TaskHook | None = None,
     disk_enforced: bool = True,
     disk_evict_percent: float = 0.0,
     host_stats: Callable[[], Awaitable[HostStats]] | None = None,
@@ -111,6 +112,7 @@ def standard_hooks(
             ArtifactHook(artifacts),
             TemplatesHook(templates),
             ValuesHook(directories, templates.entropy),
+            *([grants] if grants else []),
             TaskServicesHook(services),
         ),
     )

@@ -307,6 +307,7 @@ class TaskSetup:
             device_env=prepared.device_env,
             paths=self.paths,
             volumes=prepared.volumes,
+            grants=prepared.grants,
             network_namespace=prepared.network.namespace if prepared.network else "",
             name_server=prepared.name_server,
             hostname=prepared.network.hostname if prepared.network else "",

@@ -390,6 +390,9 @@ COMMANDS: dict[str, Entry] = {
     "stack outdated": Entry(
         "stack_releases", "outdated", "List the services whose image tag has moved"
     ),
+    "stack grant": Entry("stack_grants", "grant", "Grant a stack access to its hosts"),
+    "stack grants": Entry("stack_grants", "list_", "List the grants of stacks"),
+    "stack revoke": Entry("stack_grants", "revoke", "Revoke a stack's grants"),
     "stack logs": Entry("stack_services", "logs", "Show the logs of a stack's services"),
     "stack ls": Entry("stack", "list_", "List stacks"),
     "stack ps": Entry("stack", "ps", "List a stack's allocations"),

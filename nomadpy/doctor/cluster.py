@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import email.utils
 import json
+import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Protocol
@@ -12,6 +13,10 @@ import msgspec
 
 from nomadpy.doctor import exposure
 from nomadpy.doctor.findings import NO_BACKUPS, Finding
+from nomadpy.jobspec.docker_needs import effect_of
+from nomadpy.models.access.grant import (
+    Grant,
+)
 from nomadpy.models.cluster.alerts import MAX_CLOCK_SKEW_S
 from nomadpy.models.cluster.backups import HIDDEN_ITEMS, BackupOverview
 from nomadpy.models.cluster.hosts import HostSurvey
@@ -83,6 +88,19 @@ def check_open_ports(get: Get) -> list[Finding]:
         return exposure.check_exposure(msgspec.json.decode(response.body, type=Exposure))
     message = f"{exposure.PATH} returned HTTP {response.status}"
     return [Finding("exposure", "skip", message, "Run `nomadpy network exposure` for the reason.")]
+
+
+def check_grants(get: Get) -> Iterator[Finding]:
+    """Report each grant in the namespaces that the token can read."""
+    response = get("/v1/grants?namespace=*")
+    if response.status == 200:
+        for grant in msgspec.json.decode(response.body, type=list[Grant]):
+            message = f'Stack "{grant.stack}" is granted {grant.access}: {effect_of(grant.access)}'
+            fix = f"If it no longer needs that, run `nomadpy stack revoke -namespace={grant.namespace} {grant.stack} {shlex.quote(grant.access)}`."
+            yield Finding("grants", "warn", message, fix)
+    elif response.status not in (404, 501):  # Older agents have no grants.
+        message = f"/v1/grants returned HTTP {response.status}"
+        yield Finding("grants", "skip", message, "Run `nomadpy stack grants` for the reason.")
 
 
 def check_hosts(get: Get) -> Iterator[Finding]:

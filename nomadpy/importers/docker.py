@@ -8,8 +8,8 @@ from nomadpy.importers.source import Field
 from nomadpy.models.jobs.stack_meta import MAX_GRACE_PERIOD_S
 
 SHELL = ["/bin/sh", "-c"]
-NEEDS_VOLUMES = "this is a host path, so the client's docker plugin needs it in volumes { allowed_paths }, or volumes { enabled = true }"
-NEEDS_PRIVILEGED = "the client's docker plugin needs allow_privileged = true"
+NEEDS_VOLUMES = "this is a host path, so it needs a grant, or an entry in the client's volumes { allowed_paths }"
+NEEDS_PRIVILEGED = "it needs a grant, or allow_privileged in the client's docker plugin"
 MAX_KILL_TIMEOUT_S = 30
 """The default of a node's `client.max_kill_timeout`."""
 

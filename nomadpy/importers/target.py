@@ -4,6 +4,10 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from nomadpy.models.access.grant import (
+    Grant,
+)
+
 RESERVED_MB = 1024
 """What a service without a memory limit reserves, and is limited to, where it cannot borrow memory."""
 
@@ -21,6 +25,7 @@ class Cluster(NamedTuple):
     """The host directories in the nodes' `allowed_paths`."""
     former_borrow_mb: int = 0
     """What earlier releases chose. A running stack keeps that limit, because a change would replace its containers."""
+    grants: tuple[Grant, ...] = ()
 
 
 class ImageSource(NamedTuple):

@@ -31,6 +31,7 @@ from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.kv import sessions
 from nomadpy.state.reads import Reads
 from nomadpy.state.tables import acl, evals, host_volumes, nodes
+from nomadpy.state.tables.cluster_settings import delete_grants
 from nomadpy.state.tables.restore_mode import STOPPED_BY_RESTORE
 
 
@@ -66,6 +67,7 @@ def for_new_hosts(
         acl.upsert_tokens(tx, [token])
         if rehearsal_ca:
             _set(tx, REHEARSAL, "true")
+            delete_grants(tx)  # With one, a task could leave the rehearsal's isolation.
             tx.put(schema.NODE_AUTHORITY, schema.ONLY, rehearsal_ca)
             # CSI volumes are the original's own disks.
             _clear(

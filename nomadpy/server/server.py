@@ -52,6 +52,7 @@ from nomadpy.server.catalog.probes import CatalogProbes
 from nomadpy.server.catalog.reads import CatalogReads
 from nomadpy.server.catalog.writes import CatalogWrites
 from nomadpy.server.cluster_settings.endpoints import SettingsEndpoints
+from nomadpy.server.cluster_settings.grants import GrantEndpoints
 from nomadpy.server.cluster_settings.store import SettingsRekey
 from nomadpy.server.core import Core, Replication
 from nomadpy.server.csi.attacher import Attacher
@@ -214,6 +215,7 @@ _ENDPOINTS = (
     RootKeys,
     WebCertificates,
     SettingsEndpoints,
+    GrantEndpoints,
     Images,
     Joining,
     Revocations,

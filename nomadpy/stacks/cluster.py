@@ -3,29 +3,38 @@
 from __future__ import annotations
 
 import json
+import shlex
 from collections.abc import Callable, Collection
 
 from nomadpy.api_client.client import Client, Read, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.polling import poll
+from nomadpy.api_client.routes.grants import visible_grants
 from nomadpy.api_client.routes.lookups import readable
 from nomadpy.api_client.routes.nodes import node_attributes
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.docker import MAX_KILL_TIMEOUT_S
-from nomadpy.importers.docker_needs import (
+from nomadpy.importers.jobs.stack import JOB_FILE_KEY, Stack
+from nomadpy.importers.target import Cluster
+from nomadpy.jobspec.docker_needs import (
     ALLOW_LISTS,
     ALLOWED_PATHS,
     CAPS,
     PRIVILEGED,
     VOLUMES,
     Need,
+    explain_grants,
     needs_of,
 )
-from nomadpy.importers.jobs.stack import JOB_FILE_KEY, Stack
-from nomadpy.importers.target import Cluster
 from nomadpy.jobspec.host_paths import why_not_data
+from nomadpy.models.access.grant import (
+    GRANTS_ATTRIBUTE,
+    access_error,
+    granted_to,
+)
 from nomadpy.models.images import PREFIX
 from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.preview import is_preview
 from nomadpy.models.network.overlay import NO_TUNNEL, NOT_JOINED
 from nomadpy.models.nodes.node import (
     FEATURES_ATTRIBUTE,
@@ -80,9 +89,11 @@ def describe(client: Client, namespace: str, report: Callable[[str], None]) -> C
             "and without network isolation."
         )
     path = f"/v1/namespace/{escaped(namespace)}"
-    with client.read_ahead([Read(path), Read("/v1/nodes", {"resources": True})]):
+    reads = [Read("/v1/nodes", {"resources": True}), Read("/v1/grants", {"namespace": namespace})]
+    with client.read_ahead([Read(path), *reads]):
         namespace_row = readable(client, path)
         nodes = _docker_nodes(client) or []
+        grants = tuple(visible_grants(client, namespace))
     sizes = [node.node_resources.memory.memory_mb for node in nodes if node.node_resources]
     drivers = [_docker(node).attributes or {} for node in nodes]
     paths = frozenset(
@@ -95,9 +106,9 @@ def describe(client: Client, namespace: str, report: Callable[[str], None]) -> C
         or namespace_row.get("Team")
         or not sizes
     ):
-        return Cluster(bool(network), allowed_paths=paths)
+        return Cluster(bool(network), allowed_paths=paths, grants=grants)
     former_mb = 1 << max(0, min(sizes).bit_length() - 2)
-    return Cluster(bool(network), half_of(min(sizes)), paths, former_mb)
+    return Cluster(bool(network), half_of(min(sizes)), paths, former_mb, grants)
 
 
 def half_of(memory_mb: int) -> int:
@@ -188,29 +199,72 @@ def warn_of_short_grace(client: Client, stack: Stack) -> None:
 
 
 def check_nodes(client: Client, stack: Stack, report: Callable[[str], object]) -> None:
-    """Raise CliError, with the settings that would help, if no node allows what a group's containers need."""
-    wanted = [
-        (job.id, needs)
-        for job in stack.jobs
-        for group in view(Job, job.job).task_groups or ()
-        if (needs := _needs(group))
-    ]
-    if not wanted:
+    """Raise CliError, with the grants or settings that would help, if no node allows what a group's containers need."""
+    by_namespace: dict[str, list[tuple[str, list[Need]]]] = {}
+    for job in stack.jobs:
+        for needs in filter(None, map(_needs, view(Job, job.job).task_groups or ())):
+            by_namespace.setdefault(job.namespace, []).append((job.id, needs))
+    if not by_namespace:
         return
-    nodes = _docker_nodes(client)
-    if nodes is None:
+    if (stubs := _docker_nodes(client)) is None:
         report("This token cannot list nodes, so their Docker settings were not checked.")
-    elif text := unmet(wanted, [_docker(node).attributes or {} for node in nodes]):
-        raise CliError(text)
+        return
+    nodes = [_docker(node).attributes or {} for node in stubs]
+    for namespace, groups in by_namespace.items():
+        granted = granted_to(stack.name, visible_grants(client, namespace))
+        wanted = [
+            (job, [Need(n.what, GRANTS_ATTRIBUTE) if n.access in granted else n for n in needs])
+            for job, needs in groups
+        ]
+        if _missing(wanted, nodes):
+            advice = _grant_advice(client, namespace, stack.name, wanted, nodes)
+            raise CliError(unmet(wanted, nodes, advice))
 
 
-def unmet(wanted: list[tuple[str, list[Need]]], nodes: list[dict[str, str]]) -> str:
-    """Return the error for the jobs whose needs no node meets, or "". nodes: their Docker attributes."""
+def _grant_advice(
+    client: Client,
+    namespace: str,
+    stack: str,
+    wanted: list[tuple[str, list[Need]]],
+    nodes: list[dict[str, str]],
+) -> list[str]:
+    """Return how to get the missing grants, or nothing if only a node's settings can help."""
+    if is_preview(stack):
+        return ["A preview gets no grants. Remove these options in an override file for previews."]
+    if (readable(client, f"/v1/namespace/{escaped(namespace)}") or {}).get("Team"):
+        return ["A team namespace gets no grants. Remove these options, or use another namespace."]
+    rejected = [group for group in wanted if _missing([group], nodes)]
+    willing = [node for node in nodes if node.get(GRANTS_ATTRIBUTE) == "true"]
+    if not willing and any(n.attribute == GRANTS_ATTRIBUTE for _, n in _missing(wanted, nodes)):
+        return [
+            "The stack has grants, but every node is too old for them or sets allow_grants = false."
+        ]
+    accesses = sorted({need.access for _, need in _missing(rejected, willing)})
+    if not accesses or any(map(access_error, accesses)):
+        return []
+    return [
+        "To allow it for this stack only, run this with a management token, and deploy again:",
+        f"  nomadpy stack grant {shlex.join([f'-namespace={namespace}', stack, *accesses])}",
+        *explain_grants(namespace, accesses),
+    ]
+
+
+def _missing(
+    wanted: list[tuple[str, list[Need]]], nodes: list[dict[str, str]]
+) -> list[tuple[str, Need]]:
+    """Return what each job lacks on the node that suits it best."""
     missing: list[tuple[str, Need]] = []
     for job, needs in wanted:
         unmet = ([need for need in needs if not need.is_met(node)] for node in nodes)
         missing += [(job, need) for need in min(unmet, key=len, default=[])]
-    if not missing:
+    return missing
+
+
+def unmet(
+    wanted: list[tuple[str, list[Need]]], nodes: list[dict[str, str]], advice: Collection[str] = ()
+) -> str:
+    """Return the error for the jobs whose needs no node meets, or "". nodes: their Docker attributes. advice: replaces the settings to add."""
+    if not (missing := _missing(wanted, nodes)):
         return ""
     jobs: dict[str, dict[str, None]] = {}
     for job, need in missing:
@@ -220,6 +274,14 @@ def unmet(wanted: list[tuple[str, list[Need]]], nodes: list[dict[str, str]]) -> 
     needs = [need for job, listed in wanted if job in rejected for need in listed]
     closest = max(nodes, key=lambda node: sum(need.is_met(node) for need in needs))
     settings = _settings([need for need in needs if not need.is_met(closest)], closest)
+    advice = advice or [
+        "To allow it for every job on a node, add this to the client's configuration and restart it:",
+        '  plugin "docker" {',
+        "    config {",
+        *(f"      {line}" for line in settings),
+        "    }",
+        "  }",
+    ]
     return "\n".join(
         [
             "No changes were made, because no node allows the following:",
@@ -227,12 +289,7 @@ def unmet(wanted: list[tuple[str, list[Need]]], nodes: list[dict[str, str]]) -> 
                 one_line(f"  {', '.join(names)}: {requirement}")
                 for requirement, names in jobs.items()
             ),
-            "To allow it for every job on a node, add this to the client's configuration and restart it:",
-            '  plugin "docker" {',
-            "    config {",
-            *(f"      {line}" for line in settings),
-            "    }",
-            "  }",
+            *advice,
         ]
     )
 

@@ -210,7 +210,7 @@ def test_a_udp_service_on_port_53_sees_its_client(site):
     assert wait(query, "a reply") == CLIENT
 
 
-def test_a_refusal_prints_every_missing_setting_once(site):
+def test_a_refusal_prints_every_missing_grant_once(site):
     fields = {
         "volumes": ["/srv/photos:/p"],
         "cap_add": ["NET_ADMIN"],
@@ -218,5 +218,7 @@ def test_a_refusal_prints_every_missing_setting_once(site):
     }
     write_project(site, a=fields, b=fields | {"logging": {"driver": "syslog"}})
     output = site.cli("up", "-name", "refused", status=1)
-    for setting in ("allowed_paths", "allow_caps", "allow_security_opts", "allow_log_drivers"):
-        assert output.count(f"{setting} = [") == 1
+    assert (
+        "refused cap=net_admin log-driver=syslog path=/srv/photos security-opt=label=disable\n"
+        in output
+    )

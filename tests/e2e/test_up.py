@@ -198,7 +198,7 @@ def test_disallowed_options_name_the_setting_and_a_crash_fails_up(site):
     (site.folder / "bad").mkdir()
     file = site.folder / "bad/compose.yaml"
     file.write_text("services: {a: {image: 'busybox:local', cap_add: [NET_ADMIN]}}")
-    assert re.search(r'allow_caps = \[.*"net_admin"', nomadpy(site, "bad", "up", status=1))
+    assert re.search(r"stack grant .* cap=net_admin", nomadpy(site, "bad", "up", status=1))
     assert not site.api.get("/v1/jobs", prefix="bad")
     file.write_text("services: {a: {image: 'busybox:local', expose: [80], command: 'false'}}")
     assert 'Stack "bad" did not deploy' in nomadpy(site, "bad", "up", status=1)

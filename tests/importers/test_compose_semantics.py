@@ -3,10 +3,10 @@
 import pytest
 
 from nomadpy.agent.dns.directory import Directory
-from nomadpy.importers.docker_needs import CAPS, VOLUMES, needs_of
 from nomadpy.importers.report import condensed
 from nomadpy.importers.stack_storage import Deployed, StackStorage
 from nomadpy.importers.target import Cluster
+from nomadpy.jobspec.docker_needs import CAPS, VOLUMES, needs_of
 from nomadpy.models.jobs.preview import preview_name
 from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.runtime.errors import InvalidRequestError

@@ -215,3 +215,18 @@ def job_of(app, apps, marker):
         Constraints=[on_node(app.node)],
         NetworkPolicy=policy if any(policy.values()) else None,
     )
+
+
+def generate_grants(seed, accesses):
+    """Return some (team, stack, access) grants, and requests: those, and others that differ from one in a single part."""
+    rng = random.Random(seed)
+    grants = [(rng.choice("ab"), rng.choice(("dash", "dash-2")), access) for access in accesses]
+    requests = list(grants)
+    for team, stack, access in grants:
+        others = [name for name in ("dash", "dash-2", "dash-x-pv0123abcd", "") if name != stack]
+        requests += [
+            ("a" if team == "b" else "b", stack, access),
+            (team, rng.choice(others), access),
+            (team, stack, rng.choice(accesses)),
+        ]
+    return grants, list(dict.fromkeys(requests))

@@ -76,6 +76,9 @@ from nomadpy.agent.drivers.session import Put, merge
 from nomadpy.agent.drivers.supervised import note_process, notes_of
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.agent.fingerprint.parts import parse_ids
+from nomadpy.models.access.grant import (
+    GRANTS_ATTRIBUTE,
+)
 from nomadpy.models.allocations.attach import ATTACH_COMMAND
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.models.nodes.stats import ResourceUsage
@@ -212,6 +215,7 @@ class DockerDriver:
             "driver.docker.version": str(version.get("Version", "")),
             "driver.docker.os_type": str(info.get("OSType", version.get("Os", ""))),
             "driver.docker.runtimes": ",".join(sorted(info.get("Runtimes") or {})),
+            GRANTS_ATTRIBUTE: str(self._policy.allow_grants).lower(),
             "driver.docker.allow_caps": ",".join(
                 sorted({name.lower().removeprefix("cap_") for name in self._policy.allow_caps})
             ),

@@ -118,7 +118,8 @@ class DockerPolicy(msgspec.Struct, frozen=True, kw_only=True):
 
     endpoint: "" uses DOCKER_HOST or the default socket. nvidia_runtime: the runtime for tasks with NVIDIA GPUs.
     allow_log_drivers: the drivers allowed in a task's `logging`. allow_security_opts: patterns allowed in
-    `security_opt`, in addition to no-new-privileges. For both, None allows everything.
+    `security_opt`, in addition to no-new-privileges. For both, None allows everything. allow_grants: whether
+    `stack grant` can exempt a stack from these settings.
 
     private_images: whether an image pulled with a job's credentials is restricted to namespaces that have pulled it
     themselves. extra_labels: container labels in addition to the allocation ID, such as `job_name` or `task*`; None
@@ -130,6 +131,7 @@ class DockerPolicy(msgspec.Struct, frozen=True, kw_only=True):
 
     endpoint: str = ""
     allow_privileged: bool = False
+    allow_grants: bool = True
     allow_caps: list[str] = msgspec.field(default_factory=lambda: list(DEFAULT_CAPS))
     allow_runtimes: list[str] = msgspec.field(default_factory=lambda: ["runc", "nvidia"])
     allow_log_drivers: list[str] | None = None

@@ -17,14 +17,15 @@ def host_source(
     shared: bool,
     enclosing: str = "",
     rootless: bool = False,
+    is_resolved: bool = False,
 ) -> str:
     """Return the path to give to the runtime: `path` itself, or a staged copy with the private paths in it hidden.
 
     shared: the container's mounts propagate to the host. enclosing: see TaskVolume. rootless: the runtime
-    cannot reach the stage. Raises DriverError, OSError.
+    cannot reach the stage. is_resolved: fail at a symlink instead of following it. Raises DriverError, OSError.
     """
     can_pin = os.geteuid() == 0 and not rootless
-    real = os.path.realpath(path)
+    real = path if is_resolved else os.path.realpath(path)
     if private.is_private(real):
         raise DriverError(
             f"cannot mount {path}: it contains the agent's files, other allocations or the host's "

@@ -22,6 +22,7 @@ from nomadpy.doctor.cluster import (
     Response,
     _check_alerts,
     check_cluster,
+    check_grants,
     check_hosts,
     check_open_ports,
 )
@@ -178,6 +179,7 @@ def _cluster(settings: Settings, fix: str) -> Iterator[Finding]:
             if (finding.check, finding.status) == ("leader", "fail"):
                 return
         yield from check_hosts(get)
+        yield from check_grants(get)
         yield from check_open_ports(get)
         yield from _check_alerts(get, is_limited=403 in statuses)
     except CliError as error:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from nomadpy.importers.compose.deploy import has_restart_setting, update_of
 from nomadpy.importers.compose.project import Project
-from nomadpy.importers.docker_needs import ALLOW_LISTS, ALLOWED_PATHS, needs_of
 from nomadpy.importers.model import (
     ARCHITECTURES,
     DRAIN_S,
@@ -18,6 +17,11 @@ from nomadpy.importers.model import (
 )
 from nomadpy.importers.source import Field
 from nomadpy.importers.target import RESERVED_MB
+from nomadpy.jobspec.docker_needs import ALLOW_LISTS, ALLOWED_PATHS, needs_of
+from nomadpy.models.access.grant import (
+    GRANTS_ATTRIBUTE,
+    granted_to,
+)
 from nomadpy.models.allocations import interruptions
 
 DEFAULT_RESERVATION_MB = 300
@@ -195,10 +199,17 @@ def add_placement(project: Project, workload: Workload) -> None:
         group.rules += [Rule("attr.cpu.arch", "=", ARCHITECTURES.get(machine, machine))] * bool(
             machine
         )
+    granted = granted_to(project.inputs.stack_name(workload.id), project.inputs.cluster.grants)
     for container in group.containers:
-        paths = [mount.source for mount in container.mounts if mount.kind == "host"]
+        paths = [
+            f"{mount.source}::{'ro' if mount.read_only else 'rw'}"
+            for mount in container.mounts
+            if mount.kind == "host"
+        ]
         for need in needs_of({**container.options, "volumes": paths}):
-            if project.inputs.cluster.allowed_paths.intersection(need.allowing_paths):
+            if need.access in granted:
+                group.rules.append(Rule(f"attr.{GRANTS_ATTRIBUTE}", "=", "true"))
+            elif project.inputs.cluster.allowed_paths.intersection(need.allowing_paths):
                 directories = ",".join([*need.allowing_paths, "/"])
                 group.rules.append(Rule(f"attr.{ALLOWED_PATHS}", "set_contains_any", directories))
             elif need.attribute not in ALLOW_LISTS:

@@ -33,11 +33,11 @@ from nomadpy.importers.docker import (
     privileged,
     words,
 )
-from nomadpy.importers.docker_needs import extra_caps
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.model import Check, Container, Group, Secret, Wait, Workload, reference, slug
 from nomadpy.importers.report import NOT_TAKEN
 from nomadpy.importers.source import Field
+from nomadpy.jobspec.docker_needs import extra_caps
 from nomadpy.models.jobs.preview import is_preview
 
 REASONS = {
@@ -249,7 +249,7 @@ def _options(service: Field) -> dict[str, Any]:
     }
     if caps := extra_caps(options["cap_add"]):
         service["cap_add"].differs(
-            f"the client's docker plugin needs {', '.join(caps)} in allow_caps"
+            f"without a grant, the client's docker plugin needs {', '.join(caps)} in allow_caps"
         )
     if any(option.endswith("unconfined") for option in options["security_opt"]):
         service["security_opt"].differs(NEEDS_PRIVILEGED)

@@ -1,8 +1,13 @@
-"""Cluster.*Settings: the settings that `cluster set` changes."""
+"""The settings that `cluster set` changes, and the grants that are stored with them."""
 
 from __future__ import annotations
 
+from nomadpy.models import calls
+from nomadpy.models.access.grant import (
+    NodeGrants,
+)
 from nomadpy.models.cluster.settings import ClientSettings, ClientSettingsRequest, SettingsWrite
+from nomadpy.rpc.authorization import in_listed_namespaces
 from nomadpy.rpc.method import AGENTS, Method, read, write
 
 READ = read("Cluster.Settings", "operator:read")
@@ -12,6 +17,17 @@ FOR_CLIENT = Method(
     name="Cluster.ClientSettings",
     request=ClientSettingsRequest,
     reply=ClientSettings,
+    where="read",
+    roles=AGENTS,
+)
+
+LIST_GRANTS = read("Grants.List", "namespace:read-job", authorize=in_listed_namespaces)
+GRANT = write("Grants.Create", calls.Write, "management")
+REVOKE = write("Grants.Delete", calls.Write, "management")
+NODE_GRANTS = Method(
+    name="Grants.ForNode",
+    request=ClientSettingsRequest,
+    reply=NodeGrants,
     where="read",
     roles=AGENTS,
 )

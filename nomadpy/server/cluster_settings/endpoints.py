@@ -122,7 +122,11 @@ class SettingsEndpoints:
     def _status(self, snapshot: Snapshot) -> ClusterSettings:
         rows = values(snapshot.rows(CLUSTER_SETTINGS))
         settings = dict(
-            sorted((row.name, row.value) for row in rows if not _is_under(row.name, "backup"))
+            sorted(
+                (row.name, row.value)
+                for row in rows
+                if row.name.partition(".")[0] not in ("backup", "grant")
+            )
         )
         warnings, pending = [], []
         if "acme.accept_terms" in settings:

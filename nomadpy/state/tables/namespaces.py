@@ -14,6 +14,7 @@ from nomadpy.state import schema
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
 from nomadpy.state.tables import alerts, images, service_faults, web_certificates
+from nomadpy.state.tables.cluster_settings import delete_grants
 
 
 def upsert(tx: Transaction, namespaces: Iterable[Namespace]) -> None:
@@ -28,6 +29,8 @@ def upsert(tx: Transaction, namespaces: Iterable[Namespace]) -> None:
         created = tx.index if before is None else before.create_index
         stored = msgspec.structs.replace(namespace, create_index=created, modify_index=tx.index)
         tx.put(schema.NAMESPACES, namespace.name, stored)
+        if namespace.team:
+            delete_grants(tx, namespace.name)
 
 
 def delete(tx: Transaction, names: Iterable[str], *, region: str) -> None:
@@ -54,6 +57,7 @@ def _delete_contents(tx: Transaction, name: str) -> None:
     alerts.delete_namespace(tx, name)
     service_faults.delete_namespace(tx, name)
     images.delete_namespace(tx, name)
+    delete_grants(tx, name)
 
 
 def left_in(tx: Reads, name: str) -> list[str]:

@@ -20,6 +20,7 @@ import psutil
 import pytest
 
 from nomadpy.agent.proxy.namespace_sockets import socket_in
+from nomadpy.api_client.routes.grants import grant_path
 from nomadpy.runtime import libc
 from tests.support import two_teams
 from tests.support.compose_site import App, Site
@@ -296,6 +297,55 @@ def test_a_teams_faults_touch_only_its_own_allocations(cluster, driver):
     wait(lambda: not live_jobs(cluster.api) & {name for _, name in targets}, "the jobs to stop")
 
 
+def test_a_grant_reaches_only_its_own_stack(cluster, seed, tmp_path):
+    (tmp_path / "page").write_text("host")
+    uses = {
+        f"path={tmp_path}:ro": (
+            {"volumes": [f"{tmp_path}:/x:ro"]},
+            "cat /x/page && ! echo > /x/page",
+        ),
+        f"path={cluster.site.node_docker.socket}": (
+            {"volumes": [f"{cluster.site.node_docker.socket}:/x"]},
+            "[ -S /x ]",
+        ),
+        "device=/dev/zero": (
+            {"devices": [{"host_path": "/dev/zero", "container_path": "/dev/x"}]},
+            "head -c1 /dev/x",
+        ),
+        "cap=net_admin": ({"cap_add": ["NET_ADMIN"]}, "busybox ip link set lo mtu 2000"),
+    }
+    grants, requests = two_teams.generate_grants(seed, list(uses))
+    teams = {team: team_api(cluster, team) for team in "ab"}
+    for team, stack, access in grants:
+        path = f"{grant_path(stack, access)}?namespace={team}"
+        with pytest.raises(Exception, match="Permission denied"):
+            teams[team].put(path, {})
+        cluster.api.put(path, {})
+    for team, api in teams.items():
+        listed = {
+            (g["Namespace"], g["Stack"], g["Access"]) for g in api.get("/v1/grants", namespace="*")
+        }
+        assert listed == {grant for grant in grants if grant[0] == team}
+    names = {request: f"grant-{seed}-{number}" for number, request in enumerate(requests)}
+    for (team, stack, access), name in names.items():
+        options, script = uses[access]
+        task = contained(IMAGE, f"{script} && exec sleep 600")
+        task["Config"] |= options | {"init": True}
+        submit(
+            SimpleNamespace(api=teams[team]), name, task, team=team, meta={"nomadpy_stack": stack}
+        )
+    for request, name in names.items():
+        alloc = allocation(cluster, request[0], name, "running" if request in grants else "failed")
+        assert ("Task started" in events(alloc)) == (request in grants)
+    for team, stack, access in grants:
+        name = names[team, stack, access]
+        allocation(cluster, team, name, "running")
+        with pytest.raises(Exception, match="Permission denied"):
+            teams[team].delete(grant_path(stack, access), namespace=team)
+        cluster.api.delete(grant_path(stack, access), namespace=team)
+        assert "was revoked" in events(allocation(cluster, team, name, "failed"))
+
+
 def has_restarted(cluster, alloc):
     task = cluster.api.get(f"/v1/allocation/{alloc['ID']}", namespace=alloc["Namespace"])[
         "TaskStates"
@@ -408,7 +458,7 @@ def test_an_outside_host_reaches_exactly_the_listed_ports(cluster, apps, importe
     assert open_ports(cluster) == reached
 
 
-def submit(cluster, name, task, *, team="a", node="h1", policy=None, **fields):
+def submit(cluster, name, task, *, team="a", node="h1", policy=None, meta=None, **fields):
     group_fields = {
         "Networks": [{"Mode": "bridge"}],
         "RestartPolicy": {"Attempts": 0, "Mode": "fail"},
@@ -417,7 +467,9 @@ def submit(cluster, name, task, *, team="a", node="h1", policy=None, **fields):
     spec = job(
         name, group(task, **group_fields | fields), kind="batch", Constraints=[on_node(node)]
     )
-    cluster.api.put("/v1/jobs", {"Job": spec | {"Namespace": team, "NetworkPolicy": policy}})
+    cluster.api.put(
+        "/v1/jobs", {"Job": spec | {"Namespace": team, "NetworkPolicy": policy, "Meta": meta}}
+    )
 
 
 @pytest.fixture(scope="module")

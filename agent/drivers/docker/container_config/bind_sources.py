@@ -88,7 +88,13 @@ class BindSources:
             create = create and not private.is_private(path)
             enclosing = self._allowed_root(path, shared=shared, create=create)
         safe_source = host_source(
-            path, self._stage, private, shared=shared, enclosing=enclosing, rootless=self._rootless
+            path,
+            self._stage,
+            private,
+            shared=shared,
+            enclosing=enclosing,
+            rootless=self._rootless,
+            is_resolved=volume is None and bool(enclosing),
         )
         if is_within(safe_source, self._stage.path):
             self._host_pins.append(safe_source)
@@ -96,7 +102,8 @@ class BindSources:
 
     def _allowed_root(self, path: str, *, shared: bool, create: bool) -> str:
         """Return the directory to pin `path` within, since another task can swap its parts for symlinks."""
-        root = self._policy.allowed_root(path)
+        # Any other host path has passed the driver's checks only because it is granted.
+        root = self._policy.allowed_root(path) or (path if self._task.grants else "")
         if not root:
             return ""
         if shared:

@@ -64,14 +64,17 @@ def isolation_options(
         # NVIDIA's runtime reads the variable and mounts the devices and libraries in the container.
         result["Runtime"] = policy.nvidia_runtime
     if not config.privileged:
-        result["CapAdd"], result["CapDrop"] = _capabilities(config, policy)
+        result["CapAdd"], result["CapDrop"] = _capabilities(config, policy, task.grants)
     return result
 
 
-def _capabilities(config: DockerTaskConfig, policy: DockerPolicy) -> tuple[list[str], list[str]]:
+def _capabilities(
+    config: DockerTaskConfig, policy: DockerPolicy, grants: list[str]
+) -> tuple[list[str], list[str]]:
     """Return CapAdd and CapDrop for the allowed defaults, minus cap_drop, plus cap_add."""
     allowed = {_cap(name) for name in policy.allow_caps}
     added = [_cap(name) for name in config.cap_add]
+    allowed.update(name for name in added if f"cap={name}" in grants)
     dropped = {_cap(name) for name in config.cap_drop}
     rejected = sorted(name for name in added if name not in allowed and "all" not in allowed)
     if rejected:

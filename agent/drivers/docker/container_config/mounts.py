@@ -18,11 +18,16 @@ from nomadpy.agent.drivers.base import (
 )
 from nomadpy.agent.drivers.docker.container_config.permissions import (
     ConfigRefusedError,
+    check_granted_path,
 )
 from nomadpy.agent.drivers.docker.policy import (
     DockerPolicy,
     DockerTaskConfig,
     Mount,
+)
+from nomadpy.models.access.grant import (
+    is_read_only,
+    path_access,
 )
 from nomadpy.models.allocations.reserved_directories import AGENT_FOLDERS
 
@@ -60,7 +65,7 @@ def container_binds(
             if not policy.volumes.enabled:
                 raise ConfigRefusedError("volumes are not enabled; cannot use volume driver")
         else:
-            source = _host_path(source, task, policy, resolve)
+            source = _host_path(source, task, policy, resolve, read_only=is_read_only(volume))
             if ":" in source:
                 raise ConfigRefusedError(f"cannot mount {source!r}: the path contains a colon")
         options = [option for part in mode for option in part.split(",")]
@@ -164,7 +169,7 @@ def _mount(
         "ReadOnly": mount.readonly,
     }
     if mount.type == "bind":
-        result["Source"] = _host_path(mount.source, task, policy, resolve)
+        result["Source"] = _host_path(mount.source, task, policy, resolve, read_only=mount.readonly)
         if mount.bind_options.propagation:
             result["BindOptions"] = {"Propagation": mount.bind_options.propagation}
     elif mount.type == "tmpfs":
@@ -186,7 +191,12 @@ def _mount(
 
 
 def _host_path(
-    source: str, task: TaskConfig, policy: DockerPolicy, resolve: Callable[[str], str]
+    source: str,
+    task: TaskConfig,
+    policy: DockerPolicy,
+    resolve: Callable[[str], str],
+    *,
+    read_only: bool,
 ) -> str:
     """Return the absolute source path. It may be outside the allocation directory only if the operator allows that."""
     path = posixpath.normpath(posixpath.join(task.paths.task, source))
@@ -196,6 +206,9 @@ def _host_path(
         return real
     first = posixpath.relpath(real, real_root).partition("/")[0]
     if first == ".." and policy.volumes.allowed_root(real):
+        return real
+    if first == ".." and path_access(path, read_only=read_only) in task.grants:
+        check_granted_path(path, real)
         return real
     if first == ".." and policy.volumes.allowed_paths:
         raise ConfigRefusedError(

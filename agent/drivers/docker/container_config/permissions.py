@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import fnmatch
-from collections.abc import Iterable
+import posixpath
+import re
+from collections.abc import Callable, Iterable
+
+from msgspec.structs import replace
 
 from nomadpy.agent.drivers.base import DriverError, TaskConfig
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
@@ -18,8 +22,17 @@ class ConfigRefusedError(DriverError):
     code = "docker-config"
 
 
-def check_permissions(config: DockerTaskConfig, task: TaskConfig, policy: DockerPolicy) -> None:
+def check_permissions(
+    config: DockerTaskConfig,
+    task: TaskConfig,
+    policy: DockerPolicy,
+    resolve: Callable[[str], str] = posixpath.normpath,
+) -> None:
     """Raise ConfigRefusedError, naming the setting, for an option that the operator does not allow."""
+    if task.grants:
+        if not policy.allow_grants:
+            raise denied(policy, "a grant", "allow_grants")
+        config = _without_granted(config, task.grants, resolve)
     _check_host_access(config, policy)
     _check_network(config, task, policy)
     if config.load and not policy.allow_image_load:
@@ -27,12 +40,41 @@ def check_permissions(config: DockerTaskConfig, task: TaskConfig, policy: Docker
         raise denied(policy, "load", "allow_image_load")
     if config.logging is not None and policy.allow_log_drivers is not None:
         driver = config.logging.type or config.logging.driver or "json-file"
-        if driver not in policy.allow_log_drivers:
+        if driver not in policy.allow_log_drivers and f"log-driver={driver}" not in task.grants:
             raise denied(policy, f"logging type {driver!r}", "allow_log_drivers")
     if policy.allow_security_opts is not None:
         for option in config.security_opt:
             if not _matches(option, (*_RESTRICTIVE_OPTIONS, *policy.allow_security_opts)):
                 raise denied(policy, f"security_opt {option[:60]!r}", "allow_security_opts")
+
+
+def check_granted_path(path: str, real: str) -> None:
+    """Raise ConfigRefusedError if a granted path leads elsewhere, except through the distribution's standard symlinks."""
+    standard = re.sub(r"^/var(?=/run(/|$))", "", path)
+    standard = re.sub(r"^(?=/(s?bin|lib|lib64)(/|$))", "/usr", standard)
+    if real not in (path, standard) and (path, real) != ("/etc/os-release", "/usr/lib/os-release"):
+        raise ConfigRefusedError(
+            f"a grant does not follow symlinks, and {path} leads to {real!r}: if that is intended, use and grant that path"
+        )
+
+
+def _without_granted(
+    config: DockerTaskConfig, grants: list[str], resolve: Callable[[str], str]
+) -> DockerTaskConfig:
+    devices = []
+    for device in config.devices:
+        path = posixpath.normpath(device.host_path)
+        if f"device={path}" in grants and ".." not in device.host_path:
+            check_granted_path(path, resolve(path))
+        else:
+            devices.append(device)
+    return replace(
+        config,
+        devices=devices,
+        privileged=config.privileged and "privileged" not in grants,
+        runtime="" if f"runtime={config.runtime}" in grants else config.runtime,
+        security_opt=[name for name in config.security_opt if f"security-opt={name}" not in grants],
+    )
 
 
 def _check_host_access(config: DockerTaskConfig, policy: DockerPolicy) -> None:

@@ -72,7 +72,7 @@ def container_spec(
     Raises ConfigRefusedError, or ValueError if `config_errors` reports errors.
     """
     config = decode(task.config, DockerTaskConfig)
-    check_permissions(config, task, policy)
+    check_permissions(config, task, policy, resolve)
     mapped = mapped_ports(config, task)
     joins = joins_network(config, task)
     if joins and config.port_map:

@@ -1,0 +1,106 @@
+"""Give a Docker task the grants of its stack, and stop it when one is revoked.
+
+Grants come only from the servers. They are matched against the config before interpolation, and the driver checks the
+interpolated one, so a variable cannot select or widen a grant.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from weakref import WeakKeyDictionary
+
+from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook
+from nomadpy.jobspec.docker_needs import needs_of
+from nomadpy.models.access.grant import GRANTS_ATTRIBUTE, NodeGrants, access_error, granted_to
+from nomadpy.models.cluster.settings import ClientSettingsRequest
+from nomadpy.models.envelope import QueryOptions
+from nomadpy.models.jobs.stack_meta import STACK_KEY
+from nomadpy.models.nodes.node import Node
+from nomadpy.rpc.caller import Caller
+from nomadpy.rpc.methods.cluster_settings import NODE_GRANTS
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import NomadError, UnsupportedError
+
+log = logs.get(__name__)
+
+REVOKED_GRACE_S = 30
+_WAIT_S = 60
+_TIMEOUT_S = 10
+
+
+class GrantsHook(TaskHook):
+    """Its state lists the access that the running task uses, one per line."""
+
+    name = "grants"
+
+    def __init__(
+        self, caller: Caller, credentials: Callable[[], tuple[str, str]], node: Callable[[], Node]
+    ) -> None:
+        self._caller = caller
+        self._credentials = credentials
+        self._node = node
+        # This lets a task restart while the servers are unreachable.
+        self._known: WeakKeyDictionary[HookedTask, set[str]] = WeakKeyDictionary()
+
+    async def prepare(self, subject: HookedTask, state: HookState) -> Prepared:
+        """See Hook."""
+        if subject.task.driver != "docker" or not _stack(subject):
+            return Prepared()
+        attributes = self._node().attributes or {}
+        needs = needs_of(subject.task.config or {})
+        wanted = {n.access for n in needs if not (n.is_met(attributes) or access_error(n.access))}
+        if not wanted:
+            return Prepared()
+        try:
+            await self._refresh(subject, 0)
+        except NomadError as cause:
+            if subject not in self._known:
+                message = f"failed to read the stack's grants: {cause.message}"
+                raise SetupError(message, recoverable=True) from cause
+        used = sorted(wanted & self._known[subject])
+        await state.save("\n".join(used).encode())
+        if missing := sorted(wanted.difference(used)):
+            subject.say(f"On this node, the stack has no grant for {', '.join(missing)}")
+        else:
+            subject.say(f"Using the stack's grants: {', '.join(used)}")
+        return Prepared(grants=used)
+
+    async def run(self, subject: HookedTask, state: HookState) -> None:
+        """See Hook."""
+        used, index = set(state.saved.decode().splitlines()), 0
+        if not used:
+            return
+        while not (revoked := used - self._known.setdefault(subject, used)):
+            try:
+                index = await self._refresh(subject, index)
+            except NomadError as error:
+                log.warning("failed to read grants", alloc=subject.alloc.id, error=error.message)
+                await asyncio.sleep(_TIMEOUT_S)
+        reason = f"The grant of {', '.join(sorted(revoked))} was revoked"
+        subject.restart(reason)
+        # The job chooses its own grace period, which can last for hours. The task's exit cancels this loop.
+        while True:
+            await asyncio.sleep(REVOKED_GRACE_S)
+            subject.signal("SIGKILL", reason)
+
+    async def _refresh(self, subject: HookedTask, index: int) -> int:
+        """Wait for a change after `index`, and return the new one."""
+        node_id, secret_id = self._credentials()
+        options = QueryOptions(
+            namespace=subject.alloc.namespace, min_index=index, wait_ns=_WAIT_S * 10**9
+        )
+        request = ClientSettingsRequest(node_id=node_id, secret_id=secret_id, options=options)
+        reply = NodeGrants(index=0, grants=[])
+        if (self._node().attributes or {}).get(GRANTS_ATTRIBUTE) != "false":
+            timeout_s = _TIMEOUT_S + (_WAIT_S if index else 0)
+            with contextlib.suppress(UnsupportedError):  # Older servers have no grants.
+                reply = await self._caller.call(NODE_GRANTS, request, timeout_s=timeout_s)
+        self._known[subject] = granted_to(_stack(subject), reply.grants)
+        return reply.index
+
+
+def _stack(subject: HookedTask) -> str:
+    job = subject.alloc.job
+    return (job.meta or {}).get(STACK_KEY, "") if job else ""

@@ -1,0 +1,23 @@
+"""The grants of stacks. Every function raises CliError."""
+
+from __future__ import annotations
+
+from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.errors import ApiError
+from nomadpy.api_client.views import views
+from nomadpy.models.access.grant import Grant
+
+
+def visible_grants(client: Client, namespace: str) -> list[Grant]:
+    """Return a namespace's grants, or none if the token cannot read them or the cluster predates them."""
+    try:
+        return views(Grant, client.get("/v1/grants", {"namespace": namespace}))
+    except ApiError as error:
+        if error.code not in (403, 404, 501):
+            raise
+        return []
+
+
+def grant_path(stack: str, access: str) -> str:
+    """Return the path that creates a grant with PUT, and revokes it with DELETE."""
+    return f"/v1/grant/{escaped(f'{stack}/{access}')}"
