@@ -3,25 +3,30 @@
 from __future__ import annotations
 
 import sys
+import threading
 from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Any
 
 import msgspec
 
-from nomadpy.api_client.client import Client
+from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core import task_output
 from nomadpy.cli.core.command import VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
 from nomadpy.cli.core.id_lookup import find_job
 from nomadpy.cli.core.output import warn
+from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import one_line
+from nomadpy.runtime.units import SECOND
 
 INCOMPLETE = 2
 _FILTERS = ("alloc", "node", "grep", "since", "until")
 _MAX_NAMED_NODES = 10
 _TAIL_LINES = 10
+_STARTUP_NS = 10 * SECOND
+_POLL_S = 0.25
 _LOG_LINE = b'{"Time":'
 
 
@@ -42,7 +47,8 @@ _decode_line = msgspec.json.Decoder(_Line).decode
 @command(
     "job logs [options] <job>",
     "Show the stdout and stderr of all of a job's allocations in time order. This includes finished and "
-    "garbage-collected allocations, the children of periodic and parameterized jobs, and purged jobs."
+    "garbage-collected allocations, the children of periodic and parameterized jobs, and purged jobs. "
+    "For 10 seconds after a job is submitted, it waits for the first line."
     "\n\nExits with 2 if a node could not be reached, because logs may then be missing.",
     flags=(
         Flag("f", "Keep printing new lines, including those of new allocations."),
@@ -77,8 +83,7 @@ def logs(call: Call) -> int:
     """Show a job's logs."""
     if call.options.on("f") and call.options.text("until"):
         raise UsageError("-f and -until are mutually exclusive")
-    reading = _Reading(call, call.operand())
-    reading.print()
+    reading = _print_logs(call, call.operand())
     if reading.is_unknown:
         # The exact ID goes first, because the servers no longer list a purged job.
         if reading.unreachable:
@@ -86,15 +91,47 @@ def logs(call: Call) -> int:
                 f'No logs of job "{call.operand()}" were found on the reachable nodes.',
                 status=INCOMPLETE,
             )
-        reading = _Reading(call, find_job(call.client, call.operand())["ID"])
-        reading.print()
+        reading = _print_logs(call, find_job(call.client, call.operand())["ID"])
     return INCOMPLETE if reading.unreachable else 0
+
+
+def _print_logs(call: Call, job_id: str) -> _Reading:
+    """Print the logs, after a short wait for the first line of a job that was just submitted."""
+    may_retry = True
+    while True:
+        reading = _Reading(call, job_id, may_retry=may_retry)
+        reading.print()
+        if not reading.needs_retry:
+            return reading
+        # The job may have finished since that request, so a last one follows in any case.
+        may_retry = _is_starting(call.client, job_id)
+        if may_retry:
+            threading.Event().wait(_POLL_S)
+
+
+def _is_starting(client: Client, job_id: str) -> bool:
+    try:
+        job = client.get(f"/v1/job/{escaped(job_id)}", doing="querying the job")
+    except ApiError:
+        return False  # It was purged, or the token can read only its logs.
+    age_ns = SystemClock().now_ns() - job["SubmitTime"]
+    return bool(job["Status"] != "dead" and abs(age_ns) < _STARTUP_NS)
 
 
 class _Reading:
     """One request and its output."""
 
-    def __init__(self, call: Call, job_id: str, task_width: int = 0, task: str = "") -> None:
+    def __init__(
+        self,
+        call: Call,
+        job_id: str,
+        task_width: int = 0,
+        task: str = "",
+        *,
+        may_retry: bool = False,
+    ) -> None:
+        """With `may_retry`, a job without logs sets `needs_retry` instead of printing that."""
+        self._may_retry, self.needs_retry = may_retry, False
         self._task = task or call.options.text("task")
         self._call = call
         self._job_id = job_id
@@ -214,6 +251,8 @@ class _Reading:
             warn(f'Waiting for output from job "{self._job_id}".')
         elif (self._streams or any(map(options.text, _FILTERS))) and summary["Allocations"]:
             warn(f'No log lines of job "{self._job_id}" match.')
+        elif self._may_retry and not self.unreachable:
+            self.needs_retry = True
         else:
             warn(f'Job "{self._job_id}" has no logs.')
 

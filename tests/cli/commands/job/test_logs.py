@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import sys
+import time
 
 import pytest
 
@@ -117,3 +118,28 @@ def test_the_last_lines_are_counted_after_filtering(logs):
     assert "0 or more" in logs(records, "-n", "-1")[2]
     records.append(line("new"))
     assert messages("-f", "-n", "0") == ["new"]
+
+
+@pytest.mark.parametrize(
+    ("status", "age_s", "empty_reads", "has_output"),
+    [
+        ("pending", 0, 2, True),
+        ("dead", 0, 1, True),
+        ("dead", 0, 2, False),
+        ("running", 60, 2, False),
+    ],
+)
+def test_only_a_new_job_gets_time_to_write_its_first_line(
+    capsys, monkeypatch, status, age_s, empty_reads, has_output
+):
+    replies = iter([reply(SUMMARY)] * empty_reads + [reply(line("one"), SUMMARY)])
+    routes = {
+        ROUTE: lambda *_: next(replies),
+        "GET /v1/job/web": lambda *_: {
+            "Status": status,
+            "SubmitTime": time.time_ns() - age_s * 10**9,
+        },
+    }
+    expected = (f"{LABELS}one\n", "") if has_output else ("", 'Job "web" has no logs.\n')
+    with fake_agent(routes, monkeypatch):
+        assert run(capsys, "job", "logs", "web") == (0, *expected)
