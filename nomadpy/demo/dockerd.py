@@ -60,7 +60,9 @@ def find_or_start(folder: Path) -> Docker:
 
 def start_private(folder: Path) -> Docker:
     """Start an isolated daemon under `folder`. Raises DockerUnavailableError with the end of its log."""
-    binary = shutil.which("dockerd")
+    # Debian leaves these directories, which also have iptables, off an ordinary user's PATH.
+    path = f"{os.environ.get('PATH', os.defpath)}:/usr/local/sbin:/usr/sbin:/sbin"
+    binary = shutil.which("dockerd", path=path)
     if binary is None:
         raise DockerUnavailableError(
             "no Docker daemon is reachable, and dockerd is not installed (Debian: docker.io)"
@@ -92,6 +94,7 @@ def start_private(folder: Path) -> Docker:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
+                env=os.environ | {"PATH": path},
                 start_new_session=True,
             )
         endpoint = f"unix://{socket_file}"
