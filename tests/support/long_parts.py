@@ -1,5 +1,7 @@
 """Run the long tests in named parts, and record each part's result for the current commit.
 
+    ./run test-long release    Run the parts of the release set that have not passed on this commit.
+    ./run test-long rotation   Run the other parts that have gone longest without passing, a few at a time.
     ./run test-long            Run every part that has not passed on this commit.
     ./run test-long PART...    Run these parts.
     ./run test-long --status   List the parts and their results on this commit.
@@ -8,6 +10,7 @@ Split a part when it takes more than LIMIT_MINUTES on two cores.
 """
 
 import json
+import random
 import subprocess
 import sys
 import time
@@ -19,14 +22,23 @@ from nomadpy.version import build_version
 TESTS = Path(__file__).resolve().parents[1]
 RESULTS = TESTS.parent / ".test-results"
 LIMIT_MINUTES = 45
+RELEASE_LIMIT_MINUTES = 150
+ROTATION_PARTS = 3
 
 PARTS = {
+    "readme": (
+        "docs/test_readme_pasted.py clients/test_nomad_tools.py e2e/test_cluster_backups.py e2e/test_demo.py "
+        "e2e/test_names.py e2e/test_scaling.py e2e/test_two_regions.py e2e/test_variables.py"
+    ),
+    "fault-runs": "jepsen/test_runs.py",
     "sim-cluster": "simulation/test_cluster.py",
     "sim-agents": "simulation/test_real_agents.py simulation/test_sequences.py",
     "sim-scheduling": "simulation/test_graphs.py simulation/test_preemption.py simulation/test_updates.py",
     "sim-storage": "simulation/test_claims.py simulation/test_csi.py simulation/test_fencing.py simulation/test_replicas.py",
     "sim-other": "simulation/*",
-    "drill-default": "drill/test_default.py drill/test_default_exposure.py drill/test_default_volumes.py",
+    "drill-default": "drill/test_default.py",
+    "drill-volumes": "drill/test_default_volumes.py",
+    "drill-backups": "drill/test_default_backups.py",
     "drill-chaos": "drill/test_default_chaos.py",
     "drill-hosts": "drill/test_default_hosts.py drill/test_lost_host.py drill/test_connection_resets.py",
     "drill-postgres": "drill/test_postgres.py drill/test_postgres_maintenance.py",
@@ -35,7 +47,9 @@ PARTS = {
     "drill-power": "drill/test_*power_cuts.py drill/test_lab.py",
     "drill-setup": "drill/test_providers.py drill/test_over_ssh.py drill/test_tool_install.py",
     "drill-production": "drill/test_production*.py drill/test_runbooks.py",
-    "drill-upgrade": "drill/test_default_upgrade.py drill/test_default_faults.py drill/test_recorded_backups.py",
+    "drill-upgrade": "drill/test_default_upgrade.py",
+    "drill-default-other": "drill/test_default_*.py drill/test_recorded_backups.py",
+    "drill-alerts": "drill/test_alert*.py",
     "drill-distribution": "drill/test_distribution_upgrade.py",
     "drill-apps": "drill/test_other_applications.py",
     "drill-schedulers": "drill/test_other_schedulers.py",
@@ -54,6 +68,18 @@ PARTS = {
     "other": "*",
 }
 """Patterns of paths below tests/. A file belongs to the first part that matches it, so a new file always has one."""
+
+RELEASE_SET = {
+    "readme": "the installation, the demo, Nomad's tools, discovery, secrets, autoscaling, regions and test restores",
+    "drill-default": "two commands lead to HTTPS, and three hosts survive the loss of one",
+    "drill-volumes": "volumes are recovered from replicas",
+    "drill-backups": "backups bring back an application and a cluster",
+    "drill-upgrade": "tasks keep running through an upgrade, and a database can be restored",
+    "drill-chaos": "`nomadpy chaos` needs no configuration",
+    "sim-cluster": "writes are durable under crashes and partitions",
+    "fault-runs": "reads are linearizable on a real cluster",
+}
+"""The parts that must pass on a release's commit, with the README's claims that each covers. CI's fixed set covers its other features."""
 
 _NO_TESTS = 5
 """pytest's exit code when it selected nothing."""
@@ -105,11 +131,31 @@ class Results:
         path = self._directory / f"{part}.json"
         return json.loads(path.read_text()) if path.exists() else None
 
-    def remaining(self):
+    def remaining(self, parts=PARTS):
         """Return the parts that have yet to pass. A result for uncommitted code does not count, because that code can change."""
         return [
-            part for part in PARTS if not (self._is_commit and (self.get(part) or {}).get("passed"))
+            part for part in parts if not (self._is_commit and (self.get(part) or {}).get("passed"))
         ]
+
+    def next_in_rotation(self):
+        """Return the parts outside the release set that passed longest ago, on any commit."""
+
+        def last_passed(part):
+            paths = self._directory.parent.glob(f"*/{part}.json")
+            passes = (path for path in paths if json.loads(path.read_text())["passed"])
+            return max((path.stat().st_mtime_ns for path in passes), default=0)
+
+        parts = [part for part in self.remaining() if part not in RELEASE_SET]
+        # A fresh clone has no results, so the commit breaks ties.
+        random.Random(self._version).shuffle(parts)
+        return sorted(parts, key=last_passed)[:ROTATION_PARTS]
+
+    def _release_summary(self):
+        results = list(filter(None, map(self.get, RELEASE_SET)))
+        passed = sum(result["passed"] for result in results)
+        minutes = sum(result["seconds"] for result in results) / 60
+        advice = "; shorten it" if minutes > RELEASE_LIMIT_MINUTES else ""
+        return f"* The release set: {passed} of {len(RELEASE_SET)} parts passed, in {minutes:.0f} min{advice}"
 
     def report(self):
         lines = [f"Long tests on {self._version}:"]
@@ -120,7 +166,8 @@ class Results:
                 status = f"{'passed' if result['passed'] else 'FAILED'} in {minutes:.0f} min"
                 if minutes > LIMIT_MINUTES:
                     status += "; split this part"
-            lines.append(f"  {part:<18}{status}")
+            lines.append(f"{'*' if part in RELEASE_SET else ' '} {part:<21}{status}")
+        lines.append(self._release_summary())
         if not self._is_commit:
             lines.append("These results do not count for any commit. Commit your changes first.")
         return "\n".join(lines)
@@ -133,16 +180,22 @@ def main(arguments, directory=RESULTS):
     if arguments == ["--status"]:
         print(results.report())
         return int(bool(results.remaining()))
-    if unknown := [name for name in arguments if name not in PARTS]:
-        sys.exit(f"There is no part named {unknown[0]!r}. Choose from: {', '.join(PARTS)}")
+    groups = {"release": results.remaining(RELEASE_SET), "rotation": results.next_in_rotation()}
+    if unknown := [name for name in arguments if name not in groups | PARTS]:
+        sys.exit(f"There is no part named {unknown[0]!r}. Choose from: {', '.join(groups | PARTS)}")
     failed = False
-    for part in arguments or results.remaining():
+    chosen = (
+        part for name in arguments or results.remaining() for part in groups.get(name, [name])
+    )
+    for part in dict.fromkeys(chosen):
         print(f"Running {part}", flush=True)
         started = time.monotonic()
         passed = run_part(part)
+        seconds = time.monotonic() - started
+        print(f"{part} {'passed' if passed else 'FAILED'} in {seconds:.0f} s", flush=True)
         if build_version() != version:
             sys.exit(f"The checkout changed while {part} ran, so its result was not recorded.")
-        results.record(part, passed=passed, seconds=time.monotonic() - started)
+        results.record(part, passed=passed, seconds=seconds)
         failed |= not passed
     print(results.report())
     return int(failed)
