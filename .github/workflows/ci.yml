@@ -45,3 +45,5 @@ jobs:
           init-shell: none
       - name: Run the checks
         run: .ci/run
+        env:
+          NOMADPY_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}

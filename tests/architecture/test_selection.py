@@ -72,9 +72,58 @@ def test_the_fixed_set_has_the_first_part_and_no_extended_file(suite):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("turn", [2, 3])
-def test_a_turn_runs_all_e2e_files_and_a_share_of_the_rest(suite, turn):
+def test_without_git_a_turn_runs_all_e2e_files_and_a_share_of_the_rest(suite, turn):
     e2e = {f"share_{number}" for number, name in enumerate(FILES) if name.startswith("e2e/")}
     assert run(suite, turn)[0] == {"seeded", f"part[{1 + turn % 2}]", f"share_{turn}", *e2e}
+
+
+def commit(root, path, day):
+    (root / path).parent.mkdir(parents=True, exist_ok=True)
+    (root / path).write_text(path)
+    env = os.environ | {"GIT_COMMITTER_DATE": f"2026-01-{day:02}T12:00:00Z"}
+    git = ["git", "-c", "user.name=Test", "-c", "user.email=test@example.org"]
+    for arguments in (["init", "-q"], ["add", path], ["commit", "--no-gpg-sign", "-qm", path]):
+        subprocess.run([*git, *arguments], cwd=root, env=env, check=True)
+
+
+@pytest.mark.slow
+def test_a_turn_runs_its_share_and_the_e2e_files_for_what_changed(suite):
+    commit(suite.parent, "nomadpy/stacks/plan.py", day=1)
+    commit(suite.parent, "agent/images/node.py", day=2)
+    images = f"share_{FILES.index('e2e/test_images.py')}"
+    assert run(suite, 1)[0] == {"seeded", "part[2]", "share_1", images}
+
+
+@pytest.mark.slow
+def test_changes_count_from_the_base_or_else_from_recent_commits(tmp_path, monkeypatch):
+    monkeypatch.setenv("NOMADPY_BASE", "")
+    commit(tmp_path, "old", day=1)
+    assert selection.changed_paths(tmp_path) is None
+    commit(tmp_path, "a", day=2)
+    commit(tmp_path, "b", day=2)
+    assert selection.changed_paths(tmp_path) == ["a", "b"]
+    monkeypatch.setenv("NOMADPY_BASE", "HEAD^")
+    assert selection.changed_paths(tmp_path) == ["b"]
+    monkeypatch.setenv("NOMADPY_BASE", "0" * 40)
+    assert selection.changed_paths(tmp_path) is None
+
+
+def test_a_file_is_affected_by_itself_and_by_shared_fixtures_but_not_by_the_manual():
+    assert selection.affected_files(["tests/e2e/test_csi.py"]) == {"e2e/test_csi.py"}
+    assert selection.affected_files(["tests/e2e/conftest.py"]) == set(selection.SUBJECTS)
+    assert selection.affected_files(["docs/how-to/images.md"]) == set()
+
+
+def test_every_rotating_e2e_file_has_subjects_that_exist():
+    assert set(selection.SUBJECTS) == {
+        name for name in selection.EXTENDED if name.startswith("e2e/")
+    }
+    root = selection.TESTS.parent
+    paths = [*root.glob("agent/**/*.py"), *root.glob("nomadpy/**/*.py")]
+    code = "\n".join(str(path.relative_to(root)) for path in paths)
+    assert [
+        part for part in " ".join(selection.SUBJECTS.values()).split() if part not in code
+    ] == []
 
 
 SPEEDS = """import pytest

@@ -9,6 +9,7 @@ NOMADPY_LONG=1 leaves nothing out (`./run test-long`).
 import functools
 import hashlib
 import os
+import subprocess
 from collections import Counter
 from pathlib import Path
 
@@ -85,8 +86,83 @@ EXTENDED = {
 }
 """Files whose real-process tests are too slow for the fixed set, each with a file in that set that covers the same feature.
 
-Those in e2e/ run in every turn, and the others in one of every SHARES. A file runs whole, because its tests share a cluster.
+Each runs in one of every SHARES turns, and whenever it or its subject has changed. A file runs whole, because its tests share a cluster.
 """
+
+SUBJECTS = {
+    "e2e/test_certificate_reload.py": "certificate pki/",
+    "e2e/test_csi.py": "csi",
+    "e2e/test_dependencies.py": "dependenc job_waits child",
+    "e2e/test_devices.py": "device",
+    "e2e/test_frameworks.py": "framework mesos",
+    "e2e/test_health_webhook.py": "health/",
+    "e2e/test_host_volumes.py": "volume",
+    "e2e/test_images.py": "image",
+    "e2e/test_imports.py": "importers/",
+    "e2e/test_ingress_metrics.py": "ingress canary",
+    "e2e/test_installed_driver.py": "third_party drivers/base drivers/registry",
+    "e2e/test_logins.py": "login oidc",
+    "e2e/test_lost_first_host.py": "api_client/ context",
+    "e2e/test_named_instances.py": "dns/",
+    "e2e/test_names.py": "dns/ services/",
+    "e2e/test_offsite_backups.py": "backups/ snapshot",
+    "e2e/test_operations_drill.py": "raft/ peers/ drain",
+    "e2e/test_proxy.py": "proxy",
+    "e2e/test_proxy_rules.py": "proxy",
+    "e2e/test_registry_login.py": "registr docker/image",
+    "e2e/test_restore_into_new_servers.py": "restor snapshot",
+    "e2e/test_rotate_and_revoke.py": "certificate pki/ trust revocation",
+    "e2e/test_scaling.py": "scal",
+    "e2e/test_stack_commands.py": "stack compose",
+    "e2e/test_storage.py": "alloc_dir/ predecessors volume",
+    "e2e/test_task_certificates.py": "certificate identity",
+    "e2e/test_two_regions.py": "region",
+    "e2e/test_usage_and_traces.py": "usage tracing",
+    "e2e/test_variables.py": "variable keyring",
+    "e2e/test_volume_backups.py": "backup volume_operations",
+}
+"""For each EXTENDED file in e2e/, parts of the paths of the code that it tests."""
+
+_SHARED_BY_E2E = {
+    "uv.lock",
+    "tests/conftest.py",
+    "tests/e2e/conftest.py",
+    "tests/support/real_cluster.py",
+}
+_RECENT_S = 12 * 3600
+
+
+def changed_paths(root=TESTS.parent):
+    """Return the paths that differ from the commit NOMADPY_BASE, or None if Git cannot tell.
+
+    A fresh clone does not know what was tested before, so the default covers the commits of the 12 hours up to HEAD.
+    """
+
+    def git(*arguments):
+        command = ["git", "-C", root, *arguments]
+        return subprocess.check_output(command, text=True, stderr=subprocess.DEVNULL).strip()
+
+    try:
+        since_s = int(git("log", "-1", "--format=%ct")) - _RECENT_S
+        base = os.environ.get("NOMADPY_BASE") or git(
+            "rev-list", "-1", "--first-parent", f"--min-age={since_s}", "HEAD"
+        )
+        return git("diff", "--name-only", "--no-renames", base, "--").splitlines() if base else None
+    except (OSError, subprocess.CalledProcessError):
+        return None
+
+
+def affected_files(changed):
+    """Return the EXTENDED files that test the changed paths. If those are unknown, that is all of the files in e2e/."""
+    affected = {name for name in EXTENDED if f"tests/{name}" in (changed or ())}
+    if changed is None or _SHARED_BY_E2E.intersection(changed):
+        return affected | SUBJECTS.keys()
+    code = "\n".join(
+        path for path in changed if path.startswith(("agent/", "nomadpy/", "tests/support/"))
+    )
+    return affected | {
+        name for name, parts in SUBJECTS.items() if any(part in code for part in parts.split())
+    }
 
 
 def seeds(count, *, failed=()):
@@ -144,6 +220,7 @@ def leave_out(config, items):
     is_default = TURN is None and not config.option.speed
     named = config.args_source is pytest.Config.ArgsSource.ARGS and is_default
     shares = {} if named else {TESTS / name: at % SHARES for at, name in enumerate(EXTENDED)}
+    affected = () if TURN is None else affected_files(changed_paths())
     seen = Counter()
     reasons = {}
     for item in items:
@@ -152,7 +229,7 @@ def leave_out(config, items):
             continue
         if item.path in shares and item.get_closest_marker("real_time"):
             fixed = False
-            due = item.path.parent.name == "e2e" or shares[item.path] == (TURN or 0) % SHARES
+            due = file_name(item.path) in affected or shares[item.path] == (TURN or 0) % SHARES
         elif rotating := item.get_closest_marker("rotating"):
             (parts,) = rotating.args
             part = seen[item.path] % parts
