@@ -101,6 +101,15 @@ def job_fields(
             yield Field(name, struct, info.name, (*steps, entry))
 
 
+def job_blocks(block: str, struct: Any) -> Iterator[tuple[str, Any]]:
+    """Yield the schema name and the struct of a block, and of each block inside it."""
+    yield block, struct
+    types = {info.encode_name: info.type for info in _infos(struct)}
+    for entry in hcl.schema(block).blocks.values():
+        if entry.is_block and (inner := _struct_in(types.get(entry.wire))):
+            yield from job_blocks(entry.type, inner)
+
+
 def _volume_fields() -> Iterator[Field]:
     for path, struct, names in (
         ("host_volume", HostVolume, volume_spec.FIELDS),
