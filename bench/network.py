@@ -20,7 +20,7 @@ from pathlib import Path
 from nomadpy.agent.overlay.host import wireguard_obstacle
 from nomadpy.agent.overlay.keys import generate
 from nomadpy.runtime.entropy import SystemEntropy
-from tests.support.lan_hosts import Host, lan
+from tests.support.lan_hosts import LanHost, lan
 from tests.support.real_cluster import group, job, on_node, shell
 from tests.support.waiting import wait
 
@@ -35,7 +35,7 @@ def in_netns(namespace: object, *command: str) -> list[str]:
     return ["nsenter", f"--net={namespace}", *command]
 
 
-def allocations(hosts: list[Host]) -> list[Endpoint]:
+def allocations(hosts: list[LanHost]) -> list[Endpoint]:
     """Start a cluster with one allocation on each host."""
     server = hosts[0]
     server.init("-raw-exec")
@@ -57,7 +57,7 @@ def allocations(hosts: list[Host]) -> list[Endpoint]:
     return endpoints
 
 
-def connect_manually(hosts: list[Host], *, masquerade: bool) -> list[Endpoint]:
+def connect_manually(hosts: list[LanHost], *, masquerade: bool) -> list[Endpoint]:
     """Connect one container on each host through a tunnel."""
     keys = [generate(SystemEntropy(), 0) for _ in hosts]
     endpoints = []

@@ -27,7 +27,7 @@ __all__ = ["docker_host", "private_docker"]
 pytestmark = pytest.mark.real_time
 
 
-class Host(World):
+class DriverWorld(World):
     def __init__(self, root, endpoint, driver, **dangling):
         super().__init__()
         self.root, self.kind, self.allocs = root, driver, []
@@ -101,7 +101,7 @@ def copies(alloc_id):
 def new_host(tmp_path, docker_host):
     def create(driver, **dangling):
         return contextlib.aclosing(
-            Host(tmp_path / uuid.uuid4().hex[:8], docker_host, driver, **dangling)
+            DriverWorld(tmp_path / uuid.uuid4().hex[:8], docker_host, driver, **dangling)
         )
 
     return create

@@ -11,11 +11,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from nomadpy.demo.client import until
 from nomadpy.demo.cluster import free_ports
 from tests.support.consul.agents import NODE, ConsulClient, dev_agent
 from tests.support.partners import partner
 from tests.support.real_cluster import SECOND, group, job, shell
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
@@ -60,11 +60,7 @@ def consul(agent):
 
 
 def wait_for(what, condition):
-    def poll():
-        with contextlib.suppress(OSError):
-            return condition()
-
-    return until(poll, seconds=60, what=what)
+    return wait(condition, what, ignoring=OSError)
 
 
 def web_job(name, version, *tags, count=1):

@@ -8,7 +8,6 @@ import shutil
 import signal
 import subprocess
 import threading
-import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Sequence
@@ -16,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.compare.programs import NOMADPY
+from tests.support.waiting import wait
 
 ADDRESS = "http://127.0.0.1:4646"
 NODE_IP = "10.98.0.2"
@@ -120,15 +120,7 @@ def until(
     condition: Callable[[], Any], what: str, seconds: float = WAIT_S, every_s: float = 0.4
 ) -> Any:
     """Return the first true result of `condition`. Failed requests are retried. Raises TimeoutError."""
-    deadline, last = time.monotonic() + seconds, None
-    while time.monotonic() < deadline:
-        try:
-            if last := condition():
-                return last
-        except OSError as error:
-            last = error
-        time.sleep(every_s)
-    raise TimeoutError(f"timed out waiting for {what}; last result: {last!r}")
+    return wait(condition, what, seconds, every_s=every_s, ignoring=OSError)
 
 
 class Agent:

@@ -22,8 +22,8 @@ from tests.support.survival import (
     BRIDGE,
     EMPTY,
     TASKS,
-    Host,
     Survival,
+    SurvivalSite,
     assert_back_to,
     host,
     quiet,
@@ -35,21 +35,21 @@ pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")
-def local_host() -> Iterator[Host]:
+def local_host() -> Iterator[SurvivalSite]:
     """A host whose agent has a small disk of its own."""
     with host(disk_mb=64) as machine:
         yield machine
 
 
 @pytest.fixture(scope="module")
-def web(local_host: Host) -> Iterator[WebFiles]:
+def web(local_host: SurvivalSite) -> Iterator[WebFiles]:
     """A web server in the network of `here`."""
     with serving() as server:
         server.files["/file"] = b"of the web\n"
         yield server
 
 
-def prepared(host: Host, web: WebFiles, seed: int = 1) -> Survival:
+def prepared(host: SurvivalSite, web: WebFiles, seed: int = 1) -> Survival:
     """Start a job that uses every driver."""
     survival = Survival(host, seed, f"{web.base}/file")
     survival.start()
@@ -60,7 +60,7 @@ def prepared(host: Host, web: WebFiles, seed: int = 1) -> Survival:
     ("seed", "moments"), [(1, 3), pytest.param(2, 200, marks=pytest.mark.long)]
 )
 def test_killing_the_agent_at_any_point_loses_duplicates_and_leaks_nothing(
-    local_host: Host, web: WebFiles, seed: int, moments: int
+    local_host: SurvivalSite, web: WebFiles, seed: int, moments: int
 ) -> None:
     # The first allocation creates the shared bridge and firewall chains.
     prepared(local_host, web).end()
@@ -73,7 +73,7 @@ def test_killing_the_agent_at_any_point_loses_duplicates_and_leaks_nothing(
 
 
 @pytest.mark.long
-def test_a_docker_crash_restarts_only_docker_tasks(local_host: Host, web: WebFiles) -> None:
+def test_a_docker_crash_restarts_only_docker_tasks(local_host: SurvivalSite, web: WebFiles) -> None:
     survival = prepared(local_host, web)
     before = survival.pids
     kill_and_restart(local_host.docker)
@@ -85,7 +85,7 @@ def test_a_docker_crash_restarts_only_docker_tasks(local_host: Host, web: WebFil
 
 
 @pytest.mark.long
-def test_every_task_runs_once_after_a_reboot(local_host: Host, web: WebFiles) -> None:
+def test_every_task_runs_once_after_a_reboot(local_host: SurvivalSite, web: WebFiles) -> None:
     survival = prepared(local_host, web)
     agent = local_host.cluster.clients[0]
     agent.kill()
@@ -109,7 +109,7 @@ def test_every_task_runs_once_after_a_reboot(local_host: Host, web: WebFiles) ->
 
 @pytest.mark.long
 def test_a_full_agent_disk_neither_stops_nor_permanently_blocks_tasks(
-    local_host: Host, web: WebFiles
+    local_host: SurvivalSite, web: WebFiles
 ) -> None:
     survival = prepared(local_host, web)
     before = survival.pids
@@ -135,7 +135,7 @@ def test_a_full_agent_disk_neither_stops_nor_permanently_blocks_tasks(
 
 @pytest.mark.long
 def test_a_truncated_state_file_creates_a_new_node_and_every_task_runs_once(
-    local_host: Host, web: WebFiles
+    local_host: SurvivalSite, web: WebFiles
 ) -> None:
     survival = prepared(local_host, web)
     agent, api = local_host.cluster.clients[0], local_host.cluster.any_api

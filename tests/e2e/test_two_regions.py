@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import json
 import os
 import select
@@ -11,12 +12,13 @@ import socketserver
 import subprocess
 import sys
 import threading
-import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+
+from tests.support import waiting
 
 pytestmark = pytest.mark.real_time
 
@@ -138,14 +140,7 @@ class Regions:
         return [summary["Summary"]["g"]["Running"] for summary in summaries]
 
 
-def until(holds: Callable[[], object]) -> None:
-    end = time.monotonic() + 120
-    while True:
-        with contextlib.suppress(OSError):
-            if holds():
-                return
-        assert time.monotonic() < end
-        time.sleep(0.2)
+until = functools.partial(waiting.wait, ignoring=OSError)
 
 
 @pytest.fixture(scope="module")

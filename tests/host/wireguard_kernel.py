@@ -61,7 +61,7 @@ def entered(name):
             libc.setns(before.fileno(), libc.CLONE_NEWNET)
 
 
-class Host:
+class TunnelPeer:
     def __init__(self, name, number, address, directory):
         self.name, self.key = name, keys.generate(SystemEntropy(), 0)
         endpoint = Endpoint(address=address, public_key=self.key.public)
@@ -134,8 +134,8 @@ def source_seen(source, target, address="", wait_s=120):
 
 def check(directory):
     hosts = public, private = (
-        Host("public", 0, "192.0.2.1", directory),
-        Host("private", 1, "192.168.0.2", directory),
+        TunnelPeer("public", 0, "192.0.2.1", directory),
+        TunnelPeer("private", 1, "192.168.0.2", directory),
     )
     for host in hosts:
         host.configure(hosts)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import gc
 import logging
 import pickle
@@ -40,6 +41,7 @@ from nomadpy.runtime.errors import (
     PermissionDeniedError,
     UnreachableError,
 )
+from tests.support import waiting
 
 pytestmark = pytest.mark.real_time
 
@@ -229,10 +231,7 @@ async def test_unauthenticated_peer_is_rejected_and_logged_once_before_parsing(
     print(name, "->", lines[0].fields["reason"])  # type: ignore[attr-defined]
 
 
-async def _until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(8):
-        while not condition():
-            await asyncio.sleep(0.005)
+_until = functools.partial(waiting.until, seconds=8)
 
 
 async def test_tls_1_2_is_accepted_if_configured_but_1_1_is_not(

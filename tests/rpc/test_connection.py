@@ -44,6 +44,7 @@ from nomadpy.runtime.errors import (
 )
 from nomadpy.runtime.event_loop.task_pacing import AT_ONCE
 from tests.support.memory_stream import CLI, CLIENT, SERVER, MemoryStream, memory_pair
+from tests.support.waiting import until
 
 READ = calls.Read(id="web")
 LOGS = calls.LogsRead(alloc_id="a", task="t", type="stdout")
@@ -83,12 +84,6 @@ def serving(**handlers: Callable[..., Awaitable[Any]]) -> Dispatcher:
         elif isinstance(method, Method):
             dispatcher.register(method, handler)
     return dispatcher
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(600):
-        while not condition():
-            await asyncio.sleep(0.01)
 
 
 async def test_a_call_gets_its_reply() -> None:

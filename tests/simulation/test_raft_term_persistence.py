@@ -8,9 +8,10 @@ at 0 again, the third server's old log looks newer than the new writes, it wins 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import functools
 
 from nomadpy.simulator.loop import run
+from tests.support import waiting
 from tests.support.simulation.raft_world import (
     BrokenPromiseError,
     Server,
@@ -19,11 +20,7 @@ from tests.support.simulation.raft_world import (
     World,
 )
 
-
-async def until(condition: Callable[[], bool], *, timeout_s: float = 30) -> None:
-    async with asyncio.timeout(timeout_s):
-        while not condition():
-            await asyncio.sleep(0.05)
+until = functools.partial(waiting.until, seconds=30, every_s=0.05)
 
 
 async def write(world: World, count: int) -> None:

@@ -80,7 +80,7 @@ def run_scenario(scenario: Callable[[SimCluster], object]) -> None:
 
 def test_exits_since_the_snapshot_are_reported_within_seconds() -> None:
     async def scenario(cluster: SimCluster) -> None:
-        await until(lambda: statuses(cluster) == ["complete"] * 2, timeout_s=5)
+        await until(lambda: statuses(cluster) == ["complete"] * 2, seconds=5)
 
     run_scenario(scenario)
 

@@ -177,7 +177,7 @@ async def test_a_restore_undoes_neither_a_revocation_nor_a_rotation(tmp_path):
         assert (await world.rotation(), revocations(world.state)) == before
         assert world.leader().process.server.authenticator.look_up(stolen.node.secret_id) is None
         await world.run_job("web", 2)
-        await until(lambda: len(world.running()) == 2, timeout_s=120)
+        await until(lambda: len(world.running()) == 2, seconds=120)
         assert not stolen.running
 
 

@@ -113,7 +113,7 @@ def test_rejoined_server_converges(caplog: pytest.LogCaptureFixture) -> None:
                 lambda: all(
                     verdict(s).compared == 3 and not verdict(s).odd for s in cluster.servers
                 ),
-                timeout_s=180,
+                seconds=180,
             )
         finally:
             await cluster.close()

@@ -16,7 +16,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-TIMEOUT_S = 30.0
+TIMEOUT_S = 120.0
+"""On a busy machine, an agent can take over 30 seconds to start."""
 
 
 _recent_ports: deque[int] = deque(maxlen=100)

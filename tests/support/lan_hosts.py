@@ -18,7 +18,7 @@ from tests.support.real_cluster import group, job, on_node, shell
 from tests.support.waiting import wait
 
 
-class Host:
+class LanHost:
     def __init__(self, root, name, number):
         self.name = name
         self.address = f"10.88.0.{number}"
@@ -136,7 +136,7 @@ def lan():
         ip("link", "set", "lan", "address", "02:00:00:00:00:01", "up")
         ip("address", "add", "10.88.0.1/24", "dev", "lan")
         try:
-            yield lambda name, number, kind=Host: kind(root, name, number)
+            yield lambda name, number, kind=LanHost: kind(root, name, number)
         finally:
             end_processes_of(root)
             for log in root.glob("*/agent.log"):

@@ -22,7 +22,7 @@ import dns.rrset
 
 from nomadpy.agent.proxy.namespace_sockets import socket_in
 from tests.support import docker_daemon, partners
-from tests.support.lan_hosts import Host, lan
+from tests.support.lan_hosts import LanHost, lan
 from tests.support.real_cluster import contained, group, isolated, job, on_node, shell
 from tests.support.waiting import wait
 
@@ -70,7 +70,7 @@ def unpacked_packages(name="host-services", packages=PACKAGES):
     return root
 
 
-class PrivateHost(Host):
+class PrivateHost(LanHost):
     def __init__(self, root, name, number):
         command = ["unshare", "--mount", "sh", "-ec", _MOUNTS, "-", unpacked_packages(), OUTSIDE]
         self._holder = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)

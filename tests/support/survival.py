@@ -52,7 +52,7 @@ ALIVE = ("pending", "running")
 Pids = dict[tuple[str, str], tuple[int, int]]
 
 
-class Host:
+class SurvivalSite:
     """An isolated network, Docker daemon, and agent with its server."""
 
     def __init__(self, docker: Docker, cluster: RealCluster) -> None:
@@ -74,7 +74,7 @@ class Host:
 
 
 @contextlib.contextmanager
-def host(*, disk_mb: int = 0) -> Iterator[Host]:
+def host(*, disk_mb: int = 0) -> Iterator[SurvivalSite]:
     """Yield a Host and remove it on exit. disk_mb: the size of the agent's own disk, or 0 for none."""
     with own_network(), contextlib.ExitStack() as undo:
         directory = Path(tempfile.mkdtemp(prefix="nomadpy-survive-"))
@@ -101,7 +101,7 @@ def host(*, disk_mb: int = 0) -> Iterator[Host]:
         cluster.start()
         cluster.wait_leader(seconds=60)
         cluster.wait_nodes(1, seconds=60)
-        yield Host(docker, cluster)
+        yield SurvivalSite(docker, cluster)
 
 
 class Census(msgspec.Struct, frozen=True, kw_only=True):
@@ -118,7 +118,7 @@ class Census(msgspec.Struct, frozen=True, kw_only=True):
 EMPTY = Census()
 
 
-def census(host: Host) -> Census:
+def census(host: SurvivalSite) -> Census:
     """Count every resource that tasks create."""
     agent = host.cluster.clients[0]
     names = [
@@ -141,7 +141,7 @@ def census(host: Host) -> Census:
 class Survival:
     """Adds, updates and removes jobs of every driver while killing the agent."""
 
-    def __init__(self, host: Host, seed: int, artifact: str) -> None:
+    def __init__(self, host: SurvivalSite, seed: int, artifact: str) -> None:
         """artifact: the source of the tasks' artifact."""
         self.host = host
         self._source = random.Random(seed)
@@ -288,7 +288,7 @@ def everything(name: str, image: str, artifact: str, *, tag: int = 0, env: int =
     return job(name, group(*tasks, **fields))
 
 
-def collect(host: Host) -> None:
+def collect(host: SurvivalSite) -> None:
     """Run garbage collection on the servers and the agent, and wait until the agent is empty."""
     api = host.cluster.any_api
 
@@ -300,7 +300,7 @@ def collect(host: Host) -> None:
     until(poll, seconds=100, what="the agent to remove all allocations", every_s=0.5)
 
 
-def quiet(host: Host) -> Census:
+def quiet(host: SurvivalSite) -> Census:
     """Return the census of an idle host. Supervisors exit a few seconds after their last task."""
 
     def poll() -> Census | None:
@@ -311,7 +311,7 @@ def quiet(host: Host) -> Census:
     return result
 
 
-def assert_back_to(before: Census, host: Host, *, seconds: float = 60) -> None:
+def assert_back_to(before: Census, host: SurvivalSite, *, seconds: float = 60) -> None:
     """Wait until the host matches `before`. The service proxy exits 30 seconds after the last service."""
     after = before
 

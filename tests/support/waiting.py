@@ -8,9 +8,16 @@ from nomadpy.demo import client
 TIMEOUT_S = 300
 
 
-def wait(condition, what="the condition", seconds=TIMEOUT_S):
-    """Return the first true result of `condition`. An ApiError counts as false. Raises TimeoutError."""
-    return client.until(condition, seconds=seconds, what=what, every_s=0.25)
+def wait(condition, what="the condition", seconds=TIMEOUT_S, *, every_s=0.25, ignoring=()):
+    """Return the first true result of `condition`. An ApiError or one in `ignoring` counts as false. Raises TimeoutError."""
+
+    def poll():
+        try:
+            return condition()
+        except ignoring as error:
+            raise client.ApiError(repr(error)) from error
+
+    return client.until(poll, seconds=seconds, what=what, every_s=every_s)
 
 
 def wait_for_none(find_errors, seconds=TIMEOUT_S):
@@ -24,7 +31,7 @@ def wait_for_none(find_errors, seconds=TIMEOUT_S):
     client.until(has_none, seconds=seconds, what="no errors", every_s=1)
 
 
-async def until(condition, what="the condition", *, seconds=60):
+async def until(condition, what="the condition", *, seconds=60, every_s=0.01):
     """Like `wait`, on the event loop. `condition` may be a coroutine function."""
     try:
         async with asyncio.timeout(seconds):
@@ -32,7 +39,7 @@ async def until(condition, what="the condition", *, seconds=60):
                 result = condition()
                 if result := await result if inspect.iscoroutine(result) else result:
                     return result
-                await asyncio.sleep(0.01)
+                await asyncio.sleep(every_s)
     except TimeoutError as error:
         error.add_note(f"while waiting up to {seconds:g} s for {what}")
         raise

@@ -58,7 +58,7 @@ def program(tmp_path: Path) -> Callable[[str], Path]:
     return write
 
 
-class Host:
+class ManagedPlugin:
     """One plugin under its manager."""
 
     def __init__(self, plugin_settings: ExternalSettings) -> None:
@@ -108,7 +108,7 @@ def one_of(device: str) -> AllocatedDeviceResource:
 async def test_the_sample_fingerprints_reserves_and_reports_stats(tmp_path: Path) -> None:
     (tmp_path / "one").write_text("x" * 10)
     (tmp_path / "two").write_text("broken")
-    host = Host(settings(SAMPLE, config={"folder": str(tmp_path)}, interval_s=0.1))
+    host = ManagedPlugin(settings(SAMPLE, config={"folder": str(tmp_path)}, interval_s=0.1))
     async with host.running():
         await host.until(is_healthy)
         (group,) = host.devices.groups() or []
@@ -146,7 +146,7 @@ async def test_the_sample_fingerprints_reserves_and_reports_stats(tmp_path: Path
 async def test_a_killed_plugin_has_unhealthy_devices_and_is_restarted(
     program: Callable[[str], Path],
 ) -> None:
-    host = Host(settings(program(PLUGIN_SCRIPT), interval_s=1000))
+    host = ManagedPlugin(settings(program(PLUGIN_SCRIPT), interval_s=1000))
     async with host.running():
         await host.until(is_healthy)
         first = host.plugin.pid
@@ -170,7 +170,7 @@ for line in sys.stdin:
         time.sleep(1000)
     answer(json.loads(line), result={{"devices": [DEVICE]}})
 """)
-    host = Host(settings(script, interval_s=0.1, timeout_s=1.0))
+    host = ManagedPlugin(settings(script, interval_s=0.1, timeout_s=1.0))
     async with host.running():
         await host.until(is_healthy)
         first = host.plugin.pid
@@ -280,7 +280,7 @@ for line in sys.stdin:
     group = {"vendor": "v", "type": "t", "name": "m", "instances": [one], "attributes": {"a": None, "b": 1}}
     answer(json.loads(line), error=None, event=None, result={"devices": [group]})
 """)
-    host = Host(settings(script, interval_s=1000))
+    host = ManagedPlugin(settings(script, interval_s=1000))
     async with host.running():
         await host.until(is_healthy)
         (group,) = host.devices.groups() or []
@@ -324,7 +324,7 @@ for line in sys.stdin:
         sys.stdout.write(json.dumps({"event": "changed"}) + "\\n")
         sys.stdout.flush()
 """)
-    host = Host(settings(script, interval_s=1000))
+    host = ManagedPlugin(settings(script, interval_s=1000))
     async with host.running():
         await host.until(is_healthy)
 
@@ -335,7 +335,7 @@ async def test_a_plugin_that_ignores_eof_is_killed(
     script = program(
         "answer(json.loads(sys.stdin.readline()), result={'devices': [DEVICE]})\ntime.sleep(1000)\n"
     )
-    host = Host(settings(script, interval_s=1000))
+    host = ManagedPlugin(settings(script, interval_s=1000))
     async with host.running():
         await host.until(is_healthy)
         pid = host.plugin.pid

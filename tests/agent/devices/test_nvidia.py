@@ -34,7 +34,7 @@ FACTS = {
 }
 
 
-class Host:
+class FakeGpus:
     """Fake kernel directories and a fake nvidia-smi."""
 
     def __init__(self, directory: Path) -> None:
@@ -79,8 +79,8 @@ class Host:
 
 
 @pytest.fixture
-def host(tmp_path: Path) -> Host:
-    return Host(tmp_path)
+def host(tmp_path: Path) -> FakeGpus:
+    return FakeGpus(tmp_path)
 
 
 def allocated_devices(*ids: str) -> AllocatedDeviceResource:
@@ -89,7 +89,7 @@ def allocated_devices(*ids: str) -> AllocatedDeviceResource:
     )
 
 
-async def test_missing_hardware_or_driver_is_not_an_error(host: Host) -> None:
+async def test_missing_hardware_or_driver_is_not_an_error(host: FakeGpus) -> None:
     plugin = host.plugin(smi=False)
     assert await plugin.fingerprint() == []
     assert await plugin.stats() == []
@@ -101,7 +101,7 @@ async def test_missing_hardware_or_driver_is_not_an_error(host: Host) -> None:
     assert await plugin.fingerprint() == []
 
 
-async def test_a_gpu_has_the_attributes_of_nomads_plugin(host: Host) -> None:
+async def test_a_gpu_has_the_attributes_of_nomads_plugin(host: FakeGpus) -> None:
     host.card("0000:3b:00.0")
     host.driver("0000:3b:00.0", "GPU-????????")
     host.set_output(FACTS)
@@ -124,7 +124,7 @@ async def test_a_gpu_has_the_attributes_of_nomads_plugin(host: Host) -> None:
 
 
 async def test_gpus_are_detected_without_nvidia_smi(
-    host: Host, monkeypatch: pytest.MonkeyPatch
+    host: FakeGpus, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     host.card("0000:3b:00.0")
     host.driver("0000:3b:00.0", "GPU-1")
@@ -138,7 +138,7 @@ async def test_gpus_are_detected_without_nvidia_smi(
 
 
 async def test_nvidia_smi_warnings_are_logged_and_its_output_is_used(
-    host: Host, caplog: pytest.LogCaptureFixture
+    host: FakeGpus, caplog: pytest.LogCaptureFixture
 ) -> None:
     for bus, uuid in (("0000:3b:00.0", "GPU-1"), ("0000:af:00.0", "GPU-2")):
         host.card(bus)
@@ -164,7 +164,7 @@ async def test_nvidia_smi_warnings_are_logged_and_its_output_is_used(
     assert text in logged[0]
 
 
-async def test_gpus_are_unhealthy_but_keep_their_ids_while_nvidia_smi_fails(host: Host) -> None:
+async def test_gpus_are_unhealthy_but_keep_their_ids_while_nvidia_smi_fails(host: FakeGpus) -> None:
     host.card("0000:3b:00.0")
     host.driver("0000:3b:00.0", "GPU-????????")
     host.set_output(FACTS)
@@ -182,7 +182,7 @@ async def test_gpus_are_unhealthy_but_keep_their_ids_while_nvidia_smi_fails(host
     assert await plugin.fingerprint() == [before]
 
 
-async def test_only_the_gpu_that_fell_off_the_bus_is_unhealthy(host: Host) -> None:
+async def test_only_the_gpu_that_fell_off_the_bus_is_unhealthy(host: FakeGpus) -> None:
     for bus, uuid in (("0000:3b:00.0", "GPU-1"), ("0000:af:00.0", "GPU-2")):
         host.card(bus)
         host.driver(bus, uuid)
@@ -194,7 +194,7 @@ async def test_only_the_gpu_that_fell_off_the_bus_is_unhealthy(host: Host) -> No
     assert gpus["GPU-2"].health_description == "nvidia-smi does not list this GPU"
 
 
-async def test_gpus_are_grouped_by_model_unless_ignored(host: Host) -> None:
+async def test_gpus_are_grouped_by_model_unless_ignored(host: FakeGpus) -> None:
     rows = []
     for number, bus in enumerate(("0000:3b:00.0", "0000:af:00.0", "0000:d8:00.0"), 1):
         host.card(bus)
@@ -210,7 +210,7 @@ async def test_gpus_are_grouped_by_model_unless_ignored(host: Host) -> None:
         await plugin.reserve([allocated_devices("GPU-2")])
 
 
-async def test_a_reservation_sets_the_nvidia_runtime_variable(host: Host) -> None:
+async def test_a_reservation_sets_the_nvidia_runtime_variable(host: FakeGpus) -> None:
     host.card("0000:3b:00.0")
     host.driver("0000:3b:00.0", "GPU-1")
     host.set_output(FACTS)
@@ -221,7 +221,7 @@ async def test_a_reservation_sets_the_nvidia_runtime_variable(host: Host) -> Non
     assert (reservation.mounts, reservation.devices) == ([], [])
 
 
-async def test_stats_have_the_names_and_units_of_nomads_plugin(host: Host) -> None:
+async def test_stats_have_the_names_and_units_of_nomads_plugin(host: FakeGpus) -> None:
     host.card("0000:3b:00.0")
     host.driver("0000:3b:00.0", "GPU-1")
     host.set_output(FACTS)

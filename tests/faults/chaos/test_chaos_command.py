@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import os
 import signal
@@ -9,14 +10,14 @@ import ssl
 import subprocess
 import sys
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
 
 from nomadpy.cli.main import main
+from tests.support import waiting
 
 pytestmark = pytest.mark.real_time
 
@@ -71,11 +72,7 @@ def service() -> Iterator[Service]:
     started.process.stdout.close()
 
 
-def until(condition: Callable[[], bool], what: str) -> None:
-    end = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < end, what
-        time.sleep(0.02)
+until = functools.partial(waiting.wait, every_s=0.02)
 
 
 def test_run_reports_each_fault_and_leaves_the_service_healthy(

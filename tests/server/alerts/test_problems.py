@@ -5,6 +5,7 @@ A scenario breaks something, yields, and repairs it. tests/drill/test_alert_kind
 
 import asyncio
 import contextlib
+import functools
 import re
 import time
 from types import SimpleNamespace
@@ -43,6 +44,7 @@ from nomadpy.server.alerts.problems import SECOND
 from nomadpy.server.settings import SnapshotSettings
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import IMAGES
+from tests.support import waiting
 from tests.support.server.alert_world import Outbox, advance_clocks, alerts, obey
 from tests.support.server.backup_policy import SimulatedBucket, enable
 from tests.support.server.routed_jobs import routed_job
@@ -395,12 +397,7 @@ def context(tmp_path, monkeypatch, receiver):
     return SimpleNamespace(path=tmp_path, monkeypatch=monkeypatch, receiver=receiver)
 
 
-async def wait_for(look):
-    for _ in range(400):
-        if result := look():
-            return result
-        await asyncio.sleep(2)
-    pytest.fail("timed out")
+wait_for = functools.partial(waiting.until, seconds=800, every_s=2)
 
 
 @pytest.mark.parametrize(("scenario", "kind", "heading", "cause"), CASES)

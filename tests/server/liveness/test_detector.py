@@ -24,7 +24,7 @@ from nomadpy.state.tables.proxies import direct_instances
 from tests.support.server.server_world import job, running
 
 
-class Host:
+class HeartbeatingClient:
     """A client that connects to every server and sends heartbeats. Its instance of `web` has its number as the port."""
 
     def __init__(self, world, node, number):
@@ -77,7 +77,7 @@ async def site(**settings):
             for number in (1, 2, 3):
                 node = await world.node(f"n{number}")
                 await node.register(attributes={**node.node.attributes, "kernel.version": "6.1"})
-                hosts.append(Host(world, node, number))
+                hosts.append(HeartbeatingClient(world, node, number))
             await deploy(world, hosts, "web")
             for host in hosts:
                 await host.report()

@@ -21,7 +21,7 @@ from tests.support.server.network_world import BRIDGE, two_clients
 from tests.support.server.server_world import SECOND, job
 
 
-class Host:
+class FakeConnections:
     """The connections of the node that does not run the database."""
 
     def __init__(self, world, owner, observer, alloc, address):
@@ -71,7 +71,7 @@ class Host:
 async def database():
     async with two_clients() as (world, owner, observer):
         address = node_subnet(world.state, owner.node.id).subnet.replace(".0/24", ".2")
-        host = Host(world, owner, observer, await owner.start("db", address), address)
+        host = FakeConnections(world, owner, observer, await owner.start("db", address), address)
         proof = NodeProof(**observer.proof)
         resetter = ConnectionResetter(host, world.leader.server, lambda: proof, world.entropy)
         async with asyncio.TaskGroup() as tasks:

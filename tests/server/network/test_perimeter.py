@@ -39,7 +39,7 @@ def tagged(*tags):
     return {"Name": "web", "PortLabel": "http", "Tags": [*ROUTER, *tags]}
 
 
-class Host:
+class RecordingGuard:
     """A guard whose kernel only records its rules."""
 
     def __init__(self, world, node, directory):
@@ -109,7 +109,7 @@ async def one_host(directory):
     async with running(ingress_tags=("traefik",)) as world:
         node = await world.node()
         await node.register(attributes=node.node.attributes | {"nomad.service_discovery": "true"})
-        yield Host(world, node, directory)
+        yield RecordingGuard(world, node, directory)
 
 
 @pytest.mark.parametrize(

@@ -24,6 +24,7 @@ from nomadpy.runtime.errors import (
     UnreachableError,
 )
 from nomadpy.server.variables.endpoints import path_error
+from tests.support import waiting
 from tests.support.server.server_world import World, running
 
 SECOND = 1_000_000_000
@@ -83,9 +84,7 @@ async def until(condition: Any, *, seconds: float = 60.0) -> float:
     """Wait until `condition` returns a true value, and return the elapsed time."""
     loop = asyncio.get_running_loop()
     started = loop.time()
-    while not await condition():
-        assert loop.time() < started + seconds, f"waited {seconds} virtual seconds"
-        await asyncio.sleep(0.1)
+    await waiting.until(condition, seconds=seconds, every_s=0.1)
     return loop.time() - started
 
 

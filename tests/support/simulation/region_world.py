@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+import functools
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -17,6 +18,7 @@ from nomadpy.server.server import Server
 from nomadpy.simulator.cluster import SimCluster
 from nomadpy.simulator.network import SimNetwork
 from nomadpy.state.engine.snapshot import Snapshot
+from tests.support import waiting
 
 ROOT = "11111111-2222-4333-8444-555555555555"
 
@@ -75,10 +77,7 @@ class Region(SimCluster):
         self.network.partition(self.hosts, [host for other in others for host in other.hosts])
 
 
-async def until(holds: Callable[[], object], within_s: float = 90) -> None:
-    async with asyncio.timeout(within_s):
-        while not holds():
-            await asyncio.sleep(0.1)
+until = functools.partial(waiting.until, seconds=90, every_s=0.1)
 
 
 @asynccontextmanager

@@ -48,7 +48,7 @@ class TrustWorld(TlsCluster):
         return await self.call(trust.ROTATION, Read())
 
     async def rotated(self):
-        await until(lambda: not self.phase, timeout_s=180)
+        await until(lambda: not self.phase, seconds=180)
 
     async def revoke(self, node="", **fields):
         request = RevocationRequest(node=node, **fields)

@@ -32,7 +32,7 @@ def release(commit: str, directory: Path) -> Path:
     return directory
 
 
-class Host:
+class VersionedHost:
     def __init__(self, root: Path, name: str, address: str, software: Path, config: str) -> None:
         self.name, self.address, self.software = name, address, software
         self.data_dir = root / name
@@ -66,7 +66,7 @@ class Host:
         if (admin := self.config_dir / "admin.env").exists():
             self.token = admin.read_text().split("NOMAD_TOKEN=")[1].strip()
 
-    def join(self, server: Host, role: str) -> None:
+    def join(self, server: VersionedHost, role: str) -> None:
         self.set_up("join", server.api.put("/v1/cluster/join-token", {"Role": role})["Token"])
         self.token = server.token
 
@@ -117,10 +117,10 @@ def hosts(subnet: str):
     """Yield a function that adds a host. subnet: the first three numbers of the addresses."""
     root = Path(tempfile.mkdtemp(prefix="nomadpy-joined-"))
     root.chmod(0o755)
-    added: list[Host] = []
+    added: list[VersionedHost] = []
 
-    def add(name: str, software: Path = CHECKOUT, config: str = "") -> Host:
-        added.append(Host(root, name, f"{subnet}.{len(added) + 1}", software, config))
+    def add(name: str, software: Path = CHECKOUT, config: str = "") -> VersionedHost:
+        added.append(VersionedHost(root, name, f"{subnet}.{len(added) + 1}", software, config))
         return added[-1]
 
     try:
