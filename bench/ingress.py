@@ -86,7 +86,9 @@ def load(proxy: Proxy, *, secure: bool, seconds: int) -> tuple[float, float]:
     command += [f"--connect-to={HOST}:{proxy.https if secure else proxy.http}"]
     process = psutil.Process(proxy.pid)
     before_s = sum(process.cpu_times()[:2])
-    report = subprocess.check_output([*command, f"http{'s' * secure}://{NAME}/"], text=True)
+    report = subprocess.check_output(
+        [*command, f"http{'s' if secure else ''}://{NAME}/"], text=True
+    )
     match = re.search(r"status codes: (\d+) 2xx, 0 3xx, 0 4xx, 0 5xx", report)
     if match is None or not int(match[1]):
         raise RuntimeError(f"requests failed:\n{report}")

@@ -126,7 +126,7 @@ def _variable_writes(servers: list[Agent], clients: int, seconds: float) -> list
     # Each value differs from the stored one, so that no product can skip the write.
     body = {"Items": {"v": "<n>" + "x" * 100}}
     meter, count = _repeat(servers, "PUT", "/v1/var/k<client>", clients, seconds, body)
-    work = f"Variable writes, {clients} client{'s' * (clients > 1)}"
+    work = f"Variable writes, {clients} client{'s' if clients > 1 else ''}"
     return meter.rates(work, "write", count)
 
 

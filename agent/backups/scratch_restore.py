@@ -42,7 +42,7 @@ async def run_test(repository: Repository, request: BackupTask, scratch: Path) -
             await repository.restore(backup_id, scratch / "files")
         if request.kind != "volume":
             stored, left = await repository.size("raw-data"), request.download_bytes - spent
-            sample = stored if stored <= left else left * (left >= MIN_SAMPLE_BYTES)
+            sample = stored if stored <= left else (left if left >= MIN_SAMPLE_BYTES else 0)
             spent += sample
             await repository.check(None if sample == stored else sample)
             if stored and not spent:

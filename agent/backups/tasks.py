@@ -126,7 +126,7 @@ class PolicyTasks:
                     return await databases.run_in_member(self._runner(request.alloc_id), request)
                 if self._await_settings:
                     await self._await_settings()
-                name = request.namespace + ".images" * (request.kind == "images")
+                name = request.namespace + (".images" if request.kind == "images" else "")
                 repository = self._repository(self._scratch / "cache", name, request.name)
                 return await scratch_restore.run_test(repository, request, self._scratch)
         except (NomadError, OSError, ValueError, RecursionError, msgspec.DecodeError) as error:

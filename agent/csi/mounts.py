@@ -272,7 +272,9 @@ class NodeMounts:
             return
         async with self._lock(mount.alloc_id):
             state = runner.hook_state(HOOK_NAME)
-            mounts = [other for other in _decoded(state) if other != mount] + [mount] * present
+            mounts = [other for other in _decoded(state) if other != mount]
+            if present:
+                mounts.append(mount)
             mounts.sort(key=lambda entry: entry.name)
             await state.save(msgspec.json.encode(mounts) if mounts else b"")
 

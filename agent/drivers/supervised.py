@@ -329,7 +329,7 @@ class SupervisedDriver:
         log.warning("task supervisor died", task=task.config.id, processes_killed=hit)
         return ExitResult(
             exit_code=1,
-            error=f"the task's supervisor died; killed {hit} orphaned process{'es' * (hit != 1)}",
+            error=f"the task's supervisor died; killed {hit} orphaned process{'es' if hit != 1 else ''}",
         )
 
     async def _send_command(

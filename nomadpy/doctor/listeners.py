@@ -91,14 +91,18 @@ def _sockets(config: Config, host: task_interfaces.TaskInterfaces) -> Iterator[H
 
 
 def _agent_uses(config: Config) -> dict[int, tuple[str, str]]:
-    consul, tokens = consul_of(config), ["ACL tokens"] * config.acl.enabled
-    rpc = ("RPC between agents", "mutual TLS" * config.tls.rpc)
+    consul = consul_of(config)
+    tokens = ["ACL tokens"] if config.acl.enabled else []
+    rpc = ("RPC between agents", "mutual TLS" if config.tls.rpc else "")
     return {
         consul.http_port: ("Consul API (consul.bind_addresses)", ""),
         consul.dns_port: ("Consul DNS (consul.bind_addresses)", ""),
         config.ports.serf: rpc,
         config.ports.rpc: rpc,
-        config.ports.http: ("API and web UI", ", ".join(["TLS"] * config.tls.http + tokens)),
+        config.ports.http: (
+            "API and web UI",
+            ", ".join((["TLS"] if config.tls.http else []) + tokens),
+        ),
     }
 
 

@@ -227,7 +227,7 @@ def wait(client: Client, *, backups: bool, tests: bool) -> BackupOverview:
             if item.test.time >= current.policy.test_time:
                 done.add(("test", item.key))
         names = ", ".join(item.title for item in waiting[:_SHOWN_ITEMS])
-        more = f" and {len(waiting) - _SHOWN_ITEMS} more" * (len(waiting) > _SHOWN_ITEMS)
+        more = f" and {len(waiting) - _SHOWN_ITEMS} more" if len(waiting) > _SHOWN_ITEMS else ""
         if (line := f"==> {'Backing up' if saving else 'Test-restoring'} {names}{more}") != shown:
             client.report(shown := line)
     return current

@@ -46,7 +46,7 @@ def relayed(client: Client, database: Database, *, required: bool) -> Database |
         backup=repository.url,
         backup_passphrase=repository.passphrase,
         retention_days=max(
-            repository.retention_days, database.retention_days * is_relayed(database)
+            repository.retention_days, database.retention_days if is_relayed(database) else 0
         ),
         s3_endpoint=RELAY_ENDPOINT,
         s3_ca=repository.ca_pem,

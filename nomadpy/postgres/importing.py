@@ -122,7 +122,7 @@ def load(client: Client, database: Database, account: str, source: Source, local
         )
     except sessions.CommandError as error:
         raise CliError(f"The import failed: {error}") from error
-    tables = f"{result['tables']} table{'s' * (result['tables'] != 1)}"
+    tables = f"{result['tables']} table{'s' if result['tables'] != 1 else ''}"
     client.report(
         one_line(f'Imported {tables} into "{account}", with the collation {result["locale"]}.')
     )

@@ -90,9 +90,11 @@ def provide(client: Client, database: Database, running: Sequence[str] = ()) -> 
                 raise
             if usable >= (database.members or 1):
                 break
-            backups = f', and the volume "{database.backup_volume}"' * bool(database.backup_volume)
+            backups = (
+                f', and the volume "{database.backup_volume}"' if database.backup_volume else ""
+            )
             is_new = usable > 0 and database.state == "creating"
-            advice = f" To use those nodes, rerun with -members {usable}." * is_new
+            advice = f" To use those nodes, rerun with -members {usable}." if is_new else ""
             raise CliError(
                 f"{error}\nFound {usable} of {database.members or 1} nodes. Each member needs its own, with "
                 f"Docker, the cluster network (see `nomadpy network status`) and the built-in Consul API{backups}.{advice}"

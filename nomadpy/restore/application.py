@@ -84,7 +84,7 @@ def plan_application(
     if earlier and earlier.is_changing and has_run:
         before = f" The data from before that restore is at -to {timestamp(earlier.undo_ns)}."
         warnings.append(
-            f'"{name}" has run since an unfinished restore, so this one starts over.{before * bool(earlier.undo_ns)}'
+            f'"{name}" has run since an unfinished restore, so this one starts over.{before if earlier.undo_ns else ""}'
         )
     if not documents:
         raise CliError(
@@ -275,7 +275,7 @@ def _back_up_result(client: Client, parts: list[Part]) -> None:
 def _how_to_continue(plan: ApplicationPlan) -> str:
     progress = plan.progress
     data = "may be partly restored" if progress.is_changing else "is unchanged"
-    undo = f", or with -to {timestamp(progress.undo_ns)} to undo it" * bool(progress.undo_ns)
+    undo = f", or with -to {timestamp(progress.undo_ns)} to undo it" if progress.undo_ns else ""
     return (
         f'"{plan.name}" stays stopped, and its data {data}. Rerun this command to finish the restore{undo}. '
         "Do that within four hours, because stopped jobs are then garbage collected by default."

@@ -26,17 +26,17 @@ class Role(NamedTuple):
     @property
     def flags(self) -> list[str]:
         """The flags for `cluster init` or `cluster join`."""
-        flags = ["-server"] * self.is_server
+        flags = ["-server"] if self.is_server else []
         if self.profile:
             flags += ["-client", f"-dc={self.profile.datacenter}"]
-            flags += ["-raw-exec"] * self.profile.has_raw_exec
+            flags += ["-raw-exec"] if self.profile.has_raw_exec else []
         return flags
 
     def __str__(self) -> str:
         if self.profile is None:
             return "server"
         place = f"datacenter {self.profile.datacenter}, node pool {self.profile.node_pool}"
-        return f"{'server and ' * self.is_server}client ({place}{', raw_exec' * self.profile.has_raw_exec})"
+        return f"{'server and ' if self.is_server else ''}client ({place}{', raw_exec' if self.profile.has_raw_exec else ''})"
 
 
 class HostStatus(msgspec.Struct):

@@ -41,8 +41,8 @@ def _grouped(kind: str, stacks: Iterable[tuple[str, tuple[Place, ...]]]) -> list
     return [
         "\n".join(
             [
-                f"{len(names)} {kind}{'s' * (len(names) > 1)}: {', '.join(sorted(names)[:MAX_NAMES])}"
-                f"{', ...' * (len(names) > MAX_NAMES)}",
+                f"{len(names)} {kind}{'s' if len(names) > 1 else ''}: {', '.join(sorted(names)[:MAX_NAMES])}"
+                f"{', ...' if len(names) > MAX_NAMES else ''}",
                 *(f"    {function}  {file}:{line}" for file, line, function in stack),
                 "",
             ]

@@ -119,7 +119,9 @@ class QemuDriver(ExecLayer):
             limits = msgspec.structs.replace(limits, memory_mb=limits.memory_mb + OVERHEAD_MB)
         has_kvm = any(device.host_path == KVM for device in container.devices)
         wants_kvm = "-enable-kvm" in container.args and not has_kvm
-        return msgspec.structs.replace(container, limits=limits, own_devices=[KVM] * wants_kvm)
+        return msgspec.structs.replace(
+            container, limits=limits, own_devices=[KVM] if wants_kvm else []
+        )
 
 
 async def _version(program: str) -> str:

@@ -516,7 +516,7 @@ async def _execute(
         await _interrupt(process)
     message = " ".join(errors.decode(errors="replace").split())
     if code < 0:
-        advice = "; check whether the node ran out of memory" * (code == -signal.SIGKILL)
+        advice = "; check whether the node ran out of memory" if code == -signal.SIGKILL else ""
         raise BackupError(
             f"restic failed: it was killed by signal {-code}{advice}. {message}".strip()
         )

@@ -88,7 +88,7 @@ def receive(peer: Peer, batch: Batch, directory: Path, has_space: Callable[[], b
 
 
 def _flags(sparse: bool, compress: bool) -> str:
-    return f"-I{'S' * sparse}{'z' * compress}"
+    return f"-I{'S' if sparse else ''}{'z' if compress else ''}"
 
 
 @contextlib.contextmanager

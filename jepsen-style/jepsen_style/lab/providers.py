@@ -121,9 +121,9 @@ class Site:
                 f"address add {address}/{link.prefix} {device}",
                 f"link set {device} mtu {link.mtu} up",
             ]
-            steps += [f"address add {link.alias}.{number}/16 {device}"] * bool(link.alias)
-            steps += [f"route add {gateway} {device}"] * (link.prefix == 32)
-            steps += [f"route add {link.route} via {gateway} {device}"] * bool(link.route)
+            steps += [f"address add {link.alias}.{number}/16 {device}"] if link.alias else []
+            steps += [f"route add {gateway} {device}"] if link.prefix == 32 else []
+            steps += [f"route add {link.route} via {gateway} {device}"] if link.route else []
             run(" && ".join(f"ip {step}" for step in steps))
             if link.network and link.route == "default":
                 self.run(f"""nft 'add rule site inbound ip daddr {public} dnat to {address}

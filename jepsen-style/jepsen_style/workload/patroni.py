@@ -63,7 +63,7 @@ class ReplicatedLedger(PostgresLedger):
 
     def finals(self) -> list[Request]:
         # This is called for each server, and one round of restores is enough.
-        return super().finals() + [Request(f="restore")] * (not self._has_restored)
+        return super().finals() + ([Request(f="restore")] if not self._has_restored else [])
 
     def perform(self, client: NodeClient, request: Request) -> Outcome:
         if request.f != "restore":

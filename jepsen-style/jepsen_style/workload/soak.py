@@ -115,7 +115,9 @@ class Soak(Leaks):
         self._has_sites = False
 
     def set_up(self) -> None:
-        missing = soak_site.missing_programs() + ["the CNI plugins"] * (not self._has_networks())
+        missing = soak_site.missing_programs() + (
+            ["the CNI plugins"] if not self._has_networks() else []
+        )
         self._has_sites = not missing
         if missing:
             sys.stderr.write(f"The soak runs without its website. Install {', '.join(missing)}.\n")

@@ -155,7 +155,7 @@ def status(call: Call) -> int:
     overview = backups.overview(call.client, probe=True)
     if not call.formatted(msgspec.to_builtins(overview)):
         _show(overview)
-    return 2 * any(item.status == "failing" for item in overview.items)
+    return 2 if any(item.status == "failing" for item in overview.items) else 0
 
 
 @command(
@@ -291,7 +291,10 @@ def _follow(call: Call, *, saves: bool, tests: bool) -> int:
     overview = backups.wait(call.client, backups=saves, tests=tests)
     say()
     _show(overview)
-    return 2 * any((saves and item.error) or (tests and item.test.error) for item in overview.items)
+    has_failed = any(
+        (saves and item.error) or (tests and item.test.error) for item in overview.items
+    )
+    return 2 if has_failed else 0
 
 
 def _show(overview: BackupOverview) -> None:
@@ -301,7 +304,7 @@ def _show(overview: BackupOverview) -> None:
         (size(schedule.test_disk_bytes), size(schedule.test_download_bytes)),
     )
     summary = [
-        ("Destination", policy.url + f" at {policy.endpoint}" * bool(policy.endpoint)),
+        ("Destination", policy.url + (f" at {policy.endpoint}" if policy.endpoint else "")),
         (
             "Schedule",
             f"{interval_in_words(schedule.interval)}, keeping {keep.hourly} hourly, {keep.daily} daily and {keep.weekly} weekly",
@@ -310,7 +313,7 @@ def _show(overview: BackupOverview) -> None:
             "Test restores",
             f"{interval_in_words(schedule.test_interval)}, within {budgets[0]} of disk and {budgets[1]} of downloads",
         ),
-        *[("Excluded", ", ".join(schedule.exclude))] * bool(schedule.exclude),
+        *([("Excluded", ", ".join(schedule.exclude))] if schedule.exclude else []),
     ]
     operand = "" if policy.url else " s3://BUCKET/PREFIX"
     say(

@@ -123,7 +123,11 @@ def application(call: Call) -> int:
         apply(client, plan, member_runner(client))
     print_parts(parts)
     if undo_ns := plan.progress.undo_ns:
-        flags = [f"-databases={options.on('databases')}".lower()] * ("databases" in options.given)
+        flags = (
+            [f"-databases={options.on('databases')}".lower()]
+            if "databases" in options.given
+            else []
+        )
         say(
             f"To undo the restore, run: {format_command(client.settings, 'backup restore', [*flags, '-to', stamp(undo_ns), name])}"
         )

@@ -196,7 +196,9 @@ def _operate(call: Call, kind: str, query: dict[str, str], success: str) -> int:
         say(f"Started the {kind}")
         return 0
     if others := len(started.get("VolumeIDs", [])[1:]):
-        say(f"The {kind} includes {others} other volume{'s' * (others > 1)} that its jobs use.")
+        say(
+            f"The {kind} includes {others} other volume{'s' if others > 1 else ''} that its jobs use."
+        )
     try:
         volume = follow_operation(call.client, volume, started)
     except KeyboardInterrupt:

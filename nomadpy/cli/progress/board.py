@@ -111,7 +111,9 @@ class Board:
                 status = with_bar
             elapsed_s = (row.ended_s or _CLOCK.monotonic()) - row.began_s
             mark = busy if row.state == "busy" else self._mark(row.state)
-            table.add_row(mark, self._text(name), status, clock_text(elapsed_s) * (elapsed_s > 0))
+            table.add_row(
+                mark, self._text(name), status, clock_text(elapsed_s) if elapsed_s > 0 else ""
+            )
         return table
 
     def _mark(self, state: State) -> Text:

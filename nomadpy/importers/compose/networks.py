@@ -89,7 +89,7 @@ def _use_virtual_addresses(stack: str, workload: Workload, *, fallback: bool) ->
         suffix = (
             "port",
             public_endpoint.published or public_endpoint.port,
-            "udp" * public_endpoint.udp,
+            "udp" if public_endpoint.udp else "",
         )
         public_endpoint.service = slug(workload.id, *suffix, longest=63)
         public_endpoint.label, public_endpoint.hosts, public_endpoint.fallback = (

@@ -132,7 +132,7 @@ def _storage(unit: Unit, task: Field, project: Block) -> Block:
         configs.append({"source": name, "target": target})
     for bind in binds:
         if bind.source.startswith("/"):
-            volumes.append(f"{bind.source}:{bind.target}{':ro' * bind.read_only}")
+            volumes.append(f"{bind.source}:{bind.target}{':ro' if bind.read_only else ''}")
         else:
             bind.origin.skip("Compose has no allocation directory")
     for mount in task["VolumeMounts"]:
@@ -143,7 +143,7 @@ def _storage(unit: Unit, task: Field, project: Block) -> Block:
             entry = given(type="volume", source=name, target=target, read_only=read_only)
             volumes.append({**entry, "volume": {"subpath": subpath}})
         else:
-            volumes.append(f"{name}:{target}{':ro' * read_only}")
+            volumes.append(f"{name}:{target}{':ro' if read_only else ''}")
     return {"volumes": volumes, "configs": configs}
 
 

@@ -59,7 +59,7 @@ class Services:
             return False
         ports = self.specs[unit].setdefault(name, {"ports": []})["ports"]
         new = given(
-            name=f"p{port}{'-udp' * udp}",
+            name=f"p{port}{'-udp' if udp else ''}",
             port=port,
             targetPort=container_port,
             protocol=udp and "UDP",

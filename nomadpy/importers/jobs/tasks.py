@@ -189,7 +189,7 @@ def _binds(container: Container, group: Group) -> list[str]:
     for source, target, _ in binds:
         if ":" in source + target:
             raise InvalidRequestError(f"invalid mount {target}: mount paths cannot contain a colon")
-    return [f"{source}:{target}{':ro' * read_only}" for source, target, read_only in binds]
+    return [f"{source}:{target}{':ro' if read_only else ''}" for source, target, read_only in binds]
 
 
 def _file_bind(file: File, number: int) -> tuple[str, str, bool]:

@@ -121,7 +121,7 @@ def _registrations(service: Field, pod: Pod, *, is_proxied: bool) -> list[Endpoi
     policy = service["spec"]["externalTrafficPolicy"]
     for endpoint in ports:
         if is_proxied:
-            endpoint.service = slug(name, "port", endpoint.port, "udp" * endpoint.udp)
+            endpoint.service = slug(name, "port", endpoint.port, "udp" if endpoint.udp else "")
         else:
             endpoint.hosts, endpoint.members, endpoint.allow = [], [], []
         if endpoint.published and policy.text() == "Local":

@@ -81,7 +81,7 @@ def add_service(service: Field, targets: Targets) -> None:
         governs = workload.origin["spec"]["serviceName"]
         for at, endpoint in enumerate(endpoints):
             endpoint.service = (
-                slug(name, endpoint.port, "udp" * endpoint.udp)
+                slug(name, endpoint.port, "udp" if endpoint.udp else "")
                 if at or not has_first
                 else slug(name)
             )

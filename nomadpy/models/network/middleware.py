@@ -102,7 +102,7 @@ class Hsts(_Settings, frozen=True, kw_only=True):
     def header(self) -> str:
         """The value of Strict-Transport-Security."""
         seconds = 365 * 86_400 if self.max_age is None else self.max_age // 10**9
-        return f"max-age={seconds}{'; includeSubDomains' * self.include_subdomains}{'; preload' * self.preload}"
+        return f"max-age={seconds}{'; includeSubDomains' if self.include_subdomains else ''}{'; preload' if self.preload else ''}"
 
 
 class ErrorPage(_Settings, frozen=True, kw_only=True):

@@ -170,8 +170,11 @@ def warn_of_ignored_flags(requested: Machine, config: Config, progress: Progress
         progress.warn(
             f"Warning: this host keeps its configuration, so {', '.join(ignored)} had no effect. "
             f"To change it, edit {requested.config_file} and restart the agent."
-            + " To change an address, run `nomadpy cluster address`."
-            * bool({"-advertise", "-public-address"} & {*ignored})
+            + (
+                " To change an address, run `nomadpy cluster address`."
+                if {"-advertise", "-public-address"} & {*ignored}
+                else ""
+            )
         )
 
 

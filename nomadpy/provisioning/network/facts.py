@@ -155,4 +155,6 @@ def is_public(address: str) -> bool:
 def needed_ports(sender: Peer, receiver: Peer) -> list[PortRange]:
     """Return the ports that one host connects to on another. Only one of the two tunnels will be used."""
     ports = [receiver.api, receiver.rpc] if receiver.is_server else []
-    return ports + [PROXY, TASKS, WIREGUARD, VXLAN] * (sender.is_client and receiver.is_client)
+    return ports + (
+        [PROXY, TASKS, WIREGUARD, VXLAN] if sender.is_client and receiver.is_client else []
+    )

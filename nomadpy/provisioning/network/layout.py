@@ -106,7 +106,7 @@ class Layout:
             ports |= blocked - {TASKS, VXLAN}
             if blocked & {TASKS, VXLAN} and (source := path.seen_as or path.source):
                 private = [TASKS, TASKS._replace(protocol="udp")]
-                private += [VXLAN] * (self.tunnel(sender, peer) == VXLAN)
+                private += [VXLAN] if self.tunnel(sender, peer) == VXLAN else []
                 ports |= {port._replace(source=source) for port in private}
         commands = firewall_commands.ufw(sorted(ports)) if peer.survey.has_ufw else []
         zones = {peer.survey.zones.get(address.interface, "") for address in peer.own_addresses}

@@ -77,7 +77,7 @@ def measure(peers: Sequence[Peer], sessions: Mapping[Peer, Session]) -> Paths:
             if origin is sender and not (sender and sender.has(address)):
                 is_named = port.protocol == "udp" or port.last in listening.get(receiver, ())
                 batch[port.protocol].append(
-                    (number, address, port.last, names[receiver] * is_named)
+                    (number, address, port.last, names[receiver] if is_named else "")
                 )
         return (
             sessions[sender].call("probe_send", **batch) if sender else probes.send(print, **batch)

@@ -39,7 +39,7 @@ def find_problems(layout: Layout) -> list[Finding]:
 
 
 def _ports(layout: Layout, peer: Peer) -> Iterator[Finding]:
-    own = [] if peer.survey.is_custom else [API.first, *[RPC.first] * peer.is_server]
+    own = [] if peer.survey.is_custom else [API.first, *([RPC.first] if peer.is_server else [])]
     for port, program in peer.survey.busy_ports:
         message = f"TCP port {port} on {peer.name} is in use by {program}"
         if port in own:

@@ -363,7 +363,7 @@ def _placement(node: Node | None) -> str:
     if node is None:
         return ""
     settings = (
-        f'node pool "{node.node_pool}"' * (node.node_pool != "default"),
+        f'node pool "{node.node_pool}"' if node.node_pool != "default" else "",
         node.node_class and f'class "{node.node_class}"',
         f"metadata {', '.join(sorted(node.meta))}" if node.meta else "",
     )

@@ -165,8 +165,10 @@ class NetworkCheck:
             return []
         address, mtu = self.layout.addresses[peer], self.layout.path_mtu(peer)
         notes = [own.interface for own in peer.survey.addresses if own.ip == address]
-        notes += ["behind NAT"] * (peer.is_forwarded(address) or self.layout.is_outbound_only(peer))
-        notes += [f"path MTU {mtu}"] * bool(mtu)
+        if peer.is_forwarded(address) or self.layout.is_outbound_only(peer):
+            notes.append("behind NAT")
+        if mtu:
+            notes.append(f"path MTU {mtu}")
         text = f"  Use {address}{' (' + ', '.join(notes) + ')' if notes else ''} as its cluster address"
         public = self._public_address(peer)
         return [f"{text}, and {public} as its public address" if public else text]
@@ -207,9 +209,8 @@ class NetworkCheck:
         address, public = self.layout.addresses[peer], self._public_address(peer)
         # Without the flag, the agent follows its interface to a new address.
         is_default = address == peer.primary and not peer.current
-        return [f"-advertise={address}"] * (not is_default) + [f"-public-address={public}"] * bool(
-            public
-        )
+        flags = [] if is_default else [f"-advertise={address}"]
+        return [*flags, f"-public-address={public}"] if public else flags
 
     def move(self, client: Client, host: Host, flags: Sequence[str] = ()) -> None:
         """Give a member its new addresses, and wait until the cluster has them. Raises CliError."""

@@ -125,7 +125,8 @@ class BackupEndpoints:
             missing = backup.missing_on if backup.destination.startswith("s3:") else lacking
             detail = (
                 f"These snapshots stop while the leader is {' or '.join(missing)}, whose configuration lacks this snapshot_agent block"
-                * bool(missing)
+                if missing
+                else ""
             )
             if leader and leader.name in missing and not policy_of(self._core.snapshot()).enabled:
                 error = detail

@@ -211,7 +211,8 @@ class Inventory:
             is_late = self.now_ns > policy.run_time + SETTINGS_WAIT_NS
             return (
                 f"Node {node.name} has not applied the backup settings; check its version and log"
-                * is_late
+                if is_late
+                else ""
             )
         return f"Node {node.name} needs restic and a repository" if backup_problem(node) else ""
 

@@ -62,5 +62,6 @@ def after(
         error=error[:MAX_TEXT],
         note=result.note[:MAX_TEXT],
         failures=before.failures + 1 if error or not result.passed else 0,
-        downloaded_bytes=result.downloaded_bytes + before.downloaded_bytes * is_same_period,
+        downloaded_bytes=result.downloaded_bytes
+        + (before.downloaded_bytes if is_same_period else 0),
     )

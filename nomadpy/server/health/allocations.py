@@ -257,7 +257,7 @@ def _closed_ports(alloc: Allocation, services: Iterable[ServiceRegistration]) ->
         (closed if row.status else opened).update(gated_ports(row.tags))
     if not (ports := sorted(closed - opened)):
         return None
-    text = f"{WAITING_FOR_PORT}{'s' * (len(ports) > 1)} {', '.join(map(str, ports))}"
+    text = f"{WAITING_FOR_PORT}{'s' if len(ports) > 1 else ''} {', '.join(map(str, ports))}"
     return Cause(text, alloc.modify_time, alloc.id)
 
 

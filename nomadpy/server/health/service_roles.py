@@ -63,4 +63,4 @@ def _checks(snapshot: Snapshot, row: ServiceRegistration) -> str:
     names = [f'"{check.name}"' for check in checks if check.status == "critical"]
     if not names:
         return "its checks"
-    return f"the check{'s' * (len(names) > 1)} {', '.join(names)}"
+    return f"the check{'s' if len(names) > 1 else ''} {', '.join(names)}"

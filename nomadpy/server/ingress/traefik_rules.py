@@ -118,7 +118,7 @@ class _Parser:
             return [(value, "") for value in values]
         for value in values:
             checked_prefix("", value)
-        return [("", value + EXACT * (name == "Path")) for value in values]
+        return [("", value + (EXACT if name == "Path" else "")) for value in values]
 
     def _arguments(self) -> list[str]:
         self.expect("(")

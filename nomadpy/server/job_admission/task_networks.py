@@ -53,7 +53,7 @@ def isolation_warnings(
         for other in reads.jobs(job.namespace)
         if other.id != job.id and other.status != "dead" and any(_escapes(other))
     )
-    if example := next(neighbors, "those that other namespaces may run" * others_allowed):
+    if example := next(neighbors, "those that other namespaces may run" if others_allowed else ""):
         yield (
             f"network_policy: isolate cannot block tasks that have no group network, such as {example}. "
             'To rule them out, set disabled_network_modes = ["host"] in each namespace that you do not trust'

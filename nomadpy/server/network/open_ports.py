@@ -90,7 +90,10 @@ class OpenPorts:
             # Docker forwards its ports past the firewall's input rules.
             is_firewalled = sock.is_firewalled and sock.process != "docker-proxy"
             for explained in rows or [replace(row, reason="service proxy")]:
-                parts = (explained.protection, "probably the host firewall" * is_firewalled)
+                parts = (
+                    explained.protection,
+                    "probably the host firewall" if is_firewalled else "",
+                )
                 yield replace(explained, protection=", ".join(filter(None, parts)))
 
     def _proxy_rows(self, row: OpenPort, use: str) -> Iterator[OpenPort]:
@@ -121,7 +124,7 @@ class OpenPorts:
             namespace=job.namespace,
             job=job.id,
             reason=f'published service "{service.name}"',
-            warning=f"{_BYPASS}. Stop publishing the port." * has_rules,
+            warning=f"{_BYPASS}. Stop publishing the port." if has_rules else "",
         )
 
     def _undeclared_row(
@@ -135,7 +138,7 @@ class OpenPorts:
             namespace=alloc.namespace,
             job=alloc.job_id,
             reason="undeclared port in the host's network",
-            warning=f"{_BYPASS}. Use a dynamic port." * has_rules,
+            warning=f"{_BYPASS}. Use a dynamic port." if has_rules else "",
         )
 
 

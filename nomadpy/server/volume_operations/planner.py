@@ -150,7 +150,11 @@ class Planner:
             async with asyncio.timeout(None if is_newer else _COMPARE_TIMEOUT_S):
                 other, choice = await self._backup_plan(context, request)
         except (NomadError, TimeoutError) as error:
-            notes = [f"a backup is newer than the replica, but cannot be used: {error}"] * is_newer
+            notes = (
+                [f"a backup is newer than the replica, but cannot be used: {error}"]
+                if is_newer
+                else []
+            )
             return plan._replace(
                 summary=replace(plan.summary, warnings=notes + plan.summary.warnings)
             )

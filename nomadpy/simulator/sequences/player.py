@@ -189,7 +189,7 @@ class _Player:
                 await request("PUT", f"{path}/scale", body)
                 job.count = step.number or job.count
             case "stop" | "purge":
-                await request("DELETE", path + "?purge=true" * (step.action == "purge"))
+                await request("DELETE", path + ("?purge=true" if step.action == "purge" else ""))
             case "revert":
                 if version := (await request("GET", path))["Version"]:
                     body = {"JobID": job.id, "JobVersion": version - 1}

@@ -43,7 +43,7 @@ class Step(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         number = "" if self.number is None else f"={self.number}"
-        return f"{self.action}{number}{'&' * self.overlaps}"
+        return f"{self.action}{number}{'&' if self.overlaps else ''}"
 
 
 class Sequence(msgspec.Struct, frozen=True):
@@ -108,7 +108,9 @@ def generate(seed: int) -> Sequence:
         choices.append(("", "", "", "periodic", "parameterized"))
     options = tuple(filter(None, [entropy.choice(choice) for choice in choices]))
     is_parent = "periodic" in options or "parameterized" in options
-    actions = _PARENT if is_parent else _ACTIONS[job_type] + _CANARY * ("canary" in options)
+    actions = (
+        _PARENT if is_parent else _ACTIONS[job_type] + (_CANARY if "canary" in options else ())
+    )
     steps = [Step("launch")] if is_parent else []
     action = "run"
     for cluster_step in (*_cluster_steps((seed - 1) // SEEDS_PER_CLUSTER), None):

@@ -114,5 +114,7 @@ def probe_url(url: SplitResult, address: str, context: ssl.SSLContext | None = N
 
 def _not_connected(address: str, port: int, error: OSError) -> Probe:
     cause = without_errno(error).lower()
-    advice = " Check that firewalls allow this port." * (not isinstance(error, ConnectionError))
+    advice = (
+        " Check that firewalls allow this port." if not isinstance(error, ConnectionError) else ""
+    )
     return Probe(f"Cannot connect to {address} on port {port}: {cause}.{advice}", connected=False)

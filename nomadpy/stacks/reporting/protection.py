@@ -132,7 +132,7 @@ def summarize(
         sentences.append("The first off-site backup is pending")
     else:
         sentences.append(
-            "No off-site backup" + f" of {_names(missing)}" * (len(missing) < len(volumes))
+            "No off-site backup" + (f" of {_names(missing)}" if len(missing) < len(volumes) else "")
         )
     if doubtful := [volume for volume, _ in volumes if has_backup_problem(volume)]:
         sentences.append(f"The last backup of {_names(doubtful)} failed or is not a point in time")

@@ -141,7 +141,9 @@ class Bundle:
         members = self._client.get("/v1/agent/members", doing="querying the servers")["Members"]
         nodes = self._client.get("/v1/nodes", doing="querying the nodes")
         targets = self._targets(members or [], nodes)
-        say(f"Collecting from {len(targets)} agent{'s' * (len(targets) != 1)} for {duration_s:g}s")
+        say(
+            f"Collecting from {len(targets)} agent{'s' if len(targets) != 1 else ''} for {duration_s:g}s"
+        )
         end_s = self._clock.monotonic() + duration_s
         readers = [
             threading.Thread(target=self._follow, args=(target, end_s), daemon=True)

@@ -55,7 +55,9 @@ def backups(call: Call) -> int:
         return 0
     rows = [(row.label, row.type, row.time, size(row.size), row.status) for row in listed.backups]
     say(table("Backup|Type|Finished|Database Size|Status", rows) if rows else "No backups found")
-    if periods := [(row.start, row.end + " (ongoing)" * row.open) for row in listed.periods]:
+    if periods := [
+        (row.start, row.end + (" (ongoing)" if row.open else "")) for row in listed.periods
+    ]:
         section("Restorable Periods", table("From|To", periods))
     if listed.problems:
         section("Problems", each_line(listed.problems))

@@ -109,9 +109,11 @@ def shortfall(usable: list[Chain], chain: Chain, server_log: str, *, has_target:
         and end // SEGMENT_BYTES >= chain.last - 1
     )
     if has_read_all and not chain.missing:
-        return has_target * (
+        return (
             f"the archive has no commit after that time, and ends at {stamp(reached_s)}. "
             "Omit -to to restore all that it has"
+            if has_target
+            else ""
         )
     cause = f"{chain.missing} is missing" if has_read_all else "a segment is missing or damaged"
     problem = f"the WAL archive has a gap ({cause}), so the commits after {stamp(reached_s)}"

@@ -113,7 +113,9 @@ def survey(
     document = {
         "backups": rows,
         "periods": repository.periods(stanza, chains),
-        "gap": has_gap * "the WAL archive has a gap, so the latest commits need a new backup",
+        "gap": "the WAL archive has a gap, so the latest commits need a new backup"
+        if has_gap
+        else "",
         "damage": _damage(stanza, rows),
         "warnings": catalog().get("warnings", []) if warnings is None else warnings,
     }
