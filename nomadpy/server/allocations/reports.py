@@ -19,10 +19,14 @@ from collections.abc import Iterable
 import msgspec
 
 from nomadpy.fsm.commands import AllocClientUpdate
+from nomadpy.jobspec.dependencies import all_dependencies
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.job import Job, find_group
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
+from nomadpy.scheduler.reconcile.reschedule import next_reschedule, policy_of
+from nomadpy.scheduler.reconcile.updates import same_version
 from nomadpy.server.core import Core
 from nomadpy.server.scheduling import new_evaluations
 from nomadpy.state.engine.snapshot import Snapshot
@@ -125,7 +129,20 @@ def evaluations_after(
             ("failed", "complete") if job.type in _LONG_RUNNING_TYPES else ("failed",)
         )
         failed = update.client_status in unexpected_statuses and alloc.desired_status == "run"
-        if failed or alloc.client_status == "unknown":
+        if (
+            failed and not _is_final(job, alloc, update, now_ns)
+        ) or alloc.client_status == "unknown":
             trigger = "alloc-failure" if failed else "reconnect"
             evaluations[key] = new_evaluations.for_job(job, trigger, entropy=entropy, now_ns=now_ns)
     return list(evaluations.values())
+
+
+def _is_final(job: Job, alloc: Allocation, update: Allocation, now_ns: int) -> bool:
+    """Whether a failure leaves the scheduler nothing to do. An evaluation would then only make the job pending again."""
+    group = find_group(job, alloc.task_group)
+    if job.type in _LONG_RUNNING_TYPES or group is None or not same_version(alloc.job, job):
+        return False
+    failed = msgspec.structs.replace(alloc, task_states=update.task_states, modify_time=now_ns)
+    return not (
+        any(all_dependencies(job)) or next_reschedule(failed, policy_of(job, group)).eligible
+    )

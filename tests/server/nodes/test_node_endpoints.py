@@ -472,3 +472,27 @@ async def test_job_with_several_allocations_on_a_node_is_evaluated_once() -> Non
         assert sorted(e.job_id for e in new_node) == ["web"]
         assert all(e.node_id == node.id for e in new_node)
         assert all((e.status, e.type != "") == ("pending", True) for e in new_node)
+
+
+@pytest.mark.parametrize("attempts", [0, 1])
+async def test_a_batch_job_is_dead_in_the_entry_that_reports_its_last_failure(attempts) -> None:
+    policy = {"Attempts": attempts, "Unlimited": False, "Delay": 5 * 10**9}
+    async with running() as world:
+        node = await world.node()
+        await world.register(
+            job(count=1, Type="batch", Update=None, group={"ReschedulePolicy": policy})
+        )
+
+        def placed():
+            return [alloc for alloc in node.wanted() if alloc.client_status == "pending"]
+
+        for _ in range(attempts + 1):
+            await world.until(placed, "a placement")
+            (alloc,) = placed()
+            await node.report(alloc, status="failed")
+        await world.settled()
+        stored = world.state.job("default", "web")
+        assert (stored.status, stored.modify_index) == (
+            "dead",
+            world.state.alloc(alloc.id).modify_index,
+        )
