@@ -465,6 +465,7 @@ class Agent:
             self._entropy,
             state_dir=Path(self.config.data_dir),
             node_id=lambda: self._identity.id,
+            shares_token=self.config.templates.use_client_consul_token,
             is_running=lambda alloc_id: (
                 self.holds(alloc_id) and not self.sync.runners[alloc_id].is_terminal
             ),

@@ -61,15 +61,15 @@ class ConsulClient:
         *,
         query: Mapping[str, str] | None = None,
         body: Any = None,
-        token: str = "",
+        token: str | None = "",
         wait_s: float = 0.0,
     ) -> Response:
-        """Send a request to `path`, which is below /v1/ and not percent-encoded. Without `token`, use the agent's.
+        """Send a request to `path`, which is below /v1/ and not percent-encoded. An empty `token` means the agent's, and None means none.
 
         wait_s: how long a blocking query may take. Raises ConsulUnavailableError, ConsulFailedError, PermissionDeniedError or
         InvalidRequestError, none of which contain a token.
         """
-        token = token or self._settings.token
+        token = "" if token is None else token or self._settings.token
         try:
             async with asyncio.timeout(wait_s + self._settings.timeout / 1e9):
                 status, index, data = await self._send(method, path, query or {}, body, token)

@@ -59,8 +59,10 @@ class ExternalConsul:
         node_id: Callable[[], str],
         is_running: Callable[[str], bool],
         publish: Callable[[dict[str, str]], None],
+        shares_token: bool = True,
     ) -> None:
-        """publish: replaces the node's `consul.*` attributes."""
+        """publish: replaces the node's `consul.*` attributes. shares_token: templates without a token use the agent's."""
+        self._fallback_token = "" if shares_token else None
         self._client = ConsulClient(settings)
         self._publish = publish
         self.tokens = ConsulTokens(self._client, state_dir / TOKEN_FILE)
@@ -116,7 +118,7 @@ class ExternalConsul:
                 "GET",
                 _PATHS[wanted.kind].format(name),
                 query=query,
-                token=await self.tokens.get(workload) if workload else "",
+                token=(await self.tokens.get(workload) if workload else "") or self._fallback_token,
                 # Consul adds up to a sixteenth to the wait.
                 wait_s=longest_wait_s(QUERY_S) if "index" in query else 0,
             )

@@ -303,6 +303,7 @@ class ClientTemplate(ConfigBlock, frozen=True, kw_only=True):
     )
     function_blacklist: list[str] = []
     disable_file_sandbox: bool = False
+    use_client_consul_token: bool = True
     max_stale: Duration = 87_600 * _H
     block_query_wait: Duration = 5 * _M
     wait: Wait = Wait()

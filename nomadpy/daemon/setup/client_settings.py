@@ -120,6 +120,7 @@ def template_settings(
         else TemplateWait(least_s=bounds.min / 1e9, most_s=bounds.max / 1e9),
         denied=(*configured.function_denylist, *configured.function_blacklist),
         host_files=configured.disable_file_sandbox,
+        use_client_consul_token=configured.use_client_consul_token,
         private=private or PrivatePaths(),
         query_s=configured.block_query_wait / 1e9,
         retry_s=configured.nomad_retry.backoff / 1e9,

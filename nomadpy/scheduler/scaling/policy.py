@@ -8,6 +8,7 @@ Names and defaults come from the Nomad Autoscaler documentation: "Scaling Polici
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
@@ -15,6 +16,7 @@ import msgspec
 
 from nomadpy.hcl.durations import parse_duration
 from nomadpy.hcl.suggest import did_you_mean
+from nomadpy.jobspec.schedules.cron import error_of, next_launch
 from nomadpy.scheduler.scaling.strategies import SETTINGS, Strategy, read_strategy
 
 NOMAD_APM = "nomad-apm"
@@ -24,6 +26,7 @@ MAX_QUERY = 4096
 MIN_INTERVAL_NS = 1_000_000_000
 MAX_DURATION_NS = 366 * 86_400 * 1_000_000_000
 WINDOW_NS = 60_000_000_000
+_MINUTE_NS = 60_000_000_000
 
 _POLICY = {
     "check",
@@ -31,6 +34,7 @@ _POLICY = {
     "cooldown_on_scale_up",
     "evaluation_interval",
     "on_check_error",
+    "schedule",
     "target",
 }
 _CHECK = {
@@ -39,9 +43,30 @@ _CHECK = {
     "query",
     "query_window",
     "query_window_offset",
+    "schedule",
     "source",
     "strategy",
 }
+
+
+class Schedule(msgspec.Struct, frozen=True):
+    """A recurring period in UTC, from the cron time `start` until just before the next `end`, or for `duration_ns`."""
+
+    start: str = ""
+    end: str = ""
+    duration_ns: int = 0
+
+    def is_active(self, now_ns: int) -> bool:
+        """Whether the time is in the period. An empty schedule is always active."""
+
+        def occurred(cron: str, after_ns: int) -> bool:
+            return (next_launch(cron, after_ns) or now_ns + 1) <= now_ns
+
+        if not self.end:
+            return not self.start or occurred(self.start, now_ns - self.duration_ns)
+        minutes = range(0, now_ns + 1, _MINUTE_NS)
+        latest = bisect_left(minutes, True, key=lambda at_ns: not occurred(self.start, at_ns))
+        return not occurred(self.end, minutes[latest])
 
 
 class Check(msgspec.Struct, frozen=True, kw_only=True):
@@ -60,6 +85,7 @@ class Check(msgspec.Struct, frozen=True, kw_only=True):
     on_error: str = ""
     window_ns: int = WINDOW_NS
     offset_ns: int = 0
+    schedule: Schedule = Schedule()
 
 
 class Policy(msgspec.Struct, frozen=True, kw_only=True):
@@ -69,6 +95,7 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     interval_ns: int
     cooldown_ns: int
     cooldown_up_ns: int
+    schedule: Schedule = Schedule()
 
 
 class Read(msgspec.Struct, frozen=True, kw_only=True):
@@ -93,8 +120,6 @@ def read_policy(
     problems: list[str] = []
     block = block or {}
     ignored = unknown_settings(block, _POLICY, "")
-    if "schedule" in block:
-        problems.append("has a schedule, which is not supported")
     interval_ns = read_duration(
         block, "evaluation_interval", defaults.interval_ns, problems, low=MIN_INTERVAL_NS
     )
@@ -124,6 +149,7 @@ def read_policy(
         interval_ns=interval_ns,
         cooldown_ns=cooldown_ns,
         cooldown_up_ns=cooldown_up_ns,
+        schedule=_schedule(block, problems),
     )
     return Read(policy=policy, problems=problems, ignored=ignored)
 
@@ -140,8 +166,6 @@ def _check(
     name: str, body: dict[str, Any], on_error: str, sources: tuple[str, ...]
 ) -> tuple[Check | None, list[str]]:
     problems: list[str] = []
-    if "schedule" in body:
-        problems.append("has a schedule, which is not supported")
     source = _text(body, "source", problems) or NOMAD_APM
     if sources and source not in sources:
         offered = ", ".join(sorted(sources))
@@ -179,9 +203,28 @@ def _check(
             on_error=check_on_error or on_error,
             window_ns=window_ns,
             offset_ns=offset_ns,
+            schedule=_schedule(body, problems),
         ),
         problems,
     )
+
+
+def _schedule(parent: Mapping[str, Any], problems: list[str]) -> Schedule:
+    if (value := parent.get("schedule")) is None:
+        return Schedule()
+    body = value[0] if isinstance(value, list) and len(value) == 1 else value
+    if not isinstance(body, dict) or set(body) not in ({"start", "end"}, {"start", "duration"}):
+        problems.append("schedule must be one block with start, and either end or duration")
+        return Schedule()
+    crons = {name: str(body[name]) for name in ("start", "end") if name in body}
+    for name, cron in crons.items():
+        if len(cron) > 256 or len(cron.split()) != 5 or error_of(cron) or not next_launch(cron, 0):
+            problems.append(
+                f"schedule {name} must be a five-field cron expression that occurs, not {cron[:80]!r}"
+            )
+            return Schedule()
+    duration_ns = read_duration(body, "duration", 0, problems, low=MIN_INTERVAL_NS)
+    return Schedule(crons["start"], crons.get("end", ""), duration_ns)
 
 
 def unknown_settings(body: Mapping[str, Any], known: Collection[str], where: str) -> list[str]:
@@ -190,7 +233,7 @@ def unknown_settings(body: Mapping[str, Any], known: Collection[str], where: str
     return [
         f'{location}unknown setting "{name}". {did_you_mean(name, sorted(known))}'.rstrip()
         for name in body
-        if name not in known and name != "schedule"
+        if name not in known
     ]
 
 

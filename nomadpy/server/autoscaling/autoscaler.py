@@ -263,6 +263,11 @@ class Autoscaler(Duty):
         elif watched.problems:
             self._show(watched, group, Verdict(count=0, wanted=0, why="", held=watched.problems[0]))
             return True
+        elif not policy.schedule.is_active(self._core.clock.now_ns()):
+            watched.seen = Seen()
+            why = "the policy is outside its schedule"
+            self._show(watched, group, Verdict(count=group.count, wanted=group.count, why=why))
+            return True
         else:
             results = await self._measure(group_in(snapshot, job, group), policy)
             newest = self._core.snapshot().job(key[0], key[1])
@@ -286,10 +291,12 @@ class Autoscaler(Duty):
         return wake_verdict is None or not verdict.held
 
     async def _measure(self, group: Group, policy: Policy) -> list[Result]:
+        now_ns = self._core.clock.now_ns()
         async with asyncio.TaskGroup() as tasks:
             pending = [
                 tasks.create_task(self._measure_check(group, check), name=f"check-{check.name}")
                 for check in policy.checks
+                if check.schedule.is_active(now_ns)
             ]
         return [task.result() for task in pending]
 

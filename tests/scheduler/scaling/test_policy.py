@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from datetime import datetime
 from typing import Any
 
 import pytest
@@ -81,7 +82,10 @@ def test_defaults_match_the_nomad_autoscaler() -> None:
         ({"cooldown": 5}, "cooldown must be a duration such as \"30s\", not '5'"),
         ({"cooldown": "-5s"}, "cooldown must be between 0s and one year"),
         ({"evaluation_interval": "1ms"}, "evaluation_interval must be between 1s"),
-        ({"schedule": [{}]}, "has a schedule, which is not supported"),
+        ({"schedule": [{}]}, "either end or duration"),
+        ({"schedule": [{"start": "@daily", "duration": "1h"}]}, "five-field"),
+        ({"schedule": [{"start": "0 9 * * *", "end": "0 0 30 2 *"}]}, "end must be"),
+        ({"schedule": [{"start": "0 9 * * *", "duration": "0s"}]}, "duration must be"),
         ({"on_check_error": "stop"}, 'on_check_error must be "fail" or "ignore"'),
         ({"check": [check(query=None)]}, 'check "cpu": requires a query'),
         ({"check": [check(query=7)]}, 'check "cpu": query must be a string'),
@@ -200,3 +204,15 @@ def test_a_step_may_be_limited() -> None:
     ]
     assert FixedValue(value=4).advise(Measurement(points=(0,)), 9).count == 4
     assert PassThrough().advise(Measurement(points=()), 9).count is None
+
+
+@pytest.mark.parametrize("until", [{"end": "0 6 * * *"}, {"duration": "8h"}])
+def test_a_schedule_includes_its_start_and_not_its_end(until) -> None:
+    block = {"schedule": [{"start": "0 22 * * 1-5", **until}]}
+    parsed = read_policy(block | {"check": [check(**block)]}, Defaults())
+    assert not parsed.problems + parsed.ignored
+    # January 1, 2027 is a Friday.
+    times = "01T21:59:59 01T22:00:00 02T05:59:59 02T06:00:00 02T23:00:00 04T22:30:00".split()
+    seconds = [int(datetime.fromisoformat(f"2027-01-{time}Z").timestamp()) for time in times]
+    for schedule in (parsed.policy.schedule, parsed.policy.checks[0].schedule):
+        assert [schedule.is_active(at * SECOND) for at in seconds] == [0, 1, 1, 0, 0, 1]

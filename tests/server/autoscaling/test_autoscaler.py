@@ -333,3 +333,16 @@ async def test_servers_without_an_autoscaler_leave_policies_to_others() -> None:
         assert body(
             await world.call(jobs.SCALE, calls.JobScale(job_id="web", group="group", count=2))
         )
+
+
+@pytest.mark.parametrize("level", ["policy", "check"])
+async def test_nothing_is_scaled_before_its_schedule_starts(level: str) -> None:
+    async with running() as world:
+        start_min = (world.leader.server.core.clock.now_ns() // SECOND + 70) // 60
+        spec = scaled(check("", "fixed-value", value=3))
+        policy = spec["TaskGroups"][0]["Scaling"]["Policy"]
+        block = policy if level == "policy" else policy["check"][0]["load"][0]
+        block["schedule"] = [{"start": f"{start_min % 60} * * * *", "duration": "5m"}]
+        await world.register(spec)
+        await world.until(lambda: count(world) == 3, "the scheduled count", seconds=80)
+        assert [event.time // (60 * SECOND) for event in events(world)] == [start_min]
