@@ -95,6 +95,17 @@ def read_file(client: Client, alloc_id: str, name: str) -> Any:
         return impatient.get(path, query, doing="reading a member's status")
 
 
+def read_log_tail(client: Client, alloc_id: str) -> str:
+    """Return the end of a member's log, or "" if it cannot be read."""
+    query = {"task": TASK, "type": "stderr", "origin": "end", "offset": 32768, "plain": True}
+    with contextlib.closing(Client(client.settings, answer_s=_TIMEOUT_S)) as impatient:
+        try:
+            response = impatient.raw("GET", f"/v1/client/fs/logs/{alloc_id}", query=query)
+        except CliError:
+            return ""
+    return response.body.decode(errors="replace") if response.status == 200 else ""
+
+
 def primary_of(members: list[Member]) -> Member | None:
     """Return the primary. Reports are a few seconds old, so there is none while two claim the role."""
     primaries = [member for member in members if member.role == "primary"]

@@ -118,6 +118,7 @@ def read_status(client: Client, database: Database) -> Status:
         _row(member, leader.replicas.get(member.name) if leader else None) for member in current
     ]
     problems = [f"{m.node}: {problem}" for m in current for problem in m.problems.values()]
+    problems += _start_problems(client, current)
     if SystemClock.now_ns() - health.since > _FAILOVER_NS:
         problems += _failover_advice(client, current, database.replication)
     periods = []
@@ -169,6 +170,30 @@ def read_history(client: Client, name: str) -> History:
             samples[before + 1] = [None] * 3
     times = sorted(time_s for time_s in samples if time_s > SystemClock.now_ns() / 1e9 - 86400)
     return History(times, *([samples[time_s][column] for time_s in times] for column in range(3)))
+
+
+def start_error(log: str) -> str:
+    """Return PostgreSQL's last fatal error since it last accepted connections, or ""."""
+    error = detail = ""
+    for level, text in re.findall(r"\b(LOG|FATAL|PANIC):  (.*)", log):
+        if text.startswith("database system is ready"):
+            error = ""
+        elif level == "LOG":
+            detail = text
+        elif not text.startswith(("the database system is", "terminating ")):
+            error = f"{text}: {detail}" if text.endswith("contains errors") else text
+    return error[:500]
+
+
+def _start_problems(client: Client, current: list[Member]) -> Iterator[str]:
+    for member in current:
+        is_down = re.search("start|stopped|crashed|pending", member.state)
+        if is_down and (error := start_error(members.read_log_tail(client, member.alloc_id))):
+            alloc = member.alloc_id[:8]
+            logs = format_command(client.settings, "alloc logs", ["-stderr", alloc])
+            patronictl = format_command(client.settings, "alloc exec", [alloc, "patronictl"])
+            yield f"{member.node}: PostgreSQL has not started. Its last error is: {error}. See: {logs}"
+            yield f"If a parameter is the cause, remove it: {patronictl} edit-config --force --pg NAME="
 
 
 def _unfinished_work(client: Client, database: Database, current: list[Member]) -> Iterator[str]:

@@ -306,3 +306,12 @@ def test_the_primary_reports_that_patroni_is_paused(monkeypatch, tmp_path, is_pa
     monkeypatch.setattr(monitor.Monitor, "_of_primary", lambda *_: {"problems": {}})
     problems = monitor.Monitor("member", Mock()).observe(settings(database()))["problems"]
     assert ("patronictl resume" in problems.get("configuration", "")) == is_paused
+
+
+def test_the_reason_for_a_failed_start_comes_from_the_log():
+    library = 'could not access file "x": No such file or directory'
+    log = f"[7] FATAL:  {library}\n[7] LOG:  database system is shut down\n"
+    assert status.start_error(log + "[9] FATAL:  the database system is starting up") == library
+    assert not status.start_error(log + "[8] LOG:  database system is ready to accept connections")
+    log += '[8] LOG:  invalid value for parameter "work_mem": "x"\n[8] FATAL:  configuration file "f" contains errors'
+    assert "work_mem" in status.start_error(log)
