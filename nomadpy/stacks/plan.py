@@ -319,7 +319,7 @@ def _action(old: Job, diff: JobDiff | None, files: list[FileChange]) -> Action:
         return "create"
     if diff.type != "None":
         return "update"
-    if old.status == "dead" and not old.stop:
+    if old.status == "dead" and not old.stop and any(g.count for g in old.task_groups or ()):
         return "run again"
     return "restart" if files else "unchanged"
 

@@ -52,6 +52,15 @@ def test_both_teams_run_one_project_with_their_own_data_and_a_process_limit(app)
         app.cli("down", "-v", NOMAD_NAMESPACE=name)
 
 
+def test_a_service_without_replicas_is_unchanged_by_a_second_up(app, tmp_path):
+    idle = App(app.site, tmp_path / "idle")
+    idle.define({"web": service(deploy={"replicas": 0})})
+    idle.cli("up")
+    wait(lambda: app.site.api.get("/v1/job/idle-web")["Status"] == "dead", "the job to settle")
+    assert "idle-web: unchanged" in idle.cli("up")
+    assert app.site.api.get("/v1/job/idle-web")["Version"] == 0
+
+
 def test_generated_jobs_run(app):
     cli = cli_of(app, "deployer", "a")
     cli("job", "init")
@@ -71,6 +80,6 @@ def test_roles_see_their_quota_and_what_is_hidden_from_them(app):
     app.write("db.hcl", job.render(database))
     deployer("job", "run", "-detach", "db.hcl")
     assert "(not allowed)" in viewer("postgres", "status")
-    for command in ("var list -out=table", "ingress middleware list"):
+    for command in ("var list -out=table", "ingress middleware list", "registry list"):
         assert "cannot read the variables" in viewer(*command.split())
     assert "No middleware found" in deployer("ingress", "middleware", "list")

@@ -8,6 +8,7 @@ import sys
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import UsageError, text
+from nomadpy.cli.core.id_lookup import say_no_variables
 from nomadpy.cli.core.output import age, say, table, warn
 from nomadpy.local.registries import DENIED, login_status
 from nomadpy.models.registries import LOGINS, login_path, registry_host, registry_of_path
@@ -55,7 +56,9 @@ def logout(call: Call) -> int:
     """Delete a login."""
     registry = _registry(call)
     if not _has_login(call, registry):
-        raise CliError(f"This namespace has no login for {registry}. See `nomadpy registry list`.")
+        raise CliError(
+            f"This namespace has no login for {registry} that this token can see. See `nomadpy registry list`."
+        )
     call.client.delete(f"/v1/var/{login_path(registry)}", doing="deleting the login")
     say(f"Deleted the login for {registry}")
     return 0
@@ -76,7 +79,10 @@ def list_(call: Call) -> int:
     ]
     if not call.formatted(logins):
         rows = [[row["Registry"], row["Namespace"], age(row["ModifyTime"])] for row in logins]
-        say(table("Registry|Namespace|Updated", rows) if rows else "No registry logins found")
+        if rows:
+            say(table("Registry|Namespace|Updated", rows))
+        else:
+            say_no_variables(call.client, LOGINS, "No registry logins found")
     return 0
 
 
