@@ -176,6 +176,11 @@ class Endpoints:
         host = await self._host_stats()
         if measured := await self._devices.stats():
             host = msgspec.structs.replace(host, device_stats=measured)
+        # The mount points of CSI volumes contain their IDs.
+        disks = host.disk_stats or []
+        shared = [d for d in disks if not re.search("/csi/.*/(staging|per-alloc)/", d.mountpoint)]
+        if shared != disks and not (await self._resolve_permissions(request.token)).management:
+            host = msgspec.structs.replace(host, disk_stats=shared)
         if not request.flags.get("allocations"):
             return _json(host)
         fields = {name: getattr(host, name) for name in host.__struct_fields__}

@@ -50,7 +50,7 @@ class HostSampler:
         return HostStats(
             memory=_memory(),
             cpu=cpus,
-            disk_stats=_disks(),
+            disk_stats=_disks(os.path.realpath(self._alloc_dir)),
             alloc_dir_stats=_disk("", "", self._alloc_dir),
             device_stats=None,
             uptime=max(0, int(now_ns / 1e9 - psutil.boot_time())),
@@ -200,10 +200,13 @@ def _memory() -> HostMemoryStats:
     )
 
 
-def _disks() -> list[HostDiskStats]:
+def _disks(alloc_dir: str) -> list[HostDiskStats]:
+    """Omit the mounts of allocations, whose paths name the tasks of every namespace."""
     disks = []
     for part in psutil.disk_partitions(all=False):
-        if part.fstype not in _VIRTUAL_FILE_SYSTEMS:
+        if part.fstype not in _VIRTUAL_FILE_SYSTEMS and not part.mountpoint.startswith(
+            f"{alloc_dir}/"
+        ):
             disk = _disk(part.device, part.mountpoint, part.mountpoint)
             if disk is not None:
                 disks.append(disk)

@@ -12,7 +12,7 @@ from nomadpy.cli.commands.volume import find_volume
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
 from nomadpy.cli.core.hints import format_command
-from nomadpy.cli.core.id_lookup import Row, full_node_id, in_namespace
+from nomadpy.cli.core.id_lookup import Row, full_node_id, in_namespace, note_hidden
 from nomadpy.cli.core.output import age, agreed, pairs, say, short, stamp, table, warn
 
 YES = Flag("yes", "Skip the confirmation prompt.")
@@ -98,6 +98,7 @@ def list_copies(call: Call) -> int:
         ]
         header = "ID|Volume|Namespace|Node|Reason|Set Aside|Host Path"
         say(table(header, rows) if rows else "No volume copies")
+        note_hidden(call.client, "the copies of namespaces that it cannot read")
     return 0
 
 

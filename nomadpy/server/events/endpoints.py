@@ -14,6 +14,7 @@ import msgspec
 from nomadpy.acl.permissions import Rights
 from nomadpy.acl.principal import Principal
 from nomadpy.models.calls import EventsRead
+from nomadpy.models.nodes.node import Node
 from nomadpy.rpc.authorization import NoObjects, of_topics
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.dispatch import CallContext
@@ -30,6 +31,7 @@ from nomadpy.server.endpoint_base import Services
 from nomadpy.server.events.stream import EventStream, Position, View
 from nomadpy.server.events.view import is_partial, view_of
 from nomadpy.server.identity.authenticate import Authenticator
+from nomadpy.server.reads.visibility import visible_node
 
 log = logs.get(__name__)
 
@@ -99,7 +101,15 @@ class Events:
 
     def _view(self, permissions: Rights, request: EventsRead) -> View:
         restricted = self._core.settings.restrict_service_lookups
-        return view_of(permissions, request, restrict_services=restricted)
+        view = view_of(permissions, request, restrict_services=restricted)
+
+        def redact(body: bytes) -> bytes:
+            event = msgspec.json.decode(body)
+            node = msgspec.convert(event["Payload"]["Node"], Node)
+            event["Payload"]["Node"] = visible_node(permissions, self._core.snapshot(), node)
+            return msgspec.json.encode(event)
+
+        return view if permissions.management else msgspec.structs.replace(view, redact_node=redact)
 
     async def _follow(
         self, principal: Principal, view: View, request: EventsRead, stream: Stream, start: _Start

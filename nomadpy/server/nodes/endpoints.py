@@ -23,7 +23,7 @@ from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found, check_uuid, check_uuid_prefix
 from nomadpy.server.reads.response_cache import encode
 from nomadpy.server.reads.stubs import node_stub
-from nomadpy.server.reads.visibility import EVERYWHERE, visible_to
+from nomadpy.server.reads.visibility import EVERYWHERE, visible_node, visible_to
 from nomadpy.server.scheduling import new_evaluations
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import ALLOCS
@@ -54,12 +54,14 @@ class NodeReads:
                 snapshot.nodes_by_prefix(options.prefix),
                 options,
                 token=lambda n: n.id,
-                row=lambda n: encoded(kind, n.id, (n,), stub),
+                row=lambda n: encoded(
+                    kind, n.id, (visible_node(context.principal.rights, snapshot, n),), stub
+                ),
             )
 
         return await self._queries.page(context, nodes.LIST, request, ("nodes",), read)
 
-    async def get(self, _: CallContext, request: calls.Read) -> Answer:
+    async def get(self, context: CallContext, request: calls.Read) -> Answer:
         """One node, without its secret."""
         check_uuid(request.id, "node")
 
@@ -67,6 +69,7 @@ class NodeReads:
             node = snapshot.node(request.id)
             if node is None:
                 return Found(index=snapshot.table_index("nodes"), missing="node not found")
+            node = visible_node(context.principal.rights, snapshot, node)
             redacted = msgspec.structs.replace(
                 node, secret_id="", drain=node.drain_strategy is not None
             )

@@ -27,7 +27,7 @@ from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.response_cache import encode
 from nomadpy.server.reads.stubs import node_stub
-from nomadpy.server.reads.visibility import visible_pools, visible_to
+from nomadpy.server.reads.visibility import visible_node, visible_pools, visible_to
 from nomadpy.server.settings import ServerSettings
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.snapshot import Snapshot
@@ -108,7 +108,7 @@ class Pools:
         """List the pool's nodes. The pool `all` has every node."""
         resources, os_name = truth(request.flags, "resources"), truth(request.flags, "os")
 
-        pool = request.id
+        pool, rights = request.id, context.principal.rights
 
         def read(snapshot: Snapshot) -> Listing[Node]:
             nodes = snapshot.nodes()
@@ -116,7 +116,11 @@ class Pools:
                 nodes if pool == "all" else nodes.where(lambda node: node.node_pool == pool),
                 request.options,
                 token=lambda node: node.id,
-                row=lambda node: encode(node_stub(node, resources=resources, os_name=os_name)),
+                row=lambda node: encode(
+                    node_stub(
+                        visible_node(rights, snapshot, node), resources=resources, os_name=os_name
+                    )
+                ),
             )
 
         return await self._queries.page(context, node_pools.NODES, request, ("nodes",), read)

@@ -12,9 +12,12 @@ import msgspec
 
 from nomadpy.acl.permissions import Rights
 from nomadpy.models.envelope import ALL_NAMESPACES, QueryOptions
+from nomadpy.models.nodes.node import Node
+from nomadpy.models.nodes.volume_backup import COPY_ATTRIBUTE, copies_on
 from nomadpy.rpc.authorization import Needs, granted
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.state.engine.ordered import Span
+from nomadpy.state.reads import Reads
 
 
 class InNamespace(Protocol):
@@ -103,6 +106,20 @@ def visible_pools(context: CallContext, rows: Span[N]) -> Span[N]:
     if permissions.management:
         return rows
     return rows.where(lambda row: permissions.allows("node_pool:read", row.name))
+
+
+def visible_node(permissions: Rights, reads: Reads, node: Node) -> Node:
+    """Return the node without the dynamic volumes and copies of namespaces that the caller cannot see."""
+    if permissions.management:
+        return node
+    sees, offered = permissions.sees_namespace, node.host_volumes or {}
+    own = {volume.id for volume in reads.host_volumes_by_node(node.id) if sees(volume.namespace)}
+    volumes = {key: volume for key, volume in offered.items() if not volume.id or volume.id in own}
+    hidden = tuple(COPY_ATTRIBUTE.format(c.id) for c in copies_on(node) if not sees(c.namespace))
+    if not hidden and volumes == offered:
+        return node
+    attributes = {k: v for k, v in (node.attributes or {}).items() if not k.endswith(hidden)}
+    return msgspec.structs.replace(node, host_volumes=volumes or None, attributes=attributes)
 
 
 def _permits(permissions: Rights, needs: Needs) -> Callable[[Any], bool] | None:

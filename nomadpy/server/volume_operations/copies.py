@@ -141,11 +141,12 @@ class VolumeCopyEndpoints:
         services.router.register(host_volumes.LIST_COPIES, self.list_copies)
         services.router.register(host_volumes.DELETE_COPY, self.delete_copy)
 
-    async def list_copies(self, _: CallContext, _request: calls.Read) -> Answer:
-        """List the copies on all nodes, as each last reported them."""
+    async def list_copies(self, context: CallContext, _request: calls.Read) -> Answer:
+        """List the visible copies on all nodes, as each last reported them."""
         snapshot = self._core.snapshot()
         copies = [copy for node in snapshot.nodes() for copy in copies_on(node)]
-        return written(copies, snapshot.index)
+        sees = context.principal.rights.sees_namespace
+        return written([copy for copy in copies if sees(copy.namespace)], snapshot.index)
 
     async def delete_copy(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete a copy from its node."""

@@ -5,9 +5,12 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from unittest.mock import AsyncMock, Mock
 
+import psutil
 import pytest
 
+from nomadpy.agent.endpoints import Endpoints
 from nomadpy.agent.usage.stats import HostSampler, ProcessSampler, total
 from nomadpy.models.nodes.stats import CpuStats, MemoryStats, ResourceUsage
 from nomadpy.runtime.clock import SystemClock
@@ -96,3 +99,20 @@ def test_a_new_agent_does_not_report_past_cpu_time_as_current_load() -> None:
         < percent(ProcessSampler(SystemClock(), core_mhz=1000), os.getpid())
         <= 100 * os.cpu_count()
     )
+
+
+async def test_mount_points_do_not_name_other_teams_tasks_and_volumes(
+    tmp_path, monkeypatch
+) -> None:
+    paths = [tmp_path / name for name in ("plain", "alloc/1/payroll", "csi/p/staging/layoffs-1")]
+    for path in paths:
+        path.mkdir(parents=True)
+    mounts = [Mock(device="d", fstype="ext4", mountpoint=str(path)) for path in paths]
+    monkeypatch.setattr(psutil, "disk_partitions", lambda **_: mounts)
+    agent = AsyncMock()
+    sampler = HostSampler(SystemClock(), alloc_dir=str(tmp_path / "alloc"), core_mhz=1)
+    agent._host_stats.return_value, agent._devices.stats.return_value = sampler.sample(), None
+    for management in (True, False):
+        agent._resolve_permissions.return_value = Mock(management=management)
+        body = (await Endpoints.stats(agent, None, Mock(flags={}))).body
+        assert [path.name.encode() in body for path in paths] == [True, False, management]

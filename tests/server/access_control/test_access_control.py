@@ -15,10 +15,22 @@ from nomadpy.fsm import commands
 from nomadpy.models.access.acl import Policy, Role, RolePolicy, Token
 from nomadpy.models.access.acl_requests import BootstrapWrite
 from nomadpy.models.access.namespace import Namespace
-from nomadpy.models.calls import JobWrite, Read
+from nomadpy.models.calls import EventsRead, JobWrite, Read
 from nomadpy.models.envelope import QueryOptions, WriteOptions
-from nomadpy.models.nodes.node import VERSION_ATTRIBUTE
-from nomadpy.rpc.methods import acl, allocs, jobs, namespaces, nodes, search
+from nomadpy.models.nodes.host_volume import HostVolume
+from nomadpy.models.nodes.node import VERSION_ATTRIBUTE, HostVolumeInfo
+from nomadpy.models.nodes.volume_backup import COPY_ATTRIBUTE, VolumeCopy
+from nomadpy.rpc.methods import (
+    acl,
+    allocs,
+    events,
+    host_volumes,
+    jobs,
+    namespaces,
+    node_pools,
+    nodes,
+    search,
+)
 from nomadpy.runtime.errors import ConflictError, NotFoundError, PermissionDeniedError
 from tests.support.server.server_world import World, body, job, running
 
@@ -234,3 +246,41 @@ async def test_the_leader_names_servers_whose_setting_differs(
         for _ in range(2):
             members.handle_hello(msgspec.structs.replace(hello, access_control=False))
         assert caplog.text.count("acl.enabled on this server differs from the leader's") == 1
+
+
+async def test_node_routes_name_only_the_volumes_of_visible_namespaces() -> None:
+    async with controlled() as (world, access):
+        teams, attributes = ("team-a", "team-b"), {}
+        await access.propose(
+            commands.NamespaceUpsert(namespaces=[Namespace(name=t) for t in teams])
+        )
+        for number, team in enumerate(teams):
+            copy = VolumeCopy(
+                id=str(number),
+                volume_id="v",
+                name="old",
+                namespace=team,
+                plugin_id="",
+                reason="deleted",
+                time=1,
+            )
+            attributes[COPY_ATTRIBUTE.format(number)] = msgspec.json.encode(copy).decode()
+        offered = {team: HostVolumeInfo(id=team, name=team) for team in teams}
+        node = await world.node(attributes=attributes, host_volumes=offered)
+        volumes = [HostVolume(namespace=t, id=t, name=t, node_id=node.id) for t in teams]
+        await access.propose(commands.HostVolumeUpsert(volumes=volumes))
+        scopes = ('namespace "team-b"', "node", 'node_pool "*"')
+        await access.policy("b", "\n".join(f'{scope} {{ policy = "read" }}' for scope in scopes))
+        reads = {
+            nodes.LIST: "",
+            nodes.GET: node.id,
+            node_pools.NODES: "all",
+            host_volumes.LIST_COPIES: "",
+        }
+        for token in (ROOT, await access.token("b"), ROOT):
+            bodies = [await world.get(method, name, token=token) for method, name in reads.items()]
+            request = EventsRead(topics={"Node": ["*"]}, options=QueryOptions(token=token))
+            async with world.leader.server.open(events.STREAM, request) as stream:
+                bodies.append(await stream.receive() + await stream.receive())
+            for text in map(str, bodies):
+                assert ("team-a" in text, "team-b" in text) == (token == ROOT, True), text
