@@ -5,6 +5,7 @@ Bodies are JSON in the HTTP API's format. Requests are authorized before they re
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from typing import Any, Protocol
@@ -156,6 +157,7 @@ class Endpoints:
         restored.register(client.GARBAGE_COLLECT, self.collect)
         restored.register(client.ALLOC_STATS, self.alloc_stats)
         restored.register(client.ALLOC_CHECKS, self.alloc_checks)
+        restored.register(client.ALLOC_WRITTEN_FILES, self._written_files)
         restored.register(client.ALLOC_GARBAGE_COLLECT, self.alloc_collect)
         restored.register(client.ALLOC_SIGNAL, self.alloc_signal)
         restored.register(client.ALLOC_RESTART, self.alloc_restart)
@@ -289,6 +291,12 @@ class Endpoints:
         """ClientAlloc.Checks: the newest result of each check of the allocation's services."""
         self._sync.runner(request.alloc_id)
         return _json(self._checks(request.alloc_id) or None)
+
+    async def _written_files(self, _context: object, request: NodeRead) -> Answer:
+        from nomadpy.agent.drivers.docker.writable_copies import written_files
+
+        root = self._alloc_root(self._sync.runner(request.alloc_id).alloc.id)
+        return _json(await asyncio.to_thread(written_files, root))
 
     async def alloc_collect(self, _context: object, request: NodeRead) -> Answer:
         """ClientAlloc.GarbageCollect: remove one terminal allocation."""

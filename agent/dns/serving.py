@@ -19,6 +19,7 @@ from nomadpy.agent.dns.settings import DnsSettings
 from nomadpy.agent.proxy.lookups import ALL, policy_names, readable
 from nomadpy.agent.proxy.table import Resident, Table
 from nomadpy.agent.proxy.transparent import virtual_addresses
+from nomadpy.models.network.policy import VIRTUAL_ZONE
 from nomadpy.models.network.service_tags import CLUSTER_ZONE
 from nomadpy.models.nodes.proxy import ConsulNames, ProxiedService
 from nomadpy.runtime.entropy import SystemEntropy
@@ -157,6 +158,11 @@ class NameServer:
         if self._consul_only or (self._settings.consul and answers.is_consul(question)):
             find = functools.partial(self._find_consul, owner, local_address)
             return answers.answer_consul(question, find, self._shuffle, stream=stream)
+        if owner is not None and owner.stack and question.labels:
+            # nginx and HAProxy apply no search domains.
+            labels = (*question.labels, owner.stack, owner.namespace.lower())
+            if self._directory(owner).find(VIRTUAL_ZONE, labels, local_address):
+                question = question._replace(labels=(*labels, VIRTUAL_ZONE, "nomad"))
         is_foreign = self._forwards and not answers.is_ours(question)
         if is_foreign and not answers.is_kubernetes(question):
             return None

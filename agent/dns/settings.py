@@ -13,6 +13,7 @@ ENABLED = "dns.enabled"
 ADDRESSES = "dns.addresses"
 FORWARD = "dns.forward"
 PORT = 53
+DOCKER_RESOLVER = "127.0.0.11"
 INSIDE: Address = ("127.0.0.1", 62_999)
 """Where an allocation's queries are redirected to within its own network. That listener identifies the allocation."""
 

@@ -141,6 +141,8 @@ class TaskConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Applies if neither the task nor the driver sets a limit."""
     grants: list[str] = []
     """The access that the task has beyond the driver's settings; see nomadpy/models/access/grant.py."""
+    raw_sockets: bool = False
+    """Whether NET_RAW is a default capability inside `network_namespace`."""
 
 
 class TaskHandle(msgspec.Struct, frozen=True, kw_only=True):
@@ -439,6 +441,15 @@ class ContainerStore(Protocol):
 
     async def stored_bytes(self, task_id: str) -> int:
         """Return the size of a task's files there. Raises DriverError and OSError."""
+        ...
+
+
+@runtime_checkable
+class ListsChanges(Protocol):
+    """A driver whose tasks have a writable layer."""
+
+    async def changed_paths(self, task_id: str) -> list[str]:
+        """Return the paths that a task has added or changed outside its mounts. Raises DriverError."""
         ...
 
 

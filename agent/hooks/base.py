@@ -61,6 +61,7 @@ class HookNetwork(msgspec.Struct, frozen=True, kw_only=True):
     namespace: str
     status: AllocNetworkStatus
     hostname: str = ""
+    prevents_spoofing: bool = False
 
 
 class Prepared(msgspec.Struct, frozen=True, kw_only=True):
@@ -82,6 +83,7 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True):
     network: HookNetwork | None = None
     name_server: str = ""
     grants: list[str] = []
+    raw_sockets: bool = False
 
 
 def combined(parts: Iterable[Prepared]) -> Prepared:
@@ -98,6 +100,7 @@ def combined(parts: Iterable[Prepared]) -> Prepared:
         grants=[access for part in known for access in part.grants],
         network=next((part.network for part in reversed(known) if part.network), None),
         name_server=next((part.name_server for part in known if part.name_server), ""),
+        raw_sockets=any(part.raw_sockets for part in known),
     )
 
 

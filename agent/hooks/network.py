@@ -20,7 +20,7 @@ from collections.abc import Callable
 import msgspec
 
 from nomadpy.agent import task_env
-from nomadpy.agent.dns.settings import INSIDE, PORT
+from nomadpy.agent.dns.settings import DOCKER_RESOLVER, INSIDE, PORT
 from nomadpy.agent.drivers.base import DriverError, TaskMount
 from nomadpy.agent.hooks.base import (
     AllocHook,
@@ -59,6 +59,7 @@ from nomadpy.jobspec.interpolate import interpolate, interpolate_value
 from nomadpy.jobspec.validation.patterns import valid_hostname
 from nomadpy.models.allocations.allocation import Allocation, AllocNetworkStatus
 from nomadpy.models.jobs.resources import NetworkResource, PortMapping
+from nomadpy.models.jobs.stack_meta import is_converted
 from nomadpy.models.network.service_tags import PORT_ALIASES_KEY, parse_port_aliases
 from nomadpy.models.nodes.host_ports import INGRESS, agent_ports
 from nomadpy.models.nodes.node import Node
@@ -305,17 +306,22 @@ class NetworkHook(AllocHook):
         return record
 
     async def _divert_dns(self, alloc: Allocation, record: Record, state: HookState) -> Record:
-        """Send DNS queries to the listener inside the network, which identifies the caller's namespace for `.consul` names."""
-        if not self._resolves_consul and not record.diverts_dns:
+        """Send DNS queries to the listener inside the network, which identifies the caller."""
+        is_imported = alloc.job is not None and is_converted(alloc.job.meta)
+        if not (self._resolves_consul or is_imported or record.diverts_dns):
             return record
         endpoints: list[tuple[str, int]] = []
+        if is_imported and self._residents.names:
+            endpoints.append((DOCKER_RESOLVER, PORT))
         if self._resolves_consul:
             await self._residents.until_names(alloc.id)
             servers = self._residents.redirected_name_servers(self._networks.namespace(alloc.id))
             if not servers and record.diverts_dns:
                 # The proxy outlives the agent, and may not have been queried yet.
                 return record
-            endpoints = [(server, PORT) for server in servers]
+            if not servers:
+                endpoints = []  # Without any rule, `run` tries again.
+            endpoints += [(server, PORT) for server in servers]
             if servers and self._consul_port and not uses_port(alloc, self._consul_port):
                 node_ip = (self._node().attributes or {}).get("unique.network.ip-address", "")
                 hosts = dict.fromkeys(ip for ip in (INSIDE[0], node_ip, *servers) if "." in ip)
@@ -413,7 +419,11 @@ class NetworkHook(AllocHook):
         )
         status = chains.status(record.result, requested.dns)
         network = HookNetwork(
-            namespace=self._networks.namespace(alloc.id), status=status, hostname=hostname
+            namespace=self._networks.namespace(alloc.id),
+            status=status,
+            hostname=hostname,
+            prevents_spoofing=requested.mode == "none"
+            or (record.bridge == BRIDGE and self._policy is not None),
         )
         env = {
             **variables(alloc, status),

@@ -265,12 +265,18 @@ def _base_chains(member: Member) -> dict[Name, Chain]:
         f"meta pkttype host arp operation reply {own_arp} accept",
         "drop",
     ]
+    # An ICMP error is judged by the connection that it quotes, and a raw socket can quote another task's.
+    is_third_party = f"ip saddr . {_CLIENT} != @hairpins ip saddr . {_SERVER} != @hairpins"
     return {
         ("bridge", "from_port"): Chain(from_port, "filter hook prerouting priority -200"),
         ("ip", "forward"): Chain(forward, "filter hook forward priority -10"),
         ("ip", "input"): Chain(
             [f"iifname {bridge} ct direction original jump outbound"],
             "filter hook input priority -10",
+        ),
+        ("ip", "errors"): Chain(
+            [f"ct state related iifname {bridge} {is_third_party} drop"],
+            "filter hook prerouting priority -150",
         ),
         ("ip", "balance"): Chain(
             [f"iifname {bridge} ip daddr vmap @services"], "nat hook prerouting priority -110"

@@ -97,6 +97,8 @@ class Resident(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     mapped_ports: dict[str, int] = {}
     loopback: str = LOOPBACK[0]
     service_loopbacks: dict[str, str] = {}
+    stack: str = ""
+    """Set for an imported job, which can query Docker's resolver address for its stack's names."""
 
     def serving(self, service: str) -> Resident:
         """Return the allocation with the loopback address of one of its services."""
@@ -251,11 +253,11 @@ def name_listeners(table: Table) -> dict[Listener, ServiceKey]:
     """Return the DNS listeners, except where a service uses the same address and port."""
     addresses = table.dns.listen if table.dns is not None else ()
     desired = [Listener(kind, *address) for address in addresses for kind in ("udp", "tcp")]
-    if table.dns is not None and table.dns.consul:
+    if table.dns is not None:
         desired += [
             Listener(kind, *INSIDE, resident.inside, resident.made)
             for resident in table.residents
-            if resident.gateway
+            if resident.gateway and (table.dns.consul or resident.stack)
             for kind in ("udp", "tcp")
         ]
     in_use = listeners(table)

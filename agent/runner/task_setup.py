@@ -310,6 +310,7 @@ class TaskSetup:
             grants=prepared.grants,
             network_namespace=prepared.network.namespace if prepared.network else "",
             name_server=prepared.name_server,
+            raw_sockets=prepared.raw_sockets,
             hostname=prepared.network.hostname if prepared.network else "",
             log_max_files=log_config.max_files if log_config else 10,
             log_max_file_mb=log_config.max_file_size_mb if log_config else 10,

@@ -84,11 +84,11 @@ class Mount(NamedTuple):
 
     kind: `volume` (a host volume that the import creates), `member` (one such volume per instance), `external` (an
     existing volume), `host` (a host path), `sandbox` (a path in the task's directory), `scratch` (a directory that
-    lasts as long as the allocation), or `image` (read-only files in a cluster image).
+    lasts as long as the allocation), `nfs` (a share), or `image` (read-only files in a cluster image).
     original: its name in the source files, if `source` is normalized. A volume without a target is not mounted.
     """
 
-    kind: Literal["volume", "member", "external", "host", "scratch", "sandbox", "image"]
+    kind: Literal["volume", "member", "external", "host", "scratch", "sandbox", "image", "nfs"]
     source: str
     target: str
     read_only: bool = False
@@ -103,6 +103,7 @@ class Mount(NamedTuple):
     """The part of a volume to mount."""
     replication: ReplicationPolicy | None = None
     """The volume's policy, if the files set one."""
+    nfs_options: tuple[tuple[str, str], ...] = ()
 
 
 class CsiVolume(NamedTuple):
@@ -318,6 +319,7 @@ class Endpoint:
     """Whether routes refer to it by its service name."""
     gated_ports: list[int] = field(default_factory=list)
     """The TCP ports that must accept connections before an instance gets this endpoint's traffic."""
+    is_checked: bool = True
 
     @property
     def is_routed(self) -> bool:

@@ -54,6 +54,7 @@ class Field:
         """Whether its text in the file refers to variables."""
         self.written = value if isinstance(value, str) else ""
         """Its text before variables are substituted."""
+        self.is_unquoted = False
         self.lookups: list[Lookup] = []
         self.remarks: list[tuple[str, str]] = []
         if isinstance(value, str) and _UNWRITABLE.search(value):
@@ -237,4 +238,5 @@ def field_of(node: Node, file: str, path: str = "", line: int = 0) -> Field:
         key = Field(entry.key, file, entry.place.line, path).text()
         entries[key] = field_of(entry.node, file, below(path, key), entry.place.line)
         entries[key].tag = entry.tag
+        entries[key].is_unquoted = isinstance(entry.node, Scalar) and entry.node.is_unquoted
     return Field(entries, file, line, path)

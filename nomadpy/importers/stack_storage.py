@@ -15,6 +15,7 @@ from typing import Literal, NamedTuple, Protocol
 
 from nomadpy.importers.service_inputs import Checkout, ProjectIdentity
 from nomadpy.models.image_pins import ImagePin
+from nomadpy.models.nodes.stats import WrittenFile
 
 INCOMPLETE = "incomplete"
 """The origin of a volume whose seeding has not finished. Such a volume is never mounted."""
@@ -51,6 +52,8 @@ class Seed(NamedTuple):
     origin: str
     path: str = ""
     docker_volumes: Sequence[str] = ()
+    written: WrittenFile | None = None
+    """The service's version of the file at `path`, which takes its place."""
 
 
 class Uploader(Protocol):
@@ -129,6 +132,8 @@ class StackStorage:
     docker_volumes: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """Docker Compose's volumes, one per instance, by name or by `SERVICE:PATH`."""
     copy_docker_volumes: bool = False
+    written_files: Callable[[], Sequence[WrittenFile]] = tuple
+    """Returns the mounted files that the deployed services have changed."""
 
     chosen: dict[str, str] = field(default_factory=dict)
     """The generation that each volume gets."""

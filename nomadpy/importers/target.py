@@ -10,6 +10,8 @@ from nomadpy.models.access.grant import (
 
 RESERVED_MB = 1024
 """What a service without a memory limit reserves, and is limited to, where it cannot borrow memory."""
+NEWER_OPTIONS = ("post_start", "pre_stop", "writable_copies")
+"""The `docker` options that a node must list in DOCKER_OPTIONS_ATTRIBUTE."""
 
 
 class Cluster(NamedTuple):
@@ -26,6 +28,8 @@ class Cluster(NamedTuple):
     former_borrow_mb: int = 0
     """What earlier releases chose. A running stack keeps that limit, because a change would replace its containers."""
     grants: tuple[Grant, ...] = ()
+    missing_options: frozenset[str] = frozenset()
+    """The NEWER_OPTIONS that some node lacks."""
 
 
 class ImageSource(NamedTuple):

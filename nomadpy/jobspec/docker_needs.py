@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import posixpath
 import re
 from collections.abc import Iterable, Iterator, Mapping
@@ -25,6 +26,11 @@ _RUNTIMES = "driver.docker.allow_runtimes"
 _SECURITY_OPTS = "driver.docker.allow_security_opts"
 ALLOW_LISTS = (_LOG_DRIVERS, _RUNTIMES, _SECURITY_OPTS)
 """A node that does not report one of these allows everything, so they cannot be constraints."""
+_NFS_FLAG = re.compile(
+    r"r[ow]|hard|soft|a?sync|tcp|udp|relatime|no(atime|diratime|dev|exec|suid)|(no)?(ac|acl|cto|intr|lock|resvport)"
+    r"|((nfs)?vers|[rw]size|timeo|retrans|actimeo|nconnect|proto|sec|local_lock|lookupcache)=[\w.]+|port=2049"
+)
+"""Other options, such as `bind` or `mountaddr`, could reach something other than the share."""
 _ROOT = "root on the host"
 _EFFECTS = {
     # A read-only mount does not stop requests to a socket in it.
@@ -33,6 +39,7 @@ _EFFECTS = {
     r"path=.*": "reading and changing everything at that path",
     r"cap=net_(admin|raw)": "forging traffic, which can bypass network policy; in the host's network, also intercepting it",
     r"cap=(ipc_lock|sys_nice|sys_resource)": "taking resources from other tasks",
+    r"nfs=.*": "reading and changing everything in that share, as any user",
     r"device=.*": f"full control of the device; for a disk, {_ROOT}",
     r"log-driver=.*": "connections from Docker to any address, with the host's credentials",
     r"privileged|cap=(all|sys_admin|sys_module|sys_rawio|dac_read_search)": _ROOT,
@@ -96,6 +103,8 @@ def needs_of(config: Mapping[str, Any]) -> Iterator[Need]:
     mounts = [(v.partition(":")[0], is_read_only(v)) for v in config.get("volumes") or ()]
     for mount in _blocks(config, "mount") + _blocks(config, "mounts"):
         source = str(mount.get("source"))
+        if access := nfs_access(mount):
+            yield Need(f"the NFS share {access.removeprefix('nfs=')}", VOLUMES, access=access)
         if mount.get("type") == "bind" and "${" not in source:
             mounts.append((source, mount.get("readonly") in (True, "true")))
     for path, read_only in mounts:
@@ -105,6 +114,30 @@ def needs_of(config: Mapping[str, Any]) -> Iterator[Need]:
                 f"the host path {path}", VOLUMES, path=posixpath.normpath(path), access=access
             )
     yield from (need for need in _listed_needs(config) if "${" not in need.value)
+
+
+def nfs_share(options: Mapping[str, Any]) -> str:
+    """Return the HOST:PATH that a local Docker volume's options mount, or "" unless it is a plain NFS share."""
+    others = [flag for flag in str(options.get("o")).split(",") if not _NFS_FLAG.fullmatch(flag)]
+    host = re.fullmatch(r"addr=([\w.:-]+)", ",".join(others))
+    path = re.fullmatch(r"[\w.-]*:(/[^$*,]*)", str(options.get("device")))
+    is_nfs = options.get("type") in ("nfs", "nfs4") and len(options) == 3
+    return f"{host[1]}:{path[1]}" if is_nfs and host and path else ""
+
+
+def nfs_volume(options: Mapping[str, Any]) -> str:
+    """Name a volume after its options, because Docker ignores them if a volume of that name exists."""
+    return f"nomadpy-nfs-{hashlib.sha256(repr(sorted(options.items())).encode()).hexdigest()[:32]}"
+
+
+def nfs_access(mount: Mapping[str, Any]) -> str:
+    """Return the grant that allows a `mount` block of an NFS share, or ""."""
+    for volume in _blocks(mount, "volume_options"):
+        for driver in _blocks(volume, "driver_config"):
+            for options in _blocks(driver, "options") if driver.get("name") == "local" else ():
+                if (share := nfs_share(options)) and mount.get("source") == nfs_volume(options):
+                    return f"nfs={share}"
+    return ""
 
 
 def effect_of(access: str) -> str:

@@ -15,7 +15,7 @@ from nomadpy.api_client.routes.nodes import node_attributes
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.docker import MAX_KILL_TIMEOUT_S
 from nomadpy.importers.jobs.stack import JOB_FILE_KEY, Stack
-from nomadpy.importers.target import Cluster
+from nomadpy.importers.target import NEWER_OPTIONS, Cluster
 from nomadpy.jobspec.docker_needs import (
     ALLOW_LISTS,
     ALLOWED_PATHS,
@@ -37,6 +37,7 @@ from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.preview import is_preview
 from nomadpy.models.network.overlay import NO_TUNNEL, NOT_JOINED
 from nomadpy.models.nodes.node import (
+    DOCKER_OPTIONS_ATTRIBUTE,
     FEATURES_ATTRIBUTE,
     KILL_TIMEOUT_ATTRIBUTE,
     LONG_GRACE_PERIODS,
@@ -86,7 +87,7 @@ def describe(client: Client, namespace: str, report: Callable[[str], None]) -> C
         )
         report(
             f"{cause}, so services connect through upstreams: only on known TCP ports, "
-            "and without network isolation."
+            "and without network isolation. 127.0.0.11 does not resolve their names, and ping may fail."
         )
     path = f"/v1/namespace/{escaped(namespace)}"
     reads = [Read("/v1/nodes", {"resources": True}), Read("/v1/grants", {"namespace": namespace})]
@@ -99,6 +100,8 @@ def describe(client: Client, namespace: str, report: Callable[[str], None]) -> C
     paths = frozenset(
         path for row in drivers for path in row.get(ALLOWED_PATHS, "").split(",") if path
     )
+    offered = [row.get(DOCKER_OPTIONS_ATTRIBUTE, "").split(",") for row in drivers]
+    missing = frozenset(name for name in NEWER_OPTIONS for row in offered if name not in row)
     # Quotas do not count borrowed memory, and teams cannot borrow.
     if (
         namespace_row is None
@@ -106,9 +109,9 @@ def describe(client: Client, namespace: str, report: Callable[[str], None]) -> C
         or namespace_row.get("Team")
         or not sizes
     ):
-        return Cluster(bool(network), allowed_paths=paths, grants=grants)
+        return Cluster(bool(network), allowed_paths=paths, grants=grants, missing_options=missing)
     former_mb = 1 << max(0, min(sizes).bit_length() - 2)
-    return Cluster(bool(network), half_of(min(sizes)), paths, former_mb, grants)
+    return Cluster(bool(network), half_of(min(sizes)), paths, former_mb, grants, missing)
 
 
 def half_of(memory_mb: int) -> int:
@@ -305,7 +308,9 @@ def _settings(needs: list[Need], node: dict[str, str]) -> list[str]:
             settings.append(extended(attribute, values))
     if paths := [need.path for need in needs if need.attribute == VOLUMES]:
         # System paths are often symlinks, which `allowed_paths` does not follow.
-        needs_all = any(why_not_data(path, "") or set(path) & set(",*$") for path in paths)
+        needs_all = any(
+            not path or why_not_data(path, "") or set(path) & set(",*$") for path in paths
+        )
         setting = "enabled = true" if needs_all else extended(ALLOWED_PATHS, paths)
         settings += ["volumes {", f"  {setting}", "}"]
     return settings

@@ -8,8 +8,9 @@ import posixpath
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from nomadpy.api_client.client import Client
+from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.routes.variables import read_items
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JOB_FILE_KEY
@@ -18,8 +19,11 @@ from nomadpy.importers.stack_storage import Backing, StackStorage, base_name
 from nomadpy.jobspec.data_mounts import data_mounts, detached_mounts
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.stack_meta import UNSAVED_DATA_EVENT
+from nomadpy.models.nodes.stats import WrittenFile
 from nomadpy.models.replies import JobPlanResponse
 from nomadpy.stacks.deployed import StackState, mounts_of
+from nomadpy.stacks.jobs import job_tasks
 from nomadpy.stacks.record import Record, WrittenMounts, mount_key
 from nomadpy.stacks.release_files import imported_paths
 from nomadpy.stacks.requests import Row, live_allocations
@@ -40,12 +44,13 @@ class Detached(NamedTuple):
 
 
 class Discarded(NamedTuple):
-    """A directory with data that exists only in an allocation that is about to be replaced."""
+    """A directory or file with data that exists only in an allocation that is about to be replaced."""
 
     job: str
     task: str
     target: str
     alloc_id: str
+    is_file: bool = False
 
     def __str__(self) -> str:
         return f"deletes what allocation {self.alloc_id[:8]} wrote to {self.target}, which is not in a volume"
@@ -154,7 +159,55 @@ def discarded(
                 if _is_unchanged(client, old, loss, copy) if copy else _is_empty(client, old, loss):
                     continue
             losses.append(loss)
-    return losses
+    seeds = storage.seeds.values() if storage else ()
+    kept = {seed.written.content for seed in seeds if seed.written}
+    return losses + [
+        Discarded(old.id, file.task, file.path, alloc_id, is_file=True)
+        for alloc_id, file in written_files(client, old)
+        if file.content not in kept
+    ]
+
+
+def written_files(client: Client, job: Job) -> Iterator[tuple[str, WrittenFile]]:
+    """Yield the changed copies of mounted files with their allocation IDs, newest first.
+
+    An allocation that was drained or has exited counts if no newer one has changed that file.
+    """
+    copies = [
+        WrittenFile(task=task.name, path=path)
+        for _, task in job_tasks(job)
+        for path in (task.config or {}).get("writable_copies") or ()
+    ]
+    if not copies or JOB_FILE_KEY in (job.meta or {}):
+        return
+    rows = find(client, f"/v1/job/{escaped(job.id)}/allocations", job.namespace) or ()
+    mounted, seen = {(file.task, file.path) for file in copies}, set()
+    for alloc in sorted(views(AllocationListStub, rows), key=lambda alloc: -alloc.create_index):
+        is_live = alloc.client_status in ("pending", "running") and alloc.desired_status == "run"
+        if not is_live and alloc.job_version != job.version and not job.stop:
+            continue
+        try:
+            path = f"/v1/client/allocation/{alloc.id}/written-files"
+            files = views(WrittenFile, find(client, path, job.namespace) or ())
+        except CliError as error:
+            files = copies if is_live and alloc.client_status == "running" else []
+            client.warn(f"Cannot check whether {job.id} has changed its mounted files. {error}")
+        for file in files:
+            if (place := (file.task, file.path)) in mounted and (is_live or place not in seen):
+                seen.add(place)
+                yield alloc.id, file
+
+
+def unsaved_data(allocs: Sequence[AllocationListStub]) -> list[str]:
+    """Return what the nodes last reported about each task's data outside its volumes."""
+    latest = {
+        task: event.display_message
+        for alloc in allocs
+        for task, state in (alloc.task_states or {}).items()
+        for event in state.events or ()
+        if event.type == UNSAVED_DATA_EVENT and alloc.desired_status == "run"
+    }
+    return list(latest.values())
 
 
 def _outside_volumes(

@@ -150,4 +150,6 @@ def _docker_mounts(config: Row) -> dict[str, Backing]:
             mounts[target] = Backing("copy", source)
         else:
             mounts[target] = Backing("files", source, read_only)
+    for target in mounts.keys() & (config.get("writable_copies") or ()):
+        mounts[target] = mounts[target]._replace(read_only=False)
     return mounts

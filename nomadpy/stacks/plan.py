@@ -46,7 +46,16 @@ from nomadpy.stacks.reporting.images import image_notes
 from nomadpy.stacks.requests import job_versions
 
 _RELEASE = re.compile(r"/~[0-9a-f]{12}(`|$)")
-_HIDDEN = ("env[", "args", "command", "entrypoint", "labels", "embeddedtmpl")
+_HIDDEN = (
+    "env[",
+    "args",
+    "command",
+    "entrypoint",
+    "labels",
+    "embeddedtmpl",
+    "post_start",
+    "pre_stop",
+)
 
 
 Action = Literal["create", "update", "restart", "run again", "unchanged", "remove"]
@@ -149,7 +158,12 @@ class StackPlan:
         lines = ["No changes were made, because services would lose data or access to it:"]
         for loss in losses:
             lines.append(f"  {loss.job}: {loss}")
-            if isinstance(loss, Discarded):
+            if isinstance(loss, Discarded) and loss.is_file:
+                lines.append(
+                    "    To keep it, pause writes and run `nomadpy up`. If it exceeds 2 MiB or differs "
+                    "between instances, first copy it over the local file, and add -reseed FILE."
+                )
+            elif isinstance(loss, Discarded):
                 words = ["-t=false", "-task", loss.task, loss.alloc_id[:8]]
                 words += ["tar", "-cC", loss.target, "."]
                 save = format_command(settings, "alloc exec", words, namespace=self.state.namespace)
@@ -222,6 +236,9 @@ class StackPlan:
 
     def _was_requested(self, loss: Loss) -> bool:
         storage = self.checked.stack.storage
+        could_keep = storage and storage.uploader and storage.creates_volumes
+        if isinstance(loss, Discarded) and loss.is_file and not could_keep:
+            return False
         if storage is None:
             return True
         if isinstance(loss, Discarded):
@@ -333,7 +350,8 @@ def _new_volumes(job: Job, storage: StackStorage | None, backed_up: set[str]) ->
                 continue
             line = f'creates the volume "{name}" for {target}'
             if seed := storage.seeds.get(name):
-                line += f", from {seed.path or 'the Docker volume on this machine'}"
+                source = "the service's current copy" if seed.written else seed.path
+                line += f", from {source or 'the Docker volume on this machine'}"
             if previous := storage.deployed.generation(base_name(name)):
                 line += f', in place of "{previous}"'
                 line += ", WITHOUT its backup schedule" * (previous in backed_up)

@@ -29,6 +29,7 @@ from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import EVAL_TERMINAL
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import each_line, one_line
+from nomadpy.stacks.data_changes import unsaved_data
 from nomadpy.stacks.reporting.verdict import RECOVERY_S, HealthWatch, Verdict
 from nomadpy.stacks.requests import Row
 from nomadpy.stacks.selection import waits_of
@@ -151,9 +152,11 @@ def _confirm(rollout: Rollout, registered: list[tuple[JobText, Row]]) -> int:
     ticks = rollout.watch(Evaluation, watched[0][0], "evaluations") if watched else ()
     for _ in itertools.chain([None], ticks):
         verdicts: dict[Verdict, list[tuple[JobText, JobHealth]]] = defaultdict(list)
+        notes: list[str] = []
         with client.read_ahead(read for job, _ in watched for read in _health_reads(job)):
             for job, watch in watched:
                 allocs = next(watch_job(client, AllocationListStub, job, "allocations"))
+                notes += [f"{job.id}: {note}" for note in unsaved_data(allocs)]
                 if health := _health(client, job):
                     verdict = watch.observe(health, allocs, clock.monotonic() - began_s)
                     verdicts[verdict].append((job, health))
@@ -162,6 +165,8 @@ def _confirm(rollout: Rollout, registered: list[tuple[JobText, Row]]) -> int:
         if verdicts["fails"]:
             return 1
         if not verdicts["wait"]:
+            for note in notes:
+                client.warn(one_line(note))
             for problem in verdicts["warn"]:
                 client.report(_describe(*problem), "job", problem[0].id)
             break

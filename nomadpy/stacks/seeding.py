@@ -19,7 +19,7 @@ from nomadpy.importers.stack_storage import INCOMPLETE, Seed
 from nomadpy.models.nodes.host_volume import HostVolumeStub, index_of
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.building import local_docker
-from nomadpy.stacks.building.data_images import DataImages
+from nomadpy.stacks.building.data_images import DataImages, write_file_layer
 from nomadpy.stacks.record import update_record
 from nomadpy.stacks.requests import delete_volume, host_volumes
 from nomadpy.stacks.seed_job import fill_volume, purge_job
@@ -43,6 +43,12 @@ class Seeding:
             _check_not_in_use(self._client, seed)
         images = DataImages(self._client, self._namespace)
         for name, seed in self._seeds.items():
+            if seed.written:
+                pack = partial(write_file_layer, os.path.basename(seed.path), seed.written)
+                self._images[name] = [
+                    images.upload_layer(slug("seed", name), seed.written.path, pack)
+                ]
+                continue
             self._images[name] = [images.upload(seed.path)] if seed.path else []
             for volume in seed.docker_volumes:
                 export = partial(local_docker.export_volume, volume)

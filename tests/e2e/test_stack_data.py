@@ -419,3 +419,53 @@ def test_renames_and_down_wait_for_each_service_to_exit(app):
     assert app.sh("db", "xargs < /data/log") == "+old -old +db +worker -worker -db +db"
     app.cli("down", "-v")
     assert app.volumes() == []
+
+
+def test_a_mounted_file_follows_local_edits_until_the_service_writes_to_it(app):
+    app.define({"a": service("./app.conf:/app.conf", user="7")})
+    for content in ("one", "two"):
+        app.write("app.conf", content)
+        app.cli("up")
+        assert (app.sh("a", "cat /app.conf"), app.volumes()) == (content, [])
+    app.sh("a", "printf + >> /app.conf")
+    assert "wrote to /app.conf" in app.cli("down", status=1)
+    assert "wrote to /app.conf" in app.cli("stack", "rollback", app.name, status=1)
+    assert "from the service's current copy" in app.cli("up")
+    app.sh("a", "printf + >> /app.conf")
+    app.cli("down", "-v")
+    (app.directory / "app.conf").unlink()
+    app.cli("up")
+    assert app.sh("a", "cat /app.conf") == "two++"
+    app.write("app.conf", "three")
+    app.cli("up", "-reseed", "./app.conf")
+    assert (app.sh("a", "cat /app.conf"), len(app.volumes())) == ("three", 2)
+
+
+@pytest.mark.long
+def test_a_hook_fills_an_inherited_volume_and_data_in_the_layer_is_named(app):
+    script = "echo ${WORD} > /own/row; mkdir /app; touch /app/main.db"
+    owner = service("/own", post_start=[{"command": ["sh", "-c", script]}])
+    app.define({"a": owner, "b": service(volumes_from=["a:ro"])})
+    app.cli("up", WORD="hunter2")
+    assert app.sh("b", "cat /own/row; ! touch /own/row 2>/dev/null") == "hunter2"
+    assert "hunter2" not in app.cli("job", "inspect", f"{app.name}-a")
+    wait(lambda: '"a-app:/app"' in app.cli("stack", "services", app.name), "the advice")
+    assert app.cli("up", WORD="hunter2").count("seems to keep data") == 1
+
+
+def test_dockers_resolver_answers_and_only_a_team_cannot_ping(app):
+    listen = {"network_mode": "bridge", "command": "busybox nc -ll -p 53 -e true"}
+    app.define(
+        {"a": service(**listen), "my_db": service(**listen), "host": service(network_mode="host")}
+    )
+    app.cli("up")
+    assert "Name:" in app.sh("a", "busybox nslookup -type=a my_db. 127.0.0.11")
+    app.sh("a", "busybox ping -c1 my_db")
+    denied = "! busybox ping -c1 127.0.0.1"
+    assert "permission denied" in app.sh("host", denied)
+    app.cli("namespace", "apply", "-team", "team")
+    app.cli("up", "a", NOMAD_NAMESPACE="team")
+    assert "permission denied" in app.cli(
+        "stack", "exec", "-t=false", app.name, "a", "sh", "-c", denied, NOMAD_NAMESPACE="team"
+    )
+    app.cli("down", NOMAD_NAMESPACE="team")

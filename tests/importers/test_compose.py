@@ -143,7 +143,7 @@ def test_update_settings_and_volumes_are_imported() -> None:
 @pytest.mark.parametrize(
     ("fields", "message"),
     [
-        ("ports: ['1-9999:1-9999']", "range of at most 100"),
+        ("ports: ['1-9999:1-9999']", "range of at most 512"),
         ("mem_limit: '1,5g'", "mem_limit must be a size"),
         ("user: '${WHO:?name one}'", "requires the variable WHO: name one"),
         ("depends_on: [a]", "depends on itself: s-a -> s-a"),

@@ -53,7 +53,7 @@ from nomadpy.agent.drivers.docker.engine import (
     EngineError,
     EngineUnreachableError,
 )
-from nomadpy.agent.drivers.docker.exec import run_command
+from nomadpy.agent.drivers.docker.exec import run_command, run_hooks
 from nomadpy.agent.drivers.docker.exit_status import (
     RETRY_MOST_S,
     end_of,
@@ -70,6 +70,7 @@ from nomadpy.agent.drivers.docker.seeding import Seeder
 from nomadpy.agent.drivers.docker.subpaths import with_subpaths
 from nomadpy.agent.drivers.docker.user import give_secrets
 from nomadpy.agent.drivers.docker.volume_options import flush_volume_options
+from nomadpy.agent.drivers.docker.writable_copies import bind_copies
 from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.drivers.isolation.cpu_control import CpuControl
 from nomadpy.agent.drivers.session import Put, merge
@@ -81,6 +82,7 @@ from nomadpy.models.access.grant import (
 )
 from nomadpy.models.allocations.attach import ATTACH_COMMAND
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
+from nomadpy.models.nodes.node import DOCKER_OPTIONS_ATTRIBUTE
 from nomadpy.models.nodes.stats import ResourceUsage
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
@@ -90,6 +92,7 @@ log = logs.get(__name__)
 FINGERPRINT_TIMEOUT_S = 45.0
 LOG_IDLE_S = 5.0
 KILL_GRACE_S = 30.0
+POST_START_TIMEOUT_S = 120.0
 HEALTH_S = 1.0
 """The initial polling interval for container health. HEALTH_LATER_S applies once the check has passed."""
 HEALTH_LATER_S = 5.0
@@ -117,6 +120,7 @@ class _Task:
         self.meter = meter
         self.health = health
         self.signalled = False
+        self.hook_error = ""
         self.seen_running = False
         self.predates_boot = False
         self.cgroups: list[str] = []
@@ -220,6 +224,9 @@ class DockerDriver:
                 sorted({name.lower().removeprefix("cap_") for name in self._policy.allow_caps})
             ),
         }
+        # A written copy moves to a volume's subpath, which only root can mount.
+        copies = ",writable_copies" if os.geteuid() == 0 else ""
+        attributes[DOCKER_OPTIONS_ATTRIBUTE] = f"post_start,pre_stop{copies}"
         if bridge:
             attributes["driver.docker.bridge_ip"] = bridge
         if self._policy.allow_privileged:
@@ -277,7 +284,18 @@ class DockerDriver:
             self._images.release(image)
             await asyncio.to_thread(MountStage(task.paths.task).try_release)
             raise
+        if error := await self._run_hooks(self._tasks[task.id], "post_start", POST_START_TIMEOUT_S):
+            await self.stop(task.id, signal=task.kill_signal, timeout_s=task.kill_timeout_s)
+            await self.destroy(task.id)
+            raise DriverError(error)
         return msgspec.structs.replace(started, warnings=[warning]) if warning else started
+
+    async def _run_hooks(self, task: _Task, kind: str, timeout_s: float) -> str:
+        config = task.config.config
+        if not config.get(kind) or config.get("attach"):
+            return ""
+        hooks = getattr(decode(config, DockerTaskConfig), kind)
+        return await run_hooks(self._engine, task.container, kind, hooks, timeout_s)
 
     async def _checked(self, task: TaskConfig) -> tuple[TaskConfig, DockerTaskConfig]:
         """Validate the task and decode its config. Raises DriverError for a forbidden option, before any pull."""
@@ -339,6 +357,11 @@ class DockerDriver:
         if config.image_mount:
             label = self._policy.volumes.selinuxlabel
             await asyncio.to_thread(add_image_binds, body, task, config, label)
+        copies = []
+        if targets := config.writable_copies:
+            copies = await asyncio.to_thread(
+                bind_copies, body["HostConfig"]["Binds"], task, targets
+            )
         container = await self._create(task, config, body)
         follows = self._collects_logs(task)
 
@@ -355,6 +378,8 @@ class DockerDriver:
             if follows:
                 await asyncio.to_thread(LogFollower.begin, _prefix(task), _position_path(task))
             await self._give_secrets(container, task)
+            for copy in copies:
+                await give_secrets(self._engine, container, copy)
             facts = await (self._engine.inspect(container) if config.attach else launch())
         except BaseException as error:
             # The daemon may have restarted with another cgroup driver.
@@ -441,7 +466,7 @@ class DockerDriver:
                 return ExitResult(exit_code=1, error=task.attachment.error)
         result = await end_of(self._engine, task)
         await task.log_written()
-        return result
+        return msgspec.structs.replace(result, error=result.error or task.hook_error)
 
     async def _stop_abandoned(self, task: _Task) -> None:
         """Stop a container that has lost its session, however long the daemon is down."""
@@ -460,7 +485,11 @@ class DockerDriver:
     async def stop(self, task_id: str, *, signal: str, timeout_s: float) -> None:
         """Send the image's stop signal to the container's init process, then SIGKILL the container."""
         task = self._find(task_id)
-        task.signalled = True
+        was_signalled, task.signalled = task.signalled, True
+        if task.config.config.get("pre_stop") and not was_signalled:
+            # Fencing relies on the timeout, so the commands cannot extend it.
+            timeout_s /= 2
+            task.hook_error = await self._run_hooks(task, "pre_stop", timeout_s)
         if task.attachment is not None:
             await task.attachment.close()
         if not await self._kill(task, signal or await self._stop_signal(task)):
@@ -543,6 +572,12 @@ class DockerDriver:
         """See ContainerStore."""
         task = self._tasks.get(task_id)
         return await storage.stored_bytes(self._engine, task.container) if task else 0
+
+    async def changed_paths(self, task_id: str) -> list[str]:
+        """See ListsChanges."""
+        container = self._find(task_id).container
+        mounts = {row["Destination"] for row in (await self._engine.inspect(container))["Mounts"]}
+        return [path for path in await self._engine.changes(container) if path not in mounts]
 
     def cgroups_of(self, task_id: str) -> list[str]:
         """See UsesCgroups."""

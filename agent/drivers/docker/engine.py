@@ -41,6 +41,7 @@ _LOG_ERROR = b"Error grabbing logs: "
 # By scheme: the port without TLS and with it.
 _DEFAULT_PORTS = {"tcp": (2375, 2376), "http": (80, 443), "https": (443, 443)}
 _FRAME_HEADER = 8
+_DELETED = 2
 _INSPECT_RETRIES_S = (0.05, 0.25)
 _STAMP = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d+))?(Z|[+-]\d\d:\d\d)")
 
@@ -179,6 +180,15 @@ class DockerEngine:
                     raise
             await asyncio.sleep(delay_s)
         return await self._json("GET", path, params)
+
+    async def changes(self, container: str) -> list[str]:
+        """Return the added and modified paths in about the first MiB of a container's list of changes."""
+        async with self._request("GET", f"/containers/{quote(container)}/changes") as response:
+            raw = b""
+            while len(raw) < 1 << 20 and (chunk := await response.content.readany()):
+                raw += chunk
+        rows = map(json.loads, re.findall(rb'(\{(?="[KP])(?:"(?:\\.|[^"\\])*+"|[:,\d])++\})', raw))
+        return [row["Path"] for row in rows if row["Kind"] != _DELETED]
 
     async def archive(self, container: str, path: str, most_bytes: int) -> bytes:
         """Return a container's file as a tar archive, truncated at most_bytes. Raises EngineError 404."""

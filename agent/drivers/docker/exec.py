@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 
@@ -14,6 +15,7 @@ from nomadpy.agent.drivers.docker.engine import (
     EngineUnreachableError,
     read_frame,
 )
+from nomadpy.agent.drivers.docker.policy import HookCommand
 from nomadpy.agent.drivers.session import Put, pump_inputs
 from nomadpy.runtime import logs
 
@@ -45,6 +47,30 @@ async def run_command(
     connection = await engine.exec_attach(exec_id, tty=tty)
     await relay(engine, connection, partial(engine.exec_resize, exec_id), inputs, put, tty=tty)
     await put(ExecOutput(channel="exit", exit_code=await _exit_code(engine, exec_id)))
+
+
+async def run_hooks(
+    engine: DockerEngine, container: str, kind: str, hooks: list[HookCommand], timeout_s: float
+) -> str:
+    """Run commands until one fails, and return why, or "". Their output may hold secrets, and is discarded."""
+    deadline = asyncio.get_running_loop().time() + timeout_s
+    for number, hook in enumerate(hooks, 1):
+        body = {"Cmd": hook.command, "User": hook.user, "WorkingDir": hook.work_dir}
+        streams = {"AttachStdout": True, "AttachStderr": True}
+        try:
+            async with asyncio.timeout_at(deadline):
+                exec_id = await engine.exec_create(container, {**body, **streams, "Env": hook.env})
+                with contextlib.closing(await engine.exec_attach(exec_id, tty=False)) as connection:
+                    while await connection.read():
+                        pass
+                if code := await _exit_code(engine, exec_id):
+                    hint = "; check its program, user and directory" if code in (126, 127) else ""
+                    return f"{kind} command {number} exited with code {code}{hint}"
+        except TimeoutError:
+            return f"{kind} command {number} timed out after {timeout_s:g}s"
+        except (DriverError, OSError) as error:
+            return f"{kind} command {number} failed: {error}"
+    return ""
 
 
 async def relay(

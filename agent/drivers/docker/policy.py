@@ -238,6 +238,15 @@ class VolumeSubpath(_Block, frozen=True, kw_only=True):
     path: str
 
 
+class HookCommand(_Block, frozen=True, kw_only=True):
+    """`post_start` and `pre_stop`: a command to run in the container. env: NAME=VALUE entries."""
+
+    command: list[str]
+    user: str = ""
+    work_dir: str = ""
+    env: list[str] = []
+
+
 class Healthchecks(_Block, frozen=True, kw_only=True):
     """`healthchecks`: settings for the image's built-in health check."""
 
@@ -310,3 +319,6 @@ class DockerTaskConfig(msgspec.Struct, frozen=True, kw_only=True):
     volumes: list[str] = []
     work_dir: str = ""
     attach: bool = False
+    writable_copies: list[str] = []
+    post_start: list[HookCommand] = []
+    pre_stop: list[HookCommand] = []

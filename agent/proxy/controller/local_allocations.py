@@ -18,6 +18,7 @@ from nomadpy.agent.proxy.table import ExposedPath, Resident, Upstream
 from nomadpy.jobspec.connect_variables import resolved_service
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.service import Service
+from nomadpy.models.jobs.stack_meta import STACK_KEY, is_converted
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.nodes.proxy import REDIRECTED_PREFIX
 from nomadpy.pki.workload import job_identity
@@ -176,6 +177,7 @@ def resident_of(
 ) -> Resident:
     """Describe an allocation for the proxy."""
     services = list(_services(alloc))
+    meta = (alloc.job.meta if alloc.job else None) or {}
     return Resident(
         alloc_id=alloc.id,
         identity=job_identity(region, alloc.namespace, alloc.job_id),
@@ -208,6 +210,7 @@ def resident_of(
         namespace=alloc.namespace,
         job=(alloc.job.parent_id if alloc.job is not None else "") or alloc.job_id,
         group=alloc.task_group,
+        stack=meta[STACK_KEY] if is_converted(meta) else "",
         tasks=[task.name for task in task_env.group_of(alloc).tasks or ()],
     )
 

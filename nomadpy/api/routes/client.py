@@ -67,6 +67,11 @@ async def alloc_checks(api: Api, request: Request) -> Reply:
     return await _alloc(api, request, client.ALLOC_CHECKS, {})
 
 
+async def alloc_written_files(api: Api, request: Request) -> Reply:
+    """GET /v1/client/allocation/:id/written-files."""
+    return await _alloc(api, request, client.ALLOC_WRITTEN_FILES, {})
+
+
 async def alloc_gc(api: Api, request: Request) -> Reply:
     """Any method on /v1/client/allocation/:id/gc."""
     return await _alloc(api, request, client.ALLOC_GARBAGE_COLLECT, {})
@@ -264,6 +269,7 @@ ROUTES = [
     Route("GET", "/v1/client/allocation/{id}/stats", alloc_stats),
     Route("GET", "/v1/client/allocation/{id}/checks", alloc_checks),
     Route("GET", "/v1/allocation/{id}/checks", alloc_checks),
+    Route("GET", "/v1/client/allocation/{id}/written-files", alloc_written_files),
     Route("*", "/v1/client/allocation/{id}/gc", alloc_gc),
     Route("*", "/v1/client/allocation/{id}/restart", alloc_restart),
     Route("PUT POST", "/v1/client/allocation/{id}/signal", alloc_signal),

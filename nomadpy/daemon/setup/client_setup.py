@@ -29,11 +29,13 @@ from nomadpy.agent.ingress.controller import IngressController
 from nomadpy.agent.ingress.haproxy import Haproxy
 from nomadpy.agent.ingress.settings import ingress_settings
 from nomadpy.agent.network import task_interfaces
+from nomadpy.agent.node.unsaved_data import UnsavedDataHook
 from nomadpy.agent.overlay.controller import Overlay
 from nomadpy.agent.perimeter.guard import PerimeterGuard
 from nomadpy.agent.perimeter.kernel import PerimeterKernel
 from nomadpy.agent.policy.enforcer import PolicyEnforcer
 from nomadpy.agent.policy.kernel import PolicyKernel
+from nomadpy.agent.policy.raw_sockets import RawSocketsHook
 from nomadpy.agent.policy.registry_hook import RegistryHook
 from nomadpy.agent.proxy.controller.client import ProxyClient
 from nomadpy.agent.proxy.controller.local_allocations import Residents
@@ -264,6 +266,8 @@ class ClientParts:
                     ),
                     tasks=(
                         TaskApiHook(self._task_sockets),
+                        RawSocketsHook(caller, lambda: _proof(agent)),
+                        UnsavedDataHook(drivers),
                         *containers,
                         *([read_only_logs.ReadOnlyLogsHook()] if protects_logs else []),
                         *(

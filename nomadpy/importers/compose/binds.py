@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os.path
 import posixpath
+import re
 import shlex
 from typing import NamedTuple
 
@@ -30,6 +31,8 @@ PLACEHOLDERS = frozenset((".gitkeep", ".keep", ".gitignore"))
 _VARIABLE_BUDGET_BYTES = 40 * 1024
 """Leaves room in a service's variable for base64 and for its secrets. Further files go to the image store."""
 _CLOCK_FILES = ("/etc/localtime", "/etc/timezone")
+_DATA_NAME = re.compile(r".*\.(db3?|sqlite3?|rdb|log)|acme\.json")
+_CONFIG_NAME = re.compile(r".*\.(conf|cfg|cnf|css|env|html|ini|js|php|py|sh|sql|toml|xml|ya?ml)")
 
 
 class Use(NamedTuple):
@@ -73,12 +76,16 @@ class Bind:
         self._key = relative if self._in_project else posixpath.normpath(mount.source)
         self._volume = self._volume_name()
         self._reseeds = bool(self._storage.reseed & {self._absolute, self._volume})
+        self.is_writable_copy = False
+        """Set by `convert` for a file of the release that the container may change."""
 
     def convert(self) -> list[Mount] | list[File]:
         """Return what the container gets. Raises InvalidRequestError."""
         is_clock = self._inputs.compose_semantics and self._path in _CLOCK_FILES
         is_local = is_clock or not self._mount.source.startswith("/") or self._is_project_file()
         size = self._inputs.size(self._path) if is_local else None
+        if self._is_written and not is_clock and (mounts := self._file_volume(size)):
+            return mounts
         holds_no_data = self._mount.read_only or is_clock or not self._inputs.compose_semantics
         if size is not None and size <= MAX_CARRIED_BYTES and holds_no_data:
             return self._file(size)
@@ -119,15 +126,73 @@ class Bind:
         converted: list[Mount] | list[File] = []
         if size > min(MAX_CARRIED_BYTES, self._remaining_bytes) and (
             # A large, writable binary file is probably a database.
-            self._mount.read_only or b"\0" not in self._inputs.load(self._path)
+            self._mount.read_only
+            or self._keeps_writes()
+            or b"\0" not in self._inputs.load(self._path)
         ):
             converted = self._as_image(file=os.path.basename(self._path))
         if not converted and size <= MAX_CARRIED_BYTES:
             content = self._inputs.content(self._path, self._entry)
             converted = [_embedded_file(self._mount.target, content)]
         if converted and not self._mount.read_only:
-            self._entry.differs("the container gets a read-only copy of the file")
+            self.is_writable_copy = self._keeps_writes() and self._path not in _CLOCK_FILES
+            if not self.is_writable_copy:
+                self._entry.differs("the container gets a read-only copy of the file")
+            elif len(self._uses) > 1:
+                self._entry.differs(
+                    f"each service gets its own copy; if they must see each other's writes, run {self._reseed_hint()}"
+                )
         return converted
+
+    def _keeps_writes(self) -> bool:
+        is_supported = "writable_copies" not in self._inputs.cluster.missing_options
+        is_supported |= any(old.kind == "files" and not old.read_only for old in self._running)
+        return is_supported and self._storage.creates_volumes and self._storage.uploader is not None
+
+    def _file_volume(self, size: int | None) -> list[Mount]:
+        """Return the volume of a file that holds data. A checkout need not have a file that is in one already."""
+        storage, base = self._storage, self._project.scoped(f"file-{identifier(f'/{self._key}')}")
+        current, seed = storage.deployed.generation(base), None
+        reseeds = bool(storage.reseed & {self._absolute, base})
+        if size is not None and self._keeps_writes():
+            seed = self._file_seed(size, is_new=not current, reseeds=reseeds)
+        if not (seed or current):
+            return []
+        if size is None and not (
+            self._inputs.is_file(self._path) or is_absent(self._inputs, self._path)
+        ):
+            return []  # It is a directory now.
+        if seed and reseeds:
+            storage.replaced |= {self._absolute, base, self._deployed_host_path()}
+        elif reseeds:
+            raise self._entry.error("cannot be reseeded: it must be a readable file")
+        name = storage.volume(base, seed, replace=bool(seed and current))
+        storage.paths[f"file:{self._key}"] = Backing("volume", base)
+        note = f'it is kept in the volume "{name}"'
+        if seed and seed.written:
+            note = f"the service has written to the file, so {note}"
+        elif not seed and self._has_changed(name):
+            note = f"the file has changed locally, but {note}"
+        self._entry.differs(
+            f"{note}. To deploy the local file, add :ro or run {self._reseed_hint()}"
+        )
+        subpath = os.path.basename(self._path)
+        return [self._mount._replace(kind="volume", source=name, subpath=subpath)]
+
+    def _file_seed(self, size: int, *, is_new: bool, reseeds: bool) -> Seed | None:
+        seed, name = Seed(self._scan().digest, self._path), os.path.basename(self._path)
+        if not reseeds:
+            is_mounted = not is_new and any(old.kind == "volume" for old in self._running)
+            if is_mounted or self._deployed_host_path():
+                return None
+            places = {(slug(use.task), use.target) for use in self._uses}
+            for file in self._storage.written_files():
+                if (file.task, file.path) in places and file.content is not None:
+                    return seed._replace(written=file)
+        is_placeholder = not size and not _CONFIG_NAME.fullmatch(name)
+        is_sqlite = self._inputs.load(self._path).startswith(b"SQLite format 3\0")
+        is_data = is_placeholder or is_sqlite or _DATA_NAME.fullmatch(name)
+        return seed if seed.origin and (reseeds or (is_new and is_data)) else None
 
     def _project_directory(self) -> list[Mount] | list[File]:
         storage = self._storage

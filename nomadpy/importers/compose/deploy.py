@@ -125,9 +125,14 @@ def _resources(service: Field, container: Container, *, swarm: bool) -> None:
     container.options["pids_limit"] = max(0, pids.integer(least=-1))
     if pids.integer(least=-1) < 0:
         pids.differs("the node's default limit applies; set a number to raise it")
-    for device in reserved["devices"]:
+    gpus = service["gpus"]
+    if gpus.is_text:
+        gpus.approximate("the task gets one GPU")
+        container.gpus += 1
+    requests = gpus.children()
+    for device in (*reserved["devices"], *requests):
         device.accept(driver="nvidia")
-        if "gpu" not in device["capabilities"].texts():
+        if "gpu" not in device["capabilities"].texts() and device not in requests:
             device.skip("GPUs are the only supported devices")
         elif device["count"].text("all") in ("all", "-1"):
             device.differs("the task gets one GPU")

@@ -8,6 +8,7 @@ from nomadpy.importers.source import Field, below
 
 PLAIN_NAME = re.compile(r"[\w./-]+")
 TAGS = ("!override", "!reset")
+HOOKS = ("post_start", "pre_stop")
 _REPLACED = ("command", "entrypoint", "healthcheck.test")
 """Lists that a later file replaces. All others are appended to."""
 _ONE_OR_MANY = ("env_file", "dns", "dns_search", "tmpfs")
@@ -23,6 +24,8 @@ def normalize(service: Field) -> None:
     if not service["build"].is_text:
         for key in ("args", "labels", "additional_contexts"):
             _make_map(service["build"][key])
+    for hook in (hook for kind in HOOKS for hook in service[kind]):
+        _make_map(hook["environment"])
     _make_host_list(service["extra_hosts"])
 
 

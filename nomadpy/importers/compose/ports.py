@@ -11,7 +11,10 @@ from nomadpy.importers.model import Container, Endpoint, Group, Secret, Workload
 from nomadpy.importers.source import Field
 from nomadpy.models.network.service_tags import CLIENT_ADDRESS_TAG, MAX_GATED_PORTS
 
-MAX_RANGE = 100
+MAX_RANGE = 512
+"""Each published port is a service, and a job can have 1,000."""
+_MAX_CHECKED_PORTS = 100
+"""Each port runs its own copy of the health check."""
 USUAL_PORTS = {
     "elasticsearch": 9200, "httpd": 80, "mariadb": 3306, "memcached": 11211, "minio": 9000, "mongo": 27017, "mysql": 3306,
     "nats": 4222, "nginx": 80, "postgis": 5432, "postgres": 5432, "rabbitmq": 5672, "redis": 6379, "valkey": 6379,
@@ -28,6 +31,7 @@ class _Mapping(NamedTuple):
     udp: bool = False
     address: str = ""
     on_host: bool = False
+    is_checked: bool = True
 
 
 def connect(project: Project, workloads: dict[str, Workload]) -> None:
@@ -160,6 +164,8 @@ def _mappings(entry: Field, *, routed: bool) -> list[_Mapping]:
         raise entry.error("has port ranges of different lengths")
     if len(container_ports) < len(outside):
         entry.differs("only the first port in the range is published")
+    if len(container_ports) > _MAX_CHECKED_PORTS:
+        entry.differs("the ports of such a large range get traffic even if a health check fails")
     if address in ("0.0.0.0", "::", "[::]"):  # noqa: S104 - compared, not bound
         address = ""
     if address and not on_host:
@@ -171,7 +177,7 @@ def _mappings(entry: Field, *, routed: bool) -> list[_Mapping]:
             "other services must use the published UDP port; they cannot reach it by name"
         )
     return [
-        _Mapping(*pair, udp, address, on_host)
+        _Mapping(*pair, udp, address, on_host, len(container_ports) <= _MAX_CHECKED_PORTS)
         for pair in zip(container_ports, outside, strict=False)
     ]
 
@@ -181,7 +187,7 @@ def _numbers(text: str, entry: Field) -> list[int]:
     first, last = (int(match[1]), int(match[2] or match[1])) if match else (0, 0)
     if not 0 < first <= last < min(65536, first + MAX_RANGE):
         raise entry.error(
-            f"must be a port from 1 to 65535, or a range of at most {MAX_RANGE} ports"
+            f"must be a port from 1 to 65535, or a range of at most {MAX_RANGE} ports; for more, replace `ports` with `network_mode: host`"
         )
     return list(range(first, last + 1))
 
@@ -214,5 +220,6 @@ def _add(mapping: _Mapping, entry: Field, workload: Workload, hosts: list[str]) 
             mapping.udp,
             published,
             local=bool(mapping.address),
+            is_checked=mapping.is_checked,
         )
     )

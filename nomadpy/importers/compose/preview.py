@@ -21,7 +21,7 @@ def isolate(stack: str, workload: Workload) -> None:
             f"would share the node's ports with other copies. {_OVERRIDE}"
         )
     for mount in (mount for container in group.containers for mount in container.mounts):
-        if mount.kind in ("external", "host") and not mount.read_only:
+        if mount.kind in ("external", "host", "nfs") and not mount.read_only:
             raise service["volumes"].error(
                 f'would let a preview write to "{mount.source}", which other copies use. {_OVERRIDE}'
             )

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import copy
 
+from nomadpy.importers.compose.merging import HOOKS
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.docker import SHELL
 from nomadpy.importers.jobs.stack import MAX_VARIABLE_BYTES
@@ -37,6 +38,14 @@ def hide_values(project: Project, workloads: dict[str, Workload]) -> None:
                 container.actions[name] = _words(
                     container, name, command, service[f"x-nomadpy-{name}"]
                 )
+            for kind in HOOKS:
+                for at, hook in enumerate(container.options.get(kind, ())):
+                    name = f"command_{kind}_{at}"
+                    hook["command"] = _words(container, name, hook["command"], service[kind])
+                    hook["env"] = [
+                        _hidden(container, f"{name}_env_{n}", text)
+                        for n, text in enumerate(hook["env"])
+                    ]
             for check in container.checks:
                 test = service["healthcheck"]["test"]
                 if _has_variables(test):

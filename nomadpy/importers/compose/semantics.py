@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from nomadpy.importers.compose.deploy import has_restart_setting, update_of
 from nomadpy.importers.compose.project import Project
+from nomadpy.importers.jobs.tasks import nfs_mounts
 from nomadpy.importers.model import (
     ARCHITECTURES,
     DRAIN_S,
@@ -16,13 +17,14 @@ from nomadpy.importers.model import (
     Workload,
 )
 from nomadpy.importers.source import Field
-from nomadpy.importers.target import RESERVED_MB
+from nomadpy.importers.target import NEWER_OPTIONS, RESERVED_MB
 from nomadpy.jobspec.docker_needs import ALLOW_LISTS, ALLOWED_PATHS, needs_of
 from nomadpy.models.access.grant import (
     GRANTS_ATTRIBUTE,
     granted_to,
 )
 from nomadpy.models.allocations import interruptions
+from nomadpy.models.nodes.node import DOCKER_OPTIONS_ATTRIBUTE
 
 DEFAULT_RESERVATION_MB = 300
 """A deployed service that reserves this much keeps doing so, because a change would replace it."""
@@ -201,12 +203,16 @@ def add_placement(project: Project, workload: Workload) -> None:
         )
     granted = granted_to(project.inputs.stack_name(workload.id), project.inputs.cluster.grants)
     for container in group.containers:
+        if options := ",".join(filter(container.options.get, NEWER_OPTIONS)):
+            group.rules.append(Rule(f"attr.{DOCKER_OPTIONS_ATTRIBUTE}", "set_contains", options))
         paths = [
             f"{mount.source}::{'ro' if mount.read_only else 'rw'}"
             for mount in container.mounts
             if mount.kind == "host"
         ]
-        for need in needs_of({**container.options, "volumes": paths}):
+        for need in needs_of(
+            {**container.options, "volumes": paths, "mounts": nfs_mounts(container)}
+        ):
             if need.access in granted:
                 group.rules.append(Rule(f"attr.{GRANTS_ATTRIBUTE}", "=", "true"))
             elif project.inputs.cluster.allowed_paths.intersection(need.allowing_paths):

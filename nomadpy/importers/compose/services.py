@@ -12,18 +12,19 @@ from nomadpy.importers.compose.data_protection import backup_commands
 from nomadpy.importers.compose.deploy import add_deployment
 from nomadpy.importers.compose.extensions import SCHEDULE, add_schedule, report_unknown_keys
 from nomadpy.importers.compose.images import add_pin, image_of
-from nomadpy.importers.compose.merging import PLAIN_NAME
+from nomadpy.importers.compose.merging import HOOKS, PLAIN_NAME
 from nomadpy.importers.compose.networks import join_network, stay_outside_network
 from nomadpy.importers.compose.ports import connect, gate_ports
 from nomadpy.importers.compose.private_values import hide_values
 from nomadpy.importers.compose.project import Project
+from nomadpy.importers.compose.quoting import normalize_value, split_command
 from nomadpy.importers.compose.routes import (
     add_routes,
     expose_services,
     refuse_unconverted,
     report_labels,
 )
-from nomadpy.importers.compose.storage import add_storage, size_bytes
+from nomadpy.importers.compose.storage import add_storage, inherit_volumes, size_bytes
 from nomadpy.importers.compose.variables import UNSET
 from nomadpy.importers.docker import (
     NEEDS_PRIVILEGED,
@@ -45,10 +46,9 @@ REASONS = {
     "pid ipc uts cgroup userns_mode": "namespaces are not shared with the host or other services; use a job file for that",
     "networks": "only services in the cluster network are isolated, with `nomadpy up` or -semantics=compose",
     "ipam ipv4_address ipv6_address": "addresses are assigned by the cluster; services reach each other by name",
-    "devices platform": "Swarm ignores it; use `nomadpy up` or -semantics=compose",
+    "devices platform volumes_from post_start pre_stop": "Swarm ignores it; use `nomadpy up` or -semantics=compose",
     "rollback_config": "rollbacks use the update_config settings",
-    "driver driver_opts": "volumes are directories on a single node, and networks are part of the cluster network",
-    "volumes_from": "mount the same named volume in both services",
+    "driver driver_opts": "volumes are directories on a single node or, with `nomadpy up`, NFS shares with common options, and networks are part of the cluster network",
     "secrets configs volumes": "no service uses them",
     "window": "restarts are counted over the task's lifetime",
 }
@@ -120,6 +120,7 @@ def read(inputs: Inputs) -> list[Workload]:
 
 
 def _as_in_compose(project: Project, workloads: dict[str, Workload]) -> None:
+    inherit_volumes(project, {name: workload.groups[0] for name, workload in workloads.items()})
     semantics.share_networks(project, workloads)
     connect(project, workloads)
     converted = add_routes(workloads)
@@ -163,12 +164,13 @@ def _waits(project: Project, service: Field) -> list[Wait]:
 
 def _container(project: Project, name: str, service: Field) -> Container:
     swarm = not project.inputs.compose_semantics
+    split = words if swarm else split_command
     container = Container(
         slug(name),
         image=image_of(project, name, service),
         # An empty entrypoint clears the image's entrypoint, which Docker expects as [""].
-        entrypoint=words(service["entrypoint"]) or ([""] if service["entrypoint"] else []),
-        args=words(service["command"]),
+        entrypoint=split(service["entrypoint"]) or ([""] if service["entrypoint"] else []),
+        args=split(service["command"]),
         env=_environment(project, slug(name), service),
         user=service["user"].text(),
         work_dir=service["working_dir"].text(),
@@ -186,10 +188,32 @@ def _container(project: Project, name: str, service: Field) -> Container:
     if not swarm:
         if service["network_mode"].value == "host":
             container.options["hostname"] = service["hostname"].text()
+            service["network_mode"].differs("raw sockets, as for ping, need NET_RAW in cap_add")
         container.options["devices"] = list(filter(None, map(_device, service["devices"])))
+        _add_hooks(project, service, container)
     add_storage(project, service, container)
     note_service(project, service, container)
     return container
+
+
+def _add_hooks(project: Project, service: Field, container: Container) -> None:
+    for kind in HOOKS:
+        if kind in project.inputs.cluster.missing_options:
+            service[kind].skip("not every node supports it; upgrade the cluster")
+            continue
+        for hook in service[kind]:
+            hook.accept(privileged="false")
+            env = _environment(project, container.name, hook)
+            options = {
+                "command": split_command(hook["command"]),
+                "user": hook["user"].text(),
+                "work_dir": hook["working_dir"].text(),
+                "env": [f"{name}={value}" for name, value in env.items()],
+            }
+            container.options.setdefault(kind, []).append(options)
+    if container.options.get("pre_stop"):
+        # The driver gives the commands half of the timeout.
+        container.stop_wait_s = 2 * (container.stop_wait_s or 10)
 
 
 def _env_file(project: Project, task: str, entry: Field) -> dict[str, str]:
@@ -217,6 +241,8 @@ def _environment(project: Project, task: str, service: Field) -> dict[str, str]:
     for entry in service["env_file"].each():
         env |= _env_file(project, task, entry)
     for name, entry in service["environment"].entries().items():
+        if project.inputs.compose_semantics:
+            normalize_value(entry)
         if ".Task.Slot" in entry.text():
             entry.differs("instance indexes start at 0, while Swarm slots start at 1")
         if entry or name in project.variables:

@@ -20,9 +20,10 @@ from nomadpy.importers.compose.checkout import note_lookups, note_mount
 from nomadpy.importers.compose.data_protection import REPLICATION, replication_of
 from nomadpy.importers.compose.mount_options import note_unsupported, note_unsupported_volume
 from nomadpy.importers.compose.project import Project
-from nomadpy.importers.model import Container, File, Mount, Secret, identifier, slug
+from nomadpy.importers.model import Container, File, Group, Mount, Secret, Wait, identifier, slug
 from nomadpy.importers.source import Field, Lookup
 from nomadpy.importers.stack_storage import base_name
+from nomadpy.jobspec.docker_needs import nfs_share
 from nomadpy.models.jobs.preview import is_preview
 from nomadpy.runtime.errors import InvalidRequestError
 
@@ -69,6 +70,48 @@ def add_storage(project: Project, service: Field, container: Container) -> None:
     container.files.sort(key=lambda file: file.copied_with is not None)
     if project.inputs.compose_semantics:
         _add_image_volumes(project, service, container)
+
+
+def inherit_volumes(project: Project, groups: dict[str, Group]) -> None:
+    """Apply `volumes_from`. groups: by service name."""
+    pending = set(groups)
+
+    def inherit(name: str) -> None:
+        pending.discard(name)
+        service, heir = project.services[name], groups[name].containers[0]
+        own = {posixpath.normpath(_target("volumes", entry)) for entry in service["volumes"]}
+        for entry in service["volumes_from"]:
+            source, _, mode = entry.text().partition(":")
+            if source not in groups or source == name or mode not in ("", "ro", "rw"):
+                entry.skip("only SERVICE[:ro] of another active service is supported")
+                continue
+            if source in pending:
+                inherit(source)
+            _copy_mounts(groups[source].containers[0], heir, own, read_only=mode == "ro")
+            if source not in service["depends_on"].entries():
+                groups[name].waits.append(Wait(project.scoped(source), "running"))
+            if groups[name].count > 1 and any(mount.kind == "member" for mount in heir.mounts):
+                entry.differs("only instances with the same index share an anonymous volume")
+
+    while pending:
+        inherit(min(pending))
+
+
+def _copy_mounts(owner: Container, heir: Container, own: set[str], *, read_only: bool) -> None:
+    mounts = [mount for mount in owner.mounts if posixpath.normpath(mount.target) not in own]
+    files = [f for f in owner.files if posixpath.normpath((f.copied_with or f).target) not in own]
+    targets = {posixpath.normpath(item.target) for item in mounts} | {file.target for file in files}
+    heir.files = [file for file in heir.files if file.target not in targets] + files
+    heir.mounts = [
+        mount for mount in heir.mounts if posixpath.normpath(mount.target) not in targets
+    ]
+    heir.mounts += [
+        mount._replace(read_only=read_only or mount.read_only, seeded=False) for mount in mounts
+    ]
+    copies = set() if read_only else targets.intersection(owner.options.get("writable_copies", ()))
+    heir.options["writable_copies"] = sorted(
+        {*heir.options.get("writable_copies", ())} - targets | copies
+    )
 
 
 def named_volumes(project: Project) -> set[str]:
@@ -131,7 +174,11 @@ def _volume(
         entry.differs("only the ro and rw options are imported")
     if kind == "bind":
         uses, used = _bind_uses(project), stored_bytes(container.files)
-        return Bind(project, entry, mount, uses=uses, used_bytes=used).convert()
+        bind = Bind(project, entry, mount, uses=uses, used_bytes=used)
+        items = bind.convert()
+        if bind.is_writable_copy:
+            container.options.setdefault("writable_copies", []).append(mount.target)
+        return items
     if kind == "tmpfs":
         size = size_bytes(entry["tmpfs"]["size"])
         options = [f"size={size}"] if size else []
@@ -207,12 +254,20 @@ def _bind_uses(project: Project) -> list[Use]:
                     if kind == "bind":
                         path = os.path.abspath(project.path(mount.source, entry))
                         _USES[project].append(Use(name, path, mount.target, mount.read_only))
+        for name, service in project.services.items():
+            owners = [text.partition(":")[0] for text in service["volumes_from"].texts()]
+            _USES[project] += [
+                use._replace(task=name) for use in _USES[project] if use.task in owners
+            ]
     return _USES[project]
 
 
 def _named(project: Project, entry: Field, mount: Mount) -> Mount:
     volume = project.declared("volumes", mount.source, entry)
     volume.accept(driver="local")
+    options = {key: str(item.value or "") for key, item in volume["driver_opts"].entries().items()}
+    if not any(options.values()):
+        volume.ignore("driver_opts")
     name = volume["name"].text()
     if _is_external(volume):
         volume.differs("a node must have a host volume with this name")
@@ -223,6 +278,12 @@ def _named(project: Project, entry: Field, mount: Mount) -> Mount:
         if not volume["external"].is_text:
             name = volume["external"]["name"].text(name)
         return Mount("external", name or mount.source, mount.target, mount.read_only)
+    # A share that was deployed as a host volume has its data there.
+    is_new = not project.storage.deployed.generation(_cluster_name(project, mount.source, volume))
+    share = nfs_share(options) if project.inputs.compose_semantics else ""
+    if share and is_new and not _subpath(entry):
+        volume["driver_opts"].approximate("an NFS share needs a grant, and is not backed up")
+        return mount._replace(kind="nfs", source=share, nfs_options=tuple(options.items()))
     volume_name = project.storage.docker_volume(
         _cluster_name(project, mount.source, volume), mount.source
     )

@@ -64,6 +64,8 @@ def _value(expression: str, known: Mapping[str, str], where: Field, depth: int) 
     name, colon, operator, other = match.groups("")
     is_set = bool(known.get(name)) if colon else name in known
     where.lookups.append(Lookup(name, known.get(name), other if operator == "-" else ""))
+    if name == "COMPOSE_PROJECT_NAME" and name not in known:
+        where.differs(f"only Docker Compose sets {name} by itself; add it to .env")
     if operator == "+":
         return substitute(other, known, where, depth + 1) if is_set else ""
     if is_set:

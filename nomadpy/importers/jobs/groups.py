@@ -172,7 +172,9 @@ def _scaling(scaling: Scaling) -> Block:
 
 def _storage(group: Group) -> Iterator[Block]:
     mounts = [mount for task in group.containers for mount in task.mounts]
-    disk_mb = group.disk_mb + sum(mount.size_bytes for mount in mounts) / MIB
+    copied = {path for task in group.containers for path in task.options.get("writable_copies", ())}
+    sizes = (mount.size_bytes * (2 if mount.target in copied else 1) for mount in mounts)
+    disk_mb = group.disk_mb + sum(sizes) / MIB
     size_mb = math.ceil(disk_mb) + _LOGS_MB * len(group.containers)
     if disk_mb and size_mb > _DEFAULT_DISK_MB:
         yield Block("ephemeral_disk", size=size_mb)
@@ -224,7 +226,7 @@ def _services(group: Group, workload: Workload, names: Names) -> Iterator[Block]
         elif endpoint.allow:
             service.add("proxy", allow=endpoint.allow)
         # A failing check removes every port from service, but should restart the task only once.
-        for number, (task, check) in enumerate(checks, 1):
+        for number, (task, check) in enumerate(checks if endpoint.is_checked or at == 0 else (), 1):
             service.blocks.append(_check(check, task, number, restarts=check.restarts and at == 0))
         yield service
         # A service has one `ingress` block, so each route gets a service of its own.

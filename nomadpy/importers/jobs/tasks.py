@@ -22,6 +22,7 @@ from nomadpy.importers.model import (
     identifier,
     slug,
 )
+from nomadpy.jobspec.docker_needs import nfs_volume
 from nomadpy.models.jobs.lifecycle import START_AFTER
 from nomadpy.runtime.errors import InvalidRequestError
 
@@ -160,7 +161,10 @@ def _docker(container: Container, group: Group, hosts: list[str]) -> Block:
         work_dir=container.work_dir,
         network_mode="host" if group.network == "host" else "",
         volumes=_binds(container, group),
-        seed_volumes=[mount.target for mount in container.mounts if mount.seeded],
+        mounts=nfs_mounts(container),
+        seed_volumes=[
+            mount.target for mount in container.mounts if mount.seeded and mount.kind != "nfs"
+        ],
         **options,
     )
     for mount in container.mounts:
@@ -169,6 +173,23 @@ def _docker(container: Container, group: Group, hosts: list[str]) -> Block:
         elif mount.subpath:
             config.add("volume_subpath", target=mount.target, path=mount.subpath)
     return config
+
+
+def nfs_mounts(container: Container) -> list[dict[str, object]]:
+    """Return the `mounts` option for a container's NFS shares."""
+    return [
+        {
+            "source": nfs_volume(dict(mount.nfs_options)),
+            "target": mount.target,
+            "readonly": mount.read_only,
+            "volume_options": {
+                "no_copy": not mount.seeded,
+                "driver_config": {"name": "local", "options": dict(mount.nfs_options)},
+            },
+        }
+        for mount in container.mounts
+        if mount.kind == "nfs"
+    ]
 
 
 def scratch_names(group: Group) -> list[str]:

@@ -34,6 +34,7 @@ class Scalar(NamedTuple):
     text: str
     value: str | int | float | bool | None
     place: Place
+    is_unquoted: bool = False
 
 
 class Items(NamedTuple):
@@ -275,7 +276,7 @@ class _Yaml:
                 f"{self._name}:{location.line},{location.column}: the value does not match its tag"
             ) from None
         if isinstance(raw, yaml.ScalarNode) and isinstance(value, str | int | float | None):
-            return Scalar(raw.value, value, location)
+            return Scalar(raw.value, value, location, not raw.style)
         raise InvalidRequestError(
             f"{self._name}:{location.line},{location.column}: a job cannot contain a value of type {type(value).__name__}"
         )

@@ -12,9 +12,10 @@ from nomadpy.models.calls.base import Call
 GRANTS_FORMAT = 13
 GRANTS_ATTRIBUTE = "driver.docker.allow_grants"
 """Whether a node honors grants: "true" or "false". Older nodes lack it, and honor none."""
-FORMS = "path=PATH, path=PATH:ro, device=/dev/NAME, cap=NAME, security-opt=OPTION, log-driver=NAME, runtime=NAME or privileged"
+FORMS = "path=PATH, path=PATH:ro, device=/dev/NAME, cap=NAME, security-opt=OPTION, log-driver=NAME, runtime=NAME, nfs=HOST:PATH or privileged"
 _ACCESS = re.compile(
     r"privileged|cap=[a-z_]+|(?:security-opt|log-driver|runtime)=[\w.:=/-]+"
+    r"|nfs=[\w.:-]+:/[^$*,]*"
     r"|path=(?P<path>/(?!/)[^:$*]*)(?::ro)?|device=(?P<device>/dev/(?!shm/)[^$*]+)"
 )
 
@@ -34,6 +35,7 @@ class NodeGrants(Call, frozen=True, kw_only=True):
 
     index: int
     grants: list[Grant]
+    is_team: bool = True
 
 
 def access_error(access: str) -> str:

@@ -6,6 +6,8 @@ JOB_FILE_KEY = "nomadpy_job_file"
 """The job meta key that marks a job as not imported, so its variables belong to the user."""
 MAX_GRACE_PERIOD_S = 24 * 3600
 """The limit on an imported job's `kill_timeout`, unless the operator sets `client.max_kill_timeout`."""
+UNSAVED_DATA_EVENT = "Unsaved Data"
+"""The type of the task event about data outside a container's volumes."""
 RECORD_PREFIX = "nomad/jobs/~stack-"
 """Starts the path of the variable that holds a stack's record."""
 KEPT_IMAGES_ITEM = "images"

@@ -21,6 +21,9 @@ ALLOC_STATS = on_node("ClientAlloc.Stats", calls.NodeRead, "namespace:read-job",
 ALLOC_CHECKS = on_node(
     "ClientAlloc.Checks", calls.NodeRead, "namespace:read-job", authorize=on_alloc
 )
+ALLOC_WRITTEN_FILES = on_node(
+    "ClientAlloc.WrittenFiles", calls.NodeRead, "namespace:submit-job", authorize=on_alloc
+)
 ALLOC_GARBAGE_COLLECT = on_node(
     "ClientAlloc.GarbageCollect",
     calls.NodeRead,

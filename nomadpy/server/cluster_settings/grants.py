@@ -62,7 +62,9 @@ class GrantEndpoints:
             return Found(index=state.table_index(CLUSTER_SETTINGS.name), value=rows)
 
         result = await self._queries.find(request.options, [_WATCH], read)
-        return NodeGrants(index=result.index, grants=result.value)
+        namespace = self._core.snapshot().namespace(namespace_of(request))
+        is_team = namespace is None or namespace.team is not None
+        return NodeGrants(index=result.index, grants=result.value, is_team=is_team)
 
     async def grant(self, context: CallContext, request: calls.Write) -> Answer:
         """Store a grant. The stack does not have to exist yet."""

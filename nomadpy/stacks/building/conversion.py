@@ -6,7 +6,7 @@ import contextlib
 import dataclasses
 import os
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from functools import cached_property
+from functools import cache, cached_property
 
 from nomadpy.api_client.client import Client, Read, escaped
 from nomadpy.api_client.errors import ApiError, CliError
@@ -33,7 +33,7 @@ from nomadpy.stacks.building.pins import ImageRequest, Pinner
 from nomadpy.stacks.building.private_values import ValueHider
 from nomadpy.stacks.building.sources import Sources
 from nomadpy.stacks.cluster import may_mount, node_architecture, supports_release_files
-from nomadpy.stacks.data_changes import replaces_allocations
+from nomadpy.stacks.data_changes import replaces_allocations, written_files
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.jobs import job_tasks, task_names
 from nomadpy.stacks.lock import DeployLock
@@ -62,6 +62,9 @@ class ComposeConversion:
         self._creates_volumes = True
         self.identity: ProjectIdentity | None = None
         self._warned: set[str] = set()
+        self._written_files = cache(
+            lambda: [file for job in self.state.specs for _, file in written_files(client, job)]
+        )
 
     @cached_property
     def state(self) -> StackState:
@@ -89,7 +92,7 @@ class ComposeConversion:
         )
         if options and not self._sources.ignore_mount_options:
             head = "No changes were made, because new mounts have unsupported options, and would behave differently:"
-            tail = "For a network share, use an external volume. To mount them without these options, add -ignore-mount-options."
+            tail = "For a network share other than plain NFS, use an external volume. To mount them without these options, add -ignore-mount-options."
             raise CliError(each_line([head, *options, tail]))
 
     @cached_property
@@ -130,6 +133,7 @@ class ComposeConversion:
         if not self.inputs.compose_semantics:
             return self._convert(provide)[0] if self._pins else draft
         self._images.dry_run = False
+        self._written_files.cache_clear()
         self._inspect_images(draft, inspected or {})
         job_ids = {job.id for job in draft.jobs}
         stack = self._release(provide, job_ids)
@@ -252,6 +256,7 @@ class ComposeConversion:
             frozen_tasks=tasks - state.record.protected_tasks - self._replaced_tasks,
             docker_volumes=docker_volumes,
             copy_docker_volumes=options.copy_volumes,
+            written_files=self._written_files,
         )
 
     @cached_property

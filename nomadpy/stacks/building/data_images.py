@@ -21,6 +21,7 @@ from nomadpy.importers.compose.binds import PLACEHOLDERS
 from nomadpy.importers.stack_storage import Tree
 from nomadpy.local.images import push_archive
 from nomadpy.models.images import DATA_DIRECTORY, MAX_IMAGE_BYTES
+from nomadpy.models.nodes.stats import WrittenFile
 from nomadpy.runtime.printable import one_line, size
 from nomadpy.stacks.cluster import node_architecture
 from nomadpy.stacks.requests import create_namespace
@@ -116,6 +117,14 @@ def write_layer(path: str, layer: IO[bytes]) -> None:
     with tarfile.open(fileobj=layer, mode="w") as archive:
         for name, file, _ in _walk(path):
             archive.add(file, f"{_ROOT}/{name}".rstrip("/"), recursive=False)
+
+
+def write_file_layer(name: str, file: WrittenFile, layer: IO[bytes]) -> None:
+    """Like `write_layer`, for a file that a service has written."""
+    info, content = tarfile.TarInfo(f"{_ROOT}/{name}"), file.content or b""
+    info.uid, info.gid, info.mode, info.size = file.user, file.group, file.mode, len(content)
+    with tarfile.open(fileobj=layer, mode="w") as archive:
+        archive.addfile(info, io.BytesIO(content))
 
 
 def _walk(path: str) -> Iterator[tuple[str, str, os.stat_result]]:

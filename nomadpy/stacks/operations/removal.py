@@ -77,6 +77,13 @@ def take_down(
                 confirm([volume.name for volume in doomed])
         for job in state.jobs.values():
             for loss in discarded(client, state, job, None):
+                if loss.is_file and not volumes:
+                    raise CliError(
+                        one_line(
+                            f"No changes were made: removing {loss.job} {loss}. To keep it, run "
+                            f"`nomadpy up` first. To discard it, run `nomadpy job stop -purge {loss.job}`."
+                        )
+                    )
                 client.warn(one_line(f"{loss.job}: {loss}"))
     # A new instance must not start on a volume that an old one still writes to.
     stop_in_order(client, jobs)

@@ -19,6 +19,7 @@ from nomadpy.models.image_pins import ServiceImage
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import JobListStub
 from nomadpy.runtime.clock import SystemClock
+from nomadpy.stacks.data_changes import unsaved_data
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.history import History
 from nomadpy.stacks.jobs import stack_jobs
@@ -68,6 +69,9 @@ def service_statuses(client: Client, name: str) -> list[ServiceStatus]:
     for job, release in running_releases(client, state, read_history(client, state)):
         health = job.health or JobHealth(state=job.status)
         details = [health.reason] if health.reason else []
+        details += unsaved_data(
+            views(AllocationListStub, live_allocations(client, state.namespace, job.id))
+        )
         if periodic := schedules.get(job.id):
             if last := health.last_run:
                 details.append(f"The last run {last.state} at {from_ns(last.finish_time)[:19]}Z")

@@ -4,7 +4,9 @@ import contextlib
 import itertools
 import json
 import random
+import socket
 import subprocess
+import sys
 
 import pytest
 from msgspec.structs import replace
@@ -15,7 +17,7 @@ from nomadpy.agent.policy.kernel import PolicyKernel, deletes_table, open_events
 from nomadpy.agent.policy.view import Port, View
 from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.models.network.policy import AllocEndpoint, Profile, may_connect
-from tests.support.network_namespaces import own_network
+from tests.support.network_namespaces import Neighbor, own_network
 
 pytestmark = pytest.mark.real_time
 
@@ -175,3 +177,24 @@ def test_a_reload_of_an_older_dump_is_detected(tmp_path):
         kernel.load(ruleset([], []))
         nft("-f", tmp_path / "dump")
         assert not kernel.verify()
+
+
+def test_only_a_connections_own_ends_can_send_icmp_errors_about_it(tmp_path):
+    send = "import socket,sys; s=socket.socket(2,3,1); s.bind((sys.argv[1],0)); s.sendto(bytes.fromhex(sys.argv[2]),(sys.argv[3],0))"
+    peer, stranger = "10.160.0.2", "10.160.0.3"
+    with (
+        own_network(),
+        contextlib.closing(
+            Neighbor(tmp_path / "n", MEMBER.bridge, f"{MEMBER.gateway}/24", f"{peer}/24")
+        ) as tasks,
+        socket.socket(type=socket.SOCK_DGRAM) as connection,
+        socket.socket(type=socket.SOCK_RAW, proto=socket.IPPROTO_ICMP) as errors,
+    ):
+        tasks.run("ip", "address", "add", f"{stranger}/24", "dev", "eth0")
+        PolicyKernel().load(ruleset([port(2), port(3)], [endpoint(peer), endpoint(stranger)]))
+        errors.settimeout(20)
+        connection.sendto(b"x", (peer, 9))
+        unreachable = errors.recv(1000)[20:]
+        for sender in (stranger, peer):
+            tasks.run(sys.executable, "-c", send, sender, unreachable.hex(), MEMBER.gateway)
+        assert errors.recvfrom(1000)[1][0] == peer

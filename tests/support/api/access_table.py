@@ -196,6 +196,7 @@ ROWS = [
     Row("GET", "/v1/allocation/{alloc}/services", "namespace:read-job", missing=404),
     Row("GET", "/v1/allocation/{alloc}/checks", "namespace:read-job", missing=404),
     Row("GET", "/v1/client/allocation/{alloc}/stats", "namespace:read-job", missing=404),
+    Row("GET", "/v1/client/allocation/{alloc}/written-files", "namespace:submit-job", missing=404),
     Row("GET", "/v1/client/allocation/{alloc}/checks", "namespace:read-job", missing=404),
     Row(
         "PUT",

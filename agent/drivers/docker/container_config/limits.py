@@ -64,17 +64,17 @@ def isolation_options(
         # NVIDIA's runtime reads the variable and mounts the devices and libraries in the container.
         result["Runtime"] = policy.nvidia_runtime
     if not config.privileged:
-        result["CapAdd"], result["CapDrop"] = _capabilities(config, policy, task.grants)
+        result["CapAdd"], result["CapDrop"] = _capabilities(config, task, policy)
     return result
 
 
 def _capabilities(
-    config: DockerTaskConfig, policy: DockerPolicy, grants: list[str]
+    config: DockerTaskConfig, task: TaskConfig, policy: DockerPolicy
 ) -> tuple[list[str], list[str]]:
     """Return CapAdd and CapDrop for the allowed defaults, minus cap_drop, plus cap_add."""
     allowed = {_cap(name) for name in policy.allow_caps}
     added = [_cap(name) for name in config.cap_add]
-    allowed.update(name for name in added if f"cap={name}" in grants)
+    allowed.update(name for name in added if f"cap={name}" in task.grants)
     dropped = {_cap(name) for name in config.cap_drop}
     rejected = sorted(name for name in added if name not in allowed and "all" not in allowed)
     if rejected:
@@ -85,6 +85,9 @@ def _capabilities(
         # Docker knows the full set, and removes the ones that are also dropped.
         return ["ALL"], sorted(name.upper() for name in dropped - {"all"})
     base = {name for name in DEFAULT_CAPS if name in allowed or "all" in allowed}
+    # An operator who has removed a default capability does not want another one.
+    if task.raw_sockets and not config.network_mode and base == set(DEFAULT_CAPS):
+        base.add("net_raw")
     kept = set() if "all" in dropped else base - dropped
     return sorted(name.upper() for name in kept | set(added)), ["ALL"]
 

@@ -9,6 +9,8 @@ import posixpath
 from collections.abc import Callable
 from typing import Any
 
+import msgspec
+
 from nomadpy.agent.drivers.base import (
     TaskConfig,
     TaskMount,
@@ -25,6 +27,7 @@ from nomadpy.agent.drivers.docker.policy import (
     DockerTaskConfig,
     Mount,
 )
+from nomadpy.jobspec.docker_needs import nfs_access
 from nomadpy.models.access.grant import (
     is_read_only,
     path_access,
@@ -176,7 +179,7 @@ def _mount(
         options = {"SizeBytes": mount.tmpfs_options.size, "Mode": mount.tmpfs_options.mode}
         result["TmpfsOptions"] = {name: value for name, value in options.items() if value}
     else:
-        if not policy.volumes.enabled:
+        if not policy.volumes.enabled and nfs_access(msgspec.to_builtins(mount)) not in task.grants:
             raise ConfigRefusedError("volumes are not enabled; cannot mount volume")
         volume = mount.volume_options
         result["Source"] = mount.source
