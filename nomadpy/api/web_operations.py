@@ -18,18 +18,19 @@ from nomadpy.api.context import MEBIBYTE, AnyRoute, Api, Route
 from nomadpy.api.dispatch import ENTRY_KEY, Entry
 from nomadpy.api.listener.server import ApiServer
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.request import require, token_of
+from nomadpy.api.request import body_bytes, require, token_of
 from nomadpy.api.response import json_response
 from nomadpy.api.routing import ANY_PATH
 from nomadpy.api.rpc_handlers import read
 from nomadpy.api.ui import SWITCHED_OFF
 from nomadpy.rpc.methods import namespaces
-from nomadpy.runtime.errors import DefiniteError, IndefiniteError, NotFoundError
+from nomadpy.runtime.errors import DefiniteError, IndefiniteError, NotFoundError, TooLargeError
 from nomadpy.workers.pool import WorkerEndedError, WorkerPool, WorkerStartError
 from nomadpy.workers.web_operations import OperationRequest, OperationResult
 
 MAX_PENDING = 32
 MAX_S = 120
+MAX_RESTORE_S = 4 * 3600
 
 
 class WebOperations:
@@ -41,13 +42,17 @@ class WebOperations:
         self._pending: set[asyncio.Task[OperationResult]] = set()
         self._server: ApiServer | None = None
         self._starting = asyncio.Lock()
-        self._workers = WorkerPool(
-            "nomadpy.ui_worker.process",
-            OperationResult,
-            processes=2,
-            max_s=MAX_S,
-            idle_s=60,
-            max_bytes=8 * MEBIBYTE,
+        # A restore must not hold up the pages.
+        self._workers, self._restorers = (
+            WorkerPool(
+                "nomadpy.ui_worker.process",
+                OperationResult,
+                processes=2,
+                max_s=max_s,
+                idle_s=60,
+                max_bytes=8 * MEBIBYTE,
+            )
+            for max_s in (MAX_S, MAX_RESTORE_S)
         )
         self.route = Route("GET PUT", "/ui/api/{operation}/{subject}", self._handle)
 
@@ -57,6 +62,7 @@ class WebOperations:
             task.cancel()
         await asyncio.gather(*self._pending, return_exceptions=True)
         await self._workers.close()
+        await self._restorers.close()
         if self._server is not None:
             await self._server.stop()
 
@@ -69,12 +75,14 @@ class WebOperations:
             await read(api, request, namespaces.GET, namespace)
         else:
             await require(api, request, "namespace:read-job", place=namespace)
+        if len(body := await body_bytes(api, request)) > MEBIBYTE:
+            raise TooLargeError("The request exceeds 1 MiB. Use the CLI.")
         if len(self._pending) >= MAX_PENDING:
             raise DefiniteError(
                 "This agent is busy with other requests from the web UI. Try again.", status=429
             )
         # The listener owns the task: `close` cancels and awaits it.
-        task = asyncio.create_task(self._run(request, namespace))  # noqa: TID251
+        task = asyncio.create_task(self._run(request, namespace, body))  # noqa: TID251
         self._pending.add(task)
         task.add_done_callback(self._pending.discard)
         # Closing the tab must not leave a rollback half done.
@@ -86,7 +94,9 @@ class WebOperations:
         reply.headers["Cache-Control"] = "no-store"
         return reply
 
-    async def _run(self, request: Request, namespace: str) -> OperationResult:
+    async def _run(self, request: Request, namespace: str, body: bytes) -> OperationResult:
+        is_restore = (request.method, request.match_info["operation"]) == ("PUT", "stack-restore")
+        workers = self._restorers if is_restore else self._workers
         server = await self._callback_server()
         try:
             # Only the agent's user can enter the directory.
@@ -102,14 +112,15 @@ class WebOperations:
                     token=token_of(request),
                     address=f"unix://{directory}/api",
                     host=request.headers.get("Host", ""),
+                    body=body,
                 )
                 listener = await server.serve_socket(listening.dup())
                 try:
-                    return await self._workers.request(call)
+                    return await workers.request(call)
                 finally:
                     listener.close()
         except TimeoutError:
-            cause = f"it took more than {MAX_S} seconds"
+            cause = f"it took more than {MAX_RESTORE_S if is_restore else MAX_S} seconds"
         except WorkerEndedError:
             cause = "its worker process exited"
         except (OSError, WorkerStartError) as error:

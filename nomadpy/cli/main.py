@@ -17,7 +17,7 @@ from nomadpy.cli.core.output import say, warn
 from nomadpy.cli.core.unsupported import REASONS, reason
 from nomadpy.cli.registry import COMMANDS, find
 
-_PROJECT_WORDS = ("logs", "exec", "run")
+_PROJECT_WORDS = ("logs", "exec", "run", "stop")
 
 
 def main(argv: Sequence[str] | None = None) -> int:

@@ -58,13 +58,15 @@ class Inputs:
     joins_network: Callable[[str, tuple[str, ...]], bool] = lambda _name, _namespaces: False
     """Returns whether the Kubernetes or Swarm stack with this name and these namespaces uses the cluster network."""
     fallbacks: Fallbacks = field(default_factory=Fallbacks, repr=False)
+    on_read: Callable[[str, bytes, bool], None] = lambda _path, _data, _is_env_file: None
+    """Called for each file whose contents are used."""
 
     def stack_name(self, first_job: str) -> str:
         """Return the stack's name, which defaults to that of the first file or job."""
         stem = os.path.basename(self.paths[0]).partition(".")[0].strip("-")
         return slug(self.name or stem or first_job)
 
-    def content(self, path: str, named_by: Field | None = None) -> bytes:
+    def content(self, path: str, named_by: Field | None = None, *, is_env: bool = False) -> bytes:
         """Read a file. Raises InvalidRequestError."""
         self._opened += 1
         if self._opened > MAX_FILES:
@@ -78,6 +80,7 @@ class Inputs:
             raise InvalidRequestError(f"{path} {message}") from cause
         if len(data) > MAX_FILE_BYTES:
             raise InvalidRequestError(f"{path} is larger than 4 MiB; split it into smaller files")
+        self.on_read(path, data, is_env)
         return data
 
     def size(self, path: str) -> int | None:
@@ -89,10 +92,10 @@ class Inputs:
         except OSError as cause:
             raise InvalidRequestError(f"{path} cannot be read: {cause.strerror}") from cause
 
-    def text(self, path: str, named_by: Field | None = None) -> str:
+    def text(self, path: str, named_by: Field | None = None, *, is_env: bool = False) -> str:
         """Return a file's text, in any self-identifying encoding."""
         try:
-            return read_text(self.content(path, named_by))
+            return read_text(self.content(path, named_by, is_env=is_env))
         except ValueError as problem:
             raise InvalidRequestError(f"{path} {problem}") from problem
 

@@ -5,6 +5,7 @@ The report names fields but never shows their values.
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterable, Iterator, Mapping
 from difflib import get_close_matches
 from typing import NamedTuple
@@ -28,6 +29,11 @@ class Finding(NamedTuple):
     path: str
     kind: str
     reason: str
+
+    @property
+    def key(self) -> str:
+        """Identifies the finding, wherever in the file its field is."""
+        return hashlib.sha256(ascii(self[1:]).encode()).hexdigest()[:8]
 
     def __str__(self) -> str:
         kind = "not imported" if self.kind == NOT_TAKEN else self.kind

@@ -53,6 +53,9 @@ class Checkout:
     mounts: dict[str, MountDefinition] = field(default_factory=dict)
     traits: set[str] = field(default_factory=set)
     """Digests of settings that tell this service from another project's."""
+    indirect: set[str] = field(default_factory=set)
+    """The variables that its build and its env files refer to."""
+    build_only: set[str] = field(default_factory=set)
 
 
 @dataclass

@@ -167,6 +167,10 @@ class StackStorage:
     """An input: the digests to run, by task."""
     pin_max_ages_s: dict[str, float] = field(default_factory=dict)
     """For each task whose `pull_policy` asks for it, how old its pin can be before its tag is resolved again."""
+    shared_variables: dict[str, str] = field(default_factory=dict, repr=False)
+    """The variables in the sections that belong to no service."""
+    findings: set[str] = field(default_factory=set)
+    """The keys of the report's findings."""
 
     def volume(self, name: str, seed: Seed | None = None, *, replace: bool = False) -> str:
         """Return the generation to mount. A new one is filled from `seed`."""

@@ -22,6 +22,7 @@ from nomadpy.acl.permissions import NOTHING, Rights
 from nomadpy.acl.workload import WorkloadRights
 from nomadpy.models import calls
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.attach import AS_ROOT
 from nomadpy.models.calls.to_agents import PortForwardStart
 from nomadpy.models.envelope import ALL_NAMESPACES, DEFAULT_NAMESPACE
 from nomadpy.models.frameworks.framework_calls import AcceptCall
@@ -257,6 +258,8 @@ def exec_in_alloc(
     alloc = objects.alloc(seen.alloc_id)
     if alloc is not None and _shares_node(alloc, seen.task):
         require(("namespace:alloc-node-exec",), rights, alloc.namespace)
+    if alloc is not None and seen.command and seen.command[0] in AS_ROOT:
+        require(("namespace:submit-job",), rights, alloc.namespace)
     return seen
 
 

@@ -42,6 +42,16 @@ def job_urls(client: Client, job: Row, namespace: str) -> list[str]:
     return list(dict.fromkeys(urls or sorted(map(_port_url, _ports(client, job["ID"], namespace)))))
 
 
+def web_port(jobs: list[Row]) -> tuple[str, str]:
+    """Return the job and the port label that a browser would use, or two empty strings."""
+    services = [(job["ID"], row) for job in jobs for row in _services(job)]
+    routed = [pair for pair in services if pair[1].get("Ingress")]
+    routed += [
+        pair for pair in services if any(u.startswith("http") for u in _service_urls(pair[1], ""))
+    ]
+    return (routed[0][0], routed[0][1]["PortLabel"]) if routed else ("", "")
+
+
 def _urls(client: Client, job: JobText, node: str) -> Iterator[str]:
     for service in _services(job.job):
         yield from _service_urls(service, node)

@@ -15,6 +15,7 @@ from nomadpy.api_client.routes.lookups import readable
 from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JobText, Stack
+from nomadpy.importers.saved_project import SavedProject
 from nomadpy.importers.service_inputs import ProjectIdentity
 from nomadpy.importers.stack_storage import StackStorage, base_name
 from nomadpy.jobspec.data_mounts import DataMount, data_mounts
@@ -71,6 +72,9 @@ class Scope(NamedTuple):
     rollback_to: int = 0
     lock: DeployLock | None = None
     project: ProjectIdentity | None = None
+    scaled: dict[str, int] | None = None
+    """The new value of `Record.scaled`."""
+    saved: SavedProject | None = None
 
     def removed(self, state: StackState, stack: Stack) -> list[str]:
         """Return the IDs of the jobs to remove."""
@@ -112,6 +116,11 @@ class StackPlan:
     def changed(self) -> bool:
         """Whether any job changes or runs again."""
         return any(change.action != "unchanged" for change in self.changes)
+
+    @property
+    def changes_jobs(self) -> bool:
+        """Whether any job changes."""
+        return any(change.action not in ("unchanged", "run again") for change in self.changes)
 
     @property
     def losses(self) -> list[Loss]:
@@ -320,6 +329,8 @@ def make_plan(
         old, new = deployed.get(job.id, Job()), view(Job, job.job)
         files, diff = data.files.get(job.id, []), view(JobPlanResponse, plan).diff
         action = _action(old, diff, files)
+        if action == "run again" and not scope.reruns:
+            action = "unchanged"
         notes = [*image_notes(old, new), *map(str, files), *_changed_uploads(old, new)]
         notes += _new_volumes(new, checked.stack.storage, data.backed_up)
         diff = view(JobDiff, _masked(plan["Diff"])) if action == "update" else None

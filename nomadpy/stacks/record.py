@@ -88,6 +88,10 @@ class Record(msgspec.Struct, omit_defaults=True):
     """By job, the data that `down` left behind."""
     restoring_ns: int = 0
     """The time of the deletion that `up -restore` has not finished undoing."""
+    scaled: dict[str, int] = {}
+    """By JOB/GROUP, the count in the files that `stack scale` has overridden."""
+    findings: list[str] = []
+    """The keys of the findings that the last deployment reported."""
 
 
 def record_path(stack: str) -> str:

@@ -43,7 +43,9 @@ from nomadpy.stacks.reporting.declared_ports import closed_ports, open_ports
 from nomadpy.stacks.requests import Row, job_versions
 from nomadpy.stacks.seeding import Seeding
 from nomadpy.stacks.stopping import await_migrations, stop_in_order
-from nomadpy.stacks.stored_inputs import JobInputs, inputs_path, save_inputs
+from nomadpy.stacks.stored_inputs import JobInputs, inputs_path, save_inputs, save_project
+
+_MAX_FINDINGS = 200
 
 
 class Deployer:
@@ -250,6 +252,10 @@ class Deployer:
                 record.written_mounts.pop(job_id, None)
                 record.without_inputs.discard(job_id)
             self._record_definitions(record, only_new=True)
+            if self.plan.scope.scaled is not None:
+                record.scaled = self.plan.scope.scaled
+            if self._stack.storage:
+                record.findings = sorted(self._stack.storage.findings)[:_MAX_FINDINGS]
 
         releases = self.save(change).releases
         self.number = releases[-1].number if releases else 0
@@ -265,6 +271,9 @@ class Deployer:
                 for stored in self._registered if self._can_record else ():
                     if inputs := self._inputs_of(stored):
                         save_inputs(self._client, stored, inputs)
+                if releases and (saved := self.plan.scope.saved):
+                    saved.job_digests = set(map(digest, self._registered))
+                    save_project(self._client, state, saved, releases)
                 for stored in jobs.values():
                     delete_unused_variables(self._client, stored, SystemClock.now_ns())
         except CliError as error:

@@ -40,7 +40,8 @@ class Seeding:
     def upload(self) -> None:
         """Send the data to the image store. Call this before the volumes are created."""
         for seed in self._seeds.values():
-            _check_not_in_use(self._client, seed)
+            if not seed.written:
+                _check_not_in_use(self._client, seed)
         images = DataImages(self._client, self._namespace)
         for name, seed in self._seeds.items():
             if seed.written:

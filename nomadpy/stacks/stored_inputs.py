@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
+import base64
 import re
-from collections.abc import Iterable, Mapping
+import zlib
+from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.routes.variables import read_items, update_items, write_items
 from nomadpy.importers.jobs.stack import MAX_VARIABLE_BYTES
+from nomadpy.importers.saved_project import SavedProject
 from nomadpy.importers.service_inputs import NOT_STORED, ServiceInputs
-from nomadpy.stacks.deployed import read_stack
+from nomadpy.models.jobs.preview import is_preview
+from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.history import MAX_RELEASES, digest
+from nomadpy.stacks.record import Release
 from nomadpy.stacks.requests import Row, job_versions
 
 _ITEM = "inputs"
 _NAME = re.compile(r"[\w.\[\]-]+")
+_MAX_PROJECT_BYTES = 16 << 20
 
 JobInputs = dict[str, ServiceInputs]
 """By task."""
@@ -60,16 +66,82 @@ def change_variables(
 def unused_variables(client: Client, namespace: str, stack: str, names: Iterable[str]) -> list[str]:
     """Return the variables that a deployed stack is known not to refer to."""
     try:
-        state = read_stack(client, namespace, stack)
-        jobs = [job for key, job in state.jobs.items() if key not in state.record.without_inputs]
-        inputs = [read_inputs(client, job) for job in jobs]
+        states = variable_states(client, read_stack(client, namespace, stack))
     except CliError:  # A token that can only write variables gets no advice.
         return []
-    tasks = [task for job in inputs for task in (job or {}).values()]
-    if not state.jobs or None in inputs or any(".env" in task.env_files for task in tasks):
+    return [name for name in names if states.get(name) == "unused"]
+
+
+def variable_states(client: Client, state: StackState) -> dict[str, str]:
+    """Return whether each variable is `deployed`, `pending`, `not set`, `unused` or `unknown`. Raises CliError."""
+    stored = read_items(client, variables_path(state.name), state.namespace)
+    jobs = [job for key, job in state.jobs.items() if key not in state.record.without_inputs]
+    inputs = [read_inputs(client, job) for job in jobs]
+    running: dict[str, set[str | None]] = {name: set() for name in stored}
+    for task in (task for job in inputs for task in (job or {}).values()):
+        dotenv = dict.fromkeys(stored) | task.env_files[".env"] if ".env" in task.env_files else {}
+        for name, value in (*dotenv.items(), *task.variables.items()):
+            running.setdefault(name, set()).add(value)
+
+    def state_of(name: str, values: set[str | None]) -> str:
+        if name not in stored:
+            return "not set" if values == {None} else "deployed"
+        if values - {stored[name], NOT_STORED}:
+            return "pending"
+        if NOT_STORED in values or None in inputs or not state.jobs or name.startswith("COMPOSE_"):
+            return "unknown"
+        return "deployed" if values else "unused"
+
+    return {name: state_of(name, running[name]) for name in sorted(running)}
+
+
+def projects_path(stack: str) -> str:
+    """Return where a stack's saved projects are. They contain secrets, as its variables do."""
+    return f"{variables_path(stack)}/~files"
+
+
+def read_projects(client: Client, state: StackState) -> list[SavedProject]:
+    """Return the projects that a stack's releases were deployed from, oldest first. Raises CliError."""
+    if not (items := read_items(client, path := projects_path(state.name), state.namespace)):
         return []
-    used = {name for task in tasks for name in task.variables}
-    return [name for name in names if name not in used and not name.startswith("COMPOSE_")]
+    try:
+        packed = zlib.decompressobj().decompress(base64.b64decode(items[_ITEM]), _MAX_PROJECT_BYTES)
+        return [row for row in msgspec.msgpack.decode(packed, type=list[SavedProject]) if row.paths]
+    except (KeyError, ValueError, zlib.error, msgspec.DecodeError):
+        client.warn(f'Ignoring the damaged variable "{path}".')
+        return []
+
+
+def save_project(
+    client: Client, state: StackState, project: SavedProject, releases: Sequence[Release]
+) -> None:
+    """Add a project, and drop those that no release needs or that do not fit. Raises CliError.
+
+    A project that cannot be saved matters only to `stack redeploy`, which reports it.
+    """
+    if is_preview(state.name) or not _packed([project]):
+        return
+    used = {job.digest for release in releases for job in release.jobs.values()}
+    try:
+        stored = read_projects(client, state)
+        kept = [old for old in stored if (old.job_digests & used) - project.job_digests]
+        kept = [*kept, project][-MAX_RELEASES:]
+        while not (text := _packed(kept)):
+            del kept[0]
+        if kept != stored:
+            write_items(client, projects_path(state.name), {_ITEM: text}, state.namespace)
+    except ApiError as error:
+        if error.code != 403:
+            raise
+
+
+def _packed(projects: list[SavedProject]) -> str:
+    """Return "" if they are too large, or have a file name that is not Unicode."""
+    try:
+        text = base64.b64encode(zlib.compress(msgspec.msgpack.encode(projects))).decode()
+    except UnicodeError:
+        return ""
+    return text if len(text) + len(_ITEM) <= MAX_VARIABLE_BYTES else ""
 
 
 def inputs_path(job_id: str) -> str:

@@ -7,6 +7,7 @@ the wheel is still created, and `/ui` or `/ui/docs` explains how to get what is 
 from __future__ import annotations
 
 import argparse
+import contextlib
 import hashlib
 import shutil
 import subprocess
@@ -32,16 +33,25 @@ class InterfaceHook(BuildHookInterface[Any]):
         del build_data
         if version == "editable":
             return
+        self._tell("Building nomadpy's web UI and manual with npm. This takes about a minute.")
         # A checkout keeps what its checks need.
         if failure := build(with_tools=(SOURCE / "node_modules/typescript").exists()):
             # Nothing old goes into the wheel.
             shutil.rmtree(SOURCE / "dist", ignore_errors=True)
-            self.app.display_warning(
-                f"The wheel does not include the web UI or the manual: {failure}"
+            self._tell(
+                f"The wheel does not include the web UI or the manual: {failure}\n"
+                "The CLI and agents work without them. To add them, reinstall when the npm registry is reachable."
             )
         elif failure := build_manual(check_links=False):
             shutil.rmtree(MANUAL, ignore_errors=True)
-            self.app.display_warning(f"The wheel does not include the manual: {failure}")
+            self._tell(f"The wheel does not include the manual: {failure}")
+
+    def _tell(self, message: str) -> None:
+        """Installers hide the output of a build that succeeds, so also write to the terminal."""
+        self.app.display_warning(message)
+        if not sys.stderr.isatty():
+            with contextlib.suppress(OSError), open("/dev/tty", "w", encoding="utf-8") as terminal:
+                terminal.write(f"\n{message}\n\n")
 
 
 def build(*, with_tools: bool) -> str:

@@ -13,6 +13,7 @@ import msgspec
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.roles import ROLE_POLICIES, ensure_policy
+from nomadpy.api_client.views import view, views
 from nomadpy.models.jobs.job import Job
 from nomadpy.stacks.requests import Row
 from nomadpy.ui_worker.variable_users import variable_users
@@ -23,7 +24,12 @@ def _stack(client: Client, request: OperationRequest) -> Row:
     from nomadpy.importers.jobs.stack import JOB_FILE_KEY, JobText, Stack
     from nomadpy.stacks.addresses import addresses_of
     from nomadpy.stacks.deployed import read_stack
-    from nomadpy.stacks.operations.status import list_releases, read_history, running_releases
+    from nomadpy.stacks.operations.status import (
+        list_releases,
+        next_run_ns,
+        read_history,
+        running_releases,
+    )
 
     state = read_stack(client, client.settings.namespace, request.subject)
     if not state.jobs:
@@ -38,7 +44,12 @@ def _stack(client: Client, request: OperationRequest) -> Row:
     target = history.rollback_target()
     return {
         "Services": [
-            {"Job": job.id, "Release": label, "URLs": [url for of, url in urls if of == job.id]}
+            {
+                "Job": job.id,
+                "Release": label,
+                "URLs": [url for of, url in urls if of == job.id],
+                "NextRun": next_run_ns(view(Job, state.jobs[job.id])),
+            }
             for job, label in running_releases(client, state, history)
         ],
         "Releases": list_releases(history) if state.can_record else None,
@@ -48,7 +59,6 @@ def _stack(client: Client, request: OperationRequest) -> Row:
 
 
 def _stack_data(client: Client, request: OperationRequest) -> Row:
-    from nomadpy.api_client.views import views
     from nomadpy.stacks.deployed import read_stack
     from nomadpy.ui_worker.stack_data import read_stack_data
 
@@ -139,6 +149,12 @@ def _role_policy(client: Client, request: OperationRequest) -> Row:
     return {"Policy": ensure_policy(client, request.subject, client.settings.namespace)}
 
 
+def _change_stack(client: Client, request: OperationRequest) -> Row:
+    from nomadpy.ui_worker import stack_changes
+
+    return dict(getattr(stack_changes, request.operation.removeprefix("stack-"))(client, request))
+
+
 def _as_seen_by_browser(client: Client, request: OperationRequest) -> Client:
     """Make URLs prefer the host that the browser reaches. The client still connects to the address that it was created with."""
     client.settings = client.settings._replace(address=f"//{request.host}")
@@ -150,6 +166,12 @@ OPERATIONS: dict[tuple[str, str], Callable[[Client, OperationRequest], Row]] = {
     ("GET", "stack-data"): _stack_data,
     ("GET", "stack-rollback"): _stack_rollback,
     ("PUT", "stack-rollback"): _stack_rollback,
+    ("PUT", "stack-scale"): _change_stack,
+    **{
+        (method, f"stack-{name}"): _change_stack
+        for method in ("GET", "PUT")
+        for name in ("variables", "redeploy", "compose", "restore")
+    },
     ("GET", "job-rollback"): _job_rollback_plan,
     ("GET", "job-releases"): _job_releases,
     ("GET", "job-urls"): _job_urls,

@@ -15,6 +15,7 @@ class OperationRequest(msgspec.Struct, frozen=True, kw_only=True):
     token: str
     address: str
     host: str
+    body: bytes = b""
 
 
 class OperationResult(msgspec.Struct, frozen=True):

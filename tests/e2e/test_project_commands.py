@@ -1,37 +1,103 @@
 """Docker Compose's everyday commands and a scheduled task, in a project's directory."""
 
+import os
 import re
+import urllib.request
 
 import pytest
 
 from tests.support.compose_site import App, compose_site, service
+from tests.support.docker_daemon import IMAGE
 from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 
-def test_everyday_commands_take_service_names(tmp_path):
-    with compose_site() as site:
-        app = App(site, tmp_path / "shop")
-        app.write(".env", "KEY=from-env")
-        dump = service(
-            "data:/data",
-            command="sh -c 'echo $$KEY >> /data/runs'",
-            environment=["KEY"],
-            depends_on=["db"],
-        )
-        dump["x-nomadpy-schedule"] = "@yearly"
-        db = service("data:/data", command="sh -c 'echo started; sleep 3600'")
-        app.define({"db": db, "dump": dump}, volumes={"data": None})
-        app.cli("up", "-d")
-        app.cli("job", "periodic", "force", "shop-dump")
-        wait(lambda: "dump: The last run succeeded" in app.cli("ps"))
-        app.cli("run", "--rm", "-T", "dump")
-        assert app.cli("exec", "db", "cat", "/data/runs").split() == ["from-env"] * 2
-        app.cli("restart")
-        wait(lambda: app.cli("logs").count("started") == 2)
-        assert app.cli("logs", "--tail", "1", "db").count("started") == 1
-        app.cli("scale", "db=2")
-        assert re.search(r"db +1 .* 2/2", app.cli("ps", "db"))
-        app.cli("down")
-        assert not site.api.get("/v1/jobs")
+@pytest.fixture(scope="module")
+def site():
+    with compose_site() as running:
+        yield running
+
+
+def test_everyday_commands_take_service_names(site, tmp_path):
+    app = App(site, tmp_path / "shop")
+    app.write(".env", "KEY=from-env")
+    dump = service(
+        "data:/data",
+        command="sh -c 'echo $$KEY >> /data/runs'",
+        environment=["KEY"],
+        depends_on=["db"],
+    )
+    dump["x-nomadpy-schedule"] = "@yearly"
+    db = service("data:/data", command="sh -c 'echo started; sleep 3600'")
+    app.define({"db": db, "dump": dump}, volumes={"data": None})
+    app.cli("up", "-d")
+    app.cli("job", "periodic", "force", "shop-dump")
+    wait(lambda: "dump: The last run succeeded" in app.cli("ps"))
+    app.cli("run", "--rm", "-T", "dump")
+    assert app.cli("exec", "db", "cat", "/data/runs").split() == ["from-env"] * 2
+    app.cli("restart")
+    wait(lambda: app.cli("logs").count("started") == 2)
+    assert app.cli("logs", "--tail", "1", "db").count("started") == 1
+    app.cli("scale", "db=2")
+    assert re.search(r"db +1 .* 2/2", app.cli("ps", "db"))
+    app.cli("down")
+    assert not site.api.get("/v1/jobs", prefix="shop")
+
+
+def test_a_built_site_is_opened_copied_to_and_redeployed_without_docker(site, tmp_path):
+    app = App(site, tmp_path / "blog")
+    app.write(
+        "Dockerfile",
+        f"FROM {IMAGE}\nRUN busybox --install -s /bin && mkdir /files && ln -s /files /link && rm /bin/tar /bin/sh",
+    )
+    app.write("html/index.html", page := os.urandom(100_000).hex())
+    web = service(
+        "./html:/www:ro",
+        build={"context": ".", "network": "none", "args": {"TOKEN": "${TOKEN:?}"}},
+        command="httpd -f -p 8000 -h /www",
+        environment=["KEY"],
+        user="1000",
+        tmpfs="/scratch",
+    )
+    del web["network_mode"]
+    app.define({"web": web | {"x-nomadpy-expose": "blog.example.org:8000"}})
+    app.cli("up", TOKEN="personal")
+    app.cli("env", "set", "KEY=rotated")
+    app.cli("redeploy", DOCKER_HOST="unix:///nonexistent")
+    assert "web: unchanged" in app.cli("up", TOKEN="personal")
+    assert {"KEY=rotated", "A=1"} <= set(app.cli("exec", "-e", "A=1", "web", "env").split())
+    assert app.cli("exec", "-u", "0", "web", "id", "-u").strip() == "0"
+    with app.started("open") as process:
+        url = next(line for line in process.stdout if line.startswith("http://"))
+        assert urllib.request.urlopen(url.strip()).read().decode() == page
+
+    (app.directory / "html/index.html").chmod(0o4700)
+    for source, destination, path in [
+        ("html", "/files", "/files/html/index.html"),
+        ("html", "/files/new", "/files/new/index.html"),
+        ("html/.", "/link", "/files/index.html"),
+        ("html/index.html", "/files/a b", "/files/a b"),
+        ("html/index.html", "/files/a b", "/files/a b"),
+    ]:
+        app.cli("cp", source, f"web:{destination}")
+        assert app.cli("exec", "web", "stat", "-c", "%u %a %s", path).strip() == "1000 700 200000"
+    for source, destination, path in [
+        ("/files", "out", "out/a b"),
+        ("/files/new/.", "out/html", "out/html/index.html"),
+        ("files/a b", ".", "a b"),
+    ]:
+        app.cli("cp", f"web:{source}", destination)
+        assert (app.directory / path).read_text() == page
+    assert "no such file" in app.cli("cp", "web:/missing", ".", status=1)
+    assert "no such directory" in app.cli("cp", "a b", "web:/missing/", status=1)
+    assert "in memory" in app.cli("cp", "a b", "web:/scratch", status=1)
+    assert "read-only" in app.cli("cp", "a b", "web:/www", status=1)
+
+    rules = 'namespace "default" { capabilities = ["list-jobs", "read-job", "alloc-exec"] }'
+    site.api.put("/v1/acl/policy/exec", {"Name": "exec", "Rules": rules})
+    token = site.api.put("/v1/acl/token", {"Type": "client", "Policies": ["exec"]})["SecretID"]
+    app.cli("exec", "web", "true", NOMAD_TOKEN=token)
+    for words in ("exec -u 0 web true", "cp web:/files .", "cp html web:/"):
+        assert "submit-job" in app.cli(*words.split(), status=1, NOMAD_TOKEN=token)
+    app.cli("down", "-name=blog")

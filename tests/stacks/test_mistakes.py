@@ -4,11 +4,13 @@ import contextlib
 import itertools
 import json
 import re
+import shutil
 import subprocess
 import sys
 import time
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from nomadpy.api_client.client import Client
@@ -25,7 +27,9 @@ from nomadpy.stacks.building import local_docker
 from nomadpy.stacks.deployed import read_stack
 from nomadpy.stacks.lock import DeployLock, lock_path
 from nomadpy.stacks.operations import removal
+from nomadpy.stacks.operations.redeploy import plan_pasted
 from nomadpy.stacks.release_files import with_revealed_values
+from nomadpy.stacks.stored_inputs import read_projects
 from tests.support.cli.faking import run
 from tests.support.waiting import wait
 
@@ -547,6 +551,7 @@ def test_a_stored_variable_is_clean_and_reported_if_nothing_uses_it(app):
         ("exec -job other db", "alloc exec"),
         ("exec db12 sh", "alloc exec"),
         ("logs", "logs"),
+        ("logs wbe", "logs"),
         ("logs --follow --tail 20", "logs"),
         ("logs -tail db", "logs"),
         ("logs -tail 12345678", "alloc logs"),
@@ -581,3 +586,127 @@ def test_schedules_are_checked_and_previews_do_not_run_them(app):
     assert "a service of its own" in app.cli("up", status=1)
     app.define(a={"x-nomadpy-schedule": "nightly"})
     assert "nightly" in app.cli("up", status=1)
+
+
+def test_a_stored_variable_is_deployed_without_the_checkout(app, monkeypatch):
+    a = {
+        "environment": {"URL": "db://${PASSWORD}", "MODE": "${MODE:?}"},
+        "command": "serve --password ${PASSWORD}",
+        "volumes": ["./conf:/conf:ro"],
+    }
+    app.define(a=a, b={"env_file": "b.env"})
+    app.write(".env", "PASSWORD=hunter1\nPERSONAL=hunter2")
+    app.write("b.env", "HOST=${HOST:-none}")
+    app.write("conf/site", "text")
+    monkeypatch.setenv("MODE", "live")
+    app.up()
+    saved = read_projects(app.api, read_stack(app.api, "default", app.name))
+    assert b"hunter" not in msgspec.msgpack.encode(saved)
+    moved = app.directory.rename(app.directory.with_name("moved"))
+    app.directory.mkdir()
+    monkeypatch.setenv("MODE", "local")
+    redeploy = "stack", "redeploy", "-detach", app.name
+    assert app.cli(*redeploy).count(": unchanged") == 2
+    assert "stack redeploy" in app.cli("stack", "env", "set", app.name, "PASSWORD=hunter3")
+    assert "value of command: changed" in app.cli(*redeploy)
+    assert app.env() == {"URL": "db://hunter3", "MODE": "live"}
+    assert "stack redeploy" not in app.cli("stack", "env", "list", app.name)
+
+    shutil.copytree(moved, app.directory, dirs_exist_ok=True)
+    monkeypatch.setenv("MODE", "live")
+    assert app.up().count(": unchanged") == 2
+    monkeypatch.setenv("PASSWORD", "hunter1")
+    assert "overrides the value of PASSWORD" in app.cli("up", "-dry-run")
+    app.cli("env", "set", "HOST=new")
+    assert "env file refers to HOST" in app.rejects(command=redeploy)
+    app.cli("down")
+    assert not read_projects(app.api, read_stack(app.api, "default", app.name))
+
+
+def test_redeploying_never_ships_a_rolled_back_or_skipped_edit(app):
+    def define(version):
+        service = {"environment": {"VERSION": version, "KEY": "${KEY:-none}"}}
+        app.define(a=service, b=service)
+
+    def redeployed(key):
+        app.cli("env", "set", f"KEY={key}")
+        app.cli("redeploy", "-detach")
+        return [app.env(name)["VERSION"] + app.env(name)["KEY"] for name in "ab"]
+
+    define("1")
+    app.up()
+    define("2")
+    app.up("a")
+    assert redeployed("x") == ["2x", "1x"]
+    app.cli("rollback", "-detach", "1")
+    assert redeployed("y") == ["1y", "1y"]
+    job = app.api.get(f"/v1/job/{app.name}-a")
+    app.api.put("/v1/jobs", {"Job": job | {"Priority": 60}})
+    assert "no Compose file" in app.rejects(command=("redeploy",))
+
+
+def test_a_scaled_count_lasts_until_the_file_changes_it(app):
+    def count():
+        return app.api.get(f"/v1/job/{app.name}-a")["TaskGroups"][0]["Count"]
+
+    app.define(a={})
+    app.up()
+    deployment = wait(lambda: app.api.get(f"/v1/job/{app.name}-a/deployment"))
+    app.cli("deployment", "fail", "-detach", deployment["ID"])
+    assert "scale a=0" in app.cli("stop", "a", status=1)
+    app.cli("scale", "-detach", "a=3")
+    app.cli("redeploy", "-detach")
+    assert "stays scaled to 3" in app.up()
+    assert count() == 3
+    for replicas in (2, 1):
+        app.define(a={"scale": replicas})
+        app.up()
+        assert count() == replicas
+
+
+def test_an_edit_of_a_releases_values_names_the_command_that_works(app):
+    app.define(a={"environment": ["KEY"]})
+    app.write(".env", "KEY=hunter1")
+    app.up()
+    [row] = app.api.get("/v1/vars", {"prefix": f"nomad/jobs/{app.name}-a/a/"})
+    assert "stack env set" in app.cli("var", "put", "-force", row["Path"], "a=b", status=1)
+
+
+def test_up_reports_each_remark_once(app):
+    app.define(a={"blkio_nonsense": 1})
+    assert "blkio_nonsense" in app.up()
+    assert "blkio_nonsense" not in (output := app.up())
+    assert "Earlier remarks" in output
+    assert "blkio_nonsense" in app.cli("up", "-dry-run")
+    assert "blkio_nonsense" in app.cli("up", "-strict", status=1)
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_accepted"),
+    [
+        ("environment: [PRIVATE, 'A=${PRIVATE}']", True),
+        ("volumes: ['..DIR/key:/a:ro', '..DIR:/b:ro', '..DIR/key:/c', '..DIR/sub:/d']", True),
+        ("env_file: DIR/key", False),
+        ("secrets: [key]", False),
+        ("extends: {file: DIR/compose.yaml, service: a}", False),
+        ("build: DIR", False),
+    ],
+)
+def test_pasted_files_see_nothing_of_the_host(app, monkeypatch, fields, is_accepted):
+    for name in ("key", "sub/key"):
+        app.write(name, "A=hunter1")
+    app.define(a={})
+    monkeypatch.setenv("PRIVATE", "hunter2")
+    monkeypatch.setattr(subprocess, "Popen", None)
+    monkeypatch.setattr("nomadpy.stacks.building.data_images.scan", None)
+    text = f"\ufeffservices: {{a: {{image: app, {fields}}}}}\r\nsecrets: {{key: {{file: DIR/key}}}}"
+    with (
+        contextlib.nullcontext()
+        if is_accepted
+        else pytest.raises(CliError, match=r"no copy|a build")
+    ):
+        stack = plan_pasted(
+            app.api, app.name, text.replace("DIR", str(app.directory)), ""
+        ).checked.stack
+        assert "hunter" not in repr([stack.jobs, [row.imported for row in stack.variables]])
+        assert not stack.storage.seeds

@@ -77,6 +77,7 @@ EXTENDED = {
     "e2e/test_task_certificates.py": "agent/hooks/test_certificates.py",
     "jepsen/test_disk_runs.py": "faults/test_faultfs.py",
     "e2e/test_proxy.py": "agent/proxy/test_proxy_process.py",
+    "ui/test_application_page.py": "ui/test_feature_pages.py",
     "ui/test_cluster_pages.py": "ui/test_interface.py",
     "e2e/test_variables.py": "server/variables/test_variables.py",
     "e2e/test_health_webhook.py": "server/health/test_webhook.py",

@@ -305,7 +305,7 @@ def test_a_revert_and_a_rollback_name_the_volume_before_they_detach_it(stage, pa
     )
     for url, button in (
         ("/jobs/ledger/versions", "Revert to version 0"),
-        ("/applications/ledger", "Restore release 1"),
+        ("/applications/ledger", "Roll back ledger to release 1"),
     ):
         page.goto(stage.at(url))
         page.get_by_role("button", name=button).click()

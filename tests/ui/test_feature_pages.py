@@ -135,7 +135,8 @@ def test_an_application_is_rolled_back_and_serves_its_old_content(stage, page, t
     page.get_by_role("link", name="paint").first.click()
     url = page.get_by_role("link", name="http://").first
     wait(lambda: fetch(url.get_attribute("href")) == "green\n")
-    click(page, "Roll back to release 1")
+    expect(page.locator(".head button")).to_have_count(0)
+    click(page, "Roll back paint to release 1")
     expect(page.get_by_label("Plan")).to_contain_text('"green" => "blue"')
     check_appearance(page, "application-rollback")
     confirm(page, "Roll back")

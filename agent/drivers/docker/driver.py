@@ -60,13 +60,14 @@ from nomadpy.agent.drivers.docker.exit_status import (
     is_stop_signal,
     started_before_crash,
 )
+from nomadpy.agent.drivers.docker.files.copying import Copy
+from nomadpy.agent.drivers.docker.files.seeding import Seeder
 from nomadpy.agent.drivers.docker.health import Health, health_of, was_frozen
 from nomadpy.agent.drivers.docker.image.images import Images
 from nomadpy.agent.drivers.docker.image_mounts import add_image_binds, unpack_images
 from nomadpy.agent.drivers.docker.logs import LogFollower
 from nomadpy.agent.drivers.docker.network import driver_network, port_map
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
-from nomadpy.agent.drivers.docker.seeding import Seeder
 from nomadpy.agent.drivers.docker.subpaths import with_subpaths
 from nomadpy.agent.drivers.docker.user import give_secrets
 from nomadpy.agent.drivers.docker.volume_options import flush_volume_options
@@ -77,10 +78,8 @@ from nomadpy.agent.drivers.session import Put, merge
 from nomadpy.agent.drivers.supervised import note_process, notes_of
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.agent.fingerprint.parts import parse_ids
-from nomadpy.models.access.grant import (
-    GRANTS_ATTRIBUTE,
-)
-from nomadpy.models.allocations.attach import ATTACH_COMMAND
+from nomadpy.models.access.grant import GRANTS_ATTRIBUTE
+from nomadpy.models.allocations.attach import ATTACH_COMMAND, COPY_IN, COPY_OUT
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.models.nodes.node import DOCKER_OPTIONS_ATTRIBUTE
 from nomadpy.models.nodes.stats import ResourceUsage
@@ -626,6 +625,9 @@ class DockerDriver:
         async def produce(put: Put) -> None:
             if task.attachment is not None and command == ATTACH_COMMAND:
                 await task.attachment.run(inputs, put, tty=bool(task.config.config.get("tty")))
+            elif command[0] in (COPY_IN, COPY_OUT):
+                copy = Copy(self._engine, task.container, task.config.paths.task)
+                await copy.run(command, inputs, put)
             else:
                 await run_command(self._engine, task.container, command, inputs, put, tty=tty)
 

@@ -7,6 +7,7 @@ thread. Also works with Podman's Docker-compatible socket.
 from __future__ import annotations
 
 import asyncio
+import base64
 import json
 import os
 import re
@@ -199,6 +200,35 @@ class DockerEngine:
                 return await response.content.readexactly(most_bytes)
             except asyncio.IncompleteReadError as shorter:
                 return shorter.partial
+
+    async def read_files(self, container: str, path: str) -> AsyncGenerator[bytes]:
+        """Yield a container's file or directory as a tar archive. Raises EngineError 404."""
+        route = f"/containers/{container}/archive"
+        async with self._request("GET", route, {"path": path}, timeout_s=None) as response:
+            async for chunk in response.content.iter_any():
+                yield chunk
+
+    async def write_files(self, container: str, directory: str, archive: IO[bytes]) -> None:
+        """Extract a tar archive in a container. A file never replaces a directory, or the reverse."""
+        route, params = (
+            f"/containers/{container}/archive",
+            {"path": directory, "noOverwriteDirNonDir": "1"},
+        )
+        async with self._request("PUT", route, params, data=archive, timeout_s=None):
+            pass
+
+    async def is_directory(self, container: str, path: str) -> bool:
+        """Whether a container has a directory, or a link to one, at a path."""
+        try:
+            async with self._request(
+                "HEAD", f"/containers/{container}/archive", {"path": f"{path}/."}
+            ) as response:
+                status = json.loads(
+                    base64.urlsafe_b64decode(response.headers["X-Docker-Container-Path-Stat"])
+                )
+        except EngineError:
+            return False
+        return bool(status["mode"] >> 31)  # This is Go's os.ModeDir.
 
     async def remove(self, container: str) -> None:
         """Force-remove a container and its anonymous volumes. A missing container is not an error.

@@ -7,6 +7,8 @@ import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 
+import msgspec
+
 from nomadpy.agent.drivers.base import DriverError, ExecInput, ExecOutput
 from nomadpy.agent.drivers.docker.connection import Connection
 from nomadpy.agent.drivers.docker.engine import (
@@ -17,6 +19,7 @@ from nomadpy.agent.drivers.docker.engine import (
 )
 from nomadpy.agent.drivers.docker.policy import HookCommand
 from nomadpy.agent.drivers.session import Put, pump_inputs
+from nomadpy.models.allocations.attach import EXEC_WITH, ExecSettings
 from nomadpy.runtime import logs
 
 log = logs.get(__name__)
@@ -36,7 +39,14 @@ async def run_command(
     tty: bool,
 ) -> None:
     """Run the command and emit its exit code. Raises DriverError."""
+    settings = ExecSettings()
+    if command[0] == EXEC_WITH and len(command) > 2:
+        try:
+            settings, command = msgspec.json.decode(command[1], type=ExecSettings), command[2:]
+        except msgspec.DecodeError as error:
+            raise DriverError(f"invalid exec settings: {error}") from error
     body = {
+        **msgspec.to_builtins(settings),
         "AttachStdin": True,
         "AttachStdout": True,
         "AttachStderr": True,

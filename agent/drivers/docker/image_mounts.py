@@ -16,9 +16,9 @@ from typing import Any
 
 from nomadpy.agent.drivers.base import DriverError, Preparing, TaskConfig
 from nomadpy.agent.drivers.docker.engine import DockerEngine
+from nomadpy.agent.drivers.docker.files.seeding import copy_from_image
 from nomadpy.agent.drivers.docker.image.images import Images
 from nomadpy.agent.drivers.docker.policy import DockerTaskConfig, ImageMount
-from nomadpy.agent.drivers.docker.seeding import copy_from_image
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.models.images import DATA_DIRECTORY
 

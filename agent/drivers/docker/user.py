@@ -20,13 +20,16 @@ _MAX_ID = (1 << 31) - 1
 
 async def give_secrets(engine: DockerEngine, container: str, secrets: str) -> None:
     """Call this between create and start. Docker rejects an unknown user later. Raises DriverError, OSError."""
-    if os.geteuid() != 0:
-        return
+    if os.geteuid() == 0 and (uid := await user_id(engine, container)):
+        await asyncio.to_thread(os.chown, secrets, uid, -1, follow_symlinks=False)
+
+
+async def user_id(engine: DockerEngine, container: str) -> int:
+    """Return the ID of a container's user, or 0 if it is unknown. Raises DriverError."""
     facts = await engine.inspect(container)
     user = str(facts["Config"].get("User") or "0").partition(":")[0]
     uid = user if _ID.fullmatch(user) else await _id_in_image(engine, container, user)
-    if _ID.fullmatch(uid) and 0 < int(uid) <= _MAX_ID:
-        await asyncio.to_thread(os.chown, secrets, int(uid), -1, follow_symlinks=False)
+    return int(uid) if _ID.fullmatch(uid) and int(uid) <= _MAX_ID else 0
 
 
 async def _id_in_image(engine: DockerEngine, container: str, name: str) -> str:

@@ -44,15 +44,20 @@ class _Instance(NamedTuple):
 )
 def port_forward(call: Call) -> int:
     """Forward a local port."""
-    match = re.fullmatch(r"(?:(\d{1,5}):)?([\w.-]*)", call.operand(1), re.ASCII)
+    return forward(call, call.operand(), call.operand(1))
+
+
+def forward(call: Call, name: str, ports: str, *, browse: bool = False) -> int:
+    """Forward until the user interrupts. browse: use a free port by default, and open it in a browser."""
+    match = re.fullmatch(r"(?:(\d{1,5}):)?([\w.-]*)", ports, re.ASCII)
     if match is None or int(match[1] or 0) > 65535:
-        raise UsageError(f'Invalid port "{call.operand(1)}". Use PORT or LOCAL_PORT:PORT')
+        raise UsageError(f'Invalid port "{ports}". Use PORT or LOCAL_PORT:PORT')
     if call.client.settings.namespace == "*":
         raise UsageError("Specify a single namespace instead of *")
-    forwarder = _Forwarder(call.client.settings, call.operand(), match[2])
+    forwarder = _Forwarder(call.client.settings, name, match[2])
     instance, probe = forwarder.open()
     probe.close()
-    default_port = instance.number if instance.number >= 1024 else 0
+    default_port = instance.number if instance.number >= 1024 and not browse else 0
     local_port = int(match[1] or default_port)
     try:
         listener = socket.create_server(("127.0.0.1", local_port))
@@ -63,10 +68,16 @@ def port_forward(call: Call) -> int:
         ) from error
     with listener, contextlib.suppress(KeyboardInterrupt):
         say(
-            f"Forwarding 127.0.0.1:{listener.getsockname()[1]} to port {instance.port} of {call.operand()} "
+            f"Forwarding 127.0.0.1:{listener.getsockname()[1]} to port {instance.port} of {name} "
             f"(allocation {short(instance.alloc_id)}). Press Ctrl-C to stop."
         )
         warn("Any user of this machine can connect to that port.")
+        if browse:
+            from nomadpy.cli.commands.acl.login_callback import open_browser
+
+            say(url := f"http://localhost:{listener.getsockname()[1]}/")
+            # Starting a browser can block until it has loaded the page.
+            threading.Thread(target=open_browser, args=(url,), daemon=True).start()
         forwarder.serve(listener)
     return 0
 

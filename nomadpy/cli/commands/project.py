@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 from collections.abc import Mapping
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.jobs import job_document
-from nomadpy.cli.commands import stack_env, stack_releases, stack_run, stack_services
+from nomadpy.cli.commands import stack_env, stack_releases, stack_run, stack_services, up
 from nomadpy.cli.core.command import Call, Command
 from nomadpy.cli.core.flags import Flag, UsageError, parse, text
 from nomadpy.importers.model import slug
@@ -17,6 +18,8 @@ from nomadpy.stacks.jobs import stack_jobs
 
 _NAME = text("name", "The stack, if it is not the one that a plain `up` deploys here.", "stack")
 _NO_TTY = Flag("T", "The same as -t=false.")
+_INTERACTIVE = Flag("it", "Accepted for Docker Compose. This is the default in a terminal.")
+_SHORT_FLAGS = {"e": "env", "u": "user", "w": "workdir"}
 _TAIL = text("tail", "The same as -n, or `all`.", "lines")
 
 
@@ -65,6 +68,9 @@ ps = _shortcut("ps", stack_services.services, *_implied("a", "all"))
 restart = _shortcut("restart", stack_services.restart, *_implied("no-deps"))
 scale = _shortcut("scale", stack_services.scale, *_implied("no-deps"))
 rollback = _shortcut("rollback", stack_releases.rollback)
+redeploy = _shortcut("redeploy", up.redeploy)
+cp = _shortcut("cp", stack_services.cp)
+open_ = _shortcut("open", stack_services.open_)
 env_list = _shortcut("env list", stack_env.list_)
 env_set = _shortcut("env set", stack_env.set_)
 env_unset = _shortcut("env unset", stack_env.unset)
@@ -72,13 +78,14 @@ _SHARED = {
     "logs": _shortcut(
         "logs", stack_services.logs, _TAIL, *_implied("timestamps"), aliases={"follow": "f"}
     ),
-    "exec": _shortcut("exec", stack_services.exec_, _NO_TTY),
+    "exec": _shortcut("exec", stack_services.exec_, _NO_TTY, _INTERACTIVE, aliases=_SHORT_FLAGS),
     "run": _shortcut(
         "run",
         stack_run.run,
         _NO_TTY,
+        _INTERACTIVE,
         *_implied("rm", "no-deps"),
-        aliases={"e": "env", "u": "user", "w": "workdir"},
+        aliases=_SHORT_FLAGS,
     ),
 }
 """These words are also Nomad's aliases."""
@@ -86,6 +93,8 @@ _SHARED = {
 
 def choose(word: str, line: list[str], nomad: Command) -> Command:
     """Return the project's `logs`, `exec` or `run` if the line names one of its services, and otherwise Nomad's command."""
+    if word == "stop":
+        return nomad._replace(function=functools.partial(_stop, nomad))
     shortcut = _SHARED[word]
     for command in (shortcut, nomad):
         try:
@@ -107,6 +116,19 @@ def choose(word: str, line: list[str], nomad: Command) -> Command:
     return nomad
 
 
+def _stop(nomad: Command, call: Call) -> int:
+    """A service's name must not stop another job that starts with it."""
+    services = set[str]()
+    with contextlib.suppress(CliError):
+        services = current_project()[1]
+    for name in services.intersection(call.operands):
+        if not job_document(call.client, name, optional=True):
+            raise CliError(
+                f'"{name}" is a service of this project. To stop it, run `nomadpy scale {name}=0`. For a job, use `nomadpy job stop`.'
+            )
+    return nomad.function(call)
+
+
 def _has_operand(nomad: Command, line: list[str]) -> bool:
     """Nomad's -tail takes no value, so what follows it is an allocation, unless it looks like a number of lines."""
     with contextlib.suppress(UsageError):
@@ -125,11 +147,14 @@ def _is_service(call: Call, word: str) -> bool:
             raise CliError(f"{error}\nFor an allocation, use `nomadpy alloc {word}`.") from error
         return False
     job_id, is_deployed, is_job = slug(stack, name), False, False
+    is_typo = False
     with contextlib.closing(call.client), contextlib.suppress(CliError):
         is_deployed = any(job.id == job_id for job in stack_jobs(call.client, stack))
         is_job = word != "run" and bool(job_document(call.client, name, optional=True))
+        if services and word != "run" and name.lower().strip("0123456789abcdef-"):
+            is_typo = not call.client.get("/v1/jobs", {"prefix": name})
     if is_job and is_deployed:
         raise CliError(
             f'"{name}" is both a service of stack "{stack}" and a job. Use `nomadpy stack {word}` or `nomadpy alloc {word}`.'
         )
-    return not is_job and (is_deployed or name in services)
+    return not is_job and (is_deployed or name in services or is_typo)

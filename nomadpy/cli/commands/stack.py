@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.views import views
@@ -18,14 +19,22 @@ from nomadpy.cli.commands.importing import (
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import UsageError, many
 from nomadpy.cli.core.output import age, say, section, short, table
+from nomadpy.cli.core.terminal import is_terminal
 from nomadpy.cli.progress.stacks import services_table
 from nomadpy.local.application import COMPOSE_FILES
 from nomadpy.models.jobs.job import JobListStub
+from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY
 from nomadpy.stacks.apply import remove
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.jobs import listed_jobs, stack_name
 from nomadpy.stacks.operations.removal import close_record
-from nomadpy.stacks.operations.status import read_history, require_jobs, stack_health
+from nomadpy.stacks.operations.status import (
+    instance_status,
+    read_history,
+    release_label,
+    require_jobs,
+    stack_health,
+)
 from nomadpy.stacks.requests import Row
 
 
@@ -90,6 +99,10 @@ def ps(call: Call) -> int:
     all_allocs: list[Row] = []
     rows: list[tuple[object, ...]] = []
     jobs = require_jobs(call.client, named_stack(call))
+    if is_terminal(sys.stdout) and not (
+        call.wants_data or call.options.on("verbose") or call.client.settings.namespace == "*"
+    ):
+        return _show_instances(call, jobs)
     for job in jobs:
         path = f"/v1/job/{escaped(job.id)}/allocations"
         allocs = (
@@ -97,10 +110,8 @@ def ps(call: Call) -> int:
         )
         all_allocs += allocs
         for alloc in sorted(allocs, key=lambda alloc: (alloc["Name"], -alloc["CreateIndex"])):
-            cells = [
-                alloc[key]
-                for key in ("Name", "NodeName", "JobVersion", "DesiredStatus", "ClientStatus")
-            ]
+            cells = [alloc[key] for key in ("Name", "NodeName", "JobVersion", "DesiredStatus")]
+            cells.append(instance_status(alloc))
             rows.append((short(alloc["ID"], call.id_length), *cells, age(alloc["CreateTime"])))
         if not allocs:
             status = "periodic" if job.periodic else "not placed"
@@ -111,6 +122,33 @@ def ps(call: Call) -> int:
             section(
                 "Services", services_table(call.client, state, read_history(call.client, state))
             )
+    return 0
+
+
+def _show_instances(call: Call, jobs: list[JobListStub]) -> int:
+    [state], rows = _states(call, jobs), []
+    history = read_history(call.client, state)
+    for job in jobs:
+        allocs = call.client.get(f"/v1/job/{escaped(job.id)}/allocations") or []
+        for alloc in sorted(allocs, key=lambda alloc: (alloc["Name"], -alloc["CreateIndex"])):
+            name = (
+                alloc["Name"]
+                if JOB_FILE_KEY in (job.meta or {})
+                else alloc["Name"].rpartition(".")[2]
+            )
+            release = "-" if job.parent_id else release_label(history, job.id, alloc["JobVersion"])
+            rows.append(
+                (
+                    short(alloc["ID"]),
+                    name,
+                    alloc["NodeName"],
+                    release,
+                    instance_status(alloc),
+                    age(alloc["CreateTime"]),
+                )
+            )
+    say(table("ID|Instance|Node|Release|Status|Created", rows))
+    section("Services", services_table(call.client, state, history))
     return 0
 
 

@@ -2,18 +2,27 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 
+from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.variables import read_items
 from nomadpy.cli.commands.importing import single_namespace
 from nomadpy.cli.commands.variable import described
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many
+from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import each_line, say, warn
 from nomadpy.importers.model import slug
 from nomadpy.stacks.building.sources import read_env_files
-from nomadpy.stacks.stored_inputs import change_variables, unused_variables, variables_path
+from nomadpy.stacks.deployed import read_stack
+from nomadpy.stacks.stored_inputs import (
+    change_variables,
+    unused_variables,
+    variable_states,
+    variables_path,
+)
 
 _PREVIEWS = Flag("previews", "Use the variables of the stack's previews, which do not get its own.")
 
@@ -54,7 +63,12 @@ def set_(call: Call) -> int:
         warn(
             "A stored COMPOSE_PROJECT_NAME cannot select the stack. Set `name` in the Compose file."
         )
-    say(f"Stored {', '.join(values)}. Running services keep their values until the next `up`.")
+    say(
+        f"Stored {', '.join(values)}. Running services keep their values until the next deployment."
+    )
+    if call.options.on("previews"):
+        return 0
+    warn_of_pending(call, slug(call.operand()))
     if unused := unused_variables(call.client, namespace, slug(call.operand()), values):
         warn(
             f"Warning: no deployed service uses {', '.join(unused)}. A variable takes effect only where the Compose file "
@@ -88,7 +102,19 @@ def list_(call: Call) -> int:
     names = sorted(read_items(call.client, path, namespace))
     if not call.formatted(names):
         say(each_line(names) or "No variables")
+        if not call.options.on("previews"):
+            warn_of_pending(call, slug(call.operand()))
     return 0
+
+
+def warn_of_pending(call: Call, stack: str) -> None:
+    """Name the stored values that the services do not have yet, if the token can read them."""
+    with contextlib.suppress(CliError):
+        state = read_stack(call.client, single_namespace(call) or "default", stack)
+        states = variable_states(call.client, state)
+        if pending := ", ".join(name for name in states if states[name] == "pending"):
+            hint = format_command(call.client.settings, "stack redeploy", [stack])
+            warn(f"To deploy the new value of {pending}, run: {hint}")
 
 
 def _location(call: Call) -> tuple[str, str]:

@@ -84,6 +84,11 @@ def outdated(call: Call) -> int:
                 name, words = "stack deploy", ["-pull", "-c", "FILE", named_stack(call)]
             hint = format_command(call.client.settings, name, words, namespace=images[0].namespace)
             say(f"\nTo update, run this next to the Compose file: {hint}")
+            if is_from_up:
+                words = ["-pull", named_stack(call), *stale]
+                say(
+                    f"Without a checkout, run: {format_command(call.client.settings, 'stack redeploy', words)}"
+                )
     for tag, problem in problems.items():
         warn(one_line(f"Cannot check {tag}: {problem}."))
     if problems:

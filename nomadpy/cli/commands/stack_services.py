@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 import json
+import os
 import queue
 import re
 import threading
@@ -13,29 +14,34 @@ import msgspec
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.alloc.exec import _TERMINAL_FLAGS, _connect
-from nomadpy.cli.commands.importing import named_stack
-from nomadpy.cli.commands.job import commands as job_commands
+from nomadpy.cli.commands.importing import LOCKING, deploy_lock, named_stack
 from nomadpy.cli.commands.job import logs as job_logs
 from nomadpy.cli.commands.job import restart as job_restart
 from nomadpy.cli.commands.job.logs import _Reading
+from nomadpy.cli.commands.port_forward import forward
+from nomadpy.cli.commands.stack_env import warn_of_pending
 from nomadpy.cli.core import task_output
 from nomadpy.cli.core.command import DETACH, JSON, Call, command
-from nomadpy.cli.core.flags import UsageError, number
-from nomadpy.cli.core.hints import format_command
+from nomadpy.cli.core.flags import UsageError, many, number, text
 from nomadpy.cli.core.output import say, table
-from nomadpy.models.nodes.host_volume import index_of
+from nomadpy.cli.progress.stacks import follow_stack, with_stack_screen
+from nomadpy.importers.model import slug
+from nomadpy.models.allocations.attach import EXEC_WITH, ExecSettings
 from nomadpy.runtime.printable import each_line, one_line
-from nomadpy.stacks.one_off import Service, exclusive_mounts
+from nomadpy.stacks.addresses import web_port
+from nomadpy.stacks.one_off import Service
+from nomadpy.stacks.operations.copying import copy_files, require_container
+from nomadpy.stacks.operations.scaling import scale_services
 from nomadpy.stacks.operations.services import (
-    check_count,
     find_service,
     list_services,
     matching_services,
+    running_instances,
 )
 from nomadpy.stacks.operations.status import service_statuses
-from nomadpy.stacks.requests import live_allocations
 
 _BUFFERED_CHUNKS = 64
+_INDEX = number("index", "Use this instance, counted from 0.", "n")
 
 
 @command(
@@ -68,10 +74,13 @@ def logs(call: Call) -> int:
 
 @command(
     "stack exec [options] <stack> <service> <command> [<args>...]",
-    "Run a command in a running instance of a service, and exit with that command's exit code.\n\n"
+    "Run a command in the first running instance of a service, and exit with that command's exit code.\n\n"
     "Put flags before the service name. Everything after it is the command.",
     flags=(
-        number("index", "The instance, counted from 0. Defaults to the first running one.", "n"),
+        _INDEX,
+        text("user", "Run as this user.", "user"),
+        text("workdir", "Run in this directory.", "path"),
+        many("env", "Set an environment variable. Can be repeated.", "name=value"),
         *_TERMINAL_FLAGS,
     ),
     operands=(3, None),
@@ -80,29 +89,21 @@ def logs(call: Call) -> int:
 )
 def exec_(call: Call) -> int:
     """Run a command in a service's task."""
-    job, group, task = find_service(call.client, *call.operands[:2])
-    index = call.options.given.get("index")
-    running = [
-        alloc
-        for alloc in live_allocations(call.client, job["Namespace"], job["ID"])
-        if alloc["TaskGroup"] == group["Name"]
-        and alloc["ClientStatus"] != "unknown"
-        and (alloc["TaskStates"] or {}).get(task["Name"], {}).get("State") == "running"
-        and index in (None, index_of(alloc["Name"]))
-    ]
-    if not running:
-        flags = ["-read-only"] if exclusive_mounts(Service(job, group, task)) else []
-        words = [*flags, *call.operands[:2], "COMMAND"]
-        hint = format_command(call.client.settings, "stack run", words, namespace=job["Namespace"])
-        raise CliError(
-            f'Service "{call.operand(1)}" has no running instance'
-            f"{'' if index is None else f' with index {index}'}. To use a new container, run: {hint}"
-        )
-    alloc = min(
-        running,
-        key=lambda row: (row["DesiredStatus"] != "run", index_of(row["Name"]), row["CreateIndex"]),
+    service, options, words = (
+        find_service(call.client, *call.operands[:2]),
+        call.options,
+        call.operands[2:],
     )
-    query = {"task": task["Name"], "command": json.dumps(call.operands[2:])}
+    alloc = running_instances(call.client, service, options.given.get("index"))[0]
+    if options.given.keys() & {"user", "workdir", "env"}:
+        require_container(service)
+        env = [
+            pair if "=" in pair else f"{pair}={os.environ.get(pair, '')}"
+            for pair in options.many("env")
+        ]
+        settings = ExecSettings(options.text("user"), options.text("workdir"), env)
+        words = [EXEC_WITH, msgspec.json.encode(settings).decode(), *words]
+    query = {"task": service.task["Name"], "command": json.dumps(words)}
     return _connect(call, f"/v1/client/allocation/{alloc['ID']}/exec", query)
 
 
@@ -134,7 +135,7 @@ def services(call: Call) -> int:
 @command(
     "stack restart [options] [<stack>] [<service>...]",
     "Restart the running instances of some or all of a stack's services, one at a time. As in Docker Compose, this "
-    "does not apply changes to files or variables; `up` does.",
+    "does not apply changes to files or variables; `up` and `stack redeploy` do.",
     operands=(0, None),
 )
 def restart(call: Call) -> int:
@@ -144,30 +145,62 @@ def restart(call: Call) -> int:
         flags = ["-on-error=fail", "-group", group["Name"], "-task", task["Name"]]
         if status := job_restart.restart.run([*call.general_flags, *flags, "--", job["ID"]]):
             return status
+    warn_of_pending(call, slug(named_stack(call)))
     return 0
 
 
 @command(
     "stack scale [options] <stack> <service>=<count>...",
-    "Change the number of instances of a stack's services, until the next `up`.",
-    flags=(DETACH,),
+    "Change the number of instances of a stack's services. Deployments keep it until the count in the files changes.",
+    flags=(DETACH, *LOCKING),
     operands=(2, None),
     examples=("nomadpy stack scale shop web=3",),
 )
+@with_stack_screen
 def scale(call: Call) -> int:
     """Scale services."""
     pairs = [pair.partition("=")[::2] for pair in call.operands[1:]]
     if not all(re.fullmatch(r"[0-9]{1,9}", count) for _, count in pairs):
         raise UsageError("Expected SERVICE=COUNT, such as web=3")
-    counts = [(find_service(call.client, call.operand(), name), count) for name, count in pairs]
-    for service, count in counts:
-        check_count(service, int(count))
-    for (job, group, _), count in counts:
-        flags = [*call.general_flags, f"-detach={call.options.on('detach')}"]
-        if status := job_commands.scale.run([*flags, "--", job["ID"], group["Name"], count]):
-            return status
-    say("The next `up` returns to the count in the files, such as `deploy.replicas`.")
+    counts = {name: int(count) for name, count in pairs}
+    with deploy_lock(call) as lock:
+        scaled = scale_services(call.client, call.operand(), counts, lock)
+    return 0 if call.options.on("detach") else follow_stack(call, scaled)
+
+
+@command(
+    "stack cp [options] <stack> <source> <destination>",
+    "Copy a file or directory into or out of a service's container, which needs no shell. Write the container's side as "
+    "SERVICE:PATH. A source that ends in /. copies a directory's contents.\n\n"
+    "Files go to every running instance, and belong to the container's user. They come from the first instance.",
+    flags=(_INDEX,),
+    operands=(3, 3),
+    examples=("nomadpy stack cp shop db:/dumps/latest.sql .",),
+)
+def cp(call: Call) -> int:
+    """Copy files."""
+    stack, source, destination = call.operands
+    copy_files(call.client, stack, source, destination, call.options.given.get("index"))
     return 0
+
+
+@command(
+    "stack open [options] [<stack>] [<service>] [[<local-port>:]<port>]",
+    "Open a service in your browser through a forwarded port, until you press Ctrl-C. This needs no domain and no open port. "
+    "The default is the first service with a host name, or else with a published HTTP port.",
+    operands=(0, 3),
+    examples=("nomadpy stack open shop", "nomadpy stack open shop admin 8080"),
+)
+def open_(call: Call) -> int:
+    """Forward a port, and open it in the browser."""
+    stack, name = named_stack(call), call.operand(1)
+    chosen = [find_service(call.client, stack, name)] if name else list_services(call.client, stack)
+    job_id, port = web_port([service.job for service in chosen])
+    if not (job_id or name):
+        raise CliError(
+            f'No service of stack "{stack}" has a host name or a published HTTP port. Name a service and its port.'
+        )
+    return forward(call, job_id or chosen[0].job["ID"], call.operand(2) or port, browse=True)
 
 
 def _chosen(call: Call) -> list[Service]:

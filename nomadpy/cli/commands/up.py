@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import dataclasses
+
 from nomadpy.cli.commands.importing import (
+    ALLOW_DATA_LOSS,
     APPLYING,
     LOCKING,
     PULL,
     deploy_lock,
+    named_stack,
     single_namespace,
     sources_of,
 )
-from nomadpy.cli.core.command import CONFIRMED, VERBOSE, Call, command
+from nomadpy.cli.core.command import CONFIRMED, DETACH, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import parse_duration, say
@@ -29,6 +33,7 @@ from nomadpy.stacks.building import previews
 from nomadpy.stacks.building.project import identify, plan_project
 from nomadpy.stacks.building.sources import Sources
 from nomadpy.stacks.jobs import stack_jobs
+from nomadpy.stacks.operations.redeploy import plan_redeploy
 from nomadpy.stacks.operations.removal import take_down
 from nomadpy.stacks.plan import StackPlan
 from nomadpy.stacks.release import Deployer
@@ -114,6 +119,7 @@ def up(call: Call) -> int:
         if restores or options.given.keys() & {"preview", "ttl"}:
             raise UsageError("-dry-run cannot be combined with -restore or -preview")
         return show_dry_run(call, plan_project(call.client, sources))
+    sources = dataclasses.replace(sources, repeat_findings=options.on("verbose"))
     if "preview" in options.given:
         if restores:
             raise UsageError("A preview's volumes cannot be restored")
@@ -130,6 +136,37 @@ def up(call: Call) -> int:
         return _deploy(call, plan_project(call.client, sources, lock=lock))
 
 
+@command(
+    "stack redeploy [options] [<stack>] [<service>...]",
+    "Create a release from the running one, with the stack's stored variables. This needs no checkout and no Docker, and ignores local files.",
+    flags=(
+        PULL,
+        Flag("dry-run", "Print the plan and exit."),
+        DETACH,
+        ALLOW_DATA_LOSS,
+        *LOCKING,
+        VERBOSE,
+    ),
+    operands=(0, None),
+    examples=("nomadpy stack redeploy shop", "nomadpy stack redeploy -pull shop redis"),
+)
+@with_stack_screen
+def redeploy(call: Call) -> int:
+    """Deploy a stack's saved project again."""
+    is_dry_run = call.options.on("dry-run")
+    with deploy_lock(call) as lock:
+        for plan in plan_redeploy(
+            call.client,
+            named_stack(call),
+            call.operands[1:],
+            pull=call.options.on("pull"),
+            lock=None if is_dry_run else lock,
+        ):
+            if status := show_dry_run(call, plan) if is_dry_run else _deploy(call, plan):
+                return status
+    return 0
+
+
 def deploy_preview(call: Call, sources: Sources, branch: str, ttl_ns: int) -> int:
     """Deploy a branch's preview, show its progress, and return the exit code."""
     single_namespace(call)
@@ -143,7 +180,8 @@ def _deploy(call: Call, plan: StackPlan) -> int:
     stack, deployer = plan.checked.stack, Deployer(call.client, plan)
     show_plan(call, plan)
     applied = deployer.submit(allow_data_loss=call.options.on("allow-data-loss"))
-    applied.report_warnings(call.client.warn)
+    is_brief = not (call.options.on("verbose") or plan.changes_jobs)
+    (applied._replace(registered=[]) if is_brief else applied).report_warnings(call.client.warn)
     status = 0 if call.options.on("detach") else follow_stack(call, applied.registered)
     hint = format_command(
         call.client.settings, "stack ps", [stack.name], namespace=plan.state.namespace
@@ -156,8 +194,9 @@ def _deploy(call: Call, plan: StackPlan) -> int:
         return status
     say(f'\nStack "{stack.name}" is {"submitted" if call.options.on("detach") else "up"}.')
     show_urls(call, plan)
-    say(f"To list its allocations, run: {hint}")
-    show_protection(call, plan)
+    if not is_brief:
+        say(f"To list its allocations, run: {hint}")
+    show_protection(call, plan, is_brief=is_brief)
     return 0
 
 

@@ -9,7 +9,7 @@ COMMON = ("up", "ps", "status", "logs", "exec", "ui", "down", "run", "plan", "st
 # In the order in which people need them. A top-level command that no section names is listed under "Other commands".
 SECTIONS = {
     "Set up a cluster": "demo cluster context login node server agent",
-    "Deploy and manage applications": "restart scale rollback env stack job deployment alloc var image registry scaling",
+    "Deploy and manage applications": "open cp restart scale env redeploy rollback stack job deployment alloc var image registry scaling",
     "Store and protect data": "postgres volume backup kv plugin",
     "Route traffic": "ingress service port-forward network",
     "Monitor and troubleshoot": "alerts doctor top event monitor eval agent-info",

@@ -20,7 +20,7 @@ _EQUIVALENTS = {
     "node eligibility": ("node cordon", "node uncordon"),
     "var": ("secret", "secrets"),
     "acl token": ("token", "tokens"),
-    "up": ("compose",),
+    "up": ("compose", "build", "pull"),
 }
 _SYNONYMS = {
     "list ls ps status": ("list", "ls", "status", "members"),

@@ -13,15 +13,17 @@ from typing import TYPE_CHECKING, Any
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.progress import Meter, ProgressEvent
-from nomadpy.cli.core.output import each_line, say, warn
+from nomadpy.cli.core.output import say, warn
 from nomadpy.cli.core.terminal import size_of
 from nomadpy.cli.progress.follow import ROLLED_BACK, Follower
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY
 from nomadpy.runtime.printable import one_line
-from nomadpy.stacks.jobs import stack_jobs
+from nomadpy.stacks.jobs import stack_jobs, stack_name
+from nomadpy.stacks.operations.status import without_job_versions
 from nomadpy.stacks.plan import StackPlan
-from nomadpy.stacks.reporting.plan_summary import summarize
+from nomadpy.stacks.reporting.plan_summary import describe_services
+from nomadpy.stacks.requests import Row
 
 if TYPE_CHECKING:
     from nomadpy.cli.progress.board import Board, State
@@ -32,7 +34,6 @@ _POLL_TIMEOUT_S = 5.0
 _ROUTINE = ("Building ", "Uploaded ", "Created volume ", "Stored variable ", "Registered job ")
 _ALLOCATION = re.compile(r"allocation [0-9a-f]{8} (and \d+ more )?(is|are) | \(deadline .*")
 _STILL_STARTING = re.compile(r"is not healthy yet: .*not listening on any TCP port")
-_SIGNS = {"create": "+", "remove": "-", "unchanged": " "}
 _STATES: dict[str, State] = {
     "healthy": "good",
     "succeeded": "good",
@@ -74,25 +75,19 @@ class StackScreen(Meter):
         """Return the name that a job has in the user's files."""
         return self._names.get(job_id, job_id)
 
+    def add_jobs(self, jobs: dict[str, Row]) -> None:
+        """Learn the stack and the service names of these jobs."""
+        for job_id, job in jobs.items():
+            self._stack = self._stack or stack_name(job)
+            if JOB_FILE_KEY not in (job.get("Meta") or {}):
+                self._names[job_id] = job_id.removeprefix(f"{self._stack}-")
+
     def show_plan(self, plan: StackPlan) -> None:
         """Print what changes in each service."""
         self.board.close()
         self._stack, self._namespace = plan.state.name, plan.state.namespace
-        jobs = plan.state.jobs | {job.id: job.job for job in plan.checked.stack.jobs}
-        self._names = {
-            job_id: job_id.removeprefix(f"{self._stack}-")
-            for job_id, job in jobs.items()
-            if JOB_FILE_KEY not in (job.get("Meta") or {})
-        }
-        lines = ["", f'Plan for stack "{self._stack}":']
-        for change in plan.changes:
-            lines.append(
-                f"{_SIGNS.get(change.action, '~')} {self.name(change.job)}: {change.action}"
-            )
-            is_compose = change.job in self._names
-            details = summarize(change.diff, is_compose=is_compose) if change.diff else []
-            lines += [f"    {line}" for line in (*details, *change.notes, *change.losses)]
-        say(wrapped(each_line(lines)) + "\n")
+        self.add_jobs(plan.state.jobs | {job.id: job.job for job in plan.checked.stack.jobs})
+        say(f"\n{wrapped(describe_services(plan))}\n")
 
     @contextlib.contextmanager
     def watching(self, job_ids: list[str]) -> Iterator[None]:
@@ -140,7 +135,7 @@ class StackScreen(Meter):
                 continue
             count = f"{health.running}/{health.desired}" if health.desired else ""
             reason = _ALLOCATION.sub("", health.reason).replace(f'task "{name}" ', "")
-            text = f"{health.state:9} {count} {reason}"
+            text = f"{health.state:9} {count} {without_job_versions(reason)}"
             self.board.update(name, text, _STATES.get(health.state, unsettled))
 
 
@@ -167,7 +162,7 @@ class QuietFollower(Follower):
             if self._job in failures:
                 failures[self._job] = "failed, and was rolled back"
             return 0
-        failures[self._job] = reason[:1].lower() + reason[1:]
+        failures[self._job] = without_job_versions(reason[:1].lower() + reason[1:])
         if ROLLED_BACK in reason:
             failures[self._job] = "failed, and is rolling back"
             self._rollback(deployment)

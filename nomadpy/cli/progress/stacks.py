@@ -23,13 +23,23 @@ from nomadpy.models.statuses import NOT_PLACED
 from nomadpy.stacks.addresses import addresses_of
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.history import History
-from nomadpy.stacks.operations.status import read_history, running_releases
+from nomadpy.stacks.operations.status import read_history, running_releases, without_job_versions
 from nomadpy.stacks.plan import StackPlan
 from nomadpy.stacks.release import Deployer
 from nomadpy.stacks.reporting.databases import database_summary
 from nomadpy.stacks.reporting.protection import protection_summary
 from nomadpy.stacks.requests import Row
 from nomadpy.stacks.rollout import Rollout
+
+
+class _ReleaseFollower(Follower):
+    """Does not mention job versions, whose numbers would be mistaken for releases."""
+
+    def _event(self, text: str, *, keep: bool = False) -> None:
+        super()._event(without_job_versions(text), keep=keep)
+
+    def _suggest_rollback(self, job_id: str, namespace: str) -> None:
+        """`conclude` suggests the stack's rollback."""
 
 
 class _PrintedRollout(Rollout):
@@ -39,7 +49,7 @@ class _PrintedRollout(Rollout):
 
     def monitor(self, evaluation: Evaluation, _response: JobRegisterResponse) -> int | None:
         screen = _screen(self._call)
-        follower = QuietFollower(self.client, screen) if screen else Follower.of(self._call)
+        follower = QuietFollower(self.client, screen) if screen else _ReleaseFollower.of(self._call)
         status = follower.evaluation(evaluation.id)
         if status and screen:
             text = "no node can run it" if status == NOT_PLACED else "failed"
@@ -108,22 +118,27 @@ def show_urls(call: Call, plan: StackPlan) -> None:
         warn(each_line([f"Warning: {check.url} {verdict}.", *(f"  {n}" for n in check.notes)]))
 
 
-def show_protection(call: Call, plan: StackPlan) -> None:
-    """Print what a stack's data survives, and the commands for what is missing."""
-    show_stack_protection(call, plan.state.namespace, plan.checked.stack)
+def show_protection(call: Call, plan: StackPlan, *, is_brief: bool = False) -> None:
+    """Print what a stack's data survives and, unless `is_brief`, the commands for what is missing."""
+    show_stack_protection(call, plan.state.namespace, plan.checked.stack, is_brief=is_brief)
 
 
-def show_stack_protection(call: Call, namespace: str, stack: Stack) -> None:
+def show_stack_protection(
+    call: Call, namespace: str, stack: Stack, *, is_brief: bool = False
+) -> None:
     """Like `show_protection`, for a stack's jobs in one of its namespaces."""
     jobs = [job for job in stack.jobs if job.namespace == namespace]
     subject = call.client, namespace, stack._replace(jobs=jobs)
     if lines := [*database_summary(*subject), *protection_summary(*subject)]:
+        lines = [line for line in lines if not (is_brief and line.startswith("  To "))]
         say(each_line(list(dict.fromkeys(lines))))
 
 
 def follow_stack(call: Call, registered: list[tuple[JobText, Row]]) -> int:
     """Return the exit code of `job run` for the first job that does not come up."""
     screen, job_ids = _screen(call), [job.id for job, _ in registered]
+    if screen:
+        screen.add_jobs({job.id: job.job for job, _ in registered})
     try:
         with screen.watching(job_ids) if screen else contextlib.nullcontext():
             return _PrintedRollout(call).follow(registered)
@@ -152,5 +167,7 @@ def services_table(client: Client, state: StackState, history: History) -> str:
     for job, release in running_releases(client, state, history):
         health = job.health or JobHealth(state=job.status)
         running = f"{health.running}/{health.desired}" if job.health else "-"
-        rows.append((job.id, release, health.state, running, health.reason or "-"))
+        rows.append(
+            (job.id, release, health.state, running, without_job_versions(health.reason) or "-")
+        )
     return table("Job|Release|Health|Running|Reason", rows)

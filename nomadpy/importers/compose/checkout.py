@@ -20,6 +20,11 @@ def note_lookups(
     for name, value, default in _lookups(project, fields):
         if value is None:
             checkout.defaults.setdefault(name, set()).add(default)
+        checkout.indirect.update(lookup.name for lookup in project.derived.get(name, ()))
+        if not store:
+            checkout.indirect.add(name)
+            if value and name not in checkout.inputs.variables:
+                checkout.build_only.add(name)
         # The shell can pass bytes that JSON cannot hold.
         is_stored = not value or (store and value.encode(errors="replace").decode() == value)
         checkout.inputs.variables.setdefault(name, value if is_stored else NOT_STORED)

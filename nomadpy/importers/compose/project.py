@@ -48,7 +48,7 @@ class _Variables:
 
     def env_file(self, path: str, named_by: Field | None = None) -> dict[str, str]:
         """The variables in a file."""
-        text = self.inputs.text(path, named_by)
+        text = self.inputs.text(path, named_by, is_env=True)
         return read_env(text, path, self._local, self.inputs.reported, self._fallback)
 
     def _use(self, local: dict[str, str]) -> None:
@@ -100,6 +100,14 @@ class Project(_Variables):
         self.storage = inputs.storage(inputs.name)
         self.storage.definitions = self._mount_definitions
         self.storage.compose_files = [self.relative(path) for path in inputs.paths]
+        self.storage.shared_variables = {
+            lookup.name: lookup.value
+            for key, section in self.root.entries().items()
+            if key in ("name", "include", "networks", "volumes") or key.startswith("x-nomadpy")
+            for part in section.walk()
+            for lookup in part.lookups
+            if lookup.value is not None
+        }
         self.storage.loaded_files, self.storage.kept = self._loaded, self._kept
 
     @functools.cached_property

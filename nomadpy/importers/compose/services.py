@@ -231,7 +231,8 @@ def _env_file(project: Project, task: str, entry: Field) -> dict[str, str]:
         env = project.env_file(path, entry)
         is_explicit = key in map(project.relative, inputs.env_files)
         env = stored | env if is_explicit else env | stored
-        note_lookups(project, task, inputs.reported[first:])
+        note_lookups(project, task, lines := inputs.reported[first:])
+        checkout.indirect.update(lookup.name for line in lines for lookup in line.lookups)
     checkout.inputs.env_files[key] = env
     return env
 

@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from nomadpy.acl.workload import RELEASE_SUFFIX
 from nomadpy.fsm import commands
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models import calls
@@ -51,6 +52,7 @@ NO_KEY = "the cluster has no root key yet; try again"
 OPERATIONS = ("set", "delete", "lock-acquire", "lock-renew", "lock-release")
 
 _PATH = re.compile(r"[a-zA-Z0-9-_~/]{1,128}")
+_RELEASE_VALUE = re.compile(r"(env|entrypoint|command|healthcheck)_")
 _encode = msgspec.json.Encoder().encode
 
 
@@ -116,6 +118,8 @@ class Variables:
         reads = permissions.allows_variable(namespace, request.path, "read")
         if request.op == "lock-renew":
             return await self._renew(request)
+        if request.op == "set" and RELEASE_SUFFIX.search(request.path):
+            self._check_release_edit(request, can_read=reads)
         applied = await self._propose(request)
         written = msgspec.convert(applied.value, Written)
         if written.conflict:
@@ -126,6 +130,26 @@ class Variables:
             else _encode(self._output(request, written, with_items=reads))
         )
         return calls.VariableReply(body=body, index=applied.index)
+
+    def _check_release_edit(self, request: calls.VariableApply, *, can_read: bool) -> None:
+        """Running tasks never see such an edit, so a leaked password would only seem to be rotated."""
+        snapshot = self._core.snapshot()
+        stored = snapshot.variable(request.options.namespace, request.path)
+        if stored is None or not request.path.startswith("nomad/jobs/"):
+            return
+        before, after = (
+            self._decrypted(snapshot, stored, lock=None).items or {},
+            request.items or {},
+        )
+        # Without read access, the response must not confirm a guess.
+        if any(
+            _RELEASE_VALUE.match(key) and (after.get(key) != before[key] or not can_read)
+            for key in before
+        ):
+            raise InvalidRequestError(
+                "this variable belongs to a release, and its service would keep using the old value. Run "
+                "`nomadpy stack env set STACK NAME=VALUE`, then `nomadpy stack redeploy STACK`. To replace it anyway, purge it first"
+            )
 
     async def _propose(self, request: calls.VariableApply) -> commands.Applied:
         request_id = request.options.request_id

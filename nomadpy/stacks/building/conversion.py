@@ -16,7 +16,8 @@ from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.model import slug
 from nomadpy.importers.registry import convert
 from nomadpy.importers.report import Finding
-from nomadpy.importers.service_inputs import Fallbacks, ProjectIdentity
+from nomadpy.importers.saved_project import NEEDS_CHECKOUT, SavedProject
+from nomadpy.importers.service_inputs import NOT_STORED, Fallbacks, ProjectIdentity
 from nomadpy.importers.stack_storage import PrivateValues, StackStorage, base_name
 from nomadpy.importers.target import ImageSource
 from nomadpy.local.docker_cli import LocalImage, builder
@@ -65,6 +66,7 @@ class ComposeConversion:
         self._written_files = cache(
             lambda: [file for job in self.state.specs for _, file in written_files(client, job)]
         )
+        self._recorded = SavedProject(map_host_dirs=sources.map_host_dirs)
 
     @cached_property
     def state(self) -> StackState:
@@ -87,6 +89,7 @@ class ComposeConversion:
             {task for job in draft.jobs for task in task_names(job.job)},
         )
         self._running.check(self._sources, storage, tasks & storage.checkouts.keys())
+        self._warn_of_overrides(storage, tasks)
         options = dict.fromkeys(
             f"  {option}" for task in sorted(tasks) for option in storage.unsupported.get(task, ())
         )
@@ -94,6 +97,16 @@ class ComposeConversion:
             head = "No changes were made, because new mounts have unsupported options, and would behave differently:"
             tail = "For a network share other than plain NFS, use an external volume. To mount them without these options, add -ignore-mount-options."
             raise CliError(each_line([head, *options, tail]))
+
+    def _warn_of_overrides(self, storage: StackStorage, tasks: set[str]) -> None:
+        """A pipeline's old copy of a password must not silently replace a rotated one."""
+        stored = self._supplied.fallbacks.stored
+        for inputs in (storage.checkouts[task].inputs for task in tasks & storage.checkouts.keys()):
+            for name, value in {**inputs.env_files.get(".env", {}), **inputs.variables}.items():
+                if value not in (stored.get(name, value), NOT_STORED):
+                    self._warn(
+                        f"Warning: the shell or -env-file overrides the value of {name} that the cluster stores for this stack."
+                    )
 
     @cached_property
     def _running(self) -> RunningInputs:
@@ -111,9 +124,11 @@ class ComposeConversion:
         with self._client.read_ahead(reads):
             running, stored = self._running, read_variables(self._client, self._namespace, path)
         inputs = dataclasses.replace(self.inputs, name=self._project, fallbacks=Fallbacks(stored))
-        return (
-            running.supply(inputs, self._sources.services) if self._sources.keep_missing else inputs
-        )
+        if self._sources.keep_missing:
+            inputs = running.supply(inputs, self._sources.services)
+        if saved := self._sources.saved:
+            inputs.fallbacks.variables = saved.variables | inputs.fallbacks.variables
+        return self._recorded.recording(inputs)
 
     def finish(
         self,
@@ -147,6 +162,28 @@ class ComposeConversion:
         self._check_requests(stack)
         self._warn_about(stack)
         return stack
+
+    def saved_project(self, stack: Stack) -> SavedProject:
+        """Return what the conversion has read. stack: the result of `finish`."""
+        storage = _storage_of(stack)
+        project, earlier = self._recorded, self._sources.saved or SavedProject()
+        project.identity = self.identity or earlier.identity
+        project.trees = earlier.trees | {
+            os.path.abspath(k): v for k, v in self._images.trees.items()
+        }
+        project.uploads = earlier.uploads | {
+            os.path.abspath(k): v for k, v in self._images.uploads.items()
+        }
+        project.variables, project.fixed = dict(earlier.variables), dict(earlier.fixed)
+        for checkout in storage.checkouts.values():
+            project.variables |= dict.fromkeys(checkout.build_only, NOT_STORED)
+            project.fixed |= {
+                name: self._supplied.fallbacks.stored.get(name) for name in checkout.indirect
+            }
+        project.variables |= storage.shared_variables
+        if home := self.inputs.environment.get("HOME"):
+            project.variables["HOME"] = home
+        return project
 
     def _image_requests(self, draft: Stack) -> Iterator[ImageRequest]:
         """Swarm does not repeat a job that has completed, so such a job gets no first pin, which would run it again."""
@@ -249,7 +286,7 @@ class ComposeConversion:
             reseed=frozenset(
                 meaning for name in options.reseed for meaning in _interpretations(name)
             ),
-            uploader=self._images if state.can_record else None,
+            uploader=(options.saved or self._images) if state.can_record else None,
             mounts_images=self._supports_release_files,
             creates_volumes=self._creates_volumes,
             image_volumes=self._image_volumes.get,
@@ -266,7 +303,7 @@ class ComposeConversion:
     @cached_property
     def _docker_volumes(self) -> dict[str, list[str]]:
         try:
-            return local_docker.compose_volumes(self._project)
+            return {} if self._sources.saved else local_docker.compose_volumes(self._project)
         except CliError:
             if self._sources.copy_volumes:
                 raise
@@ -289,12 +326,7 @@ class ComposeConversion:
                     by_image[image] = list(pin.volumes)
             if image not in by_image:
                 try:
-                    by_image[image] = local_docker.image_volumes(
-                        image,
-                        self._platform,
-                        self._client.listener,
-                        builder(self._sources.build_host),
-                    )
+                    by_image[image] = self._declared_volumes(image)
                 except CliError as error:
                     by_image[image] = None
                     self._warn(
@@ -302,8 +334,18 @@ class ComposeConversion:
                         "path is lost on every restart unless the service's `volumes` list the path."
                     )
             self._image_volumes[task.name] = volumes = by_image[image]
-            if pin and volumes is not None:
-                self._pins[task.name] = pin.with_volumes(volumes)
+            if volumes is not None:
+                self._recorded.image_volumes[image] = volumes
+                if pin:
+                    self._pins[task.name] = pin.with_volumes(volumes)
+
+    def _declared_volumes(self, image: str) -> list[str]:
+        if (saved := self._sources.saved) is None:
+            docker = builder(self._sources.build_host)
+            return local_docker.image_volumes(image, self._platform, self._client.listener, docker)
+        if image not in saved.image_volumes:
+            raise CliError("no registry describes it")
+        return saved.image_volumes[image]
 
     def _is_replaced(self, job: JobText) -> bool:
         # Applying the stack plans the job again, and reports any error.
@@ -314,6 +356,14 @@ class ComposeConversion:
 
     def _check_requests(self, stack: Stack) -> None:
         storage, options = _storage_of(stack), self._sources
+        if options.saved:
+            # Seeding reads this machine's files.
+            needed = {name.partition("[")[0] for group in stack.volumes for name in group.names}
+            local = {name for name, seed in storage.seeds.items() if not seed.written}
+            if seeded := ", ".join(sorted(needed & local)):
+                raise CliError(
+                    f"No changes were made: {seeded} starts from local files. {NEEDS_CHECKOUT}"
+                )
         for name in options.reseed:
             if not _interpretations(name) & storage.replaced:
                 raise CliError(

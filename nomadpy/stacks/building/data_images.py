@@ -44,13 +44,14 @@ class DataImages:
     def __init__(self, client: Client, namespace: str) -> None:
         self.dry_run = False
         self._client, self._namespace = client, namespace
-        self._trees: dict[str, Tree] = {}
+        self.trees: dict[str, Tree] = {}
+        self.uploads: dict[str, str] = {}
 
     def scan(self, path: str) -> Tree:
         """See `Uploader`."""
-        if path not in self._trees:
-            self._trees[path] = scan(path)
-        return self._trees[path]
+        if path not in self.trees:
+            self.trees[path] = scan(path)
+        return self.trees[path]
 
     def upload(self, path: str) -> str:
         """See `Uploader`. Raises CliError.
@@ -63,8 +64,10 @@ class DataImages:
         listed = readable(self._client, "/v1/images", namespace=self._namespace, prefix=name) or ()
         ready = [image for image in listed if image["Status"] == "ready"]
         if ready:
-            return str(max(ready, key=lambda image: len(image["Jobs"]))["Reference"])
-        return self.upload_layer(name, path, lambda layer: write_layer(path, layer))
+            self.uploads[path] = max(ready, key=lambda image: len(image["Jobs"]))["Reference"]
+        else:
+            self.uploads[path] = self.upload_layer(name, path, lambda out: write_layer(path, out))
+        return self.uploads[path]
 
     def upload_layer(self, name: str, source: str, write: Callable[[IO[bytes]], None]) -> str:
         """Upload the tar archive that `write` produces, and return the image's reference. Raises CliError."""

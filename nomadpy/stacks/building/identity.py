@@ -22,10 +22,12 @@ _GIT_TIMEOUT_S = 5
 
 def identity_of(sources: Sources, stack: Stack) -> ProjectIdentity:
     """Describe the project that `stack`, with all of its services, was converted from."""
-    directory = os.path.dirname(os.path.realpath(sources.paths[0]))
     checkouts = stack.storage.checkouts.values() if stack.storage else ()
     # Sorted digests are a consistent sample of a large project's traits.
     traits = sorted({trait for checkout in checkouts for trait in checkout.traits})[:_MAX_TRAITS]
+    if saved := sources.saved:
+        return ProjectIdentity(saved.identity.directory, saved.identity.first_commit, tuple(traits))
+    directory = os.path.dirname(os.path.realpath(sources.paths[0]))
     place = hashlib.sha256(os.fsencode(f"{socket.gethostname()}:{directory}")).hexdigest()[:12]
     return ProjectIdentity(place, _first_commit(directory), tuple(traits))
 

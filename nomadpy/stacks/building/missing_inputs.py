@@ -96,7 +96,7 @@ class RunningInputs:
             )
             raise CliError(each_line([head, *lines, *self._advice(sources)]))
         used = {name for task in tasks for name in storage.checkouts[task].inputs.variables}
-        if kept := sorted(used & storage.kept):
+        if (kept := sorted(used & storage.kept)) and not sources.is_redeployment:
             self._client.report(one_line(f"Keeping the deployed value of {', '.join(kept)}"))
 
     def _inputs_of(self, task: str) -> ServiceInputs:

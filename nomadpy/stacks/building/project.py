@@ -18,7 +18,9 @@ from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.jobs.stack import Stack
 from nomadpy.importers.model import slug
 from nomadpy.importers.registry import convert
-from nomadpy.importers.service_inputs import Fallbacks, ProjectIdentity
+from nomadpy.importers.report import NOT_TAKEN
+from nomadpy.importers.saved_project import NEEDS_CHECKOUT, SavedProject
+from nomadpy.importers.service_inputs import Fallbacks
 from nomadpy.importers.stack_storage import StackStorage
 from nomadpy.importers.target import ImageSource
 from nomadpy.local.application import is_compose
@@ -41,13 +43,14 @@ from nomadpy.stacks.job_files import stack_job
 from nomadpy.stacks.jobs import job_tasks
 from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.operations.removal import ActiveServices
+from nomadpy.stacks.operations.scaling import keep_counts
 from nomadpy.stacks.plan import Scope, StackPlan, plan_stack
 from nomadpy.stacks.requests import create_namespace
 from nomadpy.stacks.selection import only, selected_jobs
 from nomadpy.stacks.stored_inputs import read_variables, variables_path
 
 _Provide = Callable[[ImageSource], str]
-_Built = tuple[Stack, set[str], ProjectIdentity | None, StackState]
+_Built = tuple[Stack, Scope, StackState]
 
 
 def plan_project(
@@ -57,17 +60,15 @@ def plan_project(
 
     lock: acquired before the build, so that a slow build cannot overwrite a later deployment.
     """
-    if is_compose(sources.paths):
-        stack, defined, identity, earlier = _build_compose(client, sources, preview, lock)
+    if sources.saved or is_compose(sources.paths):
+        stack, scope, earlier = _build_compose(client, sources, preview, lock)
     else:
-        stack, defined, identity, earlier = _build_jobs(client, sources, lock)
+        stack, scope, earlier = _build_jobs(client, sources, lock)
     state = read_stack(client, stack.jobs[0].namespace, stack.name, earlier)
-    return plan_stack(
-        client,
-        state,
-        stack,
-        Scope(sources.prune, defined, reruns=True, lock=lock, project=identity),
-    )
+    scaled = keep_counts(client, state, stack, sources.saved, scope.saved)
+    reruns = not sources.is_redeployment
+    scope = scope._replace(prune=sources.prune, reruns=reruns, lock=lock, scaled=scaled)
+    return plan_stack(client, state, stack, scope)
 
 
 def identify(
@@ -118,7 +119,7 @@ def _deployed_inputs(client: Client, sources: Sources) -> Inputs:
 def _build_compose(
     client: Client, sources: Sources, preview: str, lock: DeployLock | None
 ) -> _Built:
-    """Return the jobs to deploy, the IDs of all jobs that the files define, the project's identity, and the stack before the build."""
+    """Return the jobs to deploy, the part of the scope that the files decide, and the stack before the build."""
     if sources.variables and (sources.variables.flags or sources.variables.files):
         raise UsageError("-var and -var-file are for job files. Compose files use the environment.")
     inputs = sources.inputs()
@@ -140,16 +141,27 @@ def _build_compose(
             client.warn(
                 f"{error}\nRunning services of other profiles may be cut off from the rest."
             )
-    report_findings(report, client.warn, strict=sources.strict)
+    known = set(conversion.state.record.findings)
+    if sources.is_redeployment:
+        report = [
+            finding for finding in report if finding.key not in known and finding.kind == NOT_TAKEN
+        ]
+    report_findings(
+        report, client.warn, strict=sources.strict, known=() if sources.repeat_findings else known
+    )
     conversion.check(draft, full_stack)
     identity = conversion.identity
     provide = images.build(client, sources, draft, conversion.state)
-    return (
-        conversion.finish(draft, provide, images.inspected, images.uploaded),
-        {job.id for job in full_stack.jobs},
-        identity,
-        conversion.state,
-    )
+    stack = conversion.finish(draft, provide, images.inspected, images.uploaded)
+    defined = {job.id for job in full_stack.jobs}
+    saved = conversion.saved_project(stack)
+    saved.images = images.references(provide)
+    if storage := stack.storage:
+        storage.findings = {finding.key for finding in report}
+        if sources.is_redeployment:
+            storage.findings |= known
+            defined |= conversion.state.jobs.keys()
+    return stack, Scope(keep=defined, project=identity, saved=saved), conversion.state
 
 
 def _build_jobs(client: Client, sources: Sources, lock: DeployLock | None) -> _Built:
@@ -176,8 +188,7 @@ def _build_jobs(client: Client, sources: Sources, lock: DeployLock | None) -> _B
     provide = images.build(client, sources, _selected(sources, full_stack), state)
     return (
         _selected(sources, _job_stack(client, sources, provide)),
-        {job.id for job in full_stack.jobs},
-        identity,
+        Scope(keep={job.id for job in full_stack.jobs}, project=identity),
         state,
     )
 
@@ -210,6 +221,8 @@ class _ImageSources:
                 f"The jobs are in several namespaces ({', '.join(namespaces)}). Deploy each one with -f."
             )
         _check_types(client, draft, state)
+        if sources.saved:
+            return self._reuse(sources.saved, draft)
         [namespace] = namespaces
 
         def before_upload() -> None:
@@ -245,6 +258,24 @@ class _ImageSources:
             if source.tag in tags and images.provide(source) != source.tag
         }
         return lambda source: images.provide(source) if source.tag in tags else source.tag
+
+    def _reuse(self, saved: SavedProject, draft: Stack) -> _Provide:
+        tags = {_image(task) for job in draft.jobs for _, task in job_tasks(job.job)}
+        for source in (source for source in self._sources if source.tag in tags):
+            if saved.image(source) != source.tag:
+                self.uploaded.add(source.tag)
+            elif source.build or source.local_only:
+                raise CliError(
+                    f"No changes were made: {source.name} needs a build or a local image. {NEEDS_CHECKOUT}"
+                )
+        return saved.image
+
+    def references(self, provide: _Provide) -> dict[str, dict[str, str]]:
+        """See `SavedProject.images`."""
+        references: dict[str, dict[str, str]] = {}
+        for source in self._sources:
+            references.setdefault(source.name, {})[source.tag] = provide(source)
+        return references
 
 
 def _image(task: Task) -> str:

@@ -5,13 +5,14 @@ from __future__ import annotations
 import functools
 import os
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.importers.compose.variables import read_env
 from nomadpy.importers.inputs import MAX_FILE_BYTES, Inputs
 from nomadpy.importers.report import NOT_TAKEN, Finding, condensed, findings
+from nomadpy.importers.saved_project import SavedProject
 from nomadpy.importers.stack_storage import StackStorage
 from nomadpy.local.hcl_job import Variables
 from nomadpy.runtime.clock import SystemClock
@@ -19,6 +20,8 @@ from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import each_line
 
 MAX_COPIED_ENTRIES = 100
+_IGNORED_EDITS = ("the directory has changed", "the file has changed", "the stack's value")
+"""These findings explain why an edit has no effect, so they are always shown."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -44,12 +47,21 @@ class Sources:
     clear_missing: bool = False
     ignore_mount_options: bool = False
     pull: bool = False
+    saved: SavedProject | None = None
+    """Replaces this machine's files, environment and Docker."""
+    repeat_findings: bool = True
+    """Whether to report what the last deployment already did."""
 
     def __post_init__(self) -> None:
         if self.services and (self.reseed or self.copy_volumes):
             raise UsageError(
                 "-reseed and -copy-volumes take no service names, because services can share a volume."
             )
+
+    @property
+    def is_redeployment(self) -> bool:
+        """Whether the files are those of a running release."""
+        return bool(self.saved and self.saved.job_digests)
 
     @functools.cached_property
     def _load(self) -> Callable[[str], bytes]:
@@ -60,7 +72,7 @@ class Sources:
         """Return what an importer needs to read the files."""
         if self.namespace == "*":
             raise UsageError("Specify a single namespace instead of *")
-        return Inputs(
+        inputs = Inputs(
             self.paths,
             self._load,
             SystemClock.now_ns(),
@@ -73,6 +85,7 @@ class Sources:
             env_files=list(self.env_files),
             profiles=list(self.profiles),
         )
+        return self.saved.replaying(inputs) if self.saved else inputs
 
 
 def read_env_files(paths: Sequence[str], warn: Callable[[str], None]) -> dict[str, str]:
@@ -87,10 +100,22 @@ def read_env_files(paths: Sequence[str], warn: Callable[[str], None]) -> dict[st
     return values
 
 
-def report_findings(report: list[Finding], warn: Callable[[str], None], *, strict: bool) -> None:
-    """Pass on an import's report. If `strict`, raise CliError if any field was not converted."""
-    if report:
-        warn(each_line(map(str, condensed(report))))
+def report_findings(
+    report: list[Finding], warn: Callable[[str], None], *, strict: bool, known: Collection[str] = ()
+) -> None:
+    """Pass on an import's report. If `strict`, raise CliError if any field was not converted.
+
+    known: the keys of findings that are only counted.
+    """
+    shown = [
+        row
+        for row in report
+        if strict or row.key not in known or row.reason.startswith(_IGNORED_EDITS)
+    ]
+    if shown:
+        warn(each_line(map(str, condensed(shown))))
+    if hidden := len(report) - len(shown):
+        warn(f"Earlier remarks that still apply: {hidden}. `up -dry-run` lists them.")
     if strict and any(entry.kind == NOT_TAKEN for entry in report):
         raise CliError(
             "No changes were made because some fields cannot be converted. Remove them or omit -strict."

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.routes.lookups import readable
+from nomadpy.api_client.routes.variables import read_items, write_items
 from nomadpy.api_client.routes.volumes import NO_VOLUME, set_volume_aside, volume_details
 from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import views
@@ -34,6 +35,7 @@ from nomadpy.stacks.record import Record, update_record
 from nomadpy.stacks.release import remember_generations, remember_pins
 from nomadpy.stacks.requests import delete_volume, host_volumes
 from nomadpy.stacks.stopping import stop_in_order
+from nomadpy.stacks.stored_inputs import projects_path
 
 _AFTER_DELETION = "This does not erase what an earlier `down -v` kept. See `nomadpy volume copy list` and `nomadpy volume backup list`."
 BackUp = Callable[[Client, list[HostVolume]], dict[str, str]]
@@ -217,6 +219,8 @@ def close_record(client: Client, state: StackState) -> list[str]:
             update_record(
                 client, state.namespace, state.name, lambda record: _close(record, state, remaining)
             )
+            if read_items(client, projects_path(state.name), state.namespace, optional=True):
+                write_items(client, projects_path(state.name), {}, state.namespace)
         except CliError as error:
             client.warn(str(error))
     stack_volumes = {*attached_volumes(state.specs), *state.record.anonymous}
@@ -230,6 +234,7 @@ def _close(record: Record, state: StackState, remaining: set[str]) -> None:
     remember_generations(record, state.specs)
     record.releases, record.protected_tasks, record.without_inputs = [], set(), set()
     record.unfinished = record.project = None
+    record.scaled, record.findings = {}, []
     mounts = record.left_mounts | {job.id: data_mounts(job) for job in state.specs}
     left = {job: [m for m in mounts[job] if _has_data(m, remaining)] for job in mounts}
     record.left_mounts = left = {job: left[job] for job in left if left[job]}

@@ -15,16 +15,17 @@ from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.model import slug
-from nomadpy.jobspec.validation.hazards import shared_database_warnings
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.jobs.job import Job, JobListStub, TaskGroup
+from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY
+from nomadpy.models.nodes.host_volume import index_of
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.printable import one_line
-from nomadpy.stacks.jobs import job_tasks, listed_jobs
+from nomadpy.stacks.jobs import job_tasks, listed_jobs, stack_name
 from nomadpy.stacks.one_off import Overrides, Service, exclusive_mounts, one_off_job
 from nomadpy.stacks.operations.status import require_jobs
-from nomadpy.stacks.requests import Row, tasks_of
+from nomadpy.stacks.requests import Row, live_allocations, tasks_of
 from nomadpy.stacks.rollout import watch_job
 
 _STOP_WAIT_NS = 120_000_000_000
@@ -71,11 +72,30 @@ def _path(service: Service) -> str:
     return f"{service.job['ID']}/{service.group['Name']}/{service.task['Name']}"
 
 
-def check_count(service: Service, count: int) -> None:
-    """Reject a second writer of a database's files."""
-    group = view(TaskGroup, service.group | {"Count": count})
-    for warning in shared_database_warnings(view(Job, service.job), group):
-        raise CliError(f"No changes were made: {warning}.")
+def running_instances(client: Client, service: Service, index: int | None = None) -> list[Row]:
+    """Return a service's running allocations, by index. Those that are being stopped come last."""
+    job, group, task = service
+    running = [
+        alloc
+        for alloc in live_allocations(client, job["Namespace"], job["ID"])
+        if alloc["TaskGroup"] == group["Name"]
+        and alloc["ClientStatus"] != "unknown"
+        and (alloc["TaskStates"] or {}).get(task["Name"], {}).get("State") == "running"
+        and index in (None, index_of(alloc["Name"]))
+    ]
+    if not running:
+        flags = ["-read-only"] if exclusive_mounts(service) else []
+        name = _path(service) if JOB_FILE_KEY in job["Meta"] else task["Name"]
+        words = [*flags, stack_name(job), name, "COMMAND"]
+        hint = format_command(client.settings, "stack run", words, namespace=job["Namespace"])
+        raise CliError(
+            f'Service "{name}" has no running instance'
+            f"{'' if index is None else f' with index {index}'}. To use a new container, run: {hint}"
+        )
+    return sorted(
+        running,
+        key=lambda row: (row["DesiredStatus"] != "run", index_of(row["Name"]), row["CreateIndex"]),
+    )
 
 
 def plan_one_off(

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import itertools
+import re
 from collections.abc import Iterator
 
 import msgspec
 
-from nomadpy.acl.policy import FAILED
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError, UsageError
-from nomadpy.api_client.views import views
+from nomadpy.api_client.views import view, views
 from nomadpy.importers.model import slug
 from nomadpy.jobspec.schedules.cron import next_launch
 from nomadpy.models.allocations.allocation import AllocationListStub
@@ -17,15 +18,15 @@ from nomadpy.models.base import Wire
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.image_pins import ServiceImage
 from nomadpy.models.jobs.health import JobHealth
-from nomadpy.models.jobs.job import JobListStub
+from nomadpy.models.jobs.job import Job, JobListStub
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.stacks.data_changes import unsaved_data
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.history import History
 from nomadpy.stacks.jobs import stack_jobs
-from nomadpy.stacks.record import record_path
+from nomadpy.stacks.record import FAILED, record_path
 from nomadpy.stacks.reporting.images import ReleaseImage, describe_change, read_images
-from nomadpy.stacks.requests import job_versions, live_allocations
+from nomadpy.stacks.requests import Row, job_versions, live_allocations
 
 _WORST_FIRST = ("failed", "failing", "blocked", "degraded", "deploying", "stopped")
 
@@ -65,24 +66,16 @@ class ServiceStatus(Wire, frozen=True, kw_only=True):
 def service_statuses(client: Client, name: str) -> list[ServiceStatus]:
     """Describe a stack's jobs by their service names. Raises CliError."""
     state, rows = _require_stack(client, name), []
-    schedules = {job.id: job.periodic for job in state.specs}
     for job, release in running_releases(client, state, read_history(client, state)):
         health = job.health or JobHealth(state=job.status)
-        details = [health.reason] if health.reason else []
+        details = [without_job_versions(health.reason)] if health.reason else []
         details += unsaved_data(
             views(AllocationListStub, live_allocations(client, state.namespace, job.id))
         )
-        if periodic := schedules.get(job.id):
-            if last := health.last_run:
-                details.append(f"The last run {last.state} at {from_ns(last.finish_time)[:19]}Z")
-            specs = periodic.specs or [periodic.spec]
-            times = (next_launch(spec, SystemClock.now_ns(), periodic.time_zone) for spec in specs)
-            if (
-                periodic.enabled
-                and not job.stop
-                and (next_ns := min(filter(None, times), default=0))
-            ):
-                details.append(f"The next run starts at {from_ns(next_ns)[:19]}Z")
+        if job.periodic and (last := health.last_run):
+            details.append(f"The last run {last.state} at {from_ns(last.finish_time)[:19]}Z")
+        if next_ns := next_run_ns(view(Job, state.jobs[job.id])):
+            details.append(f"The next run starts at {from_ns(next_ns)[:19]}Z")
         rows.append(
             ServiceStatus(
                 service=job.id.removeprefix(f"{state.name}-"),
@@ -94,6 +87,37 @@ def service_statuses(client: Client, name: str) -> list[ServiceStatus]:
             )
         )
     return rows
+
+
+def instance_status(alloc: Row) -> str:
+    """Return an allocation's status. Nomad calls one `complete` if it was stopped between crashes."""
+    for task in (alloc["TaskStates"] or {}).values() if alloc["ClientStatus"] == "complete" else ():
+        events = [
+            row
+            for row in task["Events"] or ()
+            if row["Type"] in ("Started", "Terminated", "Killing")
+        ]
+        before_stop = list(itertools.takewhile(lambda row: row["Type"] != "Killing", events))
+        exits = [row["ExitCode"] for row in before_stop if row["Type"] == "Terminated"]
+        never_worked = (alloc.get("DeploymentStatus") or {}).get("Healthy") is False
+        if exits and exits[-1] and (never_worked or before_stop[-1]["Type"] == "Terminated"):
+            return "crashed"
+    return str(alloc["ClientStatus"])
+
+
+def next_run_ns(job: Job) -> int:
+    """Return when a scheduled service next starts, or 0."""
+    if job.stop or not ((periodic := job.periodic) and periodic.enabled):
+        return 0
+    specs = periodic.specs or [periodic.spec]
+    times = (next_launch(spec, SystemClock.now_ns(), periodic.time_zone) for spec in specs)
+    return min(filter(None, times), default=0)
+
+
+def without_job_versions(text: str) -> str:
+    """Reword a server's explanation, because the number of a job version is not that of a release."""
+    text = re.sub(r"\bto (stable )?(job )?version \d+", "to the last good release", text)
+    return re.sub(r"deployment of version \d+", "deployment", text)
 
 
 def require_jobs(client: Client, name: str) -> list[JobListStub]:
@@ -173,8 +197,8 @@ def running_releases(
             continue
         allocs = views(AllocationListStub, live_allocations(client, state.namespace, job.id))
         running = sorted({alloc.job_version for alloc in allocs if alloc.desired_status == "run"})
-        target = _release_label(history, job.id, history.latest(job.id).version)
-        labels = dict.fromkeys(_release_label(history, job.id, version) for version in running)
+        target = release_label(history, job.id, history.latest(job.id).version)
+        labels = dict.fromkeys(release_label(history, job.id, version) for version in running)
         note = f" ({target} is not running)" if labels and target not in labels else ""
         yield job, (", ".join(labels) or target) + note
 
@@ -192,7 +216,7 @@ def stack_health(jobs: list[JobListStub]) -> str:
     )
 
 
-def _release_label(history: History, job_id: str, version: int) -> str:
+def release_label(history: History, job_id: str, version: int) -> str:
     """An unchanged job belongs to several releases. Prefer the newest one that has not failed."""
     releases = history.releases_of(job_id, version)
     releases = [release for release in releases if release.status != FAILED] or releases

@@ -687,6 +687,14 @@ WEB_ROWS = [
     Row("GET", "/ui/api/stack-data/shop", "namespace:read-job"),
     Row("GET", "/ui/api/stack-rollback/shop", _SUBMIT, query="release=1"),
     Row("PUT", "/ui/api/stack-rollback/shop", _SUBMIT, query="release=1"),
+    Row("GET", "/ui/api/stack-variables/shop", "namespace:read-job&variables:read"),
+    Row("PUT", "/ui/api/stack-variables/shop", "namespace:read-job&variables:read"),
+    Row("PUT", "/ui/api/stack-scale/shop", "namespace:read-job", 400, body={"Counts": {"t": -1}}),
+    *(
+        Row(method, f"/ui/api/stack-{name}/missing", "namespace:read-job", 400)
+        for method in ("GET", "PUT")
+        for name in ("redeploy", "compose", "restore")
+    ),
     Row("GET", "/ui/api/job-rollback/{job}", "namespace:read-job", 400),
     Row("GET", "/ui/api/job-releases/{job}", "namespace:read-job", missing=404),
     Row("GET", "/ui/api/job-urls/{job}", "namespace:read-job", missing=404),

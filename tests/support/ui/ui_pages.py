@@ -18,6 +18,7 @@ PAGES = [
     "/allocations/{alloc}/fs",
     "/allocations/{alloc}/exec",
     "/applications",
+    "/new-application",
     "/databases",
     "/storage/backups",
     "/images",

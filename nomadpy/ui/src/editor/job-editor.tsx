@@ -10,6 +10,7 @@ import { Mark } from "../components/status.tsx";
 import { errorsIn, isJson } from "../job-plan.ts";
 import { go, jobLink } from "../router.ts";
 import { CodeEditor } from "./code-editor.tsx";
+import { ComposeForm, isCompose } from "./compose-form.tsx";
 import { assignments, inputVariables, variableFile } from "./hcl.ts";
 import { PlanView } from "./plan-view.tsx";
 import { parse, type Planned, planOf } from "./plan.ts";
@@ -74,6 +75,7 @@ export function JobEditor({ source, variables = "", namespace, cancel }: EditorP
     }
   };
 
+  if (!cancel && isCompose(text.value)) return <ComposeForm source={text.value} namespace={namespace} />;
   return (
     <div class="editor">
       <div>

@@ -12,7 +12,7 @@ interface ShellOptions {
   ended: (why: string) => void;
 }
 
-interface Frame {
+export interface Frame {
   stdout?: { data?: string };
   stderr?: { data?: string };
   exited?: boolean;

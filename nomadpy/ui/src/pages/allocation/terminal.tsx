@@ -11,7 +11,12 @@ import type { openShell } from "./shell.ts";
 const SHELLS = ["/bin/sh", "/bin/bash"];
 const ALIVE_MS = 10_000;
 
-export function Terminal({ alloc, task }: AllocationPartProps) {
+export function execUrl(id: string, task: string, command: string[], tty: boolean): string {
+  const query = { task, command: JSON.stringify(command), tty, ws_handshake: true };
+  return location.origin.replace(/^http/, "ws") + inRegion(withQuery(path`/v1/client/allocation/${id}/exec`, query));
+}
+
+export function Terminal({ alloc, task }: { alloc: Pick<AllocationPartProps["alloc"], "ID" | "TaskStates">; task: string }) {
   const command = useSignal(SHELLS[0]!);
   const opened = useSignal("");
   const { module, failure } = useModule(() => import("./shell.ts"));
@@ -61,11 +66,9 @@ function Shell({ open, id, task, command, close }: ShellProps) {
   const place = useRef<HTMLDivElement>(null);
   const ended = useSignal("");
   useLayoutEffect(() => {
-    const query = { task, command: JSON.stringify(command.split(/\s+/)), tty: true, ws_handshake: true };
-    const url = inRegion(withQuery(path`/v1/client/allocation/${id}/exec`, query));
     return open({
       element: place.current!,
-      url: `${location.origin.replace(/^http/, "ws")}${url}`,
+      url: execUrl(id, task, command.split(/\s+/), true),
       token: session.token.value,
       aliveMs: ALIVE_MS,
       ended: (why) => (ended.value = why),

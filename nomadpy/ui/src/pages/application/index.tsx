@@ -1,4 +1,4 @@
-/** An application's status, last change and data, then its services and releases, with rollback. */
+/** An application's status, last change and data, then its services and releases, with rollback. Tabs have its logs, shell and settings. */
 import { useEffect } from "preact/hooks";
 import { put } from "../../api/client.ts";
 import { useDatabases } from "../../api/databases.ts";
@@ -10,7 +10,7 @@ import { announce } from "../../components/announce.tsx";
 import { Time } from "../../components/figures.tsx";
 import { HEALTH, UNKNOWN_HEALTH, useMarkedJobs } from "../../components/job-columns.tsx";
 import { Urls } from "../../components/links.tsx";
-import { Box, Head } from "../../components/page.tsx";
+import { Box, Head, Tabs } from "../../components/page.tsx";
 import { PlannedAction } from "../../components/planned-action.tsx";
 import { actions, ResourceList } from "../../components/resource-list.tsx";
 import { Loaded } from "../../components/states.tsx";
@@ -20,10 +20,12 @@ import { STACK_KEY } from "../../filter.ts";
 import { sentence } from "../../format.ts";
 import { stateOf } from "../../health.ts";
 import { splitNamespace } from "../../match.ts";
-import { BASE, jobLink, type PageProps } from "../../router.ts";
+import { applicationLink, BASE, jobLink, type PageProps } from "../../router.ts";
 import { namespaceOr } from "../../session.ts";
 import { changedSince } from "./changes.ts";
 import { DataBox } from "./data.tsx";
+import { ServiceActions, serviceName, ServiceTab } from "./services.tsx";
+import { Settings } from "./settings.tsx";
 import { StatusBox } from "./status.tsx";
 
 interface Release {
@@ -48,7 +50,7 @@ function ImageChanges({ release }: { release: Release }) {
 }
 
 interface Stack {
-  Services: { Job: string; Release: string; URLs: string[] }[];
+  Services: { Job: string; Release: string; URLs: string[]; NextRun: number }[];
   /** Null if the token cannot read the stack's record. */
   Releases: Release[] | null;
   /** The releases that match what is deployed, oldest first. */
@@ -73,13 +75,15 @@ function LastChange({ release, jobs }: { release: Release | undefined; jobs: Job
         )}
         {later.map((job) => (
           <p key={job.ID} class="wrap">
-            <a href={`${jobLink(job.ID, job.Namespace)}/versions`}>{job.ID}</a> was last {job.Stop ? "stopped" : "updated"} <Time ns={job.SubmitTime} />.
+            <a href={`${jobLink(job.ID, job.Namespace)}/versions`}>{serviceName(job.Meta?.[STACK_KEY] ?? "", job.ID)}</a> was last {job.Stop ? "stopped" : "updated"} <Time ns={job.SubmitTime} />.
           </p>
         ))}
       </div>
     </Box>
   );
 }
+
+const PARTS = { "": "Overview", "/logs": "Logs", "/shell": "Shell", "/settings": "Settings" };
 
 export default function Application({ params }: PageProps) {
   const { name, namespace: given } = splitNamespace(params["name"] ?? "");
@@ -105,8 +109,8 @@ export default function Application({ params }: PageProps) {
       <PlannedAction
         key={release}
         primary={primary}
-        label={primary ? `Roll back to release ${release}` : "Restore"}
-        name={primary ? undefined : `Restore release ${release}`}
+        label={primary ? `Roll back to release ${release}` : "Roll back"}
+        name={primary ? undefined : `Roll back ${name} to release ${release}`}
         ask={`Roll back ${name} to release ${release}?`}
         confirm="Roll back"
         planUrl={url}
@@ -116,11 +120,21 @@ export default function Application({ params }: PageProps) {
       </PlannedAction>
     );
   };
-  return (
+  const [base, part] = [applicationLink(name, namespace), params["part"] ?? ""];
+  const isBroken = live.data?.Releases?.[0]?.Status === "failed" || health?.problems.some(({ state }) => state.startsWith("fail"));
+  const head = (
     <>
-      <Head title={name} above={[`${BASE}/applications`, "Applications"]} actions={target && !live.data?.Current.includes(target) && rollBack(target, true)}>
+      <Head title={name} above={[`${BASE}/applications`, "Applications"]} actions={isBroken && target && !live.data?.Current.includes(target) && rollBack(target, true)}>
         <span>namespace {namespace}</span>
       </Head>
+      <Tabs tabs={Object.entries(PARTS).map(([suffix, label]) => [base + suffix, label])} current={part ? `${base}/${part}` : base} />
+    </>
+  );
+  if (part === "settings") return <>{head}<Settings key={base} name={name} namespace={namespace} /></>;
+  if (`/${part}` in PARTS) return <>{head}<Loaded live={all}>{() => <ServiceTab stack={name} jobs={jobs ?? []} part={part} />}</Loaded></>;
+  return (
+    <>
+      {head}
       {/* The status comes from events, so it does not wait for the agent's worker. */}
       {jobs && jobs.length > 0 && (
         <>
@@ -150,13 +164,16 @@ export default function Application({ params }: PageProps) {
                     title: "Service",
                     cell: (job) => (
                       <>
-                        <a class="strong wrap" href={jobLink(job.ID, namespace)}>{job.ID}</a>
+                        <a class="strong wrap" href={jobLink(job.ID, namespace)}>{serviceName(name, job.ID)}</a>
+                        {job.Periodic && job.Health?.LastRun && <div class="hint">Last run {job.Health.LastRun.State} <Time ns={job.Health.LastRun.FinishTime} /></div>}
+                        {Boolean(serviceOf(job)?.NextRun) && <div class="hint">Next run <Time ns={serviceOf(job)!.NextRun} /></div>}
                         <Urls urls={serviceOf(job)?.URLs ?? []} />
                       </>
                     ),
                   },
                   all.error ? UNKNOWN_HEALTH : HEALTH,
                   { title: "Release", cell: (job) => serviceOf(job)?.Release, minor: true, right: true },
+                  actions((job) => <ServiceActions stack={name} job={job} />),
                 ]}
               />
             </Box>

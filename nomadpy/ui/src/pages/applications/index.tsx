@@ -12,7 +12,7 @@ import { Empty } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
 import { STACK_KEY } from "../../filter.ts";
 import { severity } from "../../health.ts";
-import { applicationLink } from "../../router.ts";
+import { applicationLink, BASE } from "../../router.ts";
 import { session } from "../../session.ts";
 
 interface Stack {
@@ -57,7 +57,7 @@ export default function Applications() {
   const healthOf = (stack: Stack) => applicationHealth(stack.jobs, databases.data);
   return (
     <>
-      <Head title="Applications">Stacks of jobs that are deployed and rolled back together</Head>
+      <Head title="Applications" actions={<a class="button primary" href={`${BASE}/new-application`}>New application</a>}>Stacks of jobs that are deployed and rolled back together</Head>
       {databases.error && !live.error && <p class="stale">Could not check their databases: {databases.error}</p>}
       <ResourceList<Stack>
         what="application"

@@ -47,15 +47,7 @@ export function JobActions({ job }: { job: Job }) {
   const isTemplate = job.Periodic !== null || (job.ParameterizedJob !== null && !job.Dispatched);
   return (
     <>
-      {job.Periodic && (
-        <Action
-          label="Run now"
-          run={async () => {
-            await put(withQuery(path`/v1/job/${id}/periodic/force`, { namespace }));
-            return `Launched ${job.Name}`;
-          }}
-        />
-      )}
+      {job.Periodic && <RunNow job={job} />}
       {job.ParameterizedJob && !job.Dispatched && <Dispatch job={job} />}
       {!isTemplate && job.Status === "running" && <Restart job={job} />}
       <Action
@@ -71,6 +63,17 @@ export function JobActions({ job }: { job: Job }) {
       </Action>
     </>
   );
+}
+
+export function RunNow({ job, exclusive }: { job: Pick<Job, "ID" | "Name" | "Namespace">; exclusive?: boolean }) {
+  const run = async () => {
+    // Forcing a launch ignores prohibit_overlap.
+    const unfinished = withQuery("/v1/jobs", { namespace: job.Namespace, filter: `${where({ ParentID: job.ID })} and Status != "dead"` });
+    if (exclusive && (await get<unknown[]>(unfinished)).length) throw new Error("An earlier run has not finished.");
+    await put(withQuery(path`/v1/job/${job.ID}/periodic/force`, { namespace: job.Namespace }));
+    return `Launched ${job.Name}`;
+  };
+  return <Action label="Run now" run={run} />;
 }
 
 export function Restart({ job, label = "Restart" }: { job: Pick<Job, "ID" | "Name" | "Namespace">; label?: string }) {

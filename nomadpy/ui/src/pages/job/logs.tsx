@@ -20,7 +20,7 @@ const TYPING_MS = 400;
 /** Keep following the log while it is scrolled to within this distance of the end. */
 const END_PX = 40;
 
-export function Logs({ job }: JobPartProps) {
+export function Logs({ job }: { job: Pick<JobPartProps["job"], "ID" | "Namespace" | "Type" | "TaskGroups"> }) {
   const setting = (name: string) => currentQuery.value.get(name) ?? "";
   const period = setting("period") || (job.Type.includes("batch") ? "7d" : "15m");
   const custom = period === "custom";

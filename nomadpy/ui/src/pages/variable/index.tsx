@@ -5,10 +5,12 @@ import { useLive } from "../../api/live.ts";
 import { announce } from "../../components/announce.tsx";
 import { Action } from "../../components/dialog.tsx";
 import { Time } from "../../components/figures.tsx";
+import { useMarkedJobs } from "../../components/job-columns.tsx";
 import { Head } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
+import { STACK_KEY } from "../../filter.ts";
 import { splitNamespace } from "../../match.ts";
-import { BASE, go, type PageProps } from "../../router.ts";
+import { applicationLink, BASE, go, type PageProps } from "../../router.ts";
 import { EVERY, session } from "../../session.ts";
 import { Trail } from "../variables/trail.tsx";
 import { Editor, type Variable } from "./editor.tsx";
@@ -23,6 +25,7 @@ export default function VariablePage({ params }: PageProps) {
   const live = useLive<Variable>(url, [`Variable:${said.name}`]);
   const edited = useSignal<Variable | undefined>(undefined);
   const found = live.data;
+  const owner = /^nomad\/jobs\/([^/]+)\/(.+\/~[0-9a-f]{12}|~inputs|~files)$/.exec(said.name)?.[1];
   const delete_ = async () => {
     await remove(withQuery(url, { cas: found!.ModifyIndex }));
     go(`${BASE}/variables`);
@@ -35,6 +38,7 @@ export default function VariablePage({ params }: PageProps) {
         above={[`${BASE}/variables`, "Variables"]}
         actions={
           found &&
+          !owner &&
           !edited.value && (
             <>
               <button type="button" class="primary" onClick={() => (edited.value = found)}>
@@ -56,6 +60,7 @@ export default function VariablePage({ params }: PageProps) {
         {found?.Lock && <span>locked; only the lock holder can change it</span>}
       </Head>
       <Trail path={said.name} />
+      {owner && <ReleaseNotice jobId={owner} namespace={namespace} />}
       {edited.value ? (
         <Editor
           variable={edited.value}
@@ -70,8 +75,20 @@ export default function VariablePage({ params }: PageProps) {
       ) : (
         <Loaded live={live}>{(variable) => <Items items={variable.Items ?? {}} />}</Loaded>
       )}
-      {found && <UsedBy key={found.ModifyIndex} variable={said.name} namespace={namespace} />}
+      {found && !owner && <UsedBy key={found.ModifyIndex} variable={said.name} namespace={namespace} />}
     </>
+  );
+}
+
+function ReleaseNotice({ jobId, namespace }: { jobId: string; namespace: string }) {
+  const stack = useMarkedJobs(STACK_KEY, namespace).data?.find((job) => job.ID === jobId)?.Meta?.[STACK_KEY];
+  return (
+    <p class="notice">
+      <span>
+        This variable belongs to a release, so it cannot be changed. Set new values in the{" "}
+        <a href={stack ? `${applicationLink(stack, namespace)}/settings` : `${BASE}/applications`}>application's settings</a>.
+      </span>
+    </p>
   );
 }
 

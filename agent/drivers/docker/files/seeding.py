@@ -83,7 +83,7 @@ class Seeder:
         self, task: TaskConfig, image: str, source: str, target: str
     ) -> bool:
         """Empty the volume, provided that the image has everything in it."""
-        from nomadpy.agent.drivers.docker.partial_copy import discard_if_partial
+        from nomadpy.agent.drivers.docker.files.partial_copy import discard_if_partial
 
         scratch = await asyncio.to_thread(tempfile.mkdtemp, prefix="seed-", dir=self._state_dir)
         try:

@@ -1,0 +1,1 @@
+"""Copy files between images, containers, volumes and users."""

@@ -1,0 +1,24 @@
+# Save this as .github/workflows/deploy.yml. Replace OWNER and COMMIT with the nomadpy repository and commit that your cluster runs.
+name: Deploy
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+    types: [opened, synchronize, reopened, closed]
+
+permissions:
+  contents: read
+
+concurrency: deploy-${{ github.event.pull_request.number || 'main' }}
+
+jobs:
+  deploy:
+    runs-on: ubuntu-24.04
+    # Give each environment its own DEPLOY_CONTEXT secret, and limit production to the main branch.
+    environment: ${{ github.event_name == 'push' && 'production' || 'previews' }}
+    steps:
+      - uses: actions/checkout@v5
+      - uses: OWNER/nomadpy/.github/actions/deploy@COMMIT
+        with:
+          context: ${{ secrets.DEPLOY_CONTEXT }}

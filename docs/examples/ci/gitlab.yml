@@ -1,0 +1,23 @@
+# Save this as .gitlab-ci.yml. The runner needs Python, Git and Docker.
+# Set NOMADPY_SOURCE to git+URL@COMMIT. Give each environment its own DEPLOY_CONTEXT variable, and protect production's.
+default:
+  before_script:
+    - tools=$(mktemp -d) && trap 'rm -rf "$tools"' EXIT
+    - python3 -m venv "$tools" && "$tools/bin/pip" install --quiet "$NOMADPY_SOURCE"
+    - export PATH="$tools/bin:$PATH" NOMADPY_CONFIG_DIR="$tools/config"
+    - printenv DEPLOY_CONTEXT | nomadpy context import -use -
+    - unset DEPLOY_CONTEXT
+
+production:
+  script: nomadpy up
+  environment: production
+  resource_group: production
+  rules:
+    - if: $CI_COMMIT_BRANCH == $CI_DEFAULT_BRANCH
+
+# The servers delete a preview when its TTL has passed.
+preview:
+  script: nomadpy up -preview "mr-$CI_MERGE_REQUEST_IID" -ttl 48h
+  environment: previews
+  rules:
+    - if: $CI_PIPELINE_SOURCE == "merge_request_event"

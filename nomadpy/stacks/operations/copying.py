@@ -1,0 +1,174 @@
+"""Copy files between this machine and a service's containers, with the path rules of `docker cp`."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import stat
+import tarfile
+import tempfile
+from collections.abc import Iterable, Iterator
+from pathlib import Path, PurePosixPath
+
+import msgspec
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.api_client.routes.task_exec import CommandError, stream
+from nomadpy.models.allocations.attach import (
+    COPY_IN,
+    COPY_OUT,
+    MAX_COPY_BYTES,
+    MAX_COPY_ENTRIES,
+    CopiedEntry,
+)
+from nomadpy.runtime.printable import one_line
+from nomadpy.stacks.one_off import Service
+from nomadpy.stacks.operations.services import find_service, running_instances
+
+_REMOTE = re.compile(r"([^./:][^:]*):(.+)", re.DOTALL)
+_CHUNK_BYTES = 32 * 1024
+
+
+def require_container(service: Service) -> None:
+    """Raise CliError unless the service's driver has the commands of models/allocations/attach.py."""
+    if (driver := service.task["Driver"]) not in ("docker", "podman"):
+        raise CliError(f"This needs a container, but the service uses the {driver} driver.")
+
+
+def copy_files(
+    client: Client, stack: str, source: str, destination: str, index: int | None = None
+) -> None:
+    """Copy from or to SERVICE:PATH. An interrupted transfer changes nothing. Raises CliError."""
+    outward, inward = _REMOTE.fullmatch(source), _REMOTE.fullmatch(destination)
+    if (
+        not (remote := outward or inward)
+        or (outward and inward)
+        or {"", "-"} & {source, destination}
+    ):
+        raise UsageError("Specify one SERVICE:PATH and one local path, as in web:/app/log.txt ./")
+    service, name = (
+        find_service(client, stack, remote[1]),
+        _base_name(remote[2] if outward else source),
+    )
+    require_container(service)
+    allocs, task = running_instances(client, service, index), service.task["Name"]
+    try:
+        for alloc in allocs[:1] if outward else allocs:
+            if outward:
+                archive = stream(client, alloc["ID"], task, [COPY_OUT, remote[2]])
+                save_archive(client, archive, name, destination)
+            else:
+                messages = _messages(client, source)
+                list(stream(client, alloc["ID"], task, [COPY_IN, remote[2], name], messages))
+            client.report(one_line(f"Copied {source} to {destination} ({alloc['Name']})"))
+    except (CommandError, OSError, tarfile.TarError) as error:
+        # An earlier agent looks for a program of that name.
+        is_old = str(error) in ("exit code 126", "exit code 127")
+        reason = (
+            "its host runs an earlier version; run `nomadpy cluster upgrade`" if is_old else error
+        )
+        raise CliError(one_line(f"Cannot copy {source} to {destination}: {reason}.")) from error
+
+
+def _base_name(path: str) -> str:
+    name = path.rstrip("/").rpartition("/")[2]
+    return "." if name in ("", "..") else name
+
+
+def _messages(client: Client, source: str) -> Iterator[bytes]:
+    pending = [("", os.path.realpath(source))]
+    try:
+        while pending:
+            name, path = pending.pop()
+            status = os.lstat(path)
+            facts = name, status.st_mode, int(status.st_mtime)
+            if stat.S_ISDIR(status.st_mode):
+                yield msgspec.json.encode(CopiedEntry("directory", *facts))
+                pending += [(f"{name}/{child}", f"{path}/{child}") for child in os.listdir(path)]
+            elif stat.S_ISLNK(status.st_mode):
+                yield msgspec.json.encode(CopiedEntry("link", *facts, target=os.readlink(path)))
+            elif stat.S_ISREG(status.st_mode):
+                yield msgspec.json.encode(CopiedEntry("file", *facts, status.st_size))
+                yield from _chunks(path, status.st_size)
+            elif name:
+                client.warn(one_line(f"Skipping {path}, which is not a regular file."))
+            else:
+                raise OSError("it is not a regular file")
+    except (OSError, UnicodeError) as error:
+        raise CliError(
+            one_line(f"Nothing was copied, because {source} cannot be read: {error}")
+        ) from error
+    yield msgspec.json.encode(CopiedEntry("end"))
+
+
+def _chunks(path: str, remaining: int) -> Iterator[bytes]:
+    with open(path, "rb") as file:
+        while remaining:
+            if not (chunk := file.read(min(remaining, _CHUNK_BYTES))):
+                raise OSError(f"{path} was truncated during the copy")
+            remaining -= len(chunk)
+            yield chunk
+
+
+def save_archive(client: Client, chunks: Iterable[bytes], name: str, destination: str) -> None:
+    """Store a container's file or directory, called `name`. Its links are never followed. Raises OSError, TarError."""
+    target = Path(destination).resolve()
+    directory, target = (target, target / name) if target.is_dir() else (target.parent, target)
+    if not directory.is_dir():
+        raise OSError(f"there is no directory {directory}")
+    with (
+        tempfile.TemporaryDirectory(prefix=".nomadpy-cp-", dir=directory) as staging,
+        tempfile.TemporaryFile(dir=staging) as spool,
+    ):
+        for chunk in chunks:
+            if spool.tell() + spool.write(chunk) > MAX_COPY_BYTES:
+                raise OSError(f"it exceeds {MAX_COPY_BYTES >> 30} GiB")
+        spool.seek(0)
+        with tarfile.open(fileobj=spool, mode="r:") as archive:
+            _extract(client, archive, staged := Path(staging, "copy"))
+        if destination.endswith("/") and not (os.path.isdir(destination) or staged.is_dir()):
+            raise OSError(f"there is no directory {destination}")
+        if staged.is_symlink():
+            raise OSError(f"it is a link to {os.readlink(staged)}, so copy that path")
+        _merge(staged, target)
+
+
+def _extract(client: Client, archive: tarfile.TarFile, root: Path) -> None:
+    """The first member becomes `root`. Every other one must be new, and directly in a directory that this has created."""
+    directories: dict[PurePosixPath, Path] = {}
+    files: dict[PurePosixPath, Path] = {}
+    for position, member in enumerate(archive):
+        name = PurePosixPath(member.name)
+        if position >= MAX_COPY_ENTRIES:
+            raise OSError(f"it has more than {MAX_COPY_ENTRIES} files")
+        if position and name.parent not in directories:
+            raise OSError(f"the name {member.name} leads out of the destination")
+        path = directories[name.parent] / name.name if position else root
+        if member.isdir():
+            path.mkdir(member.mode & 0o777 | 0o700)
+            directories[name] = path
+        elif member.issym():
+            path.symlink_to(member.linkname)
+        elif member.islnk() and PurePosixPath(member.linkname) in files:
+            path.hardlink_to(files[PurePosixPath(member.linkname)])
+        elif member.isreg() and (data := archive.extractfile(member)):
+            with path.open("xb") as file:
+                shutil.copyfileobj(data, file)
+            path.chmod(member.mode & 0o755)
+            os.utime(path, (member.mtime, member.mtime))
+            files[name] = path
+        else:
+            client.warn(one_line(f"Skipping {member.name}, which is not a regular file."))
+
+
+def _merge(source: Path, target: Path) -> None:
+    pending = [(source, target)]
+    for old, new in pending:
+        if all(path.is_dir() and not path.is_symlink() for path in (old, new)):
+            pending += [(child, new / child.name) for child in old.iterdir()]
+        elif new.exists() and not (new.is_file() or new.is_dir()):
+            raise OSError(f"{new} is not a regular file")
+        else:
+            old.replace(new)

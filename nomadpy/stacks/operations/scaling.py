@@ -1,0 +1,88 @@
+"""Scale a stack's services, and keep those counts through later deployments. Functions raise CliError."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.views import view
+from nomadpy.importers.jobs.stack import JobText, Stack
+from nomadpy.importers.model import slug
+from nomadpy.importers.saved_project import SavedProject
+from nomadpy.jobspec.validation.hazards import shared_database_warnings
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.runtime.printable import one_line
+from nomadpy.stacks.apply import add_instance_volumes
+from nomadpy.stacks.deployed import StackState
+from nomadpy.stacks.lock import DeployLock
+from nomadpy.stacks.operations.services import find_service
+from nomadpy.stacks.operations.status import require_history
+from nomadpy.stacks.record import Record, update_record
+from nomadpy.stacks.requests import Row
+from nomadpy.stacks.stored_inputs import read_projects
+
+
+def scale_services(
+    client: Client, stack: str, counts: Mapping[str, int], lock: DeployLock
+) -> list[tuple[JobText, Row]]:
+    """Return each service's job with the servers' response."""
+    state, _ = require_history(client, stack)
+    lock.acquire(state.namespace, slug(stack))
+    changes = [(find_service(client, stack, name), count) for name, count in counts.items()]
+    for (job, group, _), count in changes:
+        scaled = view(TaskGroup, group | {"Count": count})
+        for warning in shared_database_warnings(view(Job, job), scaled):
+            raise CliError(f"No changes were made: {warning}.")
+    in_files = {key: n for row in read_projects(client, state) for key, n in row.counts.items()}
+
+    def remember(record: Record) -> None:
+        for (job, group, _), _ in changes:
+            key = f"{job['ID']}/{group['Name']}"
+            record.scaled.setdefault(key, in_files.get(key, int(group["Count"])))
+
+    update_record(client, state.namespace, state.name, remember)
+    responses = []
+    for (job, group, task), count in changes:
+        add_instance_volumes(client, job, group["Name"], count, client.listener)
+        body = {"Count": count, "Target": {"Group": group["Name"]}, "Message": "stack scale"}
+        response = client.put(f"/v1/job/{escaped(job['ID'])}/scale", body, doing="scaling")
+        if warnings := response.get("Warnings"):
+            client.warn(warnings)
+        client.report(
+            one_line(f'Scaling service "{task["Name"]}" from {group["Count"]} to {count}')
+        )
+        group["Count"] = count
+        responses.append((JobText(job["ID"], state.namespace, "", job), response))
+    return responses
+
+
+def keep_counts(
+    client: Client,
+    state: StackState,
+    stack: Stack,
+    earlier: SavedProject | None,
+    saved: SavedProject | None,
+) -> dict[str, int]:
+    """Give the scaled groups their running counts, unless the count in the files has changed. Returns `Record.scaled`.
+
+    earlier: the project that is being redeployed. saved: receives the counts in the files.
+    """
+    running = {f"{job.id}/{g.name}": g.count for job in state.specs for g in job.task_groups or ()}
+    scaled = {key: count for key, count in state.record.scaled.items() if key in running}
+    for job in stack.jobs:
+        for group in job.job["TaskGroups"]:
+            key = f"{job.id}/{group['Name']}"
+            count = 1 if group.get("Count") is None else group["Count"]
+            if saved:
+                saved.counts[key] = count
+            if scaled.pop(key, None) == count != running[key]:
+                scaled[key], group["Count"] = count, running[key]
+                client.report(
+                    one_line(
+                        f'"{group["Name"]}" stays scaled to {running[key]}, although its file has {count}.'
+                    )
+                )
+            elif earlier and earlier.counts.get(key) == count:
+                group["Count"] = running.get(key, count)
+    return scaled
