@@ -56,6 +56,8 @@ class Checkout:
     indirect: set[str] = field(default_factory=set)
     """The variables that its build and its env files refer to."""
     build_only: set[str] = field(default_factory=set)
+    private_files: set[str] = field(default_factory=set)
+    """The container paths of the configs whose contents come from variables."""
 
 
 @dataclass

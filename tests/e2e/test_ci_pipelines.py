@@ -1,6 +1,7 @@
 """The steps of the GitHub action and of the GitLab example, run as their runners would, against a real cluster."""
 
 import os
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -8,6 +9,7 @@ import pytest
 import yaml
 
 from tests.support.compose_site import App, compose_site, service
+from tests.support.partners import partner
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 ROOT = Path(__file__).parents[2]
@@ -62,3 +64,15 @@ def test_pipelines_deploy_the_main_branch_and_previews(tmp_path):
             script = "\n".join([*prepare, gitlab[job]["script"]])
             app.run(*SHELL, script, DEPLOY_CONTEXT=secret, CI_MERGE_REQUEST_IID="8")
         assert "mr-8" in running()
+
+
+def test_actionlint_accepts_the_workflow_and_the_action(tmp_path):
+    shutil.copytree(ROOT / ".github", tmp_path / ".github")
+    (tmp_path / ".git").mkdir()
+    example = (ROOT / "docs/examples/ci/github.yml").read_text()
+    local = example.replace("OWNER/nomadpy/", "./").replace("deploy@COMMIT", "deploy")
+    for text, status in ((local, 0), (local.replace("context:", "contxt:"), 1)):
+        (tmp_path / ".github/workflows/deploy.yml").write_text(text)
+        assert (
+            subprocess.run([partner("actionlint", "actionlint")], cwd=tmp_path).returncode == status
+        )

@@ -91,6 +91,7 @@ def test_a_built_site_is_opened_copied_to_and_redeployed_without_docker(site, tm
         assert (app.directory / path).read_text() == page
     assert "no such file" in app.cli("cp", "web:/missing", ".", status=1)
     assert "no such directory" in app.cli("cp", "a b", "web:/missing/", status=1)
+    assert "a mounted file" in app.cli("cp", "a b", "web:/etc/hostname", status=1)
     assert "in memory" in app.cli("cp", "a b", "web:/scratch", status=1)
     assert "read-only" in app.cli("cp", "a b", "web:/www", status=1)
 

@@ -28,7 +28,7 @@ from nomadpy.stacks.deployed import read_stack
 from nomadpy.stacks.lock import DeployLock, lock_path
 from nomadpy.stacks.operations import removal
 from nomadpy.stacks.operations.redeploy import plan_pasted
-from nomadpy.stacks.release_files import with_revealed_values
+from nomadpy.stacks.release_files import uploaded_files, with_revealed_values
 from nomadpy.stacks.stored_inputs import read_projects
 from tests.support.cli.faking import run
 from tests.support.waiting import wait
@@ -710,3 +710,19 @@ def test_pasted_files_see_nothing_of_the_host(app, monkeypatch, fields, is_accep
         ).checked.stack
         assert "hunter" not in repr([stack.jobs, [row.imported for row in stack.variables]])
         assert not stack.storage.seeds
+
+
+def test_a_redeployed_value_stays_literal_in_the_environment_and_in_inline_files(app):
+    sections = {
+        "configs": {"c": {"content": "hash=${HASH}"}},
+        "secrets": {"s": {"environment": "HASH"}},
+    }
+    app.define(sections, a={"environment": ["HASH"], "configs": ["c"], "secrets": ["s"]})
+    app.write(".env", "HASH=old")
+    app.up()
+    value = "$2a$12$abc 'x' #é\nnext"
+    app.cli("env", "set", f"HASH={value}")
+    app.cli("redeploy", "-detach")
+    assert app.env() == {"HASH": value}
+    [job] = read_stack(app.api, "default", app.name).specs
+    assert set(uploaded_files(app.api, job).values()) == {value.encode(), f"hash={value}".encode()}

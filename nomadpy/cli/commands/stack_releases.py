@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.cli.commands.importing import ALLOW_DATA_LOSS, LOCKING, deploy_lock, named_stack
+from nomadpy.cli.commands.stack_env import warn_of_pending
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many
 from nomadpy.cli.core.hints import format_command
@@ -165,4 +166,6 @@ def _roll_back(call: Call, plan: StackPlan) -> int:
             say(
                 "Its volumes keep their current data. To restore that too, see `nomadpy backup restore`."
             )
+    # A rollback also reverts a rotated password.
+    warn_of_pending(call, state.name)
     return status

@@ -30,6 +30,11 @@ def hide_values(project: Project, workloads: dict[str, Workload]) -> None:
         for container in hidden:
             service = services[container.name]
             _hide_environment(container, service)
+            private = project.checkout(container.name).private_files
+            for at, file in enumerate(container.files):
+                if file.target in private and isinstance(file.content, bytes):
+                    content = Secret(f"file{file.target}", file.content)
+                    container.files[at] = file._replace(content=content)
             container.entrypoint = _words(
                 container, "entrypoint", container.entrypoint, service["entrypoint"]
             )

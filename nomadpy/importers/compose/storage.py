@@ -359,6 +359,8 @@ def _file(project: Project, task: str, section: str, entry: Field) -> File:
         Secret(name, held, f"{section}.{name}") if section == "secrets" or held is None else held
     )
     target = _target(section, entry)
+    if declared.lookups or declared["content"].has_variables:
+        project.checkout(task).private_files.add(target)
     if (file := declared["file"]).read:
         path = project.relative(project.path(file.text(), file))
         project.checkout(task).inputs.mounted[target] = path

@@ -54,6 +54,8 @@ class Copy:
         except (DriverError, OSError, ValueError, msgspec.DecodeError) as error:
             is_missing = isinstance(error, EngineError) and error.answer_status == 404
             problem = "no such file or directory in the container" if is_missing else str(error)
+            if problem.endswith("resource busy"):
+                problem += "; a mounted file cannot be replaced, so edit it in the project and run `nomadpy up`"
             await put(ExecOutput(channel="stderr", data=problem.encode()))
         await put(ExecOutput(channel="exit", exit_code=1 if problem else 0))
 
