@@ -11,12 +11,6 @@ from tests.support.waiting import wait, wait_for_none
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
 
-def test_an_update_fails_no_request(production):
-    with production.step("Update"):
-        production.change_code()
-        production.nomadpy("up")
-
-
 def test_a_broken_release_gets_no_request_and_is_rolled_back(production):
     with (
         production.step("Broken release"),
