@@ -194,7 +194,7 @@ def check_network(status: Mapping[str, Any]) -> list[Finding]:
     nodes = [node for node in status["Nodes"] if node["Status"] == "ready"]
     encrypted = sum("wireguard" in node["Backend"] for node in nodes)
     unencrypted = [node["Name"] for node in nodes if node["Backend"] == "vxlan"]
-    tunnels = [f"WireGuard on {encrypted} node{'s' * (encrypted != 1)}"] if encrypted else []
+    tunnels = [f"WireGuard on {encrypted} node{'s' if encrypted != 1 else ''}"] if encrypted else []
     tunnels += [f"unencrypted VXLAN on {_names(unencrypted)}"] if unencrypted else []
     findings = []
     if tunnels:
@@ -263,7 +263,7 @@ def check_backup_status(document: Mapping[str, Any]) -> list[Finding]:
             findings.append(Finding("backups", "warn", f"{item.title}: {item.detail}", details))
     findings = sorted(findings, key=lambda finding: finding.status)[:_MAX_NAMES]
     if missing := [item.title for item in overview.items if item.status == "unprotected"]:
-        message = f"Not backed up: {', '.join(missing[:_MAX_NAMES])}{', ...' * (len(missing) > _MAX_NAMES)}"
+        message = f"Not backed up: {', '.join(missing[:_MAX_NAMES])}{', ...' if len(missing) > _MAX_NAMES else ''}"
         findings.append(
             Finding(
                 "backups", "warn", message, details if overview.policy.enabled else NO_BACKUPS.fix

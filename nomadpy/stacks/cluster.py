@@ -302,9 +302,11 @@ def _settings(needs: list[Need], node: dict[str, str]) -> list[str]:
         allowed = {*node.get(attribute, "").split(","), *values} - {""}
         return f"{attribute.rpartition('.')[2]} = {json.dumps(sorted(allowed))}"
 
-    settings = ["allow_privileged = true"] * any(need.attribute == PRIVILEGED for need in needs)
+    is_privileged = any(need.attribute == PRIVILEGED for need in needs)
+    settings = ["allow_privileged = true"] if is_privileged else []
     for attribute in (CAPS, *ALLOW_LISTS):
-        if values := [need.value for need in needs if need.attribute == attribute]:
+        values = [need.value for need in needs if need.attribute == attribute]
+        if values:
             settings.append(extended(attribute, values))
     if paths := [need.path for need in needs if need.attribute == VOLUMES]:
         # System paths are often symlinks, which `allowed_paths` does not follow.

@@ -365,7 +365,7 @@ def _new_volumes(job: Job, storage: StackStorage | None, backed_up: set[str]) ->
                 line += f", from {source or 'the Docker volume on this machine'}"
             if previous := storage.deployed.generation(base_name(name)):
                 line += f', in place of "{previous}"'
-                line += ", WITHOUT its backup schedule" * (previous in backed_up)
+                line += ", WITHOUT its backup schedule" if previous in backed_up else ""
             elif name in storage.anonymous:
                 line += ", so updates stop the old instance first; if the data is disposable, use `tmpfs`"
             yield line

@@ -37,7 +37,7 @@ class _Version(msgspec.Struct):
 
 def variables_path(stack: str, *, previews: bool = False) -> str:
     """Return where a stack's variables are. Previews have their own, so that a branch gets no production secrets."""
-    return f"nomad/jobs/~env-{stack}{'/previews' * previews}"
+    return f"nomad/jobs/~env-{stack}{'/previews' if previews else ''}"
 
 
 def read_variables(client: Client, namespace: str, path: str) -> dict[str, str]:

@@ -51,8 +51,10 @@ def note_service(project: Project, service: Field, container: Container) -> None
     defining = {project.relative(field.file) for field in service.walk()}
     checkout.inputs.compose_files = [file for file in files if file in defining and len(files) > 1]
     traits = [f"env {name}" for name in container.env]
-    traits += [f"image {service['image'].written.partition('@')[0].rsplit(':', 1)[0]}"] * bool(
-        service["image"]
+    traits += (
+        [f"image {service['image'].written.partition('@')[0].rsplit(':', 1)[0]}"]
+        if service["image"]
+        else []
     )
     for key in ("command", "entrypoint", "ports", "x-nomadpy-expose"):
         traits += [f"{key} {_written([sections[key]])}"] if key in sections else []

@@ -209,7 +209,7 @@ def _add(mapping: _Mapping, entry: Field, workload: Workload, hosts: list[str]) 
     ):
         return
     # A service has one published port, so a second one needs a second service.
-    suffix = [mapping.inside, "udp" * mapping.udp, published if matching else ""]
+    suffix = [mapping.inside, "udp" if mapping.udp else "", published if matching else ""]
     name = slug(workload.id, *suffix, longest=63) if group.endpoints else workload.id
     group.endpoints.append(
         Endpoint(

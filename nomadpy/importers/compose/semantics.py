@@ -198,8 +198,8 @@ def add_placement(project: Project, workload: Workload) -> None:
     group = workload.groups[0]
     if platform := workload.origin["platform"].text():
         machine = [*platform.split("/"), ""][1]
-        group.rules += [Rule("attr.cpu.arch", "=", ARCHITECTURES.get(machine, machine))] * bool(
-            machine
+        group.rules += (
+            [Rule("attr.cpu.arch", "=", ARCHITECTURES.get(machine, machine))] if machine else []
         )
     granted = granted_to(project.inputs.stack_name(workload.id), project.inputs.cluster.grants)
     for container in group.containers:

@@ -185,7 +185,7 @@ def _volume(
         if mode := entry["tmpfs"]["mode"]:
             bits = mode.file_mode(0) if mode.text().startswith("0") else mode.integer(most=0o7777)
             options.append(f"mode={bits:o}")
-        options += ["ro"] * mount.read_only
+        options += ["ro"] if mount.read_only else []
         container.options["tmpfs"].append(f"{mount.target}:{','.join(options)}".removesuffix(":"))
     elif kind != "volume":
         entry.skip("only volume, bind, and tmpfs mounts are supported")

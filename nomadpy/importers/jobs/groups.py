@@ -211,7 +211,10 @@ def _services(group: Group, workload: Workload, names: Names) -> Iterator[Block]
     checks = [(task.name, check) for task in group.containers for check in task.checks]
     name = workload.id if len(workload.groups) == 1 else slug(workload.id, group.name)
     for at, endpoint in enumerate(group.endpoints or ([Endpoint(name, "")] if checks else [])):
-        address = {"port": endpoint.label, "address_mode": "alloc" * endpoint.label.isdigit()}
+        address = {
+            "port": endpoint.label,
+            "address_mode": "alloc" if endpoint.label.isdigit() else "",
+        }
         tags = [FALLBACK_TAG, *endpoint.tags] if endpoint.fallback else endpoint.tags
         tags = [*tags, *(f"{AWAIT_PORT_TAG}{port}" for port in endpoint.gated_ports)]
         service = Block("service", name=endpoint.service, **address, tags=tags)
@@ -232,7 +235,7 @@ def _services(group: Group, workload: Workload, names: Names) -> Iterator[Block]
         # A service has one `ingress` block, so each route gets a service of its own.
         for index, route in enumerate(endpoint.routes, 1):
             route_name = slug(endpoint.service, f"route{index}", longest=63)
-            tags = [PARTIAL_SEGMENTS_TAG] * route.matches_partial_segments
+            tags = [PARTIAL_SEGMENTS_TAG] if route.matches_partial_segments else []
             if REFUSE_ALL not in route.middleware:
                 tags += [f"{REQUIRE_PORT_TAG}{port}" for port in endpoint.gated_ports]
             routed = Block("service", name=route_name, **address, tags=tags)

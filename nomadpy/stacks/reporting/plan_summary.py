@@ -91,10 +91,10 @@ def _changed_fields(diff: JobDiff) -> Iterator[tuple[str, str, FieldDiff]]:
     yield from _fields(diff, "", "")
     groups = diff.task_groups or []
     for group in groups:
-        owner, tasks = f"{group.name}: " * (len(groups) > 1), group.tasks or []
+        owner, tasks = f"{group.name}: " if len(groups) > 1 else "", group.tasks or []
         yield from _fields(group, owner, "")
         for task in tasks:
-            yield from _fields(task, owner + f"{task.name}: " * (len(tasks) > 1), "")
+            yield from _fields(task, owner + (f"{task.name}: " if len(tasks) > 1 else ""), "")
 
 
 def _fields(

@@ -147,7 +147,7 @@ def container_mounts(
 def _generated_files(config: DockerTaskConfig) -> list[str]:
     """Return the files that Docker generates from this container's config."""
     names = config.dns_servers or config.dns_search_domains or config.dns_options
-    return ["/etc/resolv.conf"] * bool(names) + ["/etc/hosts"] * bool(config.extra_hosts)
+    return (["/etc/resolv.conf"] if names else []) + (["/etc/hosts"] if config.extra_hosts else [])
 
 
 def _device_mount(mount: TaskMount, task: TaskConfig) -> dict[str, Any]:
