@@ -444,13 +444,19 @@ def test_a_mounted_file_follows_local_edits_until_the_service_writes_to_it(app):
 @pytest.mark.long
 def test_a_hook_fills_an_inherited_volume_and_data_in_the_layer_is_named(app):
     script = "echo ${WORD} > /own/row; mkdir /app; touch /app/main.db"
-    owner = service("/own", post_start=[{"command": ["sh", "-c", script]}])
+    owner = service(
+        "/own", post_start=[{"command": ["sh", "-c", script]}], pre_stop=[{"command": "false"}]
+    )
     app.define({"a": owner, "b": service(volumes_from=["a:ro"])})
     app.cli("up", WORD="hunter2")
     assert app.sh("b", "cat /own/row; ! touch /own/row 2>/dev/null") == "hunter2"
     assert "hunter2" not in app.cli("job", "inspect", f"{app.name}-a")
     wait(lambda: '"a-app:/app"' in app.cli("stack", "services", app.name), "the advice")
     assert app.cli("up", WORD="hunter2").count("seems to keep data") == 1
+    [alloc] = app.allocations("a")
+    app.define({"a": service("/own", post_start=[{"command": "false"}])})
+    assert "post_start command 1 exited with code 1" in app.cli("up", "-prune", status=1)
+    assert "pre_stop command 1 exited with code 1" in app.cli("alloc", "status", alloc)
 
 
 def test_dockers_resolver_answers_and_only_a_team_cannot_ping(app):

@@ -42,7 +42,7 @@ def generate(directory, seed, count=30):
     lines = ["services:", "  scalars:", "    image: i", "    environment:"]
     lines += [f"      N{at}: {value}\n      Q{at}: '{value}'" for at, value in enumerate(SCALARS)]
     for number in range(count):
-        (directory / f"{number}.env").write_text(f"F={word()}\nexport G = {word()}\n")
+        (directory / f"{number}.env").write_text(f"F={word()}\nexport G = {word()}\nH= #x\n")
         service = {
             "image": "i",
             "command": line(),
@@ -50,7 +50,7 @@ def generate(directory, seed, count=30):
             "environment": [f"A={word()}", f"b.c-d={text()}", "V", "U", "P=$COMPOSE_PROJECT_NAME"],
             "env_file": f"{number}.env",
             "healthcheck": {
-                "test": rng.choice([line(), ["CMD", "run", word()], ["CMD-SHELL", line()]])
+                "test": rng.choice([line(), ["CMD", "run", word()], ["CMD-SHELL", line(), "x"]])
             },
             "user": text(),
             "working_dir": f"/{text()}",
@@ -67,7 +67,9 @@ def test_requests_match_the_recording_or_the_difference_is_reported(tmp_path):
 
 
 def unreported(expected, result):
-    reported = {row.path for row in result.report if "Docker Compose" in row.reason}
+    rows = [row for row in result.report if "Docker Compose" in row.reason]
+    reported = {row.path for row in rows}
+    reported |= {f"services.s{Path(row.place).stem}.environment.{row.path}" for row in rows}
     return [
         (name, key, *values)
         for name, key, *values in differences(expected, from_nomadpy(result))

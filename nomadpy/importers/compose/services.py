@@ -188,7 +188,11 @@ def _container(project: Project, name: str, service: Field) -> Container:
     if not swarm:
         if service["network_mode"].value == "host":
             container.options["hostname"] = service["hostname"].text()
-            service["network_mode"].differs("raw sockets, as for ping, need NET_RAW in cap_add")
+            if not (
+                container.options["privileged"]
+                or "net_raw" in extra_caps(container.options["cap_add"])
+            ):
+                service["network_mode"].differs("raw sockets, as for ping, need NET_RAW in cap_add")
         container.options["devices"] = list(filter(None, map(_device, service["devices"])))
         _add_hooks(project, service, container)
     add_storage(project, service, container)
@@ -313,6 +317,10 @@ def _health(health: Field, container: Container, *, restarts: bool) -> None:
     if disabled or health["test"]:
         container.options["healthchecks"] = {"disable": True}
     if not disabled and (command := health_command(health["test"])):
+        kind, *parts = health["test"].texts()
+        if kind == "CMD-SHELL" and len(parts) > 1 and not restarts:
+            command[-1:] = parts
+            health["test"].differs("as in Docker, the shell runs only the first item; use CMD")
         # Docker treats 0 as the default.
         interval_s = health["interval"].seconds() or 30
         check = Check(

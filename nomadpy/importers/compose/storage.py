@@ -88,6 +88,9 @@ def inherit_volumes(project: Project, groups: dict[str, Group]) -> None:
             if source in pending:
                 inherit(source)
             _copy_mounts(groups[source].containers[0], heir, own, read_only=mode == "ro")
+            project.checkout(heir.name).private_files |= project.checkout(
+                slug(source)
+            ).private_files
             if source not in service["depends_on"].entries():
                 groups[name].waits.append(Wait(project.scoped(source), "running"))
             if groups[name].count > 1 and any(mount.kind == "member" for mount in heir.mounts):

@@ -65,7 +65,7 @@ def _value(expression: str, known: Mapping[str, str], where: Field, depth: int) 
     is_set = bool(known.get(name)) if colon else name in known
     where.lookups.append(Lookup(name, known.get(name), other if operator == "-" else ""))
     if name == "COMPOSE_PROJECT_NAME" and name not in known:
-        where.differs(f"only Docker Compose sets {name} by itself; add it to .env")
+        where.differs(f"only Docker Compose sets {name} automatically; add it to .env")
     if operator == "+":
         return substitute(other, known, where, depth + 1) if is_set else ""
     if is_set:
@@ -118,6 +118,8 @@ def _entry_value(entry: re.Match[str], known: Mapping[str, str], where: Field) -
         )
         return substitute(unescaped, known, where)
     if entry["bare"] is not None:
+        if re.match(r"\s* #", entry["bare"]):
+            where.differs("it is empty, while Docker Compose takes the comment as its value")
         return substitute(entry["bare"].partition(" #")[0].strip(), known, where)
     if entry["name"].isupper():
         where.lookups.append(Lookup(entry["name"], known.get(entry["name"])))
