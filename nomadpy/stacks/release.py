@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Callable, Sequence
 from functools import partial
 
@@ -43,7 +44,13 @@ from nomadpy.stacks.reporting.declared_ports import closed_ports, open_ports
 from nomadpy.stacks.requests import Row, job_versions
 from nomadpy.stacks.seeding import Seeding
 from nomadpy.stacks.stopping import await_migrations, stop_in_order
-from nomadpy.stacks.stored_inputs import JobInputs, inputs_path, save_inputs, save_project
+from nomadpy.stacks.stored_inputs import (
+    JobInputs,
+    inputs_path,
+    projects_path,
+    save_inputs,
+    save_project,
+)
 
 _MAX_FINDINGS = 200
 
@@ -58,6 +65,8 @@ class Deployer:
         self._can_record = plan.state.can_record
         self._registered: list[Row] = []
         self._is_overtaken = False
+        # An unchanged deployment has just read the record, under the lock.
+        self._record_is_current = bool(plan.scope.lock) and not plan.changed
         self._open_ports: dict[str, set[str]] = {}
         self.number = 0
         """0 until the release is recorded."""
@@ -76,7 +85,8 @@ class Deployer:
         if lock := self.plan.scope.lock:
             changed = {change.job for change in self.plan.changes if change.action != "unchanged"}
             await_migrations(self._client, lock, self._state.specs, changed)
-            lock.confirm()
+            if changed or self._stack.volumes:
+                lock.confirm()
         if self.plan.scope.reruns:
             rerun_exited(self._client, self.plan)
         rollback_to = self.plan.scope.rollback_to
@@ -186,6 +196,11 @@ class Deployer:
 
     def save(self, change: Callable[[Record], object]) -> Record:
         """Update the record. A failure is a warning, because the deployment itself can continue."""
+        if self._record_is_current:
+            change(record := copy.deepcopy(self._state.record))
+            if record == self._state.record:
+                return record
+            self._record_is_current = False
         if self._can_record:
             try:
                 return update_record(self._client, self._state.namespace, self._state.name, change)
@@ -266,6 +281,8 @@ class Deployer:
             if self._inputs_of(job)
         ]
         reads += [Read("/v1/vars", scope | {"prefix": f"nomad/jobs/{job_id}/"}) for job_id in jobs]
+        if self.plan.scope.saved:
+            reads.append(Read(f"/v1/var/{projects_path(state.name)}", scope))
         try:
             with self._client.read_ahead(reads):
                 for stored in self._registered if self._can_record else ():

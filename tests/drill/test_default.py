@@ -92,6 +92,15 @@ def test_an_update_fails_no_request(default):
         default.nomadpy("up")
 
 
+@pytest.mark.core
+def test_copying_a_file_and_redeploying_fail_no_request(default):
+    with default.step("cp and redeploy"):
+        default.nomadpy("cp compose.yaml db:/var/lib/postgresql/")
+        assert default.nomadpy("redeploy").count(": unchanged") == 4
+        default.nomadpy("cp db:/var/lib/postgresql/compose.yaml ../copy")
+        default.laptop.type_in("cmp compose.yaml ../copy")
+
+
 def test_a_release_that_closes_a_working_port_fails(default):
     def deploy(address, **expected):
         web = {
