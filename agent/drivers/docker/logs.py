@@ -245,7 +245,15 @@ class LogFollower:
         async for frames in self._engine.logs(
             self._container, since_ns=max(0, newest - overlap_ns), tty=self._tty
         ):
-            await asyncio.to_thread(self._write_frames, streams, frames)
+            write = asyncio.get_running_loop().run_in_executor(
+                None, self._write_frames, streams, frames
+            )
+            try:
+                await asyncio.shield(write)
+            except asyncio.CancelledError:
+                # Closing the files while the thread writes to them would duplicate lines.
+                await asyncio.wait([write])
+                raise
 
     def _write_frames(self, streams: dict[str, _Stream], frames: list[LogFrame]) -> None:
         self.batches += 1

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -271,3 +272,34 @@ def test_an_error_of_the_daemon_is_not_output_and_repeats_no_line(
         )
         asyncio.run(follower.run())
     assert text(tmp_path, "stdout") == "one\n"
+
+
+def test_a_canceled_follower_closes_its_files_after_the_write_in_progress(tmp_path):
+    source, position = (
+        FakeLogSource([LogFrame("stdout", BASE_NS, b"0\n")], 1, None),
+        str(tmp_path / "p"),
+    )
+    follower = LogFollower(
+        source,
+        SystemClock(),
+        container="c",
+        tty=False,
+        prefix=str(tmp_path / "t"),
+        max_files=9,
+        max_bytes=9999,
+        position_path=position,
+    )
+    started, resume, write = threading.Event(), threading.Event(), follower._write_frames
+    follower._write_frames = lambda *arguments: (started.set(), resume.wait(), write(*arguments))
+
+    async def cancel():
+        task = asyncio.ensure_future(follower.run())
+        await asyncio.to_thread(started.wait)
+        task.cancel()
+        done, _ = await asyncio.wait([task], timeout=0.1)
+        resume.set()
+        await asyncio.wait([task])
+        return done
+
+    assert not asyncio.run(cancel())
+    assert text(tmp_path, "stdout") == "0\n"
