@@ -27,6 +27,7 @@ REVIEWED = {
     ("stacks/building/private_values.py", "job stop"),
     ("stacks/building/project.py", "job stop"),
     ("cli/commands/up.py", "volume delete"),
+    ("stacks/operations/removal.py", "job stop"),
     ("stacks/seeding.py", "volume delete"),
     ("daemon/main.py", "node cleanup"),
     ("doctor/disks.py", "system gc"),

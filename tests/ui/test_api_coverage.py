@@ -20,6 +20,7 @@ OMITTED = {
     "It is for debugging nomadpy itself": "agent/host agent/pprof agent/scheduler agent/self",
     "Garbage collection and reconciliation run automatically": "client/gc system",
     "Pages get the same facts from usage history, capacity or a job's plan": "client/stat operator/utilization validate",
+    "It opens a host to a stack, so it is one reviewed command that `up` prints": "grant",
     "There is no license to manage": "operator/license",
     "Frameworks manage themselves, and their tasks are in the job list": "framework framework-role",
     "Capacity planning is occasional, and its commands take many options and job files": "rebalance simulate",

@@ -140,6 +140,11 @@ DOCKER = [
     Confined({"ulimit": {"nofile": "9"}}, "Ulimits"),
     # Inside the container only.
     Confined({"command": "x", "args": ["y"], "entrypoint": ["z"]}, "Cmd Entrypoint"),
+    *(
+        Confined({hook: [{"command": ["x"], "user": "0", "work_dir": "/x", "env": ["A=1"]}]})
+        for hook in ("post_start", "pre_stop")
+    ),
+    Confined({"writable_copies": ["/x"]}),
     Confined({"work_dir": "/x", "hostname": "x"}, "WorkingDir Hostname"),
     Confined({"tty": True, "interactive": True, "init": True}, "Tty OpenStdin Init"),
     Confined({"attach": True, "interactive": True}, "OpenStdin StdinOnce LogConfig Healthcheck"),

@@ -249,7 +249,13 @@ def test_a_rollback_says_that_volumes_keep_their_data(read_only, monkeypatch, ca
     }
     group = {"Tasks": [task], "Volumes": {"v": {"Name": "v", "Type": "host", "Source": "data"}}}
     plan = Mock(**{"state.specs": [msgspec.convert({"TaskGroups": [group]}, Job)]})
-    mocked(monkeypatch, stack_releases, "show_plan Deployer", follow_stack=0, conclude=0)
+    mocked(
+        monkeypatch,
+        stack_releases,
+        "show_plan Deployer warn_of_pending",
+        follow_stack=0,
+        conclude=0,
+    )
     stack_releases._roll_back(Mock(options=Options({})), plan)
     assert ("keep their current data" in capsys.readouterr().out) != read_only
 
