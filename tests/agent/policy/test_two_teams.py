@@ -346,6 +346,31 @@ def test_a_grant_reaches_only_its_own_stack(cluster, seed, tmp_path):
         assert "was revoked" in events(allocation(cluster, team, name, "failed"))
 
 
+def test_a_stacks_schedule_runs_with_only_its_own_teams_secrets_and_grants(cluster, tmp_path):
+    """Both teams deploy a stack with the same name, and only one has a grant."""
+    app, teams = App(cluster.site, tmp_path / "nightly"), {t: team_api(cluster, t) for t in "ab"}
+    dump = {
+        "image": IMAGE,
+        "command": "cat /run/secrets/key",
+        "secrets": ["key"],
+        "x-nomadpy-schedule": "0 3 29 2 *",
+    }
+    app.cli("stack", "grant", "-namespace=a", "nightly", "cap=net_admin")
+    for team, caps, status in (("a", ["NET_ADMIN"], 0), ("b", ["NET_ADMIN"], 1), ("b", [], 0)):
+        app.write("key", f"key of {team}")
+        app.define({"dump": dump | {"cap_add": caps}}, secrets={"key": {"file": "key"}})
+        app.cli("up", f"-namespace={team}", status=status)
+    for team, other in ("ab", "ba"):
+        force = f"/v1/job/nightly-dump/periodic/force?namespace={team}"
+        for api in (teams[other], team_api(cluster, team, "read")):
+            with pytest.raises(Exception, match="Permission denied"):
+                api.put(force, {})
+        teams[team].put(force, {})
+        (run,) = teams[team].get("/v1/jobs", namespace="*", prefix="nightly-dump/")
+        alloc = allocation(cluster, team, run["ID"], "complete")
+        assert f"key of {team}" in app.cli("alloc", "logs", f"-namespace={team}", alloc["ID"])
+
+
 def has_restarted(cluster, alloc):
     task = cluster.api.get(f"/v1/allocation/{alloc['ID']}", namespace=alloc["Namespace"])[
         "TaskStates"

@@ -32,22 +32,22 @@ _PYPI = {
 }
 
 
-def _base_archive():
+def _base_archive(packages):
     def build(directory):
         partners.install(
             "mmdebstrap",
             "--quiet",
             "--variant=apt",
-            f"--include={_DEBIAN}",
+            f"--include={packages}",
             *(f"--dpkgopt=path-exclude={pattern}" for pattern in _UNUSED),
-            '--customize-hook=rm -r "$1"/var/lib/postgresql/*',
+            '--customize-hook=rm -rf "$1"/var/lib/postgresql/*',
             _SUITE,
             directory / "base.tar",
             *os.environ.get("NOMADPY_DEBIAN_MIRROR", "").split(),
         )
 
     return (
-        disks.cached("applications", repr((_SUITE, _DEBIAN, _UNUSED)).encode(), build) / "base.tar"
+        disks.cached("applications", repr((_SUITE, packages, _UNUSED)).encode(), build) / "base.tar"
     )
 
 
@@ -63,11 +63,15 @@ def _python_packages(requirement):
     return disks.cached("application", f"{_PYTHON} {requirement}".encode(), build)
 
 
-def build_images(host):
+def build_host_access_images(host):
+    build_images(host, "python3,nginx,haproxy,prometheus-node-exporter", ["isso:0.14.0"])
+
+
+def build_images(host, packages=_DEBIAN, images=("postgres:17", "miniflux:2", *_PYPI)):
     """Create the images in the host's Docker, as if it had pulled them. The downloads are cached."""
-    with _base_archive().open("rb") as archive:
+    with _base_archive(packages).open("rb") as archive:
         host.feed("docker import -c 'ENV PATH=/app/bin:/usr/sbin:/usr/bin' - base:local", archive)
-    for image in ("postgres:17", "miniflux:2", *_PYPI):
+    for image in images:
         context = host.home / "context"
         shutil.copytree(FILES / "images" / image.partition(":")[0], context)
         if image in _PYPI:
