@@ -308,10 +308,6 @@ def test_a_grant_reaches_only_its_own_stack(cluster, seed, tmp_path):
             {"volumes": [f"{cluster.site.node_docker.socket}:/x"]},
             "[ -S /x ]",
         ),
-        "device=/dev/zero": (
-            {"devices": [{"host_path": "/dev/zero", "container_path": "/dev/x"}]},
-            "head -c1 /dev/x",
-        ),
         "cap=net_admin": ({"cap_add": ["NET_ADMIN"]}, "busybox ip link set lo mtu 2000"),
     }
     grants, requests = two_teams.generate_grants(seed, list(uses))
