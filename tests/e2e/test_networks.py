@@ -63,6 +63,11 @@ def neighbor() -> Iterator[Neighbor]:
 def docker(neighbor: Neighbor) -> Iterator[Docker]:
     """A daemon that guards the network with its usual firewall rules."""
     directory = Path(tempfile.mkdtemp(prefix="nomadpy-net-docker-"))
+    # A start during dockerd's shutdown can leak the container's mount. Unless the data root is on a shared mount, as under
+    # systemd, the next dockerd mounts over it. The leaked mount is then out of reach, and its container cannot be removed.
+    data_root = directory / "data"
+    data_root.mkdir()
+    command("mount", "--bind", "--make-shared", str(data_root), str(data_root))
     daemon = start_private(directory)
     # Docker does this when it enables forwarding itself.
     command("iptables", "-P", "FORWARD", "DROP")
