@@ -6,10 +6,27 @@ import re
 import subprocess
 
 from nomadpy.fsm.formats import HIGHEST
-from tests.support.docs.doc_blocks import DOCUMENTS, ROOT
+from tests.support.docs.doc_blocks import ROOT
 from tests.upgrade.public_names import present, promised
 
 FIRST_RELEASED_FORMAT = 3
+RECORDED_FORMATS = {
+    "7652b5c": 3,
+    "9a9fe5c": 4,
+    "dcb6dd5": 5,
+    "9f52bb4": 6,
+    "02d11ef": 7,
+    "8e9a4e0": 8,
+    "bda6292": 9,
+    "8e78bb1": 10,
+    "d3f5f84": 10,
+    "2f6839c": 11,
+    "2b10440": 11,
+    "221f390": 12,
+    "f042360": 12,
+    "a8e1baa": 13,
+}
+"""The log format of each commit that has a data directory in recorded/."""
 
 
 def test_no_command_flag_route_method_or_setting_of_a_release_is_gone() -> None:
@@ -25,16 +42,18 @@ def git(*words: str) -> str:
     ).stdout
 
 
-def test_the_table_of_formats_names_the_commits_of_the_recorded_data() -> None:
-    manual = "".join(page.read_text("utf-8") for page in DOCUMENTS)
-    table = re.findall(r"^\| (\d+) \| `([0-9a-f]{7})` \|", manual, re.MULTILINE)
+def test_every_format_is_recorded_and_the_table_of_releases_has_the_right_ones() -> None:
     # The highest format is recorded when it is released.
-    assert {int(n) for n, _ in table} - {HIGHEST} == set(range(FIRST_RELEASED_FORMAT, HIGHEST))
+    assert set(RECORDED_FORMATS.values()) - {HIGHEST} == set(range(FIRST_RELEASED_FORMAT, HIGHEST))
     recorded = (ROOT / "tests/upgrade/recorded").glob("*.tar.xz")
-    assert {commit for _, commit in table} == {file.name.partition(".")[0] for file in recorded}
+    assert set(RECORDED_FORMATS) == {file.name.partition(".")[0] for file in recorded}
+    notes = (ROOT / "docs/reference/release-notes.md").read_text("utf-8")
+    releases = re.findall(r"^\| [\d.]+ \| `([0-9a-f]+)` \| (\d+) \|", notes, re.MULTILINE)
+    assert releases
+    table = [*RECORDED_FORMATS.items(), *releases]
     # An archive or a shallow clone has no history to compare with.
-    if (ROOT / ".git").exists() and git("cat-file", "-t", table[0][1]):
-        for number, commit in table:
+    if (ROOT / ".git").exists() and git("cat-file", "-t", table[0][0]):
+        for commit, number in table:
             assert f"\nHIGHEST = {number}\n" in git("show", f"{commit}:nomadpy/fsm/formats.py"), (
                 commit
             )
