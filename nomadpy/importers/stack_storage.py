@@ -132,8 +132,6 @@ class StackStorage:
     docker_volumes: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """Docker Compose's volumes, one per instance, by name or by `SERVICE:PATH`."""
     copy_docker_volumes: bool = False
-    written_files: Callable[[], Sequence[WrittenFile]] = tuple
-    """Returns the mounted files that the deployed services have changed."""
 
     chosen: dict[str, str] = field(default_factory=dict)
     """The generation that each volume gets."""
@@ -171,6 +169,8 @@ class StackStorage:
     """The variables in the sections that belong to no service."""
     findings: set[str] = field(default_factory=set)
     """The keys of the report's findings."""
+    written_files: Callable[[], Sequence[WrittenFile]] = tuple
+    """Returns the mounted files that the deployed services have changed."""
 
     def volume(self, name: str, seed: Seed | None = None, *, replace: bool = False) -> str:
         """Return the generation to mount. A new one is filled from `seed`."""
