@@ -414,7 +414,7 @@ def test_tasks_get_a_new_network_after_a_reboot(
     for table in ("filter", "nat"):
         command("iptables", "-t", table, "-F")
     agent.start()
-    assert fetch(neighbor, port, "ready")
+    assert fetch(neighbor, port, "ready", seconds=120)  # This includes the agent's start.
     until(
         lambda: cluster.logs(alloc, task="plain").count("begins") == 2, seconds=20, what="a restart"
     )
