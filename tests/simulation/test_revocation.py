@@ -119,7 +119,7 @@ async def test_a_client_whose_server_is_cut_off_learns_of_a_revocation_from_anot
         world.network.partition([cut.name], [s.name for s in world.servers if s is not cut])
         await world.revoke(serial="abc")
         await until(
-            lambda: all(c.tls.gate.bundle.revoked_serials for c in world.clients), timeout_s=1
+            lambda: all(c.tls.gate.bundle.revoked_serials for c in world.clients), seconds=1
         )
 
 
