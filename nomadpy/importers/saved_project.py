@@ -38,6 +38,8 @@ class SavedProject(msgspec.Struct, omit_defaults=True):
     """The values that no service's inputs include."""
     fixed: dict[str, str | None] = {}
     """The variables that builds and env files refer to, each with the value that the cluster stored at the time."""
+    stored: set[str] = set()
+    """The names of the variables that the cluster stored at the time."""
     counts: dict[str, int] = {}
     map_host_dirs: bool = False
     identity: ProjectIdentity = ProjectIdentity()

@@ -22,6 +22,7 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.stack_meta import UNSAVED_DATA_EVENT
 from nomadpy.models.nodes.stats import WrittenFile
 from nomadpy.models.replies import JobPlanResponse
+from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.deployed import StackState, mounts_of
 from nomadpy.stacks.jobs import job_tasks
 from nomadpy.stacks.record import Record, WrittenMounts, mount_key
@@ -196,6 +197,17 @@ def written_files(client: Client, job: Job) -> Iterator[tuple[str, WrittenFile]]
             if (place := (file.task, file.path)) in mounted and (is_live or place not in seen):
                 seen.add(place)
                 yield alloc.id, file
+
+
+def check_no_written_files(client: Client, job: Job) -> None:
+    """Raise CliError if stopping a job's instances would discard what they wrote to mounted files."""
+    for _, file in written_files(client, job):
+        raise CliError(
+            one_line(
+                f'No changes were made: "{file.task}" has written to {file.path}, which is not in a volume yet. '
+            )
+            + "To move it to one, run `nomadpy stack redeploy` or `nomadpy up` first."
+        )
 
 
 def unsaved_data(allocs: Sequence[AllocationListStub]) -> list[str]:

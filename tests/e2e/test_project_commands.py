@@ -102,3 +102,16 @@ def test_a_built_site_is_opened_copied_to_and_redeployed_without_docker(site, tm
     for words in ("exec -u 0 web true", "cp web:/files .", "cp html web:/"):
         assert "submit-job" in app.cli(*words.split(), status=1, NOMAD_TOKEN=token)
     app.cli("down", "-name=blog")
+
+
+def test_scaling_to_zero_keeps_what_a_service_wrote_to_a_project_file(site, tmp_path):
+    app = App(site, tmp_path / "wiki")
+    app.write("app.conf", "original")
+    app.define({"web": service("./app.conf:/app.conf")})
+    app.cli("up")
+    app.sh("web", "echo written > /app.conf")
+    assert "stack redeploy" in app.cli("scale", "web=0", status=1)
+    for line in ("redeploy", "scale web=0", "scale web=1"):
+        app.cli(*line.split())
+    assert app.sh("web", "cat /app.conf") == "written"
+    app.cli("down")

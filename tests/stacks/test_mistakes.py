@@ -726,3 +726,14 @@ def test_a_redeployed_value_stays_literal_in_the_environment_and_in_inline_files
     assert app.env() == {"HASH": value}
     [job] = read_stack(app.api, "default", app.name).specs
     assert set(uploaded_files(app.api, job).values()) == {value.encode(), f"hash={value}".encode()}
+
+
+def test_redeploying_drops_an_unset_variable_only_on_request(app):
+    app.define(a={"environment": {"KEY": "${KEY:-default}"}}, b={"env_file": ".env"})
+    app.write(".env", "OTHER=1")
+    app.cli("env", "set", "KEY=hunter1")
+    app.up()
+    assert "-clear-missing" in app.cli("env", "unset", "KEY")
+    assert app.rejects(command=("redeploy", "-detach")).count("KEY") == 2
+    app.cli("redeploy", "-detach", "-clear-missing")
+    assert (app.env(), app.env("b")) == ({"KEY": "default"}, {"OTHER": "1"})

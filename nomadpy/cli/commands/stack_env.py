@@ -87,6 +87,7 @@ def unset(call: Call) -> int:
     """Remove some of a stack's variables."""
     change_variables(call.client, *_location(call), dict.fromkeys(call.operands[1:]))
     say(f"Removed {', '.join(call.operands[1:])}")
+    warn("Running services keep the values until you run `up` or `redeploy` with -clear-missing.")
     return 0
 
 

@@ -141,6 +141,7 @@ def up(call: Call) -> int:
     "Create a release from the running one, with the stack's stored variables. This needs no checkout and no Docker, and ignores local files.",
     flags=(
         PULL,
+        Flag("clear-missing", "Deploy without the variables that were unset."),
         Flag("dry-run", "Print the plan and exit."),
         DETACH,
         ALLOW_DATA_LOSS,
@@ -160,6 +161,7 @@ def redeploy(call: Call) -> int:
             named_stack(call),
             call.operands[1:],
             pull=call.options.on("pull"),
+            clear_missing=call.options.on("clear-missing"),
             lock=None if is_dry_run else lock,
         ):
             if status := show_dry_run(call, plan) if is_dry_run else _deploy(call, plan):

@@ -128,6 +128,11 @@ class ComposeConversion:
             inputs = running.supply(inputs, self._sources.services)
         if saved := self._sources.saved:
             inputs.fallbacks.variables = saved.variables | inputs.fallbacks.variables
+            unset, files = saved.stored - stored.keys(), inputs.fallbacks.env_files
+            for name in unset:
+                inputs.fallbacks.variables.pop(name, None)
+            if ".env" in files:
+                files[".env"] = {k: v for k, v in files[".env"].items() if k not in unset}
         return self._recorded.recording(inputs)
 
     def finish(
@@ -180,6 +185,7 @@ class ComposeConversion:
             project.fixed |= {
                 name: self._supplied.fallbacks.stored.get(name) for name in checkout.indirect
             }
+        project.stored = set(self._supplied.fallbacks.stored)
         project.variables |= storage.shared_variables
         if home := self.inputs.environment.get("HOME"):
             project.variables["HOME"] = home

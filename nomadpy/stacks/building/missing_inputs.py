@@ -94,6 +94,8 @@ class RunningInputs:
             head = (
                 "No changes were made, because this checkout lacks inputs of the running release:"
             )
+            if sources.is_redeployment:
+                head = "No changes were made, because the running release has inputs that are no longer stored:"
             raise CliError(each_line([head, *lines, *self._advice(sources)]))
         used = {name for task in tasks for name in storage.checkouts[task].inputs.variables}
         if (kept := sorted(used & storage.kept)) and not sources.is_redeployment:
@@ -127,6 +129,10 @@ class RunningInputs:
                 )
 
     def _advice(self, sources: Sources) -> list[str]:
+        if sources.is_redeployment:
+            return [
+                "Store them with `nomadpy stack env set`, or deploy without them with `nomadpy stack redeploy -clear-missing`."
+            ]
         if sources.keep_missing:
             return [
                 "The cluster has no single deployed value to keep for these. Supply them, or add "

@@ -33,6 +33,7 @@ def plan_redeploy(
     services: Sequence[str] = (),
     *,
     pull: bool = False,
+    clear_missing: bool = False,
     lock: DeployLock | None = None,
 ) -> Iterator[StackPlan]:
     """Yield a plan for each saved project that the services run. There are several after an `up` of only some services.
@@ -66,6 +67,7 @@ def plan_redeploy(
             keep_missing=True,
             map_host_dirs=project.map_host_dirs,
             pull=pull,
+            clear_missing=clear_missing,
         )
         yield plan_project(client, sources, lock=lock)
 

@@ -14,6 +14,7 @@ from nomadpy.jobspec.validation.hazards import shared_database_warnings
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.apply import add_instance_volumes
+from nomadpy.stacks.data_changes import check_no_written_files
 from nomadpy.stacks.deployed import StackState
 from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.operations.services import find_service
@@ -34,6 +35,7 @@ def scale_services(
         scaled = view(TaskGroup, group | {"Count": count})
         for warning in shared_database_warnings(view(Job, job), scaled):
             raise CliError(f"No changes were made: {warning}.")
+        check_no_written_files(client, view(Job, job))
     in_files = {key: n for row in read_projects(client, state) for key, n in row.counts.items()}
 
     def remember(record: Record) -> None:
@@ -52,6 +54,10 @@ def scale_services(
         client.report(
             one_line(f'Scaling service "{task["Name"]}" from {group["Count"]} to {count}')
         )
+        if count > 1 and (task["Config"] or {}).get("hostname") == task["Name"]:
+            client.warn(
+                "Its instances share a hostname. If each needs its own, set `deploy.replicas` and run `nomadpy up`."
+            )
         group["Count"] = count
         responses.append((JobText(job["ID"], state.namespace, "", job), response))
     return responses
