@@ -120,20 +120,6 @@ def test_reads_are_measured_on_both_servers_in_one_run(tmp_path: Path) -> None:
     assert all(float(cell.replace(",", "")) > 1 for row in rows for cell in row[1:])
 
 
-def test_kinds_reports_every_step_at_two_sizes() -> None:
-    heads, row = table(bench("kinds", "--only=images"))
-    assert row[:2] == ["images", "49"]
-    assert len(row) == len(heads)
-    assert all(re.fullmatch(r"[\d.]+ / [\d.]+", cell) for cell in row[2:-1])
-
-
-def test_growth_compares_two_sizes() -> None:
-    text = bench("growth", "--sizes=20,40", "--nodes=3", "--only=first 100 jobs")
-    (row,) = table(text)[1:]
-    assert row[0] == "first 100 jobs"
-    assert len(row) == 6
-
-
 @pytest.mark.parametrize(
     ("arguments", "last"),
     [

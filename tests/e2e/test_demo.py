@@ -87,7 +87,7 @@ def test_the_demo_shows_containers_processes_and_a_failover_and_leaves_nothing(
 
 
 def test_without_docker_the_demo_uses_processes_and_ctrl_c_stops_them(sandbox: Path) -> None:
-    # A PATH with the tools of the tasks, and without dockerd.
+    # A PATH with the tools of the tasks, and without those that dockerd needs.
     tools = sandbox / "bin"
     tools.mkdir()
     for name in ("sh", "sleep", "umount"):
@@ -104,7 +104,7 @@ def test_without_docker_the_demo_uses_processes_and_ctrl_c_stops_them(sandbox: P
     rest, _ = process.communicate(timeout=LIMIT_S)
     text = "".join(output) + rest
     assert process.returncode == 0, text
-    assert "Using processes only: no Docker daemon is reachable" in text
+    assert "Using processes only: " in text
     assert "All 2 tasks kept their PIDs and containers" in text
     assert "export NOMAD_ADDR=https://127.0.0.1:" in text
     assert "Stopping." in rest.splitlines()

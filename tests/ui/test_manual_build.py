@@ -108,7 +108,7 @@ def test_a_wheel_survives_a_failed_build_and_keeps_a_manual_with_broken_links(
     hook = mock.Mock()
     build.InterfaceHook.initialize(hook, "standard", {})
     assert manual.exists() == is_included
-    assert hook.app.display_warning.called != is_included
+    assert ("does not include" in str(hook._tell.mock_calls)) != is_included
 
 
 def test_the_source_archive_has_every_directory_that_the_manual_links_to() -> None:
