@@ -15,7 +15,9 @@ def with_usable_cas(routes: list[Route], problems: list[str]) -> list[Route]:
         if route.backend_ca and not (
             is_valid_host(route.backend_name) and _loads(route.backend_ca)
         ):
-            problems.append(f'service "{route.service}" returns 503: its backend_ca is unusable')
+            problems.append(
+                f"a route with an unusable backend_ca returns 503\n{route.namespace}/{route.service}"
+            )
             usable.append(closed_route(route))
         else:
             usable.append(route)

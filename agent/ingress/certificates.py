@@ -81,7 +81,7 @@ class Certificates:
             pem = bundle.pem
             error = self._errors[pem] = known[pem] if pem in known else self._load_error(pem)
             if error:
-                problems.append(f"the certificate of {bundle.host_names[0]} is unusable: {error}")
+                problems.append(f"a certificate is unusable: {error}\n{bundle.host_names[0]}")
             else:
                 good.append(bundle)
         served = {name for bundle in good for name in bundle.host_names}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import re
 import socket
 from collections.abc import Callable
 from pathlib import Path
@@ -234,7 +235,9 @@ class IngressController:
             problems: list[str] = []
             try:
                 await self._reconcile(problems)
-            except (HaproxyError, OSError) as error:
+            except HaproxyError as error:
+                problems.append(error.message.replace(": ", "\n", 1))
+            except OSError as error:
                 problems.append(without_errno(error))
             self._report(problems)
             busy = self._program is not None and (problems or self.haproxy.is_configured)
@@ -397,17 +400,19 @@ class IngressController:
         )
 
     def _report(self, problems: list[str]) -> None:
+        """Every team can read a problem's first line. The rest may name a site, so it is only logged."""
         if self._floating is not None and self._floating.problem:
             problems.append(self._floating.problem)
         for problem in problems:
             if problem not in self._problems:
-                log.warning("ingress problem on this node", problem=problem)
+                log.warning("ingress problem on this node", problem=problem.replace("\n", ": "))
         self._problems = problems
         attributes = {HAPROXY_ATTRIBUTE: self._program.version} if self._program else {}
         if self._floating is not None and self._floating.attribute:
             attributes[FLOATING_ATTRIBUTE] = self._floating.attribute
         if problems:
-            attributes[PROBLEMS_ATTRIBUTE] = "; ".join(problems[:5])
+            public = (re.sub(r"(?s)\n.*", " (see the agent's log)", text) for text in problems)
+            attributes[PROBLEMS_ATTRIBUTE] = "; ".join(list(dict.fromkeys(public))[:5])
         self._publish(attributes)
 
 

@@ -56,7 +56,7 @@ async def test_concurrent_chunked_uploads_pass_the_routes_middleware(tmp_path):
         assert await node.haproxy.api.worker() == worker
 
 
-async def test_only_an_instance_with_the_right_certificate_gets_requests(tmp_path):
+async def test_only_an_instance_with_the_right_certificate_gets_requests(tmp_path, caplog):
     async with ingress_node(tmp_path) as node:
         (tmp_path / "own.pem").write_text(node.pem("app.internal"))
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -83,7 +83,9 @@ async def test_only_an_instance_with_the_right_certificate_gets_requests(tmp_pat
         await until_status(node, f"http://{HOST}/0", 200)
         others = [node.responds(f"http://{HOST}/{n}") for n in (1, 2, 3)]
         assert await asyncio.gather(*others) == [503] * 3
-        assert '"s3" returns 503' in node.attributes["unique.ingress.problems"]
+        assert "unusable backend_ca" in node.attributes["unique.ingress.problems"]
+        assert "s3" not in str(node.attributes)
+        assert "default/s3" in str(list(map(vars, caplog.records)))
 
         worker = await node.haproxy.api.worker()
         routes[0] = replace(routes[0], instances=(await node.instance("two", tls=tls),))

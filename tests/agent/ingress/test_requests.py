@@ -84,7 +84,8 @@ async def test_https_has_http2_forwarded_headers_a_redirect_and_an_access_log(tm
         assert (await node.get(f"{SECURE}/.well-known/acme-challenge/a")).text == "a.print"
         assert (await node.get(f"{challenge}/%3Cscript%3E")).status == 308
         assert not await node.responds("https://unknown.example.org/", "--insecure")
-        assert "broken.example.org is unusable" in node.attributes["unique.ingress.problems"]
+        assert "a certificate is unusable" in node.attributes["unique.ingress.problems"]
+        assert "broken.example.org" not in str(node.attributes)
 
         log = (node.haproxy.directory / "access.log").read_text()
         (line,) = [entry for entry in log.splitlines() if "/page" in entry]

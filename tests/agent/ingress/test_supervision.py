@@ -94,7 +94,8 @@ async def test_an_updated_program_takes_over_without_losing_a_request(tmp_path, 
         await node.serve(route("web", await node.instance("one")))
         await node.certify(HOST)
         install_copy("false", program)
-        await reported(node, "haproxy -c failed")
+        # HAProxy's own output can quote any team's route.
+        await reported(node, "haproxy -c failed (see the agent's log)")
         await node.serve(route("web", await node.instance("two")))
 
         async def is_current():
