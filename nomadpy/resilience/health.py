@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.views import view
-from nomadpy.faults.chaos.outcome import Observation, TaskChange
+from nomadpy.faults.chaos.outcome import FINISHED, Observation, TaskChange
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.allocations.task_failure import last_failure
 from nomadpy.models.jobs.health import HEALTHY, SUCCEEDED, JobHealth
@@ -35,13 +35,13 @@ class HealthWatch:
             if _has_restarted(health, allocs) and _passes_checks(client, service):
                 restarted[name] = health.reason
             else:
-                unhealthy[name] = health.reason or (
-                    "it exited" if health.state == SUCCEEDED else health.state
+                unhealthy[name] = (
+                    FINISHED if health.state == SUCCEEDED else health.reason or health.state
                 )
         return Observation(unhealthy=unhealthy, restarted=restarted, changes=changes)
 
     def is_healthy(self, service: Service, health: JobHealth) -> bool:
-        """A batch job may finish, except in a stack, where it is a worker without a `restart` setting."""
+        """A batch job may finish, except in a stack, where it may be a worker without a `restart` setting."""
         if health.state == HEALTHY or (health.state == SUCCEEDED and not self._services.stack):
             return True
         # Without a DNS record, as for most previews, a certificate order can fail at any time.

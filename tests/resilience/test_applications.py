@@ -89,6 +89,25 @@ def test_a_worker_that_is_not_restarted_fails_without_any_probe(project):
     assert "not healthy before any fault" in app.cli("chaos", "-yes", status=3)
 
 
+def test_a_migration_that_finishes_during_the_run_is_not_accused(project):
+    app = project("migrating")
+    script = "sh -c 'until [ -e /done ]; do sleep 0.2; done'"
+    app.define(
+        {
+            "db": service(),
+            "migrate": service(command=script, restart="no", healthcheck={"disable": True}),
+        }
+    )
+    app.cli("up")
+    words = "chaos", "-yes", "-schedule=freeze=db@0s+8s", "-recovery-timeout=5s"
+    with app.started(*words) as process:
+        wait(lambda: app.site.api.get("/v1/faults"), "the fault")
+        app.sh("migrate", "echo > /done")
+        assert "migrate exited with code 0 during the test" in process.stdout.read()
+        assert process.wait() == 3
+    app.cli(*words)
+
+
 def test_a_route_whose_certificate_cannot_be_issued_is_still_tested(project):
     """This must be the last test, because it gives the cluster a CA that is down."""
     app = project("uncertified")

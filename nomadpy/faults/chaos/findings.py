@@ -11,7 +11,7 @@ import msgspec
 
 from nomadpy.faults.chaos.ledger import WRITE
 from nomadpy.faults.chaos.objectives import duration_text
-from nomadpy.faults.chaos.outcome import Outcome, Subject
+from nomadpy.faults.chaos.outcome import FINISHED, Outcome, Subject
 from nomadpy.faults.chaos.verdict import (
     STEADY,
     Impact,
@@ -155,7 +155,9 @@ class _Evidence:
                 yield from self._dropped_requests(impact)
             yield from self._hang(impact)
         for outage in self._outages:
-            if outage.end_ns is None and not outcome.unobserved:
+            if outage.end_ns is None and outage.reason == FINISHED:
+                yield _Finding("unverified", f"{outage.service} is no longer running: {FINISHED}")
+            elif outage.end_ns is None and not outcome.unobserved:
                 text = f"{outage.service} did not come back {self._after(outage.service)}: {outage.reason}"
                 yield _Finding("failed", text, outage.service)
         if self._until_ns == FOREVER and outcome.unobserved:

@@ -9,6 +9,9 @@ from nomadpy.faults.chaos.verdict import STEADY, Strike
 from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import NEMESIS, Call, History, Op
 
+FINISHED = "it exited with code 0"
+"""The reason for an outage that is correct for a migration, but not for a worker. Their jobs look the same."""
+
 
 class Subject(msgspec.Struct, frozen=True):
     """What a service fault does, and to which service. `replicas` is how many that service has."""

@@ -11,7 +11,7 @@ from xml.etree import ElementTree
 import msgspec
 
 from nomadpy.faults.chaos.findings import FaultResult, assess
-from nomadpy.faults.chaos.outcome import Outcome
+from nomadpy.faults.chaos.outcome import FINISHED, Outcome
 from nomadpy.faults.chaos.verdict import Row
 
 UNWELL, NOT_INJECTED, NO_VERDICT = 1, 2, 3
@@ -58,6 +58,9 @@ def _verdict(outcome: Outcome, results: Sequence[FaultResult]) -> tuple[int, str
         return UNWELL, f"The {subject} failed the test under {names('failed')}."
     if stuck := ", ".join(dict.fromkeys(s.fault for s in outcome.strikes if s.stuck)):
         return NOT_INJECTED, f"{stuck} may still be active, so recovery was not evaluated."
+    if finished := [o.service for o in outcome.outages if (o.end_ns, o.reason) == (None, FINISHED)]:
+        advice = "If it is a one-off task, run the test again. A worker needs `restart: always`."
+        return NO_VERDICT, f"{finished[0]} exited with code 0 during the test. {advice}"
     if names("error") or outcome.left_behind:
         return NOT_INJECTED, ""
     grades = Counter(result.result for result in results)

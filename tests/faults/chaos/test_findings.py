@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from nomadpy.faults.chaos.findings import assess
 from nomadpy.faults.chaos.objectives import parse_objective
-from nomadpy.faults.chaos.outcome import Criteria, Outage, Outcome, Subject, TaskChange
+from nomadpy.faults.chaos.outcome import FINISHED, Criteria, Outage, Outcome, Subject, TaskChange
 from nomadpy.faults.chaos.report import cells, html
 from nomadpy.faults.chaos.summary import judged, junit
 from nomadpy.faults.chaos.verdict import Strike, rows
@@ -163,3 +163,44 @@ def test_reports_agree_with_the_verdict_and_keep_task_output_as_text():
     page = html(outcome, [], text)
     assert "<script>" not in page
     assert "failed</span></h1>" in page
+
+
+def test_a_task_that_finishes_is_neither_accused_nor_passed():
+    outages = [Outage("migrate", FINISHED, 2000 * MS)]
+    status, verdict = judged(run(outages=outages, skipped=["kill=db"]))
+    assert (status, verdict.partition(".")[0]) == (3, "migrate exited with code 0 during the test")
+    assert judged(run(failing(1000, 99_000), outages=outages))[0] == 1
+
+
+@pytest.mark.parametrize(
+    ("fields", "status", "text"),
+    [
+        ({"interrupted": True}, 3, "Interrupted"),
+        ({"given_up": "errors"}, 1, "Aborted"),
+        ({"left_behind": "no leader"}, 2, "was not removed"),
+        ({"skipped": ["kill=db"]}, 1, "-recovery-timeout"),
+        ({"outages": [Outage("db", "crashed", 0)]}, 3, "before the first fault"),
+        ({"strikes": []}, 0, "No faults were injected"),
+        ({"strikes": [Strike(fault="own", begin_ns=MS, end_ns=2 * MS)]}, 0, "No effect of own"),
+    ],
+)
+def test_an_incomplete_run_never_claims_a_recovery(fields, status, text):
+    assert "recovered" in judged(run())[1]
+    code, verdict = judged(replace(run(), **fields))
+    assert (code, text in verdict, "recovered" in verdict) == (status, True, False)
+
+
+@pytest.mark.parametrize(
+    ("outcome", "text"),
+    [
+        (run(failing(2000, 3000), "deploy=db"), "although only one replica of db"),
+        (replace(run(hanging), criteria=Criteria()), "waited for the whole fault"),
+        (
+            run(lambda at: make_call(at, 2000, "timeout") if 1000 <= at < 3000 else make_call(at)),
+            "did not respond within 2.0s",
+        ),
+    ],
+)
+def test_a_recovery_with_avoidable_failures_gets_a_warning(outcome, text):
+    assert text in assess(outcome)[0].findings[0]
+    assert "See the warnings" in judged(outcome)[1]
