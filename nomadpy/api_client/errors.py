@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 _RPC_ERROR_PREFIX = re.compile(r"RPC Error:: \d{3},")
 """The prefix that the API adds to server errors that carry their own status code."""
@@ -118,3 +119,13 @@ class ApiError(CliError):
 
 class UsageError(CliError):
     """The flags or arguments are invalid."""
+
+
+@contextlib.contextmanager
+def if_interrupted(advice: str) -> Iterator[None]:
+    """Add a note to a KeyboardInterrupt, on the state that it leaves and how to continue."""
+    try:
+        yield
+    except KeyboardInterrupt as interrupt:
+        interrupt.add_note(advice)
+        raise

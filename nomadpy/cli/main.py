@@ -34,8 +34,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     except CliError as error:
         warn(str(error))
         return error.status
-    except KeyboardInterrupt:
-        warn("interrupted")
+    except KeyboardInterrupt as interrupt:
+        warn("\n".join(["interrupted", *getattr(interrupt, "__notes__", ())]))
         return 130
     except BrokenPipeError:
         # The reader closed the pipe (`| head`). Suppress a second error when stdout is flushed at exit.

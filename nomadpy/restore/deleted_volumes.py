@@ -147,13 +147,16 @@ def _from_backups(client: Client, plan: StackPlan) -> list[Deletion]:
             volumes.choose_backup(parts[-1], stored[name], 0, any_volume=True)
             pool = "" if node_id in nodes.values() else default_pool(client, state.namespace)
             place = {"ID": name, "Namespace": state.namespace, "NodeID": node_id, "NodePool": pool}
-            deletion.volumes.append(view(HostVolume, group.request(name) | place))
+            volume = view(HostVolume, group.request(name) | place)
+            deletion.volumes.append(replace(volume, backup=state.record.backup_policies.get(name)))
     for warning in volumes.align_backups(parts, stored, 0):
         client.warn(warning)
     for part in parts:
         deletion.backups[part.id] = part.backup_id
+        hint = " If it had its own backup schedule, set that again with `volume backup schedule`."
         client.warn(
             f'Volume "{part.name}" returns without the writes after {timestamp(part.time_ns)}.'
+            + ("" if part.name in state.record.backup_policies else hint)
         )
     return [deletion] if parts else []
 

@@ -17,6 +17,7 @@ from nomadpy.importers.stack_storage import Backing
 from nomadpy.jobspec.data_mounts import DataMount
 from nomadpy.models.image_pins import ImagePin
 from nomadpy.models.jobs.stack_meta import KEPT_IMAGES_ITEM, RECORD_PREFIX
+from nomadpy.models.nodes.volume_backup import BackupPolicy
 
 SUBMITTED, DEPLOYED, FAILED, ROLLED_BACK = "submitted", "deployed", "failed", "rolled back"
 _ITEM = "record"
@@ -92,6 +93,8 @@ class Record(msgspec.Struct, omit_defaults=True):
     """By JOB/GROUP, the count in the files that `stack scale` has overridden."""
     findings: list[str] = []
     """The keys of the findings that the last deployment reported."""
+    backup_policies: dict[str, BackupPolicy] = {}
+    """The schedules of erased volumes, whose earlier backups `up -restore` can still use."""
 
 
 def record_path(stack: str) -> str:

@@ -9,7 +9,7 @@ from functools import partial
 import msgspec
 
 from nomadpy.api_client.client import Client, Read, escaped
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, if_interrupted
 from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.routes.jobs import deregister
 from nomadpy.api_client.routes.lookups import find
@@ -71,6 +71,7 @@ class Deployer:
         self.number = 0
         """0 until the release is recorded."""
 
+    @if_interrupted("Some services may already be updating. Run the command again to finish.")
     def submit(self, *, allow_data_loss: bool = False) -> Applied:
         """Verify the plan, create and seed its volumes, register its jobs, and record the release."""
         self.plan.verify(self._client.settings, allow_data_loss=allow_data_loss)

@@ -93,6 +93,8 @@ def test_a_built_site_is_opened_copied_to_and_redeployed_without_docker(site, tm
     assert "no such directory" in app.cli("cp", "a b", "web:/missing/", status=1)
     assert "a mounted file" in app.cli("cp", "a b", "web:/etc/hostname", status=1)
     assert "in memory" in app.cli("cp", "a b", "web:/scratch", status=1)
+    app.write("scratch/file", "hidden")
+    assert "in memory" in app.cli("cp", "scratch", "web:/", status=1)
     assert "read-only" in app.cli("cp", "a b", "web:/www", status=1)
 
     rules = 'namespace "default" { capabilities = ["list-jobs", "read-job", "alloc-exec"] }'

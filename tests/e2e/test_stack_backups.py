@@ -33,8 +33,10 @@ def test_up_restores_the_last_backup_of_down_v_or_a_newer_one(tmp_path):
         app.cli("up")
         app.sh("db", "echo second >> /data/rows")
         app.cli("volume", "backup", "create", "shop-data")
+        app.cli("volume", "backup", "schedule", "shop-data", "@yearly")
         app.cli("down", "-v", "-erase")
         app.cli("volume", "backup", "delete", "shop-data", backup_id)
         assert "without the writes after" in app.cli("up", "-restore")
         assert app.sh("db", "cat /data/rows") == "second"
+        assert "@yearly" in app.cli("volume", "status", "shop-data")
         app.cli("down")

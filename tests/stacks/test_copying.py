@@ -5,12 +5,19 @@ import io
 import random
 import tarfile
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
+from nomadpy.agent.drivers.base import ExecInput
+from nomadpy.agent.drivers.docker.files import copying as uploads
+from nomadpy.models.allocations.attach import COPY_IN
+from nomadpy.stacks.operations import copying
 from nomadpy.stacks.operations.copying import save_archive
+from tests.support.mutations import mutations
 
 CLIENT = SimpleNamespace(warn=print)
+ENTRY = '{"kind": "file", "name": "/a", "mode": 420, "time_s": 17, "size": 3, "target": "b"}'
 KINDS = [tarfile.REGTYPE, tarfile.DIRTYPE, tarfile.SYMTYPE, tarfile.LNKTYPE, tarfile.CHRTYPE]
 
 
@@ -56,3 +63,54 @@ def test_an_interrupted_download_keeps_the_earlier_file(tmp_path):
     with pytest.raises(KeyboardInterrupt):
         save_archive(CLIENT, chunks(), "dump", str(tmp_path))
     assert [path.read_text() for path in tmp_path.iterdir()] == ["old"]
+
+
+@pytest.fixture
+def upload(tmp_path, monkeypatch):
+    """Return a function that sends messages to the agent's side, and returns its error."""
+    monkeypatch.setattr(uploads, "user_id", AsyncMock(return_value=0))
+    engine, put = AsyncMock(inspect=AsyncMock(return_value={"HostConfig": {}})), AsyncMock()
+
+    async def send(*messages):
+        async def inputs():
+            for message in (*messages, '{"kind": "end"}'):
+                yield ExecInput(data=message.encode())
+
+        engine.reset_mock()
+        async with contextlib.aclosing(inputs()) as stream:
+            await uploads.Copy(engine, "c", str(tmp_path)).run([COPY_IN, "/", "d"], stream, put)
+        has_failed = bool(put.call_args.args[0].exit_code)
+        assert engine.write_files.called != has_failed
+        return put.call_args_list[-2].args[0].data.decode() if has_failed else ""
+
+    return send
+
+
+@pytest.mark.real_time
+async def test_a_damaged_upload_is_stored_or_rejected(upload):
+    assert not await upload(ENTRY, "new")
+    assert "leads out" in await upload(ENTRY.replace("/a", "/../../a"), "new")
+    for text in (*mutations(ENTRY), ENTRY.replace("17", "9" * 400)):
+        await upload(text, "new")
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("limit", ["MAX_COPY_BYTES", "MAX_COPY_ENTRIES"])
+async def test_a_copy_over_a_limit_writes_nothing(upload, tmp_path, monkeypatch, limit):
+    for module in (copying, uploads):
+        monkeypatch.setattr(module, limit, 1)
+    assert "copy" in await upload(ENTRY, "new", ENTRY, "new")
+    packed = archive(("d", tarfile.DIRTYPE, ""), ("d/a", tarfile.REGTYPE, ""))
+    with pytest.raises(OSError, match=r"exceeds|more than"):
+        save_archive(CLIENT, [packed], "d", str(tmp_path))
+    assert not list(tmp_path.iterdir())
+
+
+def test_a_download_that_was_cut_short_is_not_saved(tmp_path):
+    packed = archive(
+        ("d", tarfile.DIRTYPE, ""), ("d/a", tarfile.REGTYPE, ""), ("d/b", tarfile.REGTYPE, "")
+    )
+    for end in range(0, 5 * tarfile.BLOCKSIZE, 128):
+        with pytest.raises((OSError, tarfile.TarError)):
+            save_archive(CLIENT, [packed[:end]], "d", str(tmp_path))
+    assert not list(tmp_path.iterdir())

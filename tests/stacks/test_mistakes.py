@@ -9,6 +9,7 @@ import subprocess
 import sys
 import time
 from pathlib import Path
+from unittest import mock
 
 import msgspec
 import pytest
@@ -511,6 +512,37 @@ def test_interrupted_deletions_and_restores_finish_when_they_are_repeated(app, s
     assert stored() == ["kept", "kept"]
 
 
+@pytest.mark.parametrize(
+    ("step", "line", "advice"),
+    [
+        ("operations.scaling.add_instance_volumes", "scale a=0", "counts may have changed"),
+        ("operations.copying.running_instances", "cp a:/one .", "may already have the copy"),
+        ("release.write_stack", "redeploy", "may already be updating"),
+        ("operations.removal.remove", "down", "its volumes are kept"),
+        ("operations.removal._record_deletion", "down -v", "`up -restore` to undo"),
+        ("operations.removal.set_volume_aside", "down -v", "`up -restore` to undo"),
+        ("operations.removal.close_record", "down -v", "`up -restore` to undo"),
+    ],
+)
+def test_ctrl_c_reports_the_state_that_it_leaves(app, stored, step, line, advice):
+    with mock.patch(f"nomadpy.stacks.{step}", side_effect=KeyboardInterrupt):
+        assert advice in app.cli(*line.split(), status=130)
+    app.up("-restore")
+    assert stored() == ["kept", "kept"]
+    assert not app.api.get(f"/v1/job/{app.name}-a")["Stop"]
+
+
+def test_an_edited_job_is_not_reported_as_its_release(app):
+    app.define(a={})
+    app.up()
+    assert "already on release 1" in app.cli("rollback", "-detach", "1")
+    app.api.put("/v1/jobs", {"Job": app.api.get(f"/v1/job/{app.name}-a") | {"Priority": 60}})
+    assert re.search(r"a +unknown", app.cli("ps"))
+    assert "unchanged" not in app.cli("up", "-dry-run")
+    assert "already" not in app.cli("rollback", "-detach", "1")
+    assert "current" not in app.cli("stack", "outdated", status=1)
+
+
 def test_later_commands_mention_the_data_that_down_v_kept(app, stored):
     app.cli("down", "-v")
     assert "does not erase" in app.cli("down", "-v", "-erase")
@@ -533,7 +565,7 @@ def test_new_volumes_are_not_replaced_by_deleted_ones_without_a_request(app, sto
 def test_a_stored_variable_is_clean_and_reported_if_nothing_uses_it(app):
     app.define(a={"environment": {"KEY": "${KEY:-none}", "LEVEL": "info"}})
     app.up()
-    app.write("key.txt", "\ufeffhunter1\r\n")
+    app.write("key.txt", "\ufeffhunter1\r\n \n")
     assert "no deployed service uses LEVEL." in app.cli("env", "set", "KEY=@key.txt", "LEVEL=debug")
     assert "is not a file" in app.cli("env", "set", "KEY=@hunter2", status=1)
     assert "dry run" in app.cli("up", "-dry-run")
@@ -586,6 +618,9 @@ def test_schedules_are_checked_and_previews_do_not_run_them(app):
     assert "a service of its own" in app.cli("up", status=1)
     app.define(a={"x-nomadpy-schedule": "nightly"})
     assert "nightly" in app.cli("up", status=1)
+    for cron in ("0 0 30 2 *", "1," * 200 + "1 * * * *"):
+        app.define(a={"x-nomadpy-schedule": cron})
+        assert "a date that exists" in app.cli("up", status=1)
 
 
 def test_a_stored_variable_is_deployed_without_the_checkout(app, monkeypatch):

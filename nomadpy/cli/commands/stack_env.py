@@ -54,7 +54,7 @@ def set_(call: Call) -> int:
             )
     for name, value in described(call, [path, *pairs]).get("Items", {}).items():
         is_read = sources[name] == "-" or sources[name].startswith("@")
-        line = re.fullmatch(r"\ufeff?([^\r\n]*)(\r?\n)?", value) if is_read else None
+        line = re.fullmatch(r"\ufeff?([^\r\n]*)([\r\n]\s*)?", value) if is_read else None
         values[name] = line[1] if line else value
     if not values:
         raise UsageError("Specify NAME=VALUE arguments, or an -env-file that has variables")

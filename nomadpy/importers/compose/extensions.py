@@ -6,6 +6,7 @@ import difflib
 
 from nomadpy.importers.model import Restart, Schedule, Workload
 from nomadpy.importers.source import Field
+from nomadpy.jobspec.schedules.cron import error_of, next_launch
 
 SCHEDULE = "x-nomadpy-schedule"
 _PREFIX = "x-nomadpy-"
@@ -48,7 +49,11 @@ def add_schedule(workload: Workload, *, is_needed: bool, is_preview: bool) -> No
     if is_preview:
         field.differs("a preview does not run scheduled tasks")
     cron, zone = (field, "") if field.is_text else (field["cron"], field["time_zone"].text())
-    workload.schedule = Schedule(cron.required(), zone, overlap=False, enabled=not is_preview)
+    if len(text := cron.required()) > 256 or not (error_of(text) or next_launch(text, 0)):
+        raise cron.error(
+            "must be a cron expression of at most 256 characters, for a date that exists"
+        )
+    workload.schedule = Schedule(text, zone, overlap=False, enabled=not is_preview)
     if workload.type in ("service", "system"):
         workload.type = "batch" if workload.type == "service" else "sysbatch"
         group.restart, group.update = Restart(0), None

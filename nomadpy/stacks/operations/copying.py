@@ -14,7 +14,7 @@ from pathlib import Path, PurePosixPath
 import msgspec
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.api_client.errors import CliError, UsageError, if_interrupted
 from nomadpy.api_client.routes.task_exec import CommandError, stream
 from nomadpy.models.allocations.attach import (
     COPY_IN,
@@ -37,10 +37,13 @@ def require_container(service: Service) -> None:
         raise CliError(f"This needs a container, but the service uses the {driver} driver.")
 
 
+@if_interrupted(
+    "Some files or instances may already have the copy. Run the command again to finish."
+)
 def copy_files(
     client: Client, stack: str, source: str, destination: str, index: int | None = None
 ) -> None:
-    """Copy from or to SERVICE:PATH. An interrupted transfer changes nothing. Raises CliError."""
+    """Copy from or to SERVICE:PATH. Nothing is written until a transfer is complete. Raises CliError."""
     outward, inward = _REMOTE.fullmatch(source), _REMOTE.fullmatch(destination)
     if (
         not (remote := outward or inward)
@@ -128,6 +131,10 @@ def save_archive(client: Client, chunks: Iterable[bytes], name: str, destination
         spool.seek(0)
         with tarfile.open(fileobj=spool, mode="r:") as archive:
             _extract(client, archive, staged := Path(staging, "copy"))
+            # `tarfile` takes a missing or damaged header for the end.
+            spool.seek(archive.offset)
+            if spool.read(tarfile.BLOCKSIZE) != bytes(tarfile.BLOCKSIZE):
+                raise OSError("the download ended early, so try again")
         if destination.endswith("/") and not (os.path.isdir(destination) or staged.is_dir()):
             raise OSError(f"there is no directory {destination}")
         if staged.is_symlink():

@@ -7,7 +7,7 @@ from copy import deepcopy
 from typing import NamedTuple
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import ApiError, CliError, if_interrupted
 from nomadpy.api_client.routes.lookups import readable
 from nomadpy.api_client.routes.variables import read_items, write_items
 from nomadpy.api_client.routes.volumes import NO_VOLUME, set_volume_aside, volume_details
@@ -87,24 +87,31 @@ def take_down(
                         )
                     )
                 client.warn(one_line(f"{loss.job}: {loss}"))
-    # A new instance must not start on a volume that an old one still writes to.
-    stop_in_order(client, jobs)
-    deletions = {
-        state.namespace: _record_deletion(client, state, doomed, back_up)
-        for state in states
-        if volumes and back_up and (doomed := _doomed_volumes(state, active))
-    }
-    remove(client, jobs, client.listener)
-    kept = []
-    for state in states:
-        try:
-            if volumes:
-                delete_volumes(client, state, active, deletions.get(state.namespace))
-                if state.record.restoring_ns:
-                    update_record(client, state.namespace, name, end_restore)
-                _report_copies(client, _doomed_volumes(state, active))
-        finally:
-            kept += close_record(client, state)
+    data = "some volumes may be deleted" if volumes else "its volumes are kept"
+    undo = ", or `up -restore` to undo it" if volumes and back_up else ""
+    with if_interrupted(
+        f"The stack may be partly down, and {data}. Run the command again to finish{undo}."
+    ):
+        # A new instance must not start on a volume that an old one still writes to.
+        stop_in_order(client, jobs)
+        deletions = {
+            state.namespace: _record_deletion(client, state, doomed, back_up)
+            for state in states
+            if volumes and back_up and (doomed := _doomed_volumes(state, active))
+        }
+        remove(client, jobs, client.listener)
+        kept = []
+        for state in states:
+            try:
+                if volumes:
+                    if not back_up and state.can_record:
+                        _remember_schedules(client, state, _doomed_volumes(state, active))
+                    delete_volumes(client, state, active, deletions.get(state.namespace))
+                    if state.record.restoring_ns:
+                        update_record(client, state.namespace, name, end_restore)
+                    _report_copies(client, _doomed_volumes(state, active))
+            finally:
+                kept += close_record(client, state)
     return kept
 
 
@@ -128,6 +135,15 @@ def _record_deletion(
             "To delete them anyway, add -erase."
         ) from error
     return deletion
+
+
+def _remember_schedules(client: Client, state: StackState, erased: list[HostVolumeStub]) -> None:
+    policies = {stub.name: volume_details(client, stub).backup for stub in erased}
+
+    def remember(record: Record) -> None:
+        record.backup_policies = {k: v for k, v in (record.backup_policies | policies).items() if v}
+
+    update_record(client, state.namespace, state.name, remember)
 
 
 def _report_copies(client: Client, deleted: list[HostVolumeStub]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from nomadpy.api_client.client import Client, escaped
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, if_interrupted
 from nomadpy.api_client.views import view
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.model import slug
@@ -24,6 +24,7 @@ from nomadpy.stacks.requests import Row
 from nomadpy.stacks.stored_inputs import read_projects
 
 
+@if_interrupted("Some counts may have changed. Run the command again to finish.")
 def scale_services(
     client: Client, stack: str, counts: Mapping[str, int], lock: DeployLock
 ) -> list[tuple[JobText, Row]]:

@@ -200,6 +200,8 @@ def running_releases(
         target = release_label(history, job.id, history.latest(job.id).version)
         labels = dict.fromkeys(release_label(history, job.id, version) for version in running)
         note = f" ({target} is not running)" if labels and target not in labels else ""
+        if running and not target.isdecimal() and history.latest(job.id).version not in running:
+            note = " (the last change is not running)"
         yield job, (", ".join(labels) or target) + note
 
 
@@ -220,4 +222,4 @@ def release_label(history: History, job_id: str, version: int) -> str:
     """An unchanged job belongs to several releases. Prefer the newest one that has not failed."""
     releases = history.releases_of(job_id, version)
     releases = [release for release in releases if release.status != FAILED] or releases
-    return str(releases[-1].number) if releases else f"job version {version}"
+    return str(releases[-1].number) if releases else "unknown"

@@ -44,9 +44,9 @@ class Copy:
         verb, path, name = [*command, "", ""][:3]
         path, problem = f"/{path.lstrip('/')}", ""
         try:
-            await self._check_visible(path)
+            _check_visible(path, in_memory := await self._memory_mounts())
             if verb == COPY_IN:
-                await self._copy_in(path, name, inputs)
+                await self._copy_in(path, name, inputs, in_memory)
             else:
                 async with contextlib.aclosing(self.engine.read_files(self.container, path)) as tar:
                     async for chunk in tar:
@@ -59,17 +59,14 @@ class Copy:
             await put(ExecOutput(channel="stderr", data=problem.encode()))
         await put(ExecOutput(channel="exit", exit_code=1 if problem else 0))
 
-    async def _check_visible(self, path: str) -> None:
-        """Docker would use the directory that such a mount hides."""
+    async def _memory_mounts(self) -> list[str]:
         facts = await self.engine.inspect(self.container)
         mounts = [row["Destination"] for row in facts.get("Mounts") or () if row["Type"] == "tmpfs"]
-        for mount in ("/dev", "/proc", "/sys", *mounts, *(facts["HostConfig"].get("Tmpfs") or ())):
-            if f"{posixpath.normpath(path)}/".startswith(f"{mount.rstrip('/')}/"):
-                raise DriverError(
-                    f"{mount} is in memory, where Docker cannot copy; use `exec` with cat"
-                )
+        return ["/dev", "/proc", "/sys", *mounts, *(facts["HostConfig"].get("Tmpfs") or ())]
 
-    async def _copy_in(self, path: str, name: str, inputs: AsyncIterator[ExecInput]) -> None:
+    async def _copy_in(
+        self, path: str, name: str, inputs: AsyncIterator[ExecInput], in_memory: list[str]
+    ) -> None:
         is_into = await self.engine.is_directory(self.container, path)
         directory, root = (path, name) if is_into else posixpath.split(posixpath.normpath(path))
         uid = await user_id(self.engine, self.container)
@@ -89,8 +86,19 @@ class Copy:
                     raise DriverError(f"this host accepts {limit >> 20} MiB in one copy")
                 # Copying a directory's contents leaves the destination's owner and mode alone.
                 if (member := posixpath.normpath(f"./{root}/{entry.name}")) != ".":
+                    if entry.kind != "directory":
+                        _check_visible(posixpath.join(directory, member), in_memory)
                     await _append(spool, _header(member, entry, uid), inputs)
         raise DriverError(f"a copy can have {MAX_COPY_ENTRIES} files")
+
+
+def _check_visible(path: str, in_memory: list[str]) -> None:
+    """Docker would use the directory that such a mount hides."""
+    for mount in in_memory:
+        if f"{posixpath.normpath(path)}/".startswith(f"{mount.rstrip('/')}/"):
+            raise DriverError(
+                f"{mount} is in memory, where Docker cannot copy; use `exec` with cat"
+            )
 
 
 def _header(name: str, entry: CopiedEntry, uid: int) -> tarfile.TarInfo:
