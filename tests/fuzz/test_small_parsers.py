@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import json
+from types import SimpleNamespace
 
 import pytest
 
@@ -26,7 +27,10 @@ from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.files.spec_values import size_in_bytes
 from nomadpy.cli.files.volume_spec import read_spec
 from nomadpy.config.integrations.cluster_settings import SETTINGS, value_errors
+from nomadpy.importers.registry import convert
+from nomadpy.importers.saved_project import SavedProject
 from nomadpy.jobspec.config_expressions import evaluated
+from nomadpy.jobspec.docker_needs import effect_of, nfs_share
 from nomadpy.jobspec.parsing.document import read_yaml
 from nomadpy.jobspec.template.check import check_template
 from nomadpy.jobspec.template.functions import yaml_text
@@ -34,15 +38,21 @@ from nomadpy.jobspec.template.functions.scratch import in_parentheses
 from nomadpy.jobspec.template.inputs import TemplateError
 from nomadpy.jobspec.vault_paths import builtin_path
 from nomadpy.local.job_lines import JobLines
+from nomadpy.models.access.grant import access_error
 from nomadpy.models.images import parse_reference
 from nomadpy.models.nodes.host_ports import port_range
 from nomadpy.pki.certificate_ids import parse_serial
 from nomadpy.postgres.changes import restore_time
+from nomadpy.postgres.status import start_error
 from nomadpy.provisioning.ssh import parse_destination
 from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.scheduler.scaling import policy
+from nomadpy.server.faults.amounts import parse_amount
 from nomadpy.server.job_logs.filters import moment_ns
 from nomadpy.server.usage.parameters import history_window
 from nomadpy.stacks import record
+from nomadpy.stacks.building.sources import Sources
+from nomadpy.ui_worker import stack_changes
 from tests.support.mutations import HUGE, mutations
 
 NOW_S = 1_800_000_000
@@ -88,6 +98,28 @@ def saved_contexts(_path):
     return contexts.current_name(), contexts.list_contexts()
 
 
+def pasted_service(fields):
+    text = f"services:\n b: {{image: b, volumes: [/data]}}\n a:\n  image: a\n  {fields}"
+    saved = SavedProject(contents={"/a/compose.yaml": text.encode()})
+    inputs = Sources(paths=list(saved.contents), saved=saved).inputs()
+    inputs.compose_semantics = True
+    return convert("compose", inputs)
+
+
+def scaling_schedule(text):
+    block = dict(zip(("start", "duration"), text.split("|"), strict=False))
+    return policy._schedule({"schedule": block}, []).is_active(NOW_S * 10**9)
+
+
+COMPOSE_FIELDS = [
+    "x-nomadpy-schedule: {cron: 0 3 * * 1-5, time_zone: Asia/Tokyo}",
+    r"""command: sh -c 'a b' "c\n" `d` 2>e""",
+    "environment: {A: 0x1f, B: 1.50, C: True, D: 2026-01-31}",
+    "post_start: [{command: a b, user: 7, environment: [A=1]}]",
+    "volumes_from: [b:ro]",
+    "gpus: [{driver: nvidia, count: 2}]",
+    "pull_policy: every_1d12h",
+]
 CONTEXT = json.dumps(contexts.Context("a", "https://[::1]:4646", "token", ssh="me@web")._asdict())
 FILES = {
     "contexts.json": (saved_contexts, f'{{"current": "a", "contexts": {{"a": {CONTEXT}}}}}'),
@@ -106,6 +138,25 @@ FILES = {
 }
 # Each parser, a valid input, and its documented errors.
 PARSERS = {
+    **{
+        f"Compose {text.partition(':')[0]}": (pasted_service, text, InvalidRequestError)
+        for text in COMPOSE_FIELDS
+    },
+    "fault delay": (lambda text: parse_amount("slow", text), "1.5s", InvalidRequestError),
+    "fault share": (lambda text: parse_amount("loss", text), "0.5%", InvalidRequestError),
+    "grant": (lambda text: access_error(text) or effect_of(text), "path=/srv/a.b:ro", ()),
+    "NFS options": (
+        lambda text: nfs_share({"type": "nfs", "o": text, "device": ":/a"}),
+        "addr=nas,vers=4.1,ro",
+        (),
+    ),
+    "PostgreSQL log": (start_error, "LOG:  invalid value\nFATAL:  file contains errors", ()),
+    "scaling schedule": (scaling_schedule, "*/5 22 1,15 * 1-5|8h", ()),
+    "web form": (
+        lambda text: stack_changes._form(SimpleNamespace(body=text.encode())),
+        '{"Counts": {"a": 1}, "Variables": {"A": null}}',
+        CliError,
+    ),
     "cluster setting": (
         lambda text: list(value_errors(dict.fromkeys([*SETTINGS, text], text))),
         "rest:https://a:b@c/d",

@@ -209,3 +209,14 @@ async def test_a_node_fault_is_quiet_unless_the_node_stays_away_after_it():
         await shorten_announcement(world.leader.server.core, fault)
         await obey(world.nodes[1:], 110)
         assert outbox.titles() == ["CRITICAL: node lost: host/n0"]
+
+
+async def test_the_number_of_faults_and_of_their_allocations_is_limited(monkeypatch):
+    monkeypatch.setattr("nomadpy.server.faults.targets.MAX_ALLOCATIONS", 1)
+    monkeypatch.setattr("nomadpy.state.tables.service_faults.MAX_ACTIVE", 1)
+    async with cluster() as world:
+        with pytest.raises(InvalidRequestError, match="choose one replica"):
+            await start(world, "cut=web")
+        await start(world, "cut=web#0")
+        with pytest.raises(ConflictError, match="stop one first"):
+            await start(world, "cut=db")

@@ -111,3 +111,13 @@ async def test_a_restored_task_that_ignores_a_revocation_is_killed():
         assert [call[0] for call in subject.method_calls] == ["restart", "signal"]
         assert not await granted(hook, subject)
         watch.cancel()
+
+
+async def test_the_number_of_grants_is_limited(monkeypatch):
+    monkeypatch.setattr("nomadpy.server.cluster_settings.grants.MAX_GRANTS", 1)
+    async with running() as world:
+        await write(world)
+        with pytest.raises(InvalidRequestError, match="revoke one first"):
+            await write(world, "dash/privileged")
+        await write(world, method=methods.REVOKE)
+        await write(world, "dash/privileged")
