@@ -20,10 +20,15 @@ import psutil
 import pytest
 
 from nomadpy.agent.proxy.namespace_sockets import socket_in
+from nomadpy.api_client.client import Client, Settings
+from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.roles import ensure_policy
 from nomadpy.api_client.routes.grants import grant_path
+from nomadpy.api_client.routes.task_exec import stream
+from nomadpy.models.allocations.attach import COPY_IN, COPY_OUT
 from nomadpy.runtime import libc
 from tests.support import two_teams
-from tests.support.compose_site import App, Site
+from tests.support.compose_site import App, Site, service
 from tests.support.docker_daemon import IMAGE, PrivateDocker, import_image
 from tests.support.lan_hosts import lan
 from tests.support.podman_service import private_podman
@@ -365,6 +370,101 @@ def test_a_stacks_schedule_runs_with_only_its_own_teams_secrets_and_grants(clust
         (run,) = teams[team].get("/v1/jobs", namespace="*", prefix="nightly-dump/")
         alloc = allocation(cluster, team, run["ID"], "complete")
         assert f"key of {team}" in app.cli("alloc", "logs", f"-namespace={team}", alloc["ID"])
+
+
+def client_of(cluster, namespace, token):
+    address, ca_file = map(cluster.site.environment.get, ("NOMAD_ADDR", "NOMAD_CACERT"))
+    return contextlib.closing(Client(Settings(address, "", namespace, token, ca_file)))
+
+
+def deployer_api(cluster, team):
+    with client_of(cluster, team, cluster.api.token) as client:
+        token = {"Type": "client", "Policies": [ensure_policy(client, "deployer", team)]}
+    return cluster.hosts[0].api(cluster.api.put("/v1/acl/token", token)["SecretID"])
+
+
+def test_cp_reaches_only_a_teams_own_containers(cluster, tmp_path):
+    """Both teams have a stack with the same name, in which a link points at a host path."""
+    app, teams = App(cluster.site, tmp_path / "files"), {t: team_api(cluster, t) for t in "ab"}
+    app.write("host/key", "host")
+    app.define({"web": service()})
+
+    def cli(team, *words, status=0):
+        return app.cli(*words, NOMAD_NAMESPACE=team, NOMAD_TOKEN=teams[team].token, status=status)
+
+    for team in teams:
+        app.cli("up", f"-namespace={team}")
+        app.write("key", team)
+        cli(team, "cp", "key", "web:/key")
+    for team, other in ("ab", "ba"):
+        alloc_id = allocation(cluster, team, "files-web", "running")["ID"]
+        for token in (teams[other].token, team_api(cluster, team, "read").token):
+            # The CLI would stop at its first lookup, so request the session directly.
+            for verb in (COPY_IN, COPY_OUT):
+                with (
+                    client_of(cluster, other, token) as client,
+                    pytest.raises(CliError, match=r"Permission denied|not found|Unknown alloc"),
+                ):
+                    list(stream(client, alloc_id, "web", [verb, "/key", "key"]))
+        cli(team, "cp", "web:/key", "out")
+        assert (app.directory / "out").read_text() == team
+    for link in ("/link", "/local/link"):
+        cli("a", "exec", "web", "busybox", "ln", "-s", str(app.directory / "host"), link)
+        assert "no such file" in cli("a", "cp", f"web:{link}/key", "out", status=1)
+        assert "no such file" in cli("a", "cp", "key", f"web:{link}/key", status=1)
+    assert (app.directory / "host/key").read_text() == "host"
+    for team in teams:
+        cli(team, "down")
+
+
+def test_a_pasted_file_reaches_neither_the_server_nor_another_team(cluster, tmp_path):
+    own, path = deployer_api(cluster, "a"), "/ui/api/stack-compose/pasted?namespace="
+    (env := tmp_path / "private.env").write_text("KEY=hunter1")
+    (other := tmp_path / "other.yaml").write_text(json.dumps({"services": {"db": service()}}))
+    cluster.api.put("/ui/api/stack-variables/pasted?namespace=b", {"Variables": {"KEY": "hunter2"}})
+    # With this tag, no lookup leaves the test's host.
+    image = "127.0.0.1:1/pasted"
+    App(cluster.site, tmp_path / "pasted").run("docker", "tag", IMAGE, image)
+
+    def form(fields, **sections):
+        compose = {"services": {"web": service(image=image) | fields}, **sections}
+        return {"Compose": json.dumps(compose), "Env": f"NOMAD_NAMESPACE=b\nCOMPOSE_FILE={other}"}
+
+    for file in (str(env), f"..{env}"):
+        for body in (
+            form({"env_file": file}),
+            form({"secrets": ["a"]}, secrets={"a": {"file": file}}),
+            form({"configs": ["a"]}, configs={"a": {"file": file}}),
+            form({"extends": {"file": file, "service": "db"}}),
+            form({}, include=[file]),
+        ):
+            with pytest.raises(Exception, match="has no copy"):
+                own.put(f"{path}a", body)
+    for api, namespace, body, error in (
+        (own, "a", form({"build": str(tmp_path)}), "needs a build"),
+        (own, "a", form({"volumes": [f"{env}:/a:ro"]}), "stack grant"),
+        (own, "a", {"Compose": "#" * 2**20}, "1 MiB"),
+        (own, "b", form({}), "Permission denied"),
+        (own, "*", form({}), "Permission denied|single namespace"),
+        (team_api(cluster, "a", "read"), "a", form({}), "Permission denied"),
+    ):
+        with pytest.raises(Exception, match=error):
+            api.put(path + namespace, body)
+    script = 'echo "<$KEY$PATH$HOME$NOMAD_ADDR$$(cat /dir/*)>"; sleep 600'
+    own.put(
+        f"{path}a",
+        form({"command": ["sh", "-c", script], "volumes": [f"..{tmp_path}:/dir:ro"]}, name="other"),
+    )
+    alloc = allocation(cluster, "a", "pasted-web", "running")
+    logs = "alloc", "logs", "-namespace=a", alloc["ID"]
+    assert wait(lambda: cluster.hosts[0].cli(*logs), "its output").strip() == "<>"
+    jobs = cluster.api.get("/v1/jobs", namespace="*", prefix="pasted")
+    assert [(stub["Namespace"], stub["ID"]) for stub in jobs] == [("a", "pasted-web")]
+    assert image in own.get(f"{path}a")["Compose"]
+    for api in (deployer_api(cluster, "b"), team_api(cluster, "a", "read")):
+        with pytest.raises(Exception, match=r"Permission denied|cannot read"):
+            api.get(f"{path}a")
+    own.delete("/v1/job/pasted-web", namespace="a")
 
 
 def has_restarted(cluster, alloc):
