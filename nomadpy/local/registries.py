@@ -41,7 +41,8 @@ def has_docker_login(registry: str) -> bool:
 
 def anonymous_status(image: ImageName) -> int:
     """Return the HTTP status of an image's manifest, or UNREACHABLE. A HEAD request does not count as a pull."""
-    return _status("HEAD", image.registry, f"{image.repository}/manifests/{image.version}", "")
+    path = f"{image.repository}/manifests/{image.version}"
+    return _status("HEAD", image.registry, path, "", image.repository)
 
 
 def login_status(registry: str, username: str, password: str) -> int:
@@ -50,19 +51,19 @@ def login_status(registry: str, username: str, password: str) -> int:
     return _status("GET", registry, "", f"Basic {basic}")
 
 
-def _status(method: str, registry: str, path: str, login: str) -> int:
+def _status(method: str, registry: str, path: str, login: str, repository: str = "") -> int:
     host = HUB_HOST if registry == DOCKER_HUB else registry
     url = f"{'http' if is_loopback(host) else 'https'}://{host}/v2/{path}"
     try:
-        status, challenge, _ = _request(method, url, "")
+        status, challenges, _ = _request(method, url, "")
         if status != 401:
             return status
-        if challenge.lower().startswith("bearer"):
-            realm = urlsplit(token_url(challenge))
+        if (location := token_url(challenges, repository)) is not None:
+            realm = urlsplit(location)
             is_local = realm.scheme == "http" and is_loopback(host) and is_loopback(realm.netloc)
             if realm.scheme != "https" and not is_local:
                 return UNREACHABLE
-            status, _, body = _request("GET", realm.geturl(), login)
+            status, _, body = _request("GET", location, login)
             if status != 200:
                 return status
             granted = json.loads(body)
@@ -86,8 +87,8 @@ class _Redirects(urllib.request.HTTPRedirectHandler):
         return redirected
 
 
-def _request(method: str, url: str, authorization: str) -> tuple[int, str, bytes]:
-    """Return the status, the authentication challenge and the body."""
+def _request(method: str, url: str, authorization: str) -> tuple[int, list[str], bytes]:
+    """Return the status, the authentication challenges and the body."""
     headers = {"Accept": MANIFEST_TYPES if method == "HEAD" else "*/*", "User-Agent": "nomadpy"}
     request = urllib.request.Request(url, headers=headers, method=method)  # noqa: S310 - the caller checks the scheme
     if authorization:
@@ -96,7 +97,7 @@ def _request(method: str, url: str, authorization: str) -> tuple[int, str, bytes
     opener = urllib.request.build_opener(proxies, _Redirects)
     try:
         with opener.open(request, timeout=TIMEOUT_S) as response:
-            return response.status, "", response.read(_MAX_TOKEN_BYTES)
+            return response.status, [], response.read(_MAX_TOKEN_BYTES)
     except urllib.error.HTTPError as error:
         with error:
-            return error.code, error.headers.get("WWW-Authenticate", ""), b""
+            return error.code, error.headers.get_all("WWW-Authenticate", []), b""

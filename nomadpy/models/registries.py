@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import NamedTuple
 from urllib.parse import urlencode, urlsplit
 
@@ -22,6 +23,8 @@ _IPV6_HOST = re.compile(r"\[[0-9a-f:]{2,39}\](:[0-9]{1,5})?")
 _REPOSITORY = re.compile(r"[a-z0-9][a-z0-9._-]*(/[a-z0-9][a-z0-9._-]*)*")
 _VERSION = re.compile(r"\w[\w.-]{0,127}|sha256:[0-9a-f]{64}", re.ASCII)
 _HOST = re.compile(r"[a-z0-9][a-z0-9.-]{0,100}(:[0-9]{1,5})?")
+_PARAMETER = r'([\w-]+)\s*=\s*("(?:[^"\\]|\\.)*"|[^\s,]*)[\s,]*'
+_BEARER = re.compile(rf"(?:^|,)\s*bearer\s+((?:{_PARAMETER})*)", re.IGNORECASE)
 _REJECTED = re.compile(
     r"no basic auth credentials|\bunauthorized(:|$)|authentication required|pull access denied|(^|: )denied(:|$)"
     r"|401 unauthorized|403 forbidden|invalid username/password|access to the resource is denied",
@@ -65,13 +68,15 @@ def is_loopback(registry: str) -> bool:
     return _LOOPBACK.fullmatch(registry) is not None
 
 
-def token_url(challenge: str, scope: str = "") -> str:
-    """Return where to request the token for a Bearer challenge. scope: applies if it names none. Raises ValueError."""
-    fields = dict(re.findall(r'(realm|service|scope)="([^"]*)"', challenge))
-    if scope:
-        fields.setdefault("scope", scope)
-    realm = urlsplit(fields.pop("realm", ""))
-    return realm._replace(query="&".join(filter(None, (realm.query, urlencode(fields))))).geturl()
+def token_url(challenges: Iterable[str], repository: str = "") -> str | None:
+    """Return where to request a token, or None if no WWW-Authenticate header offers one. Raises ValueError."""
+    if not (bearer := _BEARER.search(",".join(challenges))):
+        return None
+    fields = {name.lower(): value.strip('"') for name, value in re.findall(_PARAMETER, bearer[1])}
+    scopes = fields.get("scope", f"repository:{repository}:pull" if repository else "").split()
+    query = urlencode({"service": fields.get("service", ()), "scope": scopes}, doseq=True)
+    realm = urlsplit(fields.get("realm", ""))
+    return realm._replace(query="&".join(filter(None, (realm.query, query)))).geturl()
 
 
 def registry_host(address: str) -> str:

@@ -41,6 +41,7 @@ T = TypeVar("T")
 CERTIFICATES = Path("/etc/docker/certs.d")
 _TIMEOUT = aiohttp.ClientTimeout(total=10, connect=4)
 _DOWNLOAD_TIMEOUT = aiohttp.ClientTimeout(total=3600, connect=10, sock_read=60)
+_MAX_NESTING = 4
 _REASONS = {
     401: "the registry requires a valid login (401 Unauthorized)",
     403: "the registry denied access (403 Forbidden)",
@@ -114,7 +115,8 @@ async def _at_registry(
     lookup: Lookup, daemon: Mapping[str, Any], action: Callable[[_Repository], Awaitable[T]]
 ) -> T:
     problem = ""
-    async with aiohttp.ClientSession() as session:
+    # Requoting would invalidate the signature in a blob's URL.
+    async with aiohttp.ClientSession(requote_redirect_url=False) as session:
         for endpoint in _endpoints(lookup.name.registry, daemon):
             try:
                 tls = await asyncio.to_thread(_tls_context, endpoint)
@@ -170,6 +172,8 @@ class _Repository:
             if not (manifest.config or manifest.manifests):
                 raise ValueError("not a manifest")
             digest = _digest(body)
+        if DIGEST.fullmatch(lookup.name.version):
+            digest = lookup.name.version
         pin = ImagePin(tag=lookup.tag, digest=digest)
         if digest == lookup.known or not lookup.architecture:
             return pin
@@ -196,16 +200,14 @@ class _Repository:
             raise RegistryError(f"the registry's blob does not match its digest {digest}")
 
     async def _config(self, digest: str) -> _Config:
-        manifest = msgspec.json.decode(await self._content("manifests", digest), type=_Manifest)
-        if manifest.manifests:
-            own = _Platform("linux", self._lookup.architecture)
-            entry = max(manifest.manifests, key=lambda entry: entry.platform == own)
-            body = await self._content("manifests", entry.digest)
-            manifest = msgspec.json.decode(body, type=_Manifest)
-        if manifest.config is None:
-            raise ValueError("the manifest has no configuration")
-        body = await self._content("blobs", manifest.config.digest)
-        return msgspec.json.decode(body, type=_Config)
+        own = _Platform("linux", self._lookup.architecture)
+        for _ in range(_MAX_NESTING):
+            manifest = msgspec.json.decode(await self._content("manifests", digest), type=_Manifest)
+            if manifest.config:
+                body = await self._content("blobs", manifest.config.digest)
+                return msgspec.json.decode(body, type=_Config)
+            digest = max(manifest.manifests, key=lambda entry: entry.platform == own).digest
+        raise ValueError("the indexes are nested too deeply")
 
     async def _content(self, kind: str, digest: str) -> bytes:
         if not DIGEST.fullmatch(digest):
@@ -232,10 +234,9 @@ class _Repository:
         requested = (rejection.history or [rejection])[0].url
         is_own = not self._endpoint.is_mirror and rejection.url.origin() == requested.origin()
         login = _basic_login(self._lookup.header) if is_own else ""
-        challenge = rejection.headers.get("WWW-Authenticate", "")
-        if not challenge.lower().startswith("bearer"):
+        challenges = rejection.headers.getall("WWW-Authenticate", ())
+        if (url := token_url(challenges, self._lookup.name.repository)) is None:
             return login
-        url = token_url(challenge, f"repository:{self._lookup.name.repository}:pull")
         if not (url.startswith("https://") or self._endpoint.is_insecure):
             raise RegistryError("the registry's token service does not use HTTPS")
         response, body = await self._request("GET", url, login)

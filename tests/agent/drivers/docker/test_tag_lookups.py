@@ -1,5 +1,6 @@
 """Tag lookups against a real registry, and against a scripted one for what Debian's does not do."""
 
+import asyncio
 import base64
 import contextlib
 import hashlib
@@ -12,6 +13,7 @@ from aiohttp.test_utils import RawTestServer
 
 from nomadpy.agent.drivers.docker.image import registry as lookups
 from nomadpy.agent.drivers.docker.image.registry import Lookup, RegistryError, resolve_tag
+from nomadpy.local.registries import anonymous_status
 from nomadpy.models.image_pins import decode_pin
 from nomadpy.models.registries import is_valid_image, parse_image
 from tests.support.mutations import mutations
@@ -35,7 +37,7 @@ class Scripted:
 
     def __init__(self):
         self.config, self.names_digest, self.get_status, self.logins = CONFIG, True, 200, {}
-        self.serves_head = True
+        self.serves_head, self.indexes = True, 0
         self.challenge = 'Bearer realm="ORIGIN/token",service="s"'
         self.manifest = '{"config": {"digest": "CONFIG"}}'
 
@@ -44,6 +46,7 @@ class Scripted:
         if request.path == "/token":
             return web.json_response({"access_token": request.query.get("scope")})
         if request.path == "/storage":
+            self.storage_target = request.raw_path
             return web.Response(body=self.config.encode(errors="replace"))
         if request.host != self.host:
             return web.Response(
@@ -51,12 +54,17 @@ class Scripted:
             )
         if login != "Bearer repository:library/db:pull":
             challenge = self.challenge.replace("ORIGIN", f"http://{self.host}")
-            return web.Response(status=401, headers={"WWW-Authenticate": challenge})
+            return web.Response(
+                status=401, headers=[("WWW-Authenticate", line) for line in challenge.splitlines()]
+            )
         if "/blobs/" in request.path:
             return web.Response(status=307, headers={"Location": self.storage})
         if request.method == "HEAD" and not self.serves_head:
             return web.Response(status=404)
         manifest = self.manifest.replace("CONFIG", digest(self.config))
+        for _ in range(self.indexes):
+            if not request.path.endswith(digest(manifest)):
+                manifest = json.dumps({"manifests": [{"digest": digest(manifest)}]})
         headers = {"Docker-Content-Digest": digest(manifest)} if self.names_digest else {}
         status = self.get_status if request.method == "GET" else 200
         return web.Response(status=status, body=manifest.encode(errors="replace"), headers=headers)
@@ -115,6 +123,43 @@ async def test_an_alias_that_redirects_to_another_registry_keeps_its_login_to_it
     async with scripted() as (script, _):
         assert (await resolve(f"{script.storage.split('/')[2]}/library/db")).created
     assert script.logins["/token"] is None
+
+
+@pytest.mark.parametrize(
+    "challenge",
+    [
+        'Bearer realm="ORIGIN/token"',
+        'bearer Realm = "ORIGIN/token", Service=s',
+        'Bearer realm="ORIGIN/token",scope="repository:library/db:pull repository:base:pull"',
+        'Bearer realm="ORIGIN/token", Basic realm="Registry"',
+        'Basic realm="Registry"\nBearer realm="ORIGIN/token"',
+    ],
+)
+async def test_agents_and_the_cli_understand_every_form_of_a_challenge(challenge):
+    async with scripted() as (script, tag):
+        script.challenge = challenge
+        assert (await resolve(tag)).created
+        assert await asyncio.to_thread(anonymous_status, parse_image(tag)) == 200
+
+
+async def test_a_signed_redirect_is_followed_byte_for_byte():
+    async with scripted() as (script, tag):
+        script.storage += "?signature=a%2Fb%3A%7E"
+        await resolve(tag)
+    assert script.storage_target == "/storage?signature=a%2Fb%3A%7E"
+
+
+async def test_a_nested_index_gives_the_images_volumes():
+    async with scripted() as (script, tag):
+        script.indexes = 2
+        assert (await resolve(tag)).volumes == ("/${a}",)
+
+
+@pytest.mark.parametrize("version", ["", ":1"])
+async def test_a_digest_in_the_name_wins_over_the_registrys_header(version):
+    async with scripted() as (_, tag):
+        pin = await resolve(f"{tag}{version}@{digest('other')}")
+    assert pin.reference == f"{tag}@{digest('other')}"
 
 
 @pytest.mark.parametrize("part", ["config", "manifest"])
