@@ -9,7 +9,6 @@ migrating disk is kept until its replacement has started, unless an operator col
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Sequence
 
 import msgspec
@@ -19,6 +18,7 @@ from nomadpy.agent.alloc_sync import AllocSync
 from nomadpy.agent.orphans.sweep import OrphanSweep
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)
@@ -129,9 +129,7 @@ class GarbageCollector:
         runner = self._sync.runner(alloc_id)
         if all(state.state == "dead" for state in runner.states().values()):
             # The servers can show it as complete while its cleanup is still running.
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_CLEANUP_WAIT_S):
-                    await runner.finished.wait()
+            await wait_at_most(runner.finished, _CLEANUP_WAIT_S)
         if not runner.is_terminal:
             return False
         await self._sync.remove(alloc_id)

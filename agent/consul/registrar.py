@@ -6,8 +6,6 @@ and removes what a crashed nomadpy agent left behind.
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import functools
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -24,7 +22,7 @@ from nomadpy.models.calls import ServiceRef
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import NomadError, PermissionDeniedError
-from nomadpy.runtime.event_loop.notifier import ChangeNotifier
+from nomadpy.runtime.event_loop.notifier import ChangeNotifier, wait_at_most
 
 log = logs.get(__name__)
 
@@ -124,9 +122,7 @@ class Registrar:
             else:
                 self._note_outage("")
             self._rounds.beat()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(TICK_S if self._desired or self._outage else RESYNC_S):
-                    await upcoming.wait()
+            await wait_at_most(upcoming, TICK_S if self._desired or self._outage else RESYNC_S)
 
     async def deregister_all(self) -> None:
         """Remove every service, after `run` has stopped. Raises NomadError."""

@@ -11,7 +11,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import errno
 import os
 import socket
@@ -64,7 +63,7 @@ from nomadpy.models.network.service_tags import PORT_ALIASES_KEY, parse_port_ali
 from nomadpy.models.nodes.host_ports import INGRESS, agent_ports
 from nomadpy.models.nodes.node import Node
 from nomadpy.runtime import logs
-from nomadpy.runtime.event_loop.notifier import ChangeNotifier
+from nomadpy.runtime.event_loop.notifier import ChangeNotifier, wait_at_most
 from nomadpy.runtime.event_loop.ticks import until_tick_s
 
 log = logs.get(__name__)
@@ -159,9 +158,7 @@ class NetworkHook(AllocHook):
         # The first wait is a whole interval, because the cached rules may be older than this network.
         wait_s = LOOK_S
         while True:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(wait_s or until_tick_s(LOOK_S)):
-                    await reloaded.wait()
+            await wait_at_most(reloaded, wait_s or until_tick_s(LOOK_S))
             wait_s = 0.0
             reloaded = self._firewall_reloads.upcoming
             record = decode(state.saved)

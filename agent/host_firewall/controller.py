@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import itertools
 import os
 import re
@@ -21,6 +20,7 @@ from nomadpy.agent.proxy.table import ANYWHERE, LOOPBACK, Listener, Table, name_
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.nodes.host_ports import static_ports
 from nomadpy.runtime import logs
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.network.interface_scan import InterfaceScan
 
 log = logs.get(__name__)
@@ -125,11 +125,9 @@ class HostFirewall:
                     # A flush also deletes port mappings, even on a host that needs no exceptions.
                     if await self._reconcile() or was_changed:
                         self._on_reload()
-                    with contextlib.suppress(TimeoutError):
-                        async with asyncio.timeout(
-                            POLL_S if self._polls or self._error else RESYNC_S
-                        ):
-                            await self._stale.wait()
+                    await wait_at_most(
+                        self._stale, POLL_S if self._polls or self._error else RESYNC_S
+                    )
         finally:
             if self._end_with_agent and self._may_deny:
                 await self._remove()

@@ -33,6 +33,7 @@ from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.pki.pem import plain_pem
 from nomadpy.runtime import logs
 from nomadpy.runtime.error_text import without_errno
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.event_loop.ticks import until_tick_s
 from nomadpy.runtime.programs import replaced_files
 
@@ -242,9 +243,7 @@ class IngressController:
             self._report(problems)
             busy = self._program is not None and (problems or self.haproxy.is_configured)
             for _ in range(_CHECKS_PER_RECONCILE):
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(until_tick_s(CHECK_S) if busy else SEARCH_S):
-                        await self._changed.wait()
+                await wait_at_most(self._changed, until_tick_s(CHECK_S) if busy else SEARCH_S)
                 if self._changed.is_set() or problems or not busy or not await self._is_steady():
                     break
 

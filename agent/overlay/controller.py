@@ -28,6 +28,7 @@ from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.errors import ConflictError, NomadError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 
 log = logs.get(__name__)
 
@@ -199,9 +200,7 @@ class Overlay:
 
     async def _maintain(self) -> NoReturn:
         while True:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(CHECK_S):
-                    await self._wake.wait()
+            await wait_at_most(self._wake, CHECK_S)
             self._wake.clear()
             updates, self._updates = self._updates, []
             for update in updates:

@@ -6,7 +6,6 @@ The state is saved, so a rebooted node closes its ports before its tasks restart
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import threading
 from collections.abc import Awaitable, Callable, Collection
 from pathlib import Path
@@ -29,6 +28,7 @@ from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 
 log = logs.get(__name__)
 
@@ -170,9 +170,7 @@ class PerimeterGuard:
             if is_due := loop.time() >= self._verify_at_s:
                 self._verify_at_s = loop.time() + VERIFY_S
             is_active = await self.apply(verify=is_due) and self._may_have_rules
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(SCAN_S if is_active else VERIFY_S):
-                    await self._wake.wait()
+            await wait_at_most(self._wake, SCAN_S if is_active else VERIFY_S)
 
     async def _follow(self, registered: asyncio.Event) -> None:
         await registered.wait()

@@ -6,7 +6,6 @@ Tasks outlive their agent, so a silent node proves nothing. Its connections are 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import socket
 from collections.abc import Callable, Collection, Iterable
 from typing import NoReturn
@@ -27,6 +26,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError, UnsupportedError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 
 log = logs.get(__name__)
 
@@ -179,9 +179,7 @@ class ConnectionResetter:
                 index = ConnectionIndex(await self._host.find(destinations))
                 checks = [self._check(node_id, index.to(rows)) for node_id, rows in silent.items()]
                 pause_s = _PAUSE_S if any(await asyncio.gather(*checks)) else RECHECK_S
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(pause_s):
-                    await self._silent_changed.wait()
+            await wait_at_most(self._silent_changed, pause_s)
 
     async def _check(self, node_id: str, connections: list[Connection]) -> bool:
         """Reset the connections to a silent node if that is due. Returns whether it is ignoring probes."""

@@ -8,7 +8,6 @@ can tell what may have happened.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from functools import partial
 from typing import Any
@@ -49,6 +48,7 @@ from nomadpy.models.nodes.stats import TaskResourceUsage
 from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.errors import DefiniteError, NomadError, NotFoundError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)
@@ -417,9 +417,7 @@ class TaskRunner:
                 await self._context.contacted.wait()
                 self._needs_server_contact = False
             elif self._is_restored:
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(_FIRST_CONTACT_S):
-                        await self._context.contacted.wait()
+                await wait_at_most(self._context.contacted, _FIRST_CONTACT_S)
             self._is_restored = False
             if self._lease is not None:
                 await self._lease.wait()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -31,6 +30,7 @@ from nomadpy.models.jobs.task_blocks import ChangeScript
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.units import SECOND
 
 REPORT_AFTER_S = 3.0
@@ -166,9 +166,7 @@ class TaskTemplates:
             remaining_s = (
                 started_s + (REPORT_AFTER_S if resolved else UNANSWERED_S) - clock.monotonic()
             )
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(max(remaining_s, 0)):
-                    await upcoming.wait()
+            await wait_at_most(upcoming, max(remaining_s, 0))
             # An input that arrived during the render is no longer missing.
             if not upcoming.is_set():
                 self._emit_event(

@@ -7,7 +7,6 @@ and sooner when its disk's usage changes, but for at most 2% of the time.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 import shutil
 from collections.abc import Callable
@@ -16,6 +15,7 @@ from typing import NamedTuple
 from nomadpy.agent.state.local_state import VolumeRecord
 from nomadpy.runtime import logs, programs
 from nomadpy.runtime.error_text import without_errno
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 
 log = logs.get(__name__)
 
@@ -144,9 +144,7 @@ class VolumeMeter:
                 for key, record in volumes.items():
                     if key not in tasks or tasks[key].done():
                         tasks[key] = group.create_task(self._poll(record), name=f"measure {key}")
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(POLL_S if volumes else None):
-                        await self._wake.wait()
+                await wait_at_most(self._wake, POLL_S if volumes else None)
 
     async def _poll(self, record: VolumeRecord) -> None:
         now = asyncio.get_running_loop().time

@@ -7,7 +7,6 @@ They register, send heartbeats, fetch allocations and report their status. A tas
 from __future__ import annotations
 
 import asyncio
-import contextlib
 
 import msgspec
 
@@ -38,6 +37,7 @@ from nomadpy.rpc.pool import Pool
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError, NotFoundError, UnreachableError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.simulator.node_volumes import NodeVolumes
 
 START_S = 0.3
@@ -172,9 +172,9 @@ class SimAgent:
                 self._registered = None
             except NomadError:
                 ttl_s = 2.0
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(max(0.2, ttl_s * self._entropy.uniform(0.3, 0.6))):
-                    await self._node_changed.wait()
+            await wait_at_most(
+                self._node_changed, max(0.2, ttl_s * self._entropy.uniform(0.3, 0.6))
+            )
 
     async def _sync(self) -> None:
         index = 0

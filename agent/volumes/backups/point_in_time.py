@@ -18,6 +18,7 @@ from nomadpy.agent.volumes.capture.node import Captures, checked_path
 from nomadpy.agent.volumes.capture.process import Worker, start_worker
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 
 PAUSE_LIMIT_S = 10.0
 COMPANION_WAIT_S = 300.0
@@ -130,9 +131,7 @@ class SharedCapture:
                         # The capture is sound, so it is stored before this is reported.
                         self._error = error.message
                 self._ready.set()
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(COMPANION_WAIT_S):
-                        await self._finished.wait()
+                await wait_at_most(self._finished, COMPANION_WAIT_S)
                 self.awaited.clear()
                 if self._members:
                     await self._finished.wait()

@@ -9,7 +9,6 @@ systemd unit of a server cannot write.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import functools
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -33,6 +32,7 @@ from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError, UnsupportedError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.event_loop.task_owner import OneForEach
 
 log = logs.get(__name__)
@@ -147,9 +147,7 @@ class TrustSync:
             is_settled = False
         if is_settled:
             self._backoff.reset()
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(wait_s if is_settled else self._backoff.next_s()):
-                await self._changed.wait()
+        await wait_at_most(self._changed, wait_s if is_settled else self._backoff.next_s())
 
     async def _report(self, caller: Caller) -> bool:
         """Return False if the node has not registered yet. Raises NomadError."""

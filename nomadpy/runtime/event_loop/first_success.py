@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 
 T = TypeVar("T")
 
@@ -41,9 +41,7 @@ async def first_success(
             for number, attempt in enumerate(attempts):
                 changed.clear()
                 tasks.append(group.create_task(run(number, attempt), name=f"attempt-{number}"))
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(head_start_s):
-                        await changed.wait()
+                await wait_at_most(changed, head_start_s)
                 if results:
                     break
             while not results and len(errors) < len(tasks):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 
 
 class ChangeNotifier:
@@ -20,3 +21,10 @@ class ChangeNotifier:
         """Wake all waiters."""
         self._event.set()
         self._event = asyncio.Event()
+
+
+async def wait_at_most(event: asyncio.Event, timeout_s: float | None) -> None:
+    """Return when the event is set or the time is up."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await event.wait()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import functools
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -14,6 +13,7 @@ from nomadpy.models.images import ImageKey
 from nomadpy.models.nodes.volume_usage import used_bytes
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.server.alerts import copy_checks, data_checks, host_checks, job_checks
 from nomadpy.server.alerts.grace import without_expected
 from nomadpy.server.alerts.growth import Growth
@@ -121,9 +121,7 @@ class AlertMonitor(Duty):
             if self.polls_hosts:
                 group.create_task(self.poller.run(), name="host-poller")
             while True:
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(INTERVAL_S):
-                        await self._wake.wait()
+                await wait_at_most(self._wake, INTERVAL_S)
                 self._wake.clear()
                 try:
                     await self._round()

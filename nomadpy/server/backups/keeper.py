@@ -6,7 +6,6 @@ Requests and results are in the replicated state, so a new leader continues wher
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING
@@ -20,6 +19,7 @@ from nomadpy.models.images import ImageKey
 from nomadpy.runtime import logs
 from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.backups import restore_tests
 from nomadpy.server.backups.inventory import STATE, Inventory, record_of
@@ -102,9 +102,7 @@ class BackupKeeper(Duty):
                     continue
                 wait_s = await self._round(tasks)
                 await asyncio.sleep(PAUSE_S)
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(wait_s):
-                        await self._wake.wait()
+                await wait_at_most(self._wake, wait_s)
 
     @counted
     async def _round(self, tasks: asyncio.TaskGroup) -> float:

@@ -8,13 +8,13 @@ and sets no timer.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Iterable
 
 from nomadpy.models.allocations.terminal_status import stopping, terminal
 from nomadpy.models.frameworks.framework import Framework, FrameworkKey
 from nomadpy.models.frameworks.framework_api import FrameworkEvent
 from nomadpy.runtime.errors import ConflictError, ProposalTimeoutError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.scheduler.capacity.readiness import ready_for_placements
 from nomadpy.scheduler.capacity.reservations import Owner, Reservations, owner_of
 from nomadpy.scheduler.offers import drf
@@ -214,9 +214,7 @@ class Allocator(Duty):
         """Run an offer round after each change, until canceled."""
         clock = self._core.clock
         while True:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(LOOK_S if self.book.demands else None):
-                    await self._wake.wait()
+            await wait_at_most(self._wake, LOOK_S if self.book.demands else None)
             deadline_s = clock.monotonic() + JOBS_FIRST_S
             while self._queue.broker.busy() and clock.monotonic() < deadline_s:  # noqa: ASYNC110 - the broker is pure
                 await asyncio.sleep(PAUSE_S)

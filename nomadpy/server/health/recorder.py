@@ -6,7 +6,6 @@ The leader assesses and proposes, so the definition of health can change between
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import functools
 
 import msgspec
@@ -17,6 +16,7 @@ from nomadpy.models.jobs.health import HealthChange, HealthRecord, JobHealth
 from nomadpy.models.jobs.job import Job
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.event_loop.task_pacing import in_steps
 from nomadpy.server.core import Core
 from nomadpy.server.health.assess import assess, record_of, size_of
@@ -123,9 +123,7 @@ class HealthRecorder(Duty):
             if self._dirty:
                 continue
             due_ns = min(self._rechecks.values(), default=0)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout((due_ns - clock.now_ns()) / 1e9 if due_ns else None):
-                    await self._wake.wait()
+            await wait_at_most(self._wake, (due_ns - clock.now_ns()) / 1e9 if due_ns else None)
 
     async def flush(self) -> None:
         """Record every change up to now. Raises NomadError, in which case the next call tries again."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from typing import NamedTuple
 
 from nomadpy.fsm.commands import ImagePush, ImageUpdate
@@ -16,6 +15,7 @@ from nomadpy.rpc.methods import images
 from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import doubled
 from nomadpy.runtime.errors import ConflictError, NomadError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.server.endpoint_base import Services
 from nomadpy.server.images import releases
 from nomadpy.server.images.decide import NamespaceImages
@@ -91,9 +91,7 @@ class ImageCopier(Duty):
                 except NomadError as error:
                     log.warning("failed to plan image copies", error=error.message)
                 await asyncio.sleep(PAUSE_S)
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(wait_s):
-                        await self._wake.wait()
+                await wait_at_most(self._wake, wait_s)
 
     def stop(self) -> None:
         """See Duty."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Callable, Container
 
 from nomadpy.fsm.commands import ImageUpdate
@@ -13,6 +12,7 @@ from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import images
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.server.core import Core
 from nomadpy.server.images.decide import Copy, decide, due_backups
 from nomadpy.server.leader.duty import Duty
@@ -74,9 +74,7 @@ class ImageKeeper(Duty):
                 except NomadError as error:
                     log.warning("failed to update images", error=error.message)
                 await asyncio.sleep(PAUSE_S)
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(INTERVAL_S):
-                        await self._wake.wait()
+                await wait_at_most(self._wake, INTERVAL_S)
 
     def stop(self) -> None:
         """See Duty."""

@@ -18,6 +18,7 @@ from nomadpy.rpc.caller import Caller, Stream
 from nomadpy.rpc.frames import MAX_FRAME, WINDOW
 from nomadpy.rpc.methods import job_logs
 from nomadpy.runtime.errors import DefiniteError, NomadError, NotFoundError, UnsupportedError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.server.job_logs.merge import Merge
 
 FIRST_BATCH_S = 10.0
@@ -119,9 +120,7 @@ class FanOut:
                 scanned_s = loop.time()
                 for target in self._followed():
                     self._start(target, follow=True)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(RESCAN_S):
-                    await self._changed.wait()
+            await wait_at_most(self._changed, RESCAN_S)
 
     async def _send(self, records: list[bytes]) -> None:
         data = b"".join(records)

@@ -8,7 +8,6 @@ requested, but never shorter.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import heapq
 from typing import Generic, TypeVar
 
@@ -16,6 +15,7 @@ from nomadpy.fsm.commands import Command, LockDelayEnd, SessionInvalidate
 from nomadpy.models.consul.sessions import MAX_LOCK_DELAY_NS, NODE_CHECK, LockDelay, Session
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError, NotLeaderError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
@@ -137,9 +137,7 @@ class SessionTimers(Duty):
             times = (self._ttls.earliest(), self._delays.earliest(), self._check_servers_at)
             wake_at = min((deadline for deadline in times if deadline is not None), default=None)
             wait_s = None if wake_at is None else wake_at - self._core.clock.monotonic()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(wait_s):
-                    await self._changed.wait()
+            await wait_at_most(self._changed, wait_s)
 
     async def _end_due(self) -> None:
         now = self._core.clock.monotonic()

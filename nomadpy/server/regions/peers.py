@@ -11,7 +11,6 @@ blocking queries must not delay hellos.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import AsyncIterator
 
 import msgspec
@@ -35,6 +34,7 @@ from nomadpy.runtime.errors import (
     NomadError,
     UnreachableError,
 )
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.event_loop.task_owner import OneForEach
 from nomadpy.server.core import Core
 from nomadpy.server.peers.members import GOODBYE, Member, Members
@@ -149,9 +149,7 @@ class Peers:
                     greetings.start(self._targets())
                     storing.start(sorted(self._servers))
                     self._end_calls_to_failed()
-                    with contextlib.suppress(TimeoutError):
-                        async with asyncio.timeout(HELLO_INTERVAL_S):
-                            await self._wake.wait()
+                    await wait_at_most(self._wake, HELLO_INTERVAL_S)
         finally:
             await self._control.close()
             await self._users.close()

@@ -7,7 +7,6 @@ batches. Until the log has format 10, the records wait in memory.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import itertools
 
 from msgspec.structs import replace
@@ -28,6 +27,7 @@ from nomadpy.rpc.methods import trust as methods
 from nomadpy.rpc.revocation_gate import PeerGate
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NoLeaderError, NomadError, NotFoundError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.event_loop.ticks import next_tick
 from nomadpy.server.endpoint_base import Services, done
 from nomadpy.server.nodes.endpoints import known_node
@@ -74,9 +74,7 @@ class TrustDistribution:
             raise NoLeaderError
         unknown_node = request.report is not None and not self._note_report(context, request)
         if self._gate.bundle.version <= request.version and request.wait_s > 0:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(min(request.wait_s, MAX_WAIT_S)):
-                    await self._changed.wait()
+            await wait_at_most(self._changed, min(request.wait_s, MAX_WAIT_S))
         bundle = self._gate.bundle
         if bundle.version > request.version:
             if context.peer.role != "server":

@@ -7,7 +7,6 @@ All progress is in the replicated state, so a new leader continues where the las
 from __future__ import annotations
 
 import asyncio
-import contextlib
 
 from nomadpy.fsm import commands
 from nomadpy.models import calls
@@ -18,6 +17,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import trust as methods
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConflictError, NomadError, NotFoundError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.server.endpoint_base import Services, written
 from nomadpy.server.jobs.reads import truth
 from nomadpy.server.leader.duty import Duty
@@ -127,9 +127,7 @@ class CaRotation(Duty):
             if trust_state(self._core.snapshot()).phase:
                 await asyncio.sleep(STEP_S)
                 continue
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(IDLE_S):
-                    await self._wake.wait()
+            await wait_at_most(self._wake, IDLE_S)
 
     @counted
     async def _step(self) -> None:

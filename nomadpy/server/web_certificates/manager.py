@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import hashlib
 from collections.abc import Callable, Iterable
 from itertools import chain, zip_longest
@@ -23,6 +22,7 @@ from nomadpy.pki.web import KeyPair, issue_from_ca, new_key
 from nomadpy.rpc.caller import Caller
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConfigError, CorruptionError, InvalidRequestError, NomadError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.cluster_settings.store import SettingsStore
 from nomadpy.server.core import Core
@@ -114,9 +114,7 @@ class CertificateManager(Duty):
                 except NomadError as error:
                     log.warning("failed to update ingress certificates", error=error.message)
                     wait_s = RETRY_S
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(wait_s):
-                        await self._changed.wait()
+                await wait_at_most(self._changed, wait_s)
                 await asyncio.sleep(PAUSE_S)
 
     @counted
