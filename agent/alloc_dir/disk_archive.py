@@ -22,6 +22,7 @@ from pathlib import Path
 import msgspec
 
 from nomadpy.agent.alloc_dir.safe_directories import remove_tree
+from nomadpy.runtime.descriptors import open_fd
 from nomadpy.runtime.errors import DefiniteError
 
 CHUNK_BYTES = 256 * 1024
@@ -95,8 +96,7 @@ def _chunks(root: Path, tops: list[str]) -> Iterator[bytes]:
 
 
 def _file_chunks(name: str, path: bytes, dir_fd: int) -> Iterator[bytes]:
-    file = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=dir_fd)
-    try:
+    with open_fd(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=dir_fd) as file:
         status = os.fstat(file)
         yield _entry("f", path, status, size=status.st_size)
         remaining = status.st_size
@@ -106,8 +106,6 @@ def _file_chunks(name: str, path: bytes, dir_fd: int) -> Iterator[bytes]:
                 raise ArchiveError(f"{os.fsdecode(path)} was truncated while being read")
             remaining -= len(data)
             yield _DATA + data
-    finally:
-        os.close(file)
 
 
 def _entry(

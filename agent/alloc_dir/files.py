@@ -18,6 +18,7 @@ from pathlib import Path
 from nomadpy.models import gotime
 from nomadpy.models.allocations.reserved_directories import AGENT_FOLDERS
 from nomadpy.models.nodes.stats import AllocFileInfo, StreamFrame
+from nomadpy.runtime.descriptors import open_fd
 from nomadpy.runtime.errors import DefiniteError, InvalidRequestError, NotFoundError
 
 FRAME_BYTES = 64 * 1024
@@ -141,11 +142,8 @@ class AllocFiles:
             status = os.fstat(handle)
             content_type = ""
             if stat.S_ISREG(status.st_mode) and not _is_secret(relative):
-                file = os.open(f"/proc/self/fd/{handle}", os.O_RDONLY)
-                try:
+                with open_fd(f"/proc/self/fd/{handle}", os.O_RDONLY) as file:
                     content_type = content_type_of(os.read(file, _SNIFF_BYTES))
-                finally:
-                    os.close(file)
         finally:
             os.close(handle)
         return _info(posixpath.basename(_relative(path)) or "/", status, content_type)

@@ -20,6 +20,7 @@ from pathlib import Path
 from nomadpy.agent.alloc_dir import mounts
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.runtime import libc, logs
+from nomadpy.runtime.descriptors import open_fd
 
 log = logs.get(__name__)
 
@@ -141,11 +142,8 @@ def opened_exactly(path: str, *, create: bool = False) -> Iterator[int]:
 
 def _open_to_all(name: str, parent: int) -> None:
     """Set mode 0755 whatever the agent's umask is."""
-    directory = os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
-    try:
+    with open_fd(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent) as directory:
         os.fchmod(directory, 0o755)
-    finally:
-        os.close(directory)
 
 
 def _create(path: str, *, is_directory: bool) -> None:

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from nomadpy.agent.alloc_dir.mount_table import MountTable
 from nomadpy.runtime import libc
+from nomadpy.runtime.descriptors import open_fd
 
 # No distribution assigns this ID, and it is mapped in the usual user namespaces.
 _UNPRIVILEGED_ID = 65533
@@ -44,13 +45,9 @@ def remove_mount_point(path: str) -> None:
         if cause.errno != errno.EBUSY:
             raise
         directory, name = os.path.split(path)
-        parent = os.open(directory, os.O_PATH)
-        try:
-            # The kernel detaches a removed file's mounts, without propagation, if all are in other namespaces.
-            with ThreadPoolExecutor(1) as thread:
-                thread.submit(_in_empty_namespace, lambda: remove(name, dir_fd=parent)).result()
-        finally:
-            os.close(parent)
+        # The kernel detaches a removed file's mounts, without propagation, if all are in other namespaces.
+        with open_fd(directory, os.O_PATH) as parent, ThreadPoolExecutor(1) as thread:
+            thread.submit(_in_empty_namespace, lambda: remove(name, dir_fd=parent)).result()
 
 
 def _in_empty_namespace(action: Callable[[], None]) -> None:

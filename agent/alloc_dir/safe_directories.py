@@ -11,6 +11,8 @@ import subprocess
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from nomadpy.runtime.descriptors import open_fd
+
 _DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 
 
@@ -30,16 +32,13 @@ def pinned_file(path: str, root: str) -> Iterator[str]:
     # Check before opening, so that the error does not reveal which files exist on the host.
     if not os.path.realpath(path).startswith(below):
         raise outside
-    descriptor = os.open(path, os.O_PATH)
-    try:
+    with open_fd(path, os.O_PATH) as descriptor:
         pinned = f"/proc/self/fd/{descriptor}"
         if not os.readlink(pinned).startswith(below):
             raise outside
         if not stat.S_ISREG(os.fstat(descriptor).st_mode):
             raise OSError(errno.EINVAL, "not a regular file", path)
         yield pinned
-    finally:
-        os.close(descriptor)
 
 
 def open_below(top: Path, names: Sequence[str], owner: tuple[int, int] | None = None) -> int:

@@ -27,6 +27,7 @@ from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.drivers.supervisor import time_index
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.runtime import libc, logs
+from nomadpy.runtime.descriptors import open_fd
 from nomadpy.runtime.errors import DefiniteError, InvalidRequestError
 
 log = logs.get(__name__)
@@ -340,13 +341,10 @@ def owner_of(user: str) -> tuple[int, int] | None:
 def _create_directory(path: Path, mode: int, owner: tuple[int, int] | None = None) -> None:
     with contextlib.suppress(FileExistsError):
         path.mkdir(mode=mode)
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
-    try:
+    with open_fd(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW) as descriptor:
         os.fchmod(descriptor, mode)
         if owner is not None:
             os.fchown(descriptor, *owner)
-    finally:
-        os.close(descriptor)
 
 
 def _write_below(
@@ -359,8 +357,7 @@ def _write_below(
         temp_name = f".{name}.new"
         with contextlib.suppress(FileNotFoundError):
             os.unlink(temp_name, dir_fd=dir_fd)
-        file = os.open(temp_name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode, dir_fd=dir_fd)
-        try:
+        with open_fd(temp_name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode, dir_fd=dir_fd) as file:
             os.fchmod(file, mode)
             if owner is not None:
                 os.fchown(file, *owner)
@@ -368,8 +365,6 @@ def _write_below(
             while view:
                 view = view[os.write(file, view) :]
             os.fsync(file)
-        finally:
-            os.close(file)
         os.replace(temp_name, name, src_dir_fd=dir_fd, dst_dir_fd=dir_fd)
     finally:
         os.close(dir_fd)

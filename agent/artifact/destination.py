@@ -16,6 +16,7 @@ from pathlib import Path
 from nomadpy.agent.alloc_dir.safe_directories import open_below
 from nomadpy.agent.artifact.settings import ArtifactError
 from nomadpy.agent.drivers.base import TaskPaths
+from nomadpy.runtime.descriptors import open_fd
 
 _DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 
@@ -65,11 +66,8 @@ def put(source: Path, top: Path, names: list[str], owner: tuple[int, int] | None
 def _merge(source: Path, dir_fd: int) -> None:
     for entry in sorted(source.iterdir()):
         if entry.is_dir() and not entry.is_symlink() and _is_directory(entry.name, dir_fd):
-            below = os.open(entry.name, _DIRECTORY_FLAGS, dir_fd=dir_fd)
-            try:
+            with open_fd(entry.name, _DIRECTORY_FLAGS, dir_fd=dir_fd) as below:
                 _merge(entry, below)
-            finally:
-                os.close(below)
         else:
             _move(entry, entry.name, dir_fd)
 
@@ -102,14 +100,11 @@ def _copy(source: Path, name: str, dir_fd: int) -> None:
     facts = source.stat()
     if source.is_dir():
         os.mkdir(name, stat.S_IMODE(facts.st_mode), dir_fd=dir_fd)
-        below = os.open(name, _DIRECTORY_FLAGS, dir_fd=dir_fd)
-        try:
+        with open_fd(name, _DIRECTORY_FLAGS, dir_fd=dir_fd) as below:
             for entry in source.iterdir():
                 _copy(entry, entry.name, below)
             os.fchown(below, facts.st_uid, facts.st_gid)
             os.fchmod(below, stat.S_IMODE(facts.st_mode))
-        finally:
-            os.close(below)
         return
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
     with (

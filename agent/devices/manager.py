@@ -24,6 +24,7 @@ from nomadpy.models.nodes.node import NodeDevice, NodeDeviceResource, NodeResour
 from nomadpy.models.nodes.stats import DeviceGroupStats
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 
 log = logs.get(__name__)
 
@@ -218,7 +219,7 @@ class Devices:
         wake = self._wake[plugin.name]
         if isinstance(plugin, Supervised):
             # The plugin reports a change once it is running.
-            await _wait_with_timeout(FIRST_LOOK_S, wake)
+            await wait_at_most(wake, FIRST_LOOK_S)
         while True:
             wake.clear()
             before = self._groups_by_plugin.get(plugin.name) or []
@@ -229,7 +230,7 @@ class Devices:
                 log.info("devices changed", plugin=plugin.name, **_counts(groups))
                 changed()
             await asyncio.sleep(_MIN_PAUSE_S)
-            await _wait_with_timeout(plugin.interval_s, wake)
+            await wait_at_most(wake, plugin.interval_s)
 
     async def _fingerprint(self, plugin: DevicePlugin) -> None:
         """Fingerprint a plugin. If that fails, its known devices are kept but marked unhealthy."""
@@ -248,14 +249,6 @@ class Devices:
             self._groups_by_plugin[plugin.name] = [
                 _unhealthy(group, reason) for group in known or ()
             ]
-
-
-async def _wait_with_timeout(seconds: float, event: asyncio.Event) -> None:
-    try:
-        async with asyncio.timeout(seconds):
-            await event.wait()
-    except TimeoutError:
-        return
 
 
 def _all_known(requested: Sequence[AllocatedDeviceResource], owners: dict[_Key, str]) -> bool:

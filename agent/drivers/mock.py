@@ -26,6 +26,7 @@ from nomadpy.agent.drivers.base import (
 from nomadpy.agent.drivers.config_schema import decode, problems, seconds
 from nomadpy.models.nodes.stats import CpuStats, MemoryStats, ResourceUsage
 from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 
 Duration = str | float
 
@@ -147,10 +148,7 @@ class MockDriver:
         task = self._find(task_id)
         task.signals.append(signal)
         dies_s = seconds(task.config.kill_after or 0, "kill_after")
-        try:
-            async with asyncio.timeout(min(dies_s, timeout_s)):
-                await task.ended.wait()
-        except TimeoutError:
+        if not await wait_at_most(task.ended, min(dies_s, timeout_s)):
             if dies_s > timeout_s:
                 task.end(ExitResult(exit_code=137, signal=9))
             else:

@@ -22,6 +22,7 @@ if __name__ == "__main__":
     sys.path.append(os.path.abspath(__file__).rsplit("/nomadpy/agent/", 1)[0])
 
 from nomadpy.agent.drivers.supervisor import process
+from nomadpy.runtime.descriptors import open_fd
 
 INTERRUPTED = "The host stopped the task before it finished"
 # models.agent_folders.STATE_DIR, whose package cannot be imported without site-packages.
@@ -80,11 +81,8 @@ class TaskNotes:
     def mark_interrupted(self) -> None:
         """Durably record that the host is stopping the task. Raises OSError."""
         os.close(os.open(self._prefix + _MARK, os.O_WRONLY | os.O_CREAT, 0o600))
-        directory = os.open(os.path.dirname(self._prefix), os.O_RDONLY | os.O_DIRECTORY)
-        try:
+        with open_fd(os.path.dirname(self._prefix), os.O_RDONLY | os.O_DIRECTORY) as directory:
             os.fsync(directory)
-        finally:
-            os.close(directory)
 
     def was_interrupted(self) -> bool:
         """Whether the host stopped the task."""

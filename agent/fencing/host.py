@@ -16,6 +16,7 @@ from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.drivers.shutdown import TaskNotes
 from nomadpy.agent.fencing import lease_file
 from nomadpy.agent.fencing.base import Deadline
+from nomadpy.runtime.descriptors import open_fd
 
 _SCRIPT = Path(__file__).absolute().with_name("watchdog.py")
 _START_TIMEOUT_S = 20.0
@@ -62,11 +63,8 @@ class HostWatchdogs:
 
     @contextlib.contextmanager
     def _open(self, alloc_id: str, flags: int) -> Iterator[int]:
-        fd = os.open(self._directory / alloc_id, flags, 0o600)
-        try:
+        with open_fd(self._directory / alloc_id, flags, 0o600) as fd:
             yield fd
-        finally:
-            os.close(fd)
 
     def _arm(self, alloc_id: str, deadline: Deadline) -> None:
         self._directory.mkdir(mode=0o700, exist_ok=True)

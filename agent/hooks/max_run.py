@@ -6,11 +6,10 @@ downtime. `shutdown_delay` and `kill_timeout` are additional. A changed limit ta
 
 from __future__ import annotations
 
-import asyncio
-
 from nomadpy.agent.hooks.base import AllocHook, HookedAlloc, HookState
 from nomadpy.agent.task_env import group_of
 from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 
 REASON = "allocation exceeded max_run_duration"
 """The same description that Nomad uses."""
@@ -33,8 +32,4 @@ class MaxRunHook(AllocHook):
             if limit_ns and left_s <= 0:
                 subject.complete(REASON)
                 return
-            try:
-                async with asyncio.timeout(left_s if limit_ns else None):
-                    await upcoming.wait()
-            except TimeoutError:
-                continue
+            await wait_at_most(upcoming, left_s if limit_ns else None)

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from nomadpy.agent.ingress.backends import BUILTIN, Servers
 from nomadpy.agent.ingress.configuration import STATS_SOCKET
+from nomadpy.runtime.descriptors import open_fd
 from nomadpy.runtime.errors import DefiniteError
 
 ANSWER_S = 10.0
@@ -58,12 +59,9 @@ class RuntimeApi:
         """Run a command, such as `show stat`, and return its output."""
         try:
             # A socket path is limited to 107 bytes, and the data directory's path may be longer.
-            dir_fd = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-            try:
+            with open_fd(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC) as dir_fd:
                 async with asyncio.timeout(ANSWER_S):
                     return await _exchange(f"/proc/self/fd/{dir_fd}/{STATS_SOCKET}", line)
-            finally:
-                os.close(dir_fd)
         except (FileNotFoundError, ConnectionRefusedError) as error:
             raise NotRunningError("HAProxy is not running") from error
         except OSError as error:

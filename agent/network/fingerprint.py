@@ -33,6 +33,7 @@ from nomadpy.agent.network.settings import NetworkSettings
 from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.models.nodes.node import NodeNetworkResource
 from nomadpy.runtime import logs
+from nomadpy.runtime.descriptors import open_fd
 
 log = logs.get(__name__)
 
@@ -148,12 +149,9 @@ class NetworkFingerprint:
 @contextlib.contextmanager
 def _lock_directory(directory: str) -> Iterator[None]:
     """Raises BlockingIOError if another process holds the lock."""
-    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
+    with open_fd(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC) as fd:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         yield
-    finally:
-        os.close(fd)
 
 
 def _remove_probe(directory: str) -> None:

@@ -26,6 +26,7 @@ from nomadpy.runtime.errors import (
     NotFoundError,
     PermissionDeniedError,
 )
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)
@@ -188,11 +189,7 @@ class Registration:
                 log.warning("heartbeat failed", error=cause.message)
                 self.problem = (REJECTED if isinstance(cause, _REJECTIONS) else "") + cause.message
                 wait_s = backoff.next_s()
-            try:
-                async with asyncio.timeout(wait_s):
-                    await self._wake.wait()
-            except TimeoutError:
-                continue
+            await wait_at_most(self._wake, wait_s)
 
     async def _register_or_heartbeat(self) -> float:
         """Register if needed, or else send a heartbeat. Returns the seconds until the next one."""

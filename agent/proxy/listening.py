@@ -12,6 +12,7 @@ from typing import Protocol
 
 from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.agent.proxy.table import Listener, ServiceKey, changes
+from nomadpy.runtime.descriptors import open_fd
 from nomadpy.runtime.network.interface_filter import accept_only_from
 
 BACKLOG = 4096
@@ -180,16 +181,13 @@ def _listen(
 def _listen_unix(path: str) -> socket.socket:
     """Listen for HAProxy's unprivileged workers. A directory above `path` keeps other users out."""
     directory, name = os.path.split(path)
-    dir_fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
+    with open_fd(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC) as dir_fd:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(path)
         # A socket path is limited to 107 bytes, and the data directory's path may be longer.
         sock = socket.create_server(
             f"/proc/self/fd/{dir_fd}/{name}", family=socket.AF_UNIX, backlog=BACKLOG
         )
-    finally:
-        os.close(dir_fd)
     os.chmod(path, 0o666)  # noqa: S103
     return sock
 

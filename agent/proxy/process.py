@@ -54,6 +54,7 @@ from nomadpy.agent.proxy.table import (
 from nomadpy.agent.proxy.transparent import original_address, virtual_addresses
 from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.event_loop.relay_selector import RelaySelector, make_loop
 from nomadpy.runtime.event_loop.timeouts import repair_timeouts
 
@@ -144,11 +145,7 @@ class ProxyProcess:
         elif request.op == "stop":
             self._surroundings.loop.call_later(0.1, self._finished.set)
         elif request.op == "status" and request.wait_s and request.alarms == self._alarms:
-            try:
-                async with asyncio.timeout(request.wait_s):
-                    await self._alarmed.wait()
-            except TimeoutError:
-                pass
+            await wait_at_most(self._alarmed, request.wait_s)
         return self._status(), []
 
     def _status(self) -> Status:

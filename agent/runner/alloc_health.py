@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from typing import Protocol
 
@@ -22,7 +21,7 @@ from nomadpy.models.allocations.download_status import fetch_began
 from nomadpy.models.jobs.job import TaskGroup
 from nomadpy.models.jobs.task import Task
 from nomadpy.runtime import logs
-from nomadpy.runtime.event_loop.notifier import ChangeNotifier
+from nomadpy.runtime.event_loop.notifier import ChangeNotifier, wait_at_most
 
 log = logs.get(__name__)
 
@@ -98,11 +97,7 @@ class AllocHealth:
             if finding.healthy is not None:
                 await self._decide(finding.healthy, finding.reason)
                 return
-            try:
-                async with asyncio.timeout(finding.wait_s):
-                    await upcoming.wait()
-            except TimeoutError:
-                continue
+            await wait_at_most(upcoming, finding.wait_s)
 
     def _failing_check(self) -> str:
         """Names a check that has not passed; "" when all have."""

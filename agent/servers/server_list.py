@@ -24,6 +24,7 @@ from nomadpy.runtime.errors import (
     NotLeaderError,
     UnreachableError,
 )
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 
 log = logs.get(__name__)
 
@@ -143,8 +144,4 @@ async def pause(backoff: Backoff, wake: asyncio.Event | None = None) -> None:
     if wake is None:
         await asyncio.sleep(backoff.next_s())
         return
-    try:
-        async with asyncio.timeout(backoff.next_s()):
-            await wake.wait()
-    except TimeoutError:
-        return
+    await wait_at_most(wake, backoff.next_s())

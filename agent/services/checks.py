@@ -33,6 +33,7 @@ from nomadpy.models.jobs.service import AllocCheckStatus
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)
@@ -264,11 +265,7 @@ class Checks:
             wait = self._due[0][0] - self._clock.monotonic() if self._due else None
             if wait is not None and wait <= 0:
                 return
-            try:
-                async with asyncio.timeout(wait):
-                    await self._wake.wait()
-            except TimeoutError:
-                continue
+            await wait_at_most(self._wake, wait)
 
     def _schedule(self, check: Check, at: float) -> None:
         if not self._due or at < self._due[0][0]:

@@ -15,6 +15,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import doubled
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import DefiniteError, NomadError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 
 log = logs.get(__name__)
 
@@ -60,11 +61,7 @@ class NodeIdentityToken:
         while True:
             self._renew.clear()
             wait_s = await self._fetch()
-            try:
-                async with asyncio.timeout(wait_s):
-                    await self._renew.wait()
-            except TimeoutError:
-                continue
+            await wait_at_most(self._renew, wait_s)
 
     async def _fetch(self) -> float:
         """Get an identity; return seconds until the next one is due."""

@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator
 
 from nomadpy.agent.drivers.supervisor.rotation import indexes
 from nomadpy.models.nodes.stats import StreamFrame
+from nomadpy.runtime.descriptors import open_fd
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 
 FRAME_BYTES = 64 * 1024
@@ -168,11 +169,8 @@ class _Reader:
         return True
 
     def _open_fd(self, index: int) -> int:
-        dir_fd = os.open(self._directory, _FLAGS | os.O_DIRECTORY)
-        try:
+        with open_fd(self._directory, _FLAGS | os.O_DIRECTORY) as dir_fd:
             fd = os.open(f"{self._name}.{index}", _FLAGS, dir_fd=dir_fd)
-        finally:
-            os.close(dir_fd)
         if not stat.S_ISREG(os.fstat(fd).st_mode):
             os.close(fd)
             raise OSError(f"{self._name}.{index} is not a regular file")

@@ -18,6 +18,7 @@ import msgspec
 
 from nomadpy.agent.drivers.supervisor import time_index
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
+from nomadpy.runtime.descriptors import open_fd
 
 KINDS = ("stdout", "stderr")
 MAX_DIRECTORY_ENTRIES = 20_000
@@ -150,11 +151,8 @@ class DirectoryFiles:
             os.close(directory)
 
     def _open_directory(self) -> int:
-        shared = os.open(f"{self._root}/alloc", _SAFE | os.O_DIRECTORY)
-        try:
+        with open_fd(f"{self._root}/alloc", _SAFE | os.O_DIRECTORY) as shared:
             return os.open("logs", _SAFE | os.O_DIRECTORY, dir_fd=shared)
-        finally:
-            os.close(shared)
 
     def _open_file(self, file: str) -> int:
         directory = self._open_directory()
@@ -212,8 +210,5 @@ class _DirectorySegment:
 
 def read_at(path: str, offset: int, count: int) -> bytes:
     """Read part of a file that only the agent can write. Raises OSError."""
-    fd = os.open(path, _SAFE)
-    try:
+    with open_fd(path, _SAFE) as fd:
         return os.pread(fd, count, offset)
-    finally:
-        os.close(fd)

@@ -300,10 +300,9 @@ class TaskTemplates:
         clock = self._parts.clock
         end = clock.monotonic() + wait.most_s
         while (remaining_s := end - clock.monotonic()) > 0:
-            try:
-                async with asyncio.timeout(min(wait.least_s, remaining_s)):
-                    await self._followed.changes.upcoming.wait()
-            except TimeoutError:
+            if not await wait_at_most(
+                self._followed.changes.upcoming, min(wait.least_s, remaining_s)
+            ):
                 return
 
     async def _run_first_render_scripts(

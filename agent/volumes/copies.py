@@ -22,6 +22,7 @@ from nomadpy.agent.volumes.host_volume_plugins import MKDIR
 from nomadpy.models.nodes.volume_backup import COPY_ATTRIBUTE, VolumeCopy
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.descriptors import open_fd
 from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)
@@ -148,8 +149,5 @@ class VolumeCopies:
 def _rename(source: str, target: str) -> None:
     with contextlib.suppress(FileNotFoundError):
         os.rename(source, target)
-    directory = os.open(os.path.dirname(target), os.O_RDONLY | os.O_DIRECTORY)
-    try:
+    with open_fd(os.path.dirname(target), os.O_RDONLY | os.O_DIRECTORY) as directory:
         os.fsync(directory)
-    finally:
-        os.close(directory)

@@ -48,6 +48,7 @@ from nomadpy.models.nodes.volume_names import can_share_name, volume_keys
 from nomadpy.rpc.methods import client
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import DefiniteError, InvalidRequestError, NomadError, NotFoundError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 
 log = logs.get(__name__)
 
@@ -212,10 +213,7 @@ class HostVolumes:
 
     async def until_restored(self) -> None:
         """Wait a limited time for `run` to restore volumes, so that a hung plugin cannot keep the node from registering."""
-        try:
-            async with asyncio.timeout(RESTORE_WAIT_S):
-                await self.restored.wait()
-        except TimeoutError:
+        if not await wait_at_most(self.restored, RESTORE_WAIT_S):
             log.warning("host volumes are not ready yet; continuing without them")
 
     async def _find_plugins(self) -> None:

@@ -13,6 +13,7 @@ import struct
 import zlib
 
 from nomadpy.runtime import libc
+from nomadpy.runtime.descriptors import open_fd
 
 # From linux/fs.h, linux/quota.h and linux/dqblk_xfs.h.
 _FS_IOC_FSGETXATTR, _FS_IOC_FSSETXATTR = 0x801C581F, 0x401C5820
@@ -35,8 +36,7 @@ def set_limit(path: str, limit_bytes: int, *, is_new: bool = False) -> bool:
 
     Only a new directory is assigned a project, because existing files would not be part of it.
     """
-    directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
-    try:
+    with open_fd(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW) as directory:
         if not _enforces_projects(directory):
             return False
         candidates = _candidate_ids(os.path.basename(path))
@@ -52,8 +52,6 @@ def set_limit(path: str, limit_bytes: int, *, is_new: bool = False) -> bool:
         blocks = -(-limit_bytes // _BLOCK_BYTES)
         _quotactl(directory, _Q_SETQUOTA, project, _DQBLK.pack(blocks, *[0] * 7, _QIF_BLIMITS))
         return bool(limit_bytes and flags & _FS_XFLAG_PROJINHERIT)
-    finally:
-        os.close(directory)
 
 
 def project_of(path: os.PathLike[str]) -> int | None:
@@ -71,13 +69,10 @@ def project_of(path: os.PathLike[str]) -> int | None:
 
 def assign(path: str | bytes, project: int) -> None:
     """Move a regular file and its usage to a project. Raises OSError."""
-    fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW)
-    try:
+    with open_fd(path, os.O_RDONLY | os.O_NOFOLLOW) as fd:
         raw = fcntl.ioctl(fd, _FS_IOC_FSGETXATTR, bytes(_FSXATTR.size))
         *before, _, cow_size = _FSXATTR.unpack(raw)
         fcntl.ioctl(fd, _FS_IOC_FSSETXATTR, _FSXATTR.pack(*before, project, cow_size))
-    finally:
-        os.close(fd)
 
 
 def _candidate_ids(name: str) -> list[int]:

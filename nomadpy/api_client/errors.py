@@ -129,3 +129,13 @@ def if_interrupted(advice: str) -> Iterator[None]:
     except KeyboardInterrupt as interrupt:
         interrupt.add_note(advice)
         raise
+
+
+@contextlib.contextmanager
+def ignoring_status(*codes: int) -> Iterator[None]:
+    """Suppress an ApiError that has one of these HTTP statuses."""
+    try:
+        yield
+    except ApiError as error:
+        if error.code not in codes:
+            raise

@@ -10,6 +10,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
+from nomadpy.runtime.descriptors import open_fd
+
 CONTROLLERS = ("cpu", "memory", "pids")
 PERIOD_US = 100_000
 
@@ -238,8 +240,5 @@ def _read(file: Path) -> str:
 
 def _write(file: Path, value: object) -> None:
     # Never create the file. If it is missing, this kernel does not support it.
-    descriptor = os.open(file, os.O_WRONLY | os.O_TRUNC)
-    try:
+    with open_fd(file, os.O_WRONLY | os.O_TRUNC) as descriptor:
         os.write(descriptor, f"{value}\n".encode())
-    finally:
-        os.close(descriptor)

@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 from nomadpy.api_client.client import Client, Query
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import ApiError, CliError, ignoring_status
 
 Json = dict[str, Any]
 
@@ -54,13 +54,10 @@ def optional_rows(client: Client, path: str, query: Query | None = None) -> list
 
 def one_of(client: Client, path: str, query: Query | None = None) -> Json | None:
     """Return an object, or None if it does not exist. Raises ApiError or CliError."""
-    try:
+    with ignoring_status(404):
         response: Json | None = client.get(path, query, doing=f"reading {client.settings.address}")
-    except ApiError as error:
-        if error.code == 404:
-            return None
-        raise
-    return response
+        return response
+    return None
 
 
 def _decoded(body: bytes, where: str) -> list[Json]:

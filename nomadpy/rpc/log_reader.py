@@ -15,6 +15,7 @@ from nomadpy.models.calls import MonitorRead
 from nomadpy.rpc.caller import Stream
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.logs import Line
 
 HEARTBEAT_S = 1.0
@@ -83,10 +84,7 @@ class _Tail:
         """Return the lines since the last call, or b"" on a timeout."""
         if not self._lines:
             self._fresh.clear()
-            try:
-                async with asyncio.timeout(timeout_s):
-                    await self._fresh.wait()
-            except TimeoutError:
+            if not await wait_at_most(self._fresh, timeout_s):
                 return b""
         request = self._request
         lines = [

@@ -7,6 +7,8 @@ import os
 import threading
 from pathlib import Path
 
+from nomadpy.runtime.descriptors import open_fd
+
 _ABANDONED_S = 600
 
 
@@ -68,17 +70,11 @@ def sync_file_system(path: Path) -> None:
     from nomadpy.runtime import libc
 
     readable = next((part for part in (path, *path.parents) if os.access(part, os.R_OK)), path)
-    descriptor = os.open(readable, os.O_RDONLY)
-    try:
+    with open_fd(readable, os.O_RDONLY) as descriptor:
         libc.syncfs(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def sync_path(path: Path) -> None:
     """Flush a file's contents, or a directory's entries, to disk. Raises OSError."""
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
+    with open_fd(path, os.O_RDONLY) as descriptor:
         os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

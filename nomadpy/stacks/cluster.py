@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Callable, Collection
 
 from nomadpy.api_client.client import Client, Read, escaped
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import ApiError, CliError, ignoring_status
 from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.routes.grants import visible_grants
 from nomadpy.api_client.routes.lookups import readable
@@ -135,13 +135,10 @@ def supports_release_files(client: Client, namespace: str) -> bool:
     if namespace != "default" and readable(client, f"/v1/namespace/{escaped(namespace)}") is None:
         namespace = "default"
     job = {"ID": "nomadpy-probe", "Namespace": namespace, "TaskGroups": [group]}
-    try:
+    with ignoring_status(403):
         result = client.put("/v1/validate/job", {"Job": job}, {"namespace": namespace})
-    except ApiError as error:
-        if error.code != 403:
-            raise
-        return False
-    return f"{image} not found" in (result.get("Error") or "")
+        return f"{image} not found" in (result.get("Error") or "")
+    return False
 
 
 def may_mount(client: Client, namespace: str, volumes: Collection[str]) -> bool:

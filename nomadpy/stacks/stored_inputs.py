@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 import msgspec
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import CliError, ignoring_status
 from nomadpy.api_client.routes.variables import read_items, update_items, write_items
 from nomadpy.importers.jobs.stack import MAX_VARIABLE_BYTES
 from nomadpy.importers.saved_project import SavedProject
@@ -122,7 +122,7 @@ def save_project(
     if is_preview(state.name) or not _packed([project]):
         return
     used = {job.digest for release in releases for job in release.jobs.values()}
-    try:
+    with ignoring_status(403):
         stored = read_projects(client, state)
         kept = [old for old in stored if (old.job_digests & used) - project.job_digests]
         kept = [*kept, project][-MAX_RELEASES:]
@@ -130,9 +130,6 @@ def save_project(
             del kept[0]
         if kept != stored:
             write_items(client, projects_path(state.name), {_ITEM: text}, state.namespace)
-    except ApiError as error:
-        if error.code != 403:
-            raise
 
 
 def _packed(projects: list[SavedProject]) -> str:

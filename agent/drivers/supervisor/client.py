@@ -16,6 +16,7 @@ from nomadpy.agent.drivers.base import DriverError
 from nomadpy.agent.drivers.supervisor import main as supervisor_main
 from nomadpy.agent.drivers.supervisor import process, tasks
 from nomadpy.agent.drivers.supervisor.fork_client import ForkServer
+from nomadpy.runtime.descriptors import open_fd
 
 CONNECT_ATTEMPTS = 500
 
@@ -125,8 +126,7 @@ class SupervisorClient:
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         sock.setblocking(False)
         try:
-            dir_fd = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-            try:
+            with open_fd(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC) as dir_fd:
                 # A socket path is limited to 107 bytes, and an allocation's path may be longer.
                 path = f"/proc/self/fd/{dir_fd}/{supervisor_main.SOCKET}"
                 for _ in range(CONNECT_ATTEMPTS):
@@ -134,8 +134,6 @@ class SupervisorClient:
                         return sock
                     await asyncio.sleep(0.01)
                 raise BlockingIOError("connection backlog is full")
-            finally:
-                os.close(dir_fd)
         except BaseException as error:
             sock.close()
             if isinstance(error, OSError):

@@ -14,6 +14,7 @@ from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.proxy import control
 from nomadpy.agent.proxy.messages import SOCKET, Request, Status, code_version
 from nomadpy.runtime import logs
+from nomadpy.runtime.descriptors import open_fd
 from nomadpy.runtime.errors import DefiniteError
 from nomadpy.runtime.programs import replaced_files
 
@@ -126,12 +127,9 @@ class ProxyClient:
     def _connect(self) -> socket.socket:
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         try:
-            dir_fd = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-            try:
+            with open_fd(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC) as dir_fd:
                 # A socket path is limited to 107 bytes, and the data directory's path may be longer.
                 sock.connect(f"/proc/self/fd/{dir_fd}/{SOCKET}")
-            finally:
-                os.close(dir_fd)
         except BaseException:
             sock.close()
             raise

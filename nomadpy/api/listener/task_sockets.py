@@ -21,6 +21,7 @@ from nomadpy.api.context import Api
 from nomadpy.api.listener.server import ApiServer
 from nomadpy.api.messages import Request
 from nomadpy.api.request import token_of
+from nomadpy.runtime.descriptors import open_fd
 from nomadpy.runtime.errors import DefiniteError, PermissionDeniedError
 
 BACKLOG = 128
@@ -109,8 +110,5 @@ def _bind(directory: str, name: str) -> socket.socket:
 @contextlib.contextmanager
 def _pinned(path: str, flags: int = 0) -> Iterator[str]:
     """Yield a stable alias of `path` that does not follow symlinks and fits a 107-byte socket address."""
-    descriptor = os.open(path, os.O_PATH | os.O_NOFOLLOW | flags)
-    try:
+    with open_fd(path, os.O_PATH | os.O_NOFOLLOW | flags) as descriptor:
         yield f"/proc/self/fd/{descriptor}"
-    finally:
-        os.close(descriptor)

@@ -17,7 +17,8 @@ async def fail(api: Api, request: Request) -> Reply:
     """PUT or POST /v1/deployment/fail/:id; the body is optional."""
     name = request.match_info["id"]
     body = await body_of(api, request, bodies.DeploymentFailRequest, optional=True)
-    _require_same_id(body.deployment_id or name, name)
+    if body.deployment_id:
+        _require_same_id(body.deployment_id, name)
     call = calls.Write(id=name, options=write_options(api, request))
     return await write_response(request, await api.caller.call(deployments.FAIL, call))
 
@@ -26,8 +27,6 @@ async def pause(api: Api, request: Request) -> Reply:
     """PUT or POST /v1/deployment/pause/:id; flags: pause."""
     name = request.match_info["id"]
     body = await body_of(api, request, bodies.DeploymentPauseRequest)
-    if not body.deployment_id:
-        raise InvalidRequestError("DeploymentID must be specified")
     _require_same_id(body.deployment_id, name)
     call = calls.Write(
         id=name,
@@ -41,8 +40,6 @@ async def promote(api: Api, request: Request) -> Reply:
     """PUT or POST /v1/deployment/promote/:id; all groups with canaries, or those named."""
     name = request.match_info["id"]
     body = await body_of(api, request, bodies.DeploymentPromoteRequest)
-    if not body.deployment_id:
-        raise InvalidRequestError("DeploymentID must be specified")
     _require_same_id(body.deployment_id, name)
     if body.all == bool(body.groups):
         raise InvalidRequestError("must promote either all or some groups")
@@ -58,8 +55,6 @@ async def set_allocation_health(api: Api, request: Request) -> Reply:
     """PUT or POST /v1/deployment/allocation-health/:id."""
     name = request.match_info["id"]
     body = await body_of(api, request, bodies.DeploymentAllocHealthRequest)
-    if not body.deployment_id:
-        raise InvalidRequestError("DeploymentID must be specified")
     _require_same_id(body.deployment_id, name)
     call = calls.DeploymentHealthWrite(
         deployment_id=name,
@@ -74,14 +69,14 @@ async def unblock(api: Api, request: Request) -> Reply:
     """PUT or POST /v1/deployment/unblock/:id."""
     name = request.match_info["id"]
     body = await body_of(api, request, bodies.DeploymentUnblockRequest)
-    if not body.deployment_id:
-        raise InvalidRequestError("DeploymentID must be specified")
     _require_same_id(body.deployment_id, name)
     call = calls.Write(id=name, options=write_options(api, request))
     return await write_response(request, await api.caller.call(deployments.UNBLOCK, call))
 
 
 def _require_same_id(in_body: str, in_path: str) -> None:
+    if not in_body:
+        raise InvalidRequestError("DeploymentID must be specified")
     if in_body != in_path:
         raise InvalidRequestError("Deployment ID does not match")
 

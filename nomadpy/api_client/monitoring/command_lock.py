@@ -14,7 +14,7 @@ from datetime import UTC, datetime
 from typing import Any, ClassVar, Self, TypeVar
 
 from nomadpy.api_client.client import Client, Read
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import ApiError, CliError, ignoring_status
 from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
@@ -185,13 +185,10 @@ class CommandLock:
         return variable.get("Items") == self._items
 
     def _read(self, client: Client) -> Row:
-        try:
+        with ignoring_status(403, 404):
             query = {"namespace": self._namespace}
             return client.get(self._path, query, doing=f"reading {self._path}") or {}
-        except ApiError as error:
-            if error.code not in (403, 404):
-                raise
-            return {}
+        return {}
 
     def _send(self, client: Client, operation: str, body: Row) -> Row:
         query = {"namespace": self._namespace, operation: True}

@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 from nomadpy.api_client.client import Client, escaped
-from nomadpy.api_client.errors import ApiError
+from nomadpy.api_client.errors import ignoring_status
 from nomadpy.api_client.views import views
 from nomadpy.models.access.grant import Grant
 
 
 def visible_grants(client: Client, namespace: str) -> list[Grant]:
     """Return a namespace's grants, or none if the token cannot read them or the cluster predates them."""
-    try:
+    with ignoring_status(403, 404, 501):
         return views(Grant, client.get("/v1/grants", {"namespace": namespace}))
-    except ApiError as error:
-        if error.code not in (403, 404, 501):
-            raise
-        return []
+    return []
 
 
 def grant_path(stack: str, access: str) -> str:

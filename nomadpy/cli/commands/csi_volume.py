@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 from nomadpy.api_client.client import Client, Query, escaped
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import CliError, ignoring_status
 from nomadpy.cli.commands.job.status import allocs_table
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many
@@ -121,12 +121,9 @@ def list_volumes(client: Client, query: Query | None = None) -> list[Row]:
 
 def visible_volumes(client: Client, query: Query | None = None) -> list[Row]:
     """Like `list_volumes`, but empty if the token cannot list that type."""
-    try:
+    with ignoring_status(403):
         return list_volumes(client, query)
-    except ApiError as error:
-        if error.code != 403:
-            raise
-        return []
+    return []
 
 
 def find_volume(client: Client, wanted: str) -> Row:

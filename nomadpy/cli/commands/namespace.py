@@ -6,7 +6,7 @@ import os
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import ApiError, CliError, ignoring_status
 from nomadpy.cli.commands import namespace_team
 from nomadpy.cli.core.command import JSON, TEMPLATE, Call, command
 from nomadpy.cli.core.flags import Flag, text
@@ -269,13 +269,10 @@ def _table(rows: list[Row]) -> str:
 
 
 def _known(client: Client, name: str) -> Row | None:
-    try:
+    with ignoring_status(404):
         namespace: Row = client.get(f"/v1/namespace/{escaped(name)}", doing="looking up namespace")
-    except ApiError as error:
-        if error.code == 404:
-            return None
-        raise
-    return namespace
+        return namespace
+    return None
 
 
 def _find(client: Client, prefix: str) -> Row:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nomadpy.api_client.errors import ApiError
+from nomadpy.api_client.errors import ignoring_status
 from nomadpy.api_client.monitoring.volume_operations import follow_operation, read_volume
 from nomadpy.cli.commands.volume import NoVolumeError, find_volume
 from nomadpy.cli.core.command import CONFIRMED, JSON, VERBOSE, Call, command
@@ -171,12 +171,9 @@ def _backups_route(call: Call) -> tuple[str, Row]:
     except NoVolumeError:
         from nomadpy.api_client.routes.volumes import NO_VOLUME, backups_by_name
 
-        try:
+        with ignoring_status(404):
             if backups_by_name(call.client, call.client.settings.namespace, call.operand()):
                 return _path({"ID": NO_VOLUME}, "backups"), {"name": call.operand()}
-        except ApiError as error:
-            if error.code != 404:
-                raise
         raise
     return _path(volume, "backups"), dict(in_namespace(volume))
 

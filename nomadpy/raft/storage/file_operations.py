@@ -8,6 +8,8 @@ from __future__ import annotations
 import os
 from typing import Protocol
 
+from nomadpy.runtime.descriptors import open_fd
+
 
 class AppendFile(Protocol):
     """A file open for appending."""
@@ -155,25 +157,19 @@ class RealFiles:
 
     def truncate(self, path: str, size: int) -> None:
         """Truncate the file durably."""
-        descriptor = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
-        try:
+        with open_fd(path, os.O_WRONLY | os.O_CLOEXEC) as descriptor:
             os.ftruncate(descriptor, size)
             os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
 
     def write_again(self, path: str, offset: int, data: bytes) -> None:
         """Overwrite bytes with the same bytes, durably."""
-        descriptor = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
-        try:
+        with open_fd(path, os.O_WRONLY | os.O_CLOEXEC) as descriptor:
             rest = memoryview(data)
             while rest:
                 written = os.pwrite(descriptor, rest, offset)
                 offset += written
                 rest = rest[written:]
             os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
 
     def open_note(self, path: str) -> NoteFile:
         """Open a file for overwriting, and create it if it is missing."""
@@ -181,11 +177,8 @@ class RealFiles:
 
     def sync_directory(self, directory: str) -> None:
         """Make the names in the directory durable."""
-        descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
+        with open_fd(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC) as descriptor:
             os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
 
 
 class _RealAppendFile:

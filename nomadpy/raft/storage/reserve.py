@@ -18,6 +18,7 @@ from typing import TypeVar
 
 from nomadpy.raft.storage.file_operations import AppendFile, RealFiles
 from nomadpy.runtime import libc, logs
+from nomadpy.runtime.descriptors import open_fd
 
 log = logs.get(__name__)
 
@@ -139,8 +140,5 @@ class _ReservingFile:
 
 
 def _preallocate(path: str, offset: int, length: int) -> None:
-    descriptor = os.open(path, os.O_CREAT | os.O_WRONLY | os.O_CLOEXEC, 0o600)
-    try:
+    with open_fd(path, os.O_CREAT | os.O_WRONLY | os.O_CLOEXEC, 0o600) as descriptor:
         libc.preallocate(descriptor, offset, length)
-    finally:
-        os.close(descriptor)

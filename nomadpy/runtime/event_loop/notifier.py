@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 
 
 class ChangeNotifier:
@@ -23,8 +22,10 @@ class ChangeNotifier:
         self._event = asyncio.Event()
 
 
-async def wait_at_most(event: asyncio.Event, timeout_s: float | None) -> None:
-    """Return when the event is set or the time is up."""
-    with contextlib.suppress(TimeoutError):
+async def wait_at_most(event: asyncio.Event, timeout_s: float | None) -> bool:
+    """Wait for an event, and return False if the time ran out first."""
+    try:
         async with asyncio.timeout(timeout_s):
-            await event.wait()
+            return await event.wait()
+    except TimeoutError:
+        return False

@@ -22,6 +22,7 @@ from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.event_loop.task_pacing import in_steps
 from nomadpy.runtime.units import SECOND
 from nomadpy.scheduler.scaling.decide import Bounds, Result, Scaled, Seen, Verdict, decide, wake
@@ -185,11 +186,7 @@ class Autoscaler(Duty):
                 wait_s = None
                 if self._heap and self._busy < AT_ONCE:
                     wait_s = max(0.0, self._heap[0][0] - now_s)
-                try:
-                    async with asyncio.timeout(wait_s):
-                        await self._changed.wait()
-                except TimeoutError:
-                    continue
+                await wait_at_most(self._changed, wait_s)
 
     # -- which groups -----------------------------------------------------------------------------------
 

@@ -16,6 +16,7 @@ from nomadpy.fsm import commands
 from nomadpy.models.consul.catalog import CheckState, NodeEntry, Removal, StoredDetails
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError, NotLeaderError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
@@ -118,11 +119,7 @@ class CheckTimers(Duty):
                         group.create_task(self._fire(key, timer), name="expire-check")
                 continue
             self._changed.clear()
-            try:
-                async with asyncio.timeout(self._heap[0][0] - now if self._heap else None):
-                    await self._changed.wait()
-            except TimeoutError:
-                continue
+            await wait_at_most(self._changed, self._heap[0][0] - now if self._heap else None)
 
     @counted
     async def _fire(self, key: _Key, timer: _Timer) -> None:

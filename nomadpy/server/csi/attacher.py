@@ -19,6 +19,7 @@ from nomadpy.rpc.methods import csi
 from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import doubled
 from nomadpy.runtime.errors import ConflictError, NomadError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.server.csi import decide
 from nomadpy.server.csi.claims import grant_for
 from nomadpy.server.csi.controller import CALL_TIMEOUT_S, Controllers
@@ -135,7 +136,7 @@ class Attacher(Duty):
                     step=step.action,
                     error=error.message,
                 )
-                await _wait(retry, doubled(FIRST_RETRY_S, MAX_RETRY_S, failures))
+                await wait_at_most(retry, doubled(FIRST_RETRY_S, MAX_RETRY_S, failures))
                 failures += 1
 
     def _next(self, key: AttachmentKey) -> tuple[Attachment | None, decide.Step]:
@@ -226,11 +227,3 @@ class Attacher(Duty):
                     raise
             else:
                 return
-
-
-async def _wait(event: asyncio.Event, timeout_s: float) -> None:
-    try:
-        async with asyncio.timeout(timeout_s):
-            await event.wait()
-    except TimeoutError:
-        return

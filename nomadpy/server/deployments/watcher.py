@@ -26,6 +26,7 @@ from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.event_loop.task_pacing import in_steps
 from nomadpy.server.autoscaling.traffic import Traffic
 from nomadpy.server.core import Core
@@ -139,10 +140,7 @@ class DeploymentWatcher(Duty):
             if self._deadline:
                 first = min(self._deadline.values()) - self._core.clock.now_ns()
                 wait_s = max(0.0, first / 1e9)
-            try:
-                async with asyncio.timeout(wait_s):
-                    await self._wake.wait()
-            except TimeoutError:
+            if not await wait_at_most(self._wake, wait_s):
                 return
             if len(self._dirty) == 1 and self._has_all_reports(*self._dirty):
                 return

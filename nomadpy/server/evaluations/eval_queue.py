@@ -19,6 +19,7 @@ from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.scheduler.decision import failed
 from nomadpy.scheduler.offers.job_share import held_back
 from nomadpy.server.core import Core
@@ -239,11 +240,7 @@ class EvalQueue(Duty):
                     self.ready.notify_all()
             deadline = self.broker.next_deadline()
             wait = None if deadline is None else max(0.01, deadline - core.clock.monotonic())
-            try:
-                async with asyncio.timeout(wait):
-                    await self._broker_changed.wait()
-            except TimeoutError:
-                continue
+            await wait_at_most(self._broker_changed, wait)
 
     @counted
     async def _give_up(self, evaluation: Evaluation) -> None:

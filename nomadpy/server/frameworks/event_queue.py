@@ -10,6 +10,7 @@ import msgspec
 from nomadpy.models.frameworks.framework_api import FrameworkEvent
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.frames import WINDOW
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 
 HEARTBEAT_S = 5.0
 MAX_WAITING = 200_000
@@ -64,8 +65,5 @@ class Outbox:
 
     async def _wait(self) -> None:
         self._wake.clear()
-        try:
-            async with asyncio.timeout(HEARTBEAT_S):
-                await self._wake.wait()
-        except TimeoutError:
+        if not await wait_at_most(self._wake, HEARTBEAT_S):
             self.put(FrameworkEvent(type="HEARTBEAT"))

@@ -16,6 +16,7 @@ from nomadpy.jobspec.schedules.periodic import is_launched, launch_after
 from nomadpy.models.jobs.job import Job
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConflictError, NomadError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.event_loop.task_pacing import in_steps
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.core import Core
@@ -99,11 +100,7 @@ class PeriodicJobs(Duty):
             wait_s = LOOK_AGAIN_S
             if self._heap:
                 wait_s = min(wait_s, max(0.0, (self._heap[0][0] - now_ns) / SECOND))
-            try:
-                async with asyncio.timeout(wait_s):
-                    await self._changed.wait()
-            except TimeoutError:
-                continue
+            await wait_at_most(self._changed, wait_s)
 
     @counted
     async def _launch(self, key: JobKey, due_ns: int) -> None:

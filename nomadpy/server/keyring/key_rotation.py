@@ -28,6 +28,7 @@ from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.pki.keyring import Keyring
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConfigError, CorruptionError, NomadError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.core import Core
 from nomadpy.server.csi.secrets import VolumeSecrets
@@ -93,10 +94,7 @@ class KeyRotation(Duty):
                 log.warning("root key maintenance failed", error=str(error) or type(error).__name__)
                 wait_s = RETRY_S
             wait_s = min(wait_s, self._until_publication())
-            try:
-                async with asyncio.timeout(wait_s):
-                    await self._changed.wait()
-            except TimeoutError:
+            if not await wait_at_most(self._changed, wait_s):
                 continue
             # A failed check must not retrigger itself immediately through its own changes.
             await asyncio.sleep(0)

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable
 
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.server.settings import ServerSettings
 
 Expired = Callable[[list[str]], Awaitable[None]]
@@ -119,11 +120,7 @@ class Heartbeats:
                 continue
             self._changed.clear()
             wait = self._heap[0][0] - now if self._heap else None
-            try:
-                async with asyncio.timeout(wait):
-                    await self._changed.wait()
-            except TimeoutError:
-                continue
+            await wait_at_most(self._changed, wait)
 
     def _set(self, node_id: str, seconds: float) -> None:
         deadline = self._clock.monotonic() + seconds

@@ -17,6 +17,7 @@ from nomadpy.fsm.commands import VariableUnlock
 from nomadpy.models.access.variable import StoredVariable
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError, NotLeaderError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.server.core import Core
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
@@ -128,11 +129,7 @@ class VariableLocks(Duty):
                 continue
             self._changed.clear()
             wait = None if not self._heap else max(0.0, self._heap[0][0] - now)
-            try:
-                async with asyncio.timeout(wait):
-                    await self._changed.wait()
-            except TimeoutError:
-                continue
+            await wait_at_most(self._changed, wait)
 
     @counted
     async def _end(self, key: VariableKey, timer: _Timer) -> None:

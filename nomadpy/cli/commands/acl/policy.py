@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import ApiError, CliError, ignoring_status
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import text
 from nomadpy.cli.core.id_lookup import note_hidden
@@ -137,13 +137,10 @@ def _roles_with(client: Client, policy: str) -> list[str]:
 
 def _is_management(client: Client) -> bool:
     """Return whether the caller has a management token. A task has a workload identity instead of a token."""
-    try:
+    with ignoring_status(404):
         token = client.get("/v1/acl/token/self", doing="reading token")
-    except ApiError as error:
-        if error.code == 404:
-            return False
-        raise
-    return bool(token["Type"] == "management")
+        return bool(token["Type"] == "management")
+    return False
 
 
 def _raise_rule_errors(rules: str, name: str, doing: str) -> None:

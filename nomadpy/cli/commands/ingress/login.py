@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 from typing import Any
 
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import CliError, ignoring_status
 from nomadpy.api_client.namespaces import requires_group_network
 from nomadpy.api_client.oidc_discovery import supported_scopes
 from nomadpy.cli.commands.ingress.middleware import define
@@ -146,12 +146,9 @@ def _scope(options: Options) -> str:
 
 
 def _variable(call: Call, path: str) -> dict[str, Any]:
-    try:
+    with ignoring_status(404):
         return dict(call.client.get(f"/v1/var/{path}", doing=f"reading {path}"))
-    except ApiError as error:
-        if error.code != 404:
-            raise
-        return {}
+    return {}
 
 
 def _store_secrets(call: Call, name: str, stored: dict[str, Any]) -> None:
