@@ -15,7 +15,7 @@ from nomadpy.agent.drivers.base import TaskPaths, translated
 from nomadpy.jobspec.config_expressions import evaluated, is_expression
 from nomadpy.jobspec.interpolate import interpolate, interpolate_value, lookup, references
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.jobs.job import TaskGroup
+from nomadpy.models.jobs.job import TaskGroup, find_group
 from nomadpy.models.jobs.resources import AllocatedTaskResources, PortMapping
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.nodes.node import Node, node_variables
@@ -142,9 +142,8 @@ def build(
 
 def group_of(alloc: Allocation) -> TaskGroup:
     """The allocation's task group. Raises LookupError when its job does not have it."""
-    for group in (alloc.job.task_groups if alloc.job is not None else None) or []:
-        if group.name == alloc.task_group:
-            return group
+    if group := find_group(alloc.job, alloc.task_group):
+        return group
     raise LookupError(f"allocation {alloc.id}: its job has no group {alloc.task_group!r}")
 
 

@@ -11,7 +11,6 @@ import contextlib
 import contextvars
 import errno
 import hashlib
-import ipaddress
 import socket
 import ssl
 import urllib.request
@@ -27,6 +26,7 @@ from yarl import URL
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
 from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.agent.urls import request_url
+from nomadpy.config.addresses import is_ip
 from nomadpy.pki.pem import system_context
 
 MAX_REDIRECTS = 10
@@ -71,9 +71,7 @@ class _Resolver(AbstractResolver):
 
 def check_host(host: str, settings: ArtifactSettings) -> None:
     """Raise ArtifactError if the host is a denied IP address. Hostnames are checked when they are resolved."""
-    try:
-        ipaddress.ip_address(host.partition("%")[0])
-    except ValueError:
+    if not is_ip(host.partition("%")[0]):
         try:
             # Forms such as 127.1 and 2130706433, which the HTTP client may connect to without resolving them.
             host = socket.inet_ntoa(socket.inet_aton(host))

@@ -11,13 +11,13 @@ does not send a token automatically.
 
 from __future__ import annotations
 
-import ipaddress
 import socket
 from urllib.parse import urlsplit
 
 from nomadpy.api.context import Api, ApiConfig
 from nomadpy.api.messages import Request
 from nomadpy.api.request import token_of
+from nomadpy.config.addresses import is_ip
 from nomadpy.runtime.errors import PermissionDeniedError
 
 _READS = frozenset({"GET", "HEAD", "OPTIONS"})
@@ -79,8 +79,4 @@ def _is_local(host: str) -> bool:
         return False
     if name in ("", "localhost", socket.gethostname().lower()) or name.endswith(".localhost"):
         return True
-    try:
-        ipaddress.ip_address(name)
-    except ValueError:
-        return False
-    return True
+    return is_ip(name)

@@ -16,7 +16,7 @@ from typing import Literal, NamedTuple
 from nomadpy.jobspec.dependencies import BATCH_TYPES, COMPLETE, HEALTHY, target_of
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import server_terminal
-from nomadpy.models.jobs.job import Dependency, Job, TaskGroup, TaskGroupSummary
+from nomadpy.models.jobs.job import Dependency, Job, TaskGroup, TaskGroupSummary, find_group
 from nomadpy.models.statuses import EVAL_TERMINAL
 from nomadpy.scheduler.reconcile.alloc_sets import has_finished
 from nomadpy.scheduler.reconcile.reschedule import next_reschedule, policy_of
@@ -293,8 +293,5 @@ def _given_up(alloc: Allocation, job: Job) -> bool:
     transition = alloc.desired_transition
     if transition is not None and (transition.force_reschedule or transition.reschedule):
         return False
-    group = next(
-        (candidate for candidate in job.task_groups or () if candidate.name == alloc.task_group),
-        None,
-    )
+    group = find_group(job, alloc.task_group)
     return group is not None and not next_reschedule(alloc, policy_of(job, group)).eligible

@@ -346,10 +346,8 @@ def _is_idle(work: Work) -> bool:
 
 def tasks_of(alloc: Allocation) -> list:  # type: ignore[type-arg]
     """The tasks of the allocation's group."""
-    for group in (alloc.job.task_groups if alloc.job else None) or []:
-        if group.name == alloc.task_group:
-            return group.tasks or []
-    return []
+    group = find_group(alloc.job, alloc.task_group)
+    return (group.tasks or []) if group else []
 
 
 def task_config(alloc: Allocation) -> dict:  # type: ignore[type-arg]
@@ -366,7 +364,5 @@ def by_hand(alloc: Allocation) -> bool:
 
 def min_healthy_s(alloc: Allocation) -> float:
     """How long the group's tasks must run to count as healthy."""
-    for group in (alloc.job.task_groups if alloc.job else None) or []:
-        if group.name == alloc.task_group and group.update is not None:
-            return group.update.min_healthy_time / 1e9
-    return 0.0
+    group = find_group(alloc.job, alloc.task_group)
+    return group.update.min_healthy_time / 1e9 if group and group.update else 0.0

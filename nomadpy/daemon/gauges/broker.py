@@ -6,6 +6,7 @@ import collections
 
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.gotime import to_ns
+from nomadpy.models.jobs.job import find_group
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.runtime.metrics import Registry
 from nomadpy.scheduler.reconcile.reschedule import fail_time, policy_of
@@ -76,10 +77,7 @@ class BrokerGauges:
 def _attempts(alloc: Allocation) -> tuple[int, int]:
     """Return the reschedules within the policy's interval, and its limit; zeros when there is no limit."""
     job = alloc.job
-    groups = job.task_groups if job is not None else None
-    group = next(
-        (candidate for candidate in groups or () if candidate.name == alloc.task_group), None
-    )
+    group = find_group(job, alloc.task_group)
     policy = policy_of(job, group) if job is not None and group is not None else None
     if policy is None or not policy.attempts:
         return 0, 0

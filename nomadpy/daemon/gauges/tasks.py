@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from nomadpy.daemon.gauges.jobs import labels_of_child
 from nomadpy.models.allocations.allocation import Allocation, TaskState
+from nomadpy.models.jobs.job import find_group
 from nomadpy.models.nodes.stats import CpuStats, MemoryStats, ResourceUsage
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import NomadError
@@ -156,12 +157,11 @@ class TaskGauges:
         if self._meta_keys is None or job is None:
             return {}
         meta = dict(job.meta or {})
-        for group in job.task_groups or ():
-            if group.name == alloc.task_group:
-                meta.update(group.meta or {})
-                for candidate in group.tasks or ():
-                    if candidate.name == task:
-                        meta.update(candidate.meta or {})
+        if group := find_group(job, alloc.task_group):
+            meta.update(group.meta or {})
+            for candidate in group.tasks or ():
+                if candidate.name == task:
+                    meta.update(candidate.meta or {})
         # Keys that differ only in these characters would produce duplicate labels, and Prometheus would
         # reject the scrape.
         return {

@@ -11,7 +11,7 @@ from nomadpy.models import calls
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.allocations.allocation import Allocation, DesiredTransition
 from nomadpy.models.envelope import Answer
-from nomadpy.models.jobs.job import TaskGroup
+from nomadpy.models.jobs.job import TaskGroup, find_group
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.replies import AllocStopResponse
@@ -199,9 +199,8 @@ class Allocs:
         # running on a node that reconnected. Only the client knows when it has ended.
         if alloc.client_status in CLIENT_ENDED or alloc.job is None:
             raise PermissionDeniedError(f"allocation {alloc_id} is terminal")
-        for group in alloc.job.task_groups or []:
-            if group.name == alloc.task_group:
-                return node, alloc, group
+        if group := find_group(alloc.job, alloc.task_group):
+            return node, alloc, group
         raise NotFoundError(f'allocation {alloc_id} has no group "{alloc.task_group}"')
 
     def _ca_key(self, now_ns: int) -> RootKey:

@@ -18,7 +18,7 @@ import msgspec
 
 from nomadpy.models.autoscaling.scaling import ScalingCheck, ScalingEvaluation, ScalingEvent
 from nomadpy.models.calls import JobScale
-from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.job import Job, TaskGroup, find_group
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
@@ -156,7 +156,7 @@ class Autoscaler(Duty):
         for key, watched in self._groups.items():
             if watched.services.isdisjoint(services):
                 continue
-            group = _group(snapshot.job(key[0], key[1]), key[2])
+            group = find_group(snapshot.job(key[0], key[1]), key[2])
             if group is None or group.count:
                 continue
             if watched.busy:
@@ -240,7 +240,7 @@ class Autoscaler(Duty):
         """Return False when connections wait for a change that could not be made."""
         snapshot = self._core.snapshot()
         job = snapshot.job(key[0], key[1])
-        group = _group(job, key[2])
+        group = find_group(job, key[2])
         if job is None or group is None or group.scaling is None:
             return True
         policy = watched.policy
@@ -439,8 +439,3 @@ def last_failure(events: Sequence[ScalingEvent], check: str) -> int:
         if (event.meta or {}).get("check") == check:
             return event.time if event.error else 0
     return 0
-
-
-def _group(job: Job | None, name: str) -> TaskGroup | None:
-    groups = (job.task_groups if job is not None else None) or []
-    return next((group for group in groups if group.name == name), None)

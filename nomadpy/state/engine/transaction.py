@@ -6,6 +6,8 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Any, TypeVar, cast
 
+from msgspec.structs import replace
+
 from nomadpy.state.engine.changes import Change
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import Rows, TableSpec, TableWriter
@@ -46,6 +48,12 @@ class Transaction(Reads):
         """Insert or replace a row."""
         before = self._writer(spec).put(key, row)
         self._note(spec.name, key, before, row)
+
+    def upsert(self, spec: TableSpec[K, V], key: K, row: V) -> None:
+        """Like `put`, but set the row's `modify_index`, and keep the `create_index` of the row that it replaces."""
+        before: Any = self.rows(spec).get(key)
+        created = self.index if before is None else before.create_index
+        self.put(spec, key, replace(cast(Any, row), create_index=created, modify_index=self.index))
 
     def insert(self, spec: TableSpec[K, V], rows: dict[K, V]) -> None:
         """Insert rows under keys that the table does not have."""

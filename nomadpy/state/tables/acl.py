@@ -28,10 +28,7 @@ def bootstrap(tx: Transaction, token: Token, *, reset: int = 0) -> None:
 def upsert_policies(tx: Transaction, policies: list[Policy]) -> None:
     """Insert or replace policies."""
     for policy in policies:
-        before = tx.acl_policy(policy.name)
-        created = tx.index if before is None else before.create_index
-        policy = msgspec.structs.replace(policy, create_index=created, modify_index=tx.index)
-        tx.put(schema.ACL_POLICIES, policy.name, policy)
+        tx.upsert(schema.ACL_POLICIES, policy.name, policy)
 
 
 def delete_policies(tx: Transaction, names: list[str]) -> None:
@@ -100,9 +97,7 @@ def upsert_roles(tx: Transaction, roles: list[Role]) -> None:
         same_name = tx.acl_role_by_name(role.name)
         if same_name is not None and same_name.id != role.id:
             raise InvalidRequestError(f"role with name {role.name} already exists")
-        created = tx.index if before is None else before.create_index
-        role = msgspec.structs.replace(role, create_index=created, modify_index=tx.index)
-        tx.put(schema.ACL_ROLES, role.id, role)
+        tx.upsert(schema.ACL_ROLES, role.id, role)
 
 
 def delete_roles(tx: Transaction, ids: list[str]) -> None:

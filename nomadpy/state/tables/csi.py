@@ -82,8 +82,7 @@ def set_attachment(tx: Transaction, row: Attachment, cas: int) -> None:
     for claim in row.uses:
         if (before is None or claim not in before.uses) and (other := blocker(tx, row, claim)):
             raise ConflictError(f'volume "{row.volume_id}" is in use on node {other.node_id}')
-    created = before.create_index if before else tx.index
-    tx.put(CSI_ATTACHMENTS, row.key, replace(row, create_index=created, modify_index=tx.index))
+    tx.upsert(CSI_ATTACHMENTS, row.key, row)
 
 
 def blocker(reads: Reads, row: Attachment, claim: Claim) -> Attachment | None:

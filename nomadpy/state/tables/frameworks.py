@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import msgspec
-
 from nomadpy.models.frameworks.framework import Framework, FrameworkKey, FrameworkRole
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, PermissionDeniedError
 from nomadpy.state import schema
@@ -29,9 +27,7 @@ def upsert(tx: Transaction, framework: Framework) -> None:
         raise InvalidRequestError(
             f"a cluster has at most {MAX_FRAMEWORKS} frameworks: tear down one that is not needed"
         )
-    created = tx.index if before is None else before.create_index
-    stored = msgspec.structs.replace(framework, create_index=created, modify_index=tx.index)
-    tx.put(schema.FRAMEWORKS, key, stored)
+    tx.upsert(schema.FRAMEWORKS, key, framework)
 
 
 def delete(tx: Transaction, key: FrameworkKey, reason: str) -> None:
@@ -55,9 +51,7 @@ def upsert_role(tx: Transaction, role: FrameworkRole) -> None:
     if before is None and len(tx.rows(schema.FRAMEWORK_ROLES)) >= MAX_ROLES:
         raise InvalidRequestError(f"a cluster has at most {MAX_ROLES} roles: delete one first")
     _check_members(tx, role.name, role)
-    created = tx.index if before is None else before.create_index
-    stored = msgspec.structs.replace(role, create_index=created, modify_index=tx.index)
-    tx.put(schema.FRAMEWORK_ROLES, role.name, stored)
+    tx.upsert(schema.FRAMEWORK_ROLES, role.name, role)
 
 
 def delete_role(tx: Transaction, name: str) -> None:

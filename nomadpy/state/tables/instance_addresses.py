@@ -8,7 +8,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.jobs.job import TaskGroup
+from nomadpy.models.jobs.job import TaskGroup, find_group
 from nomadpy.models.jobs.resources import PortMapping
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.network.addresses import destination_of, is_host_local
@@ -79,8 +79,7 @@ def scope_of(reads: Reads, row: ServiceRegistration) -> Scope:
     subnet = node_subnet(reads, row.node_id)
     if subnet is not None and contains(subnet.subnet, row.address):
         return "cluster"
-    groups = (alloc.job.task_groups if alloc.job else None) or ()
-    group = next((candidate for candidate in groups if candidate.name == alloc.task_group), None)
+    group = find_group(alloc.job, alloc.task_group)
     return "node" if group is not None and _is_on_local_bridge(alloc, group, row.address) else ""
 
 

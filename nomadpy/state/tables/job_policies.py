@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import msgspec
-
 from nomadpy.models.access.job_policy import SentinelPolicy
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 from nomadpy.state.engine.transaction import Transaction
@@ -20,9 +18,7 @@ def upsert(tx: Transaction, policy: SentinelPolicy) -> None:
         raise InvalidRequestError(
             f"there are {MAX_POLICIES} policies, which is the limit: delete one, or join two with &&"
         )
-    created = tx.index if existing is None else existing.create_index
-    stored = msgspec.structs.replace(policy, create_index=created, modify_index=tx.index)
-    tx.put(JOB_POLICIES, policy.name, stored)
+    tx.upsert(JOB_POLICIES, policy.name, policy)
 
 
 def delete(tx: Transaction, name: str) -> None:

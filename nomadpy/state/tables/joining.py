@@ -23,9 +23,7 @@ def set_node_authority(tx: Transaction, authority: RootKey) -> None:
         raise ConflictError(
             "the cluster already has a different CA. To replace it, run `nomadpy cluster rotate-ca`"
         )
-    created = tx.index if existing is None else existing.create_index
-    authority = msgspec.structs.replace(authority, create_index=created, modify_index=tx.index)
-    tx.put(schema.NODE_AUTHORITY, schema.ONLY, authority)
+    tx.upsert(schema.NODE_AUTHORITY, schema.ONLY, authority)
 
 
 def upsert_join_token(tx: Transaction, token: JoinToken) -> None:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-import msgspec
-
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.quotas.usage import PRESENT
@@ -25,10 +23,7 @@ def upsert(tx: Transaction, namespaces: Iterable[Namespace]) -> None:
                 f'namespace "{namespace.name}" names quota "{namespace.quota}", which does not exist: '
                 "make it first (nomadpy quota apply)"
             )
-        before = tx.namespace(namespace.name)
-        created = tx.index if before is None else before.create_index
-        stored = msgspec.structs.replace(namespace, create_index=created, modify_index=tx.index)
-        tx.put(schema.NAMESPACES, namespace.name, stored)
+        tx.upsert(schema.NAMESPACES, namespace.name, namespace)
         if namespace.team:
             delete_grants(tx, namespace.name)
 

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-import msgspec
-
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import client_terminal, server_terminal, terminal
 from nomadpy.models.jobs.resources import AllocatedResources
@@ -28,10 +26,7 @@ from nomadpy.state.reads import Reads
 def upsert(tx: Transaction, quotas: Iterable[QuotaSpec]) -> None:
     """Insert or replace quotas. Existing usage above a lowered limit is kept, but cannot grow."""
     for quota in quotas:
-        before = tx.quota(quota.name)
-        created = tx.index if before is None else before.create_index
-        stored = msgspec.structs.replace(quota, create_index=created, modify_index=tx.index)
-        tx.put(schema.QUOTAS, quota.name, stored)
+        tx.upsert(schema.QUOTAS, quota.name, quota)
 
 
 def delete(tx: Transaction, names: Iterable[str]) -> None:

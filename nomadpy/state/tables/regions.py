@@ -8,8 +8,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-import msgspec
-
 from nomadpy.models.cluster.regions import RegionServer, RowKey, SharedRows
 from nomadpy.state import schema
 from nomadpy.state.engine.transaction import Transaction
@@ -60,10 +58,7 @@ def set_servers(tx: Transaction, region: str, servers: list[RegionServer]) -> No
 def put_copies(tx: Transaction, source: str, rows: SharedRows) -> None:
     """Store rows of the cluster `source`, with indexes of this region's log."""
     for key, row in keyed(rows):
-        before = row_at(tx, key)
-        created = tx.index if before is None else before.create_index
-        stored = msgspec.structs.replace(row, create_index=created, modify_index=tx.index)
-        tx.put(schema.TABLES[key[0]], key[1], stored)
+        tx.upsert(schema.TABLES[key[0]], key[1], row)
         tx.put(schema.COPIES, key, source)
 
 

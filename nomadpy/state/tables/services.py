@@ -54,12 +54,7 @@ def put(tx: Transaction, row: ServiceRegistration) -> None:
     """Insert or replace a registration, unless it is unchanged."""
     before = tx.service(row.namespace, row.id)
     if not _same(before, row):
-        stored = msgspec.structs.replace(
-            row,
-            create_index=tx.index if before is None else before.create_index,
-            modify_index=tx.index,
-        )
-        tx.put(schema.SERVICES, (row.namespace, row.id), stored)
+        tx.upsert(schema.SERVICES, (row.namespace, row.id), row)
 
 
 def details_of(state: Reads, row: ServiceRegistration) -> ServiceDetails | None:

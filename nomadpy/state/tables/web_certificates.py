@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-import msgspec
-
 from nomadpy.models.network.certificates import CertificateKey, StoredCertificate
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.state import schema
@@ -33,10 +31,7 @@ def write(
                 raise ConflictError("the root key was rotated at the same time; try again")
         if before is None:
             _check_new(tx, row)
-        stored = msgspec.structs.replace(
-            row, create_index=before.create_index if before else tx.index, modify_index=tx.index
-        )
-        tx.put(schema.WEB_CERTIFICATES, row.key, stored)
+        tx.upsert(schema.WEB_CERTIFICATES, row.key, row)
     retire_rekeyed(tx)
 
 
