@@ -17,7 +17,7 @@ from __future__ import annotations
 import functools
 
 from nomadpy.fsm.commands import Command
-from nomadpy.runtime.errors import LogFormatError
+from nomadpy.runtime.errors import InvalidRequestError, LogFormatError
 
 LOWEST = 1
 HIGHEST = 13
@@ -75,3 +75,9 @@ def check_readable(version: int, reads: Formats, what: str) -> None:
             "that the other servers run. To downgrade a finalized cluster, restore a snapshot from before the finalization "
             "into new servers"
         )
+
+
+def require_format(feature: str, needed: int, current: int) -> None:
+    """Raise InvalidRequestError if the cluster's log format is too old for a feature."""
+    if current < needed:
+        raise InvalidRequestError(needs_finalization(feature, needed, current))

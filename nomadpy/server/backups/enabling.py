@@ -17,7 +17,7 @@ from nomadpy.backups.encryption import BackupKeys
 from nomadpy.backups.s3 import StorageError
 from nomadpy.config.integrations import cluster_settings as settings
 from nomadpy.fsm.commands import ClusterSettingsWrite
-from nomadpy.fsm.formats import needs_finalization
+from nomadpy.fsm.formats import require_format
 from nomadpy.models.cluster.backup_calls import BackupWrite, StorageCheck, TaskResult
 from nomadpy.models.cluster.backups import POLICY_FORMAT, BackupChange, BackupsEnabled, Storage
 from nomadpy.models.envelope import Answer
@@ -49,10 +49,7 @@ class Enabling:
     async def enable(self, request: BackupWrite) -> Answer:
         """Store the policy, and request backups and tests. The encryption keys never change."""
         change, state = request.change, self._core.snapshot()
-        if state.log_format() < POLICY_FORMAT:
-            raise InvalidRequestError(
-                needs_finalization("a backup policy", POLICY_FORMAT, state.log_format())
-            )
+        require_format("a backup policy", POLICY_FORMAT, state.log_format())
         _validate(change)
         previous = load_secrets(self._store, state) if policy_of(state).url else None
         if (storage := change.storage or (previous.storage if previous else None)) is None:

@@ -8,7 +8,7 @@ from cryptography import x509
 
 from nomadpy.config.integrations import cluster_settings as rules
 from nomadpy.fsm.commands import ClusterSettingsWrite
-from nomadpy.fsm.formats import needs_finalization
+from nomadpy.fsm.formats import needs_finalization, require_format
 from nomadpy.models import calls
 from nomadpy.models.cluster.settings import (
     APPLIED_ATTRIBUTE,
@@ -66,10 +66,7 @@ class SettingsEndpoints:
     async def update(self, _: CallContext, request: SettingsWrite) -> Answer:
         """Apply a whole change or none of it."""
         change, snapshot = request.change, self._core.snapshot()
-        if snapshot.log_format() < SETTINGS_FORMAT:
-            raise InvalidRequestError(
-                needs_finalization("a cluster-wide setting", SETTINGS_FORMAT, snapshot.log_format())
-            )
+        require_format("a cluster-wide setting", SETTINGS_FORMAT, snapshot.log_format())
         if len(change.unset) > _MAX_UNSET:
             raise InvalidRequestError(f"a request can unset up to {_MAX_UNSET} settings")
         stored = sorted(row.name for row in values(snapshot.rows(CLUSTER_SETTINGS)))

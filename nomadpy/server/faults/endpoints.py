@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from nomadpy.fsm.commands import AlertSilenceSet
-from nomadpy.fsm.formats import needs_finalization
+from nomadpy.fsm.formats import require_format
 from nomadpy.models import calls
 from nomadpy.models.calls.diagnostics import NodeFaultNotice, NodeFaultPolicy
 from nomadpy.models.calls.service_faults import ServiceFaultWrite
@@ -16,7 +16,7 @@ from nomadpy.rpc.authorization import namespace_of
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import faults as methods
 from nomadpy.runtime import logs
-from nomadpy.runtime.errors import ConflictError, InvalidRequestError
+from nomadpy.runtime.errors import ConflictError
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.alerts.problems import MAX_TEXT, digest
 from nomadpy.server.core import Core
@@ -124,10 +124,7 @@ class FaultEndpoints:
         return self._core.snapshot()
 
     def _new_fault(self, request: ServiceFaultWrite, fault_id: str) -> StoredFault:
-        if (current := self._core.log_format()) < SERVICE_FAULTS_FORMAT:
-            raise InvalidRequestError(
-                needs_finalization("a fault on a service", SERVICE_FAULTS_FORMAT, current)
-            )
+        require_format("a fault on a service", SERVICE_FAULTS_FORMAT, self._core.log_format())
         return new_fault(self._core.snapshot(), namespace_of(request), request.spec, fault_id)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from nomadpy.fsm.formats import needs_finalization
+from nomadpy.fsm.formats import needs_finalization, require_format
 from nomadpy.jobspec.schedules import cron
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models.nodes.host_volume import (
@@ -135,8 +135,7 @@ def check_backup_policy(snapshot: Snapshot, volume: HostVolume, before: HostVolu
     policy = volume.backup
     if policy is None:
         return
-    if (current := snapshot.log_format()) < BACKUP_FORMAT:
-        raise InvalidRequestError(needs_finalization("a backup block", BACKUP_FORMAT, current))
+    require_format("a backup block", BACKUP_FORMAT, snapshot.log_format())
     problems = []
     if problem := cron.error_of(policy.schedule):
         problems.append(f"schedule: {problem}")

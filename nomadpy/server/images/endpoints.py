@@ -10,7 +10,7 @@ import functools
 import msgspec
 
 from nomadpy.fsm.commands import ImageDelete, ImagePush, ImageUpdate
-from nomadpy.fsm.formats import needs_finalization
+from nomadpy.fsm.formats import require_format
 from nomadpy.models import calls
 from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.calls.images import (
@@ -135,10 +135,7 @@ class Images:
     async def push(self, _: CallContext, request: ImagePushRequest) -> Answer:
         """Start or resume an upload, and report the missing blobs. When none is missing, the image is complete."""
         core, manifest = self._core, request.manifest
-        if core.log_format() < IMAGES_FORMAT:
-            raise InvalidRequestError(
-                needs_finalization("pushing an image", IMAGES_FORMAT, core.log_format())
-            )
+        require_format("pushing an image", IMAGES_FORMAT, core.log_format())
         check_manifest(manifest)
         image, result = await self._receive(
             Image(

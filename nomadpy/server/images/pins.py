@@ -7,7 +7,7 @@ import weakref
 
 import msgspec
 
-from nomadpy.fsm.formats import needs_finalization
+from nomadpy.fsm.formats import require_format
 from nomadpy.models import calls
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import client_terminal
@@ -145,10 +145,7 @@ class ImagePins:
     def _nodes(self, namespace: str, allocs: list[Allocation]) -> list[str]:
         """Return the nodes that can look up the namespace's tags, best first. Raises InvalidRequestError during an upgrade."""
         state = self._core.snapshot()
-        if state.log_format() < PINS_FORMAT:
-            raise InvalidRequestError(
-                needs_finalization("pinning", PINS_FORMAT, state.log_format())
-            )
+        require_format("pinning", PINS_FORMAT, state.log_format())
         row = state.namespace(namespace)
         pools = row.node_pool_configuration if row else None
         nodes = [

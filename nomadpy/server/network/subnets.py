@@ -6,7 +6,7 @@ import ipaddress
 import re
 
 from nomadpy.fsm import commands
-from nomadpy.fsm.formats import needs_finalization
+from nomadpy.fsm.formats import require_format
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.network.overlay import (
@@ -117,10 +117,7 @@ class NodeSubnets:
 
     def _finalized(self) -> Snapshot:
         snapshot = self._core.snapshot()
-        if (current := snapshot.log_format()) < SINCE_FORMAT:
-            raise InvalidRequestError(
-                needs_finalization("the cluster network", SINCE_FORMAT, current)
-            )
+        require_format("the cluster network", SINCE_FORMAT, snapshot.log_format())
         return snapshot
 
 

@@ -12,7 +12,7 @@ from nomadpy.backups.selection import (
     preferred,
     why_skipped,
 )
-from nomadpy.fsm.formats import needs_finalization
+from nomadpy.fsm.formats import require_format
 from nomadpy.jobspec.data_mounts import data_mounts
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.jobs.stack_meta import STACK_KEY
@@ -38,8 +38,7 @@ class BackupChoice(NamedTuple):
 
 def check_recoverable(snapshot: Snapshot, volume: HostVolume) -> None:
     """Raise InvalidRequestError or ConflictError unless the volume's node, or its directory there, is lost."""
-    if (current := snapshot.log_format()) < RECOVERY_FORMAT:
-        raise InvalidRequestError(needs_finalization("volume recovery", RECOVERY_FORMAT, current))
+    require_format("volume recovery", RECOVERY_FORMAT, snapshot.log_format())
     if volume.deleting or volume.state == PENDING:
         raise ConflictError("the volume is being created or deleted")
     if not volume.plugin_id:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from nomadpy.fsm.formats import needs_finalization
+from nomadpy.fsm.formats import require_format
 from nomadpy.models import calls
 from nomadpy.models.calls.volume_replicas import ReplicationWrite
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer
@@ -49,8 +49,7 @@ class ReplicationEndpoints:
     async def set_policy(self, _: CallContext, request: ReplicationWrite) -> Answer:
         """Store a policy, which also starts a copy, and return the status."""
         snapshot, volume = self._core.snapshot(), self._volumes.find(request)
-        if (current := snapshot.log_format()) < REPLICA_FORMAT:
-            raise InvalidRequestError(needs_finalization("replication", REPLICA_FORMAT, current))
+        require_format("replication", REPLICA_FORMAT, snapshot.log_format())
         check_replication(volume, request.policy)
         if request.policy.enabled and (database := database_of(self._keyring, snapshot, volume)):
             raise InvalidRequestError(

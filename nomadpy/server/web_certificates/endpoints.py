@@ -8,7 +8,7 @@ import re
 import msgspec
 
 from nomadpy.fsm.commands import WebCertificatesWrite
-from nomadpy.fsm.formats import needs_finalization
+from nomadpy.fsm.formats import require_format
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.network.certificates import (
@@ -82,10 +82,7 @@ class WebCertificates:
     async def upload(self, _: CallContext, request: CertificateWrite) -> Answer:
         """Create or replace an uploaded certificate."""
         upload, core = request.upload, self._core
-        if core.log_format() < CERTIFICATES_FORMAT:
-            raise InvalidRequestError(
-                needs_finalization("an ingress certificate", CERTIFICATES_FORMAT, core.log_format())
-            )
+        require_format("an ingress certificate", CERTIFICATES_FORMAT, core.log_format())
         if not _NAME.fullmatch(upload.name) or upload.name in ("acme", "cluster"):
             raise InvalidRequestError(
                 'a certificate\'s name must be 1 to 128 letters, digits, dots, hyphens or underscores, other than "acme" and "cluster"'
