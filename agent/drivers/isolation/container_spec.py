@@ -147,6 +147,8 @@ def bundle_config(container: Container) -> dict[str, Any]:
                 "ambient": ambient,
             },
             "noNewPrivileges": True,
+            # An inherited -1000 would keep the kernel from killing the task at its memory limit.
+            "oomScoreAdj": 0,
         },
         "root": {"path": container.root},
         **({"hostname": container.hostname} if container.hostname else {}),

@@ -249,3 +249,16 @@ def disk(tmp_path: Path):
     subprocess.run(["mount", "-t", "tmpfs", "tmpfs", path], check=True)
     yield path
     subprocess.run(["umount", "-l", path], check=True)
+
+
+@pytest.mark.real_time
+async def test_a_task_does_not_inherit_the_agents_oom_score(tmp_path: Path) -> None:
+    """Under `OOMScoreAdjust=-1000`, the kernel could not kill a task at its memory limit."""
+    driver, runtime = make_driver(), open_to_all(tmp_path) / "runtime"
+    await driver.fingerprint()
+    # The fork server outlives tests, so a wrapper sets the score that the runtime would inherit.
+    runtime.write_text(f'#!/bin/sh\nexec choom -n 500 -- {driver._runtime} "$@"\n')
+    runtime.chmod(0o755)
+    driver._runtime = str(runtime)
+    assert await run(driver, make_task(tmp_path, "cat /proc/self/oom_score_adj")) == 0
+    assert log_text(tmp_path) == "0\n"
