@@ -75,7 +75,7 @@ def token_url(challenges: Iterable[str], repository: str = "") -> str | None:
     fields = {name.lower(): value.strip('"') for name, value in re.findall(_PARAMETER, bearer[1])}
     scopes = fields.get("scope", f"repository:{repository}:pull" if repository else "").split()
     query = urlencode({"service": fields.get("service", ()), "scope": scopes}, doseq=True)
-    realm = urlsplit(fields.get("realm", ""))
+    realm = urlsplit(str(fields.get("realm", "")))
     return realm._replace(query="&".join(filter(None, (realm.query, query)))).geturl()
 
 

@@ -7,7 +7,11 @@ from collections.abc import Iterator
 
 @contextlib.contextmanager
 def open_fd(
-    path: str | os.PathLike[str], flags: int, mode: int = 0o777, *, dir_fd: int | None = None
+    path: str | bytes | os.PathLike[str],
+    flags: int,
+    mode: int = 0o777,
+    *,
+    dir_fd: int | None = None,
 ) -> Iterator[int]:
     """Like `os.open`, but close the descriptor on exit."""
     descriptor = os.open(path, flags, mode, dir_fd=dir_fd)

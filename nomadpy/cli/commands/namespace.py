@@ -6,11 +6,12 @@ import os
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
-from nomadpy.api_client.errors import ApiError, CliError, ignoring_status
+from nomadpy.api_client.errors import ApiError, ignoring_status
 from nomadpy.cli.commands import namespace_team
 from nomadpy.cli.core.command import JSON, TEMPLATE, Call, command
 from nomadpy.cli.core.flags import Flag, text
-from nomadpy.cli.core.output import pairs, say, say_json, section, table, warn
+from nomadpy.cli.core.id_lookup import find_by_name, name_table
+from nomadpy.cli.core.output import pairs, say, say_json, section, warn
 from nomadpy.cli.files.spec_file import Field, Part, Schema, number, read_spec, texts, truth
 from nomadpy.cli.files.spec_file import pairs as map_of_texts
 from nomadpy.cli.files.spec_file import text as text_field
@@ -174,7 +175,7 @@ def list_(call: Call) -> int:
     """List namespaces."""
     rows = call.client.get("/v1/namespaces", doing="retrieving namespaces")
     if not call.formatted(rows):
-        say(_table(rows))
+        say(name_table(rows))
     return 0
 
 
@@ -186,7 +187,7 @@ def list_(call: Call) -> int:
 )
 def inspect(call: Call) -> int:
     """Print a namespace as JSON."""
-    namespace = _find(call.client, call.operand())
+    namespace = find_by_name(call.client, "namespace", call.operand())
     if not call.formatted(namespace):
         say_json(namespace)
     return 0
@@ -200,7 +201,7 @@ def inspect(call: Call) -> int:
 )
 def status(call: Call) -> int:
     """Show a namespace."""
-    namespace = _find(call.client, call.operand())
+    namespace = find_by_name(call.client, "namespace", call.operand())
     if call.formatted(namespace):
         return 0
     basics = [
@@ -264,27 +265,8 @@ def _claim_rules(config: Row | None, kind: str) -> list[tuple[str, str]]:
     return [(f"{kind} Allowed", "<none>"), *rules] if allows_none else rules
 
 
-def _table(rows: list[Row]) -> str:
-    return table("Name|Description", [[row["Name"], row["Description"]] for row in rows])
-
-
 def _known(client: Client, name: str) -> Row | None:
     with ignoring_status(404):
         namespace: Row = client.get(f"/v1/namespace/{escaped(name)}", doing="looking up namespace")
         return namespace
     return None
-
-
-def _find(client: Client, prefix: str) -> Row:
-    """Return the namespace with this name or unique prefix. Raises CliError."""
-    rows: list[Row] = client.get(
-        "/v1/namespaces", {"prefix": prefix}, doing="retrieving namespaces"
-    )
-    matches = [row for row in rows if row["Name"] == prefix] or rows
-    if not matches:
-        raise CliError(
-            f'Namespace "{prefix}" not found. To list namespaces, run: nomadpy namespace list'
-        )
-    if len(matches) > 1:
-        raise CliError(f"Prefix matched multiple namespaces\n\n{_table(matches)}")
-    return matches[0]

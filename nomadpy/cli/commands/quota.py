@@ -6,9 +6,9 @@ import json
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
-from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag
+from nomadpy.cli.core.id_lookup import find_by_name, name_table
 from nomadpy.cli.core.output import pairs, say, say_json, section, table, warn
 from nomadpy.cli.files.spec_file import Field, Part, Schema, mebibytes, number, read_spec, text
 from nomadpy.local.text_input import write_new
@@ -155,7 +155,7 @@ def list_(call: Call) -> int:
     """List quotas."""
     rows = call.client.get("/v1/quotas", doing="retrieving quotas")
     if not call.formatted(rows):
-        say(_table(rows) if rows else "No quotas found")
+        say(name_table(rows) if rows else "No quotas found")
     return 0
 
 
@@ -167,7 +167,7 @@ def list_(call: Call) -> int:
 )
 def inspect(call: Call) -> int:
     """Print a quota and its usage as JSON."""
-    quota = _find(call.client, call.operand())
+    quota = find_by_name(call.client, "quota", call.operand())
     usage = _usage(call.client, quota["Name"])
     usages = {limit["Region"]: usage for limit in (quota["Limits"] or [])[:1]}
     report = {"Spec": quota, "Usages": usages}
@@ -184,7 +184,7 @@ def inspect(call: Call) -> int:
 )
 def status(call: Call) -> int:
     """Show a quota's limits and usage."""
-    quota = _find(call.client, call.operand())
+    quota = find_by_name(call.client, "quota", call.operand())
     if call.formatted(quota):
         return 0
     spaces = call.client.get("/v1/namespaces", doing="retrieving namespaces")
@@ -246,18 +246,3 @@ def _format_limit(limit: int | None) -> str:
 def _usage(client: Client, name: str) -> Row:
     usage: Row = client.get(f"/v1/quota/usage/{escaped(name)}", doing="retrieving quota usage")
     return usage
-
-
-def _table(rows: list[Row]) -> str:
-    return table("Name|Description", [[row["Name"], row["Description"]] for row in rows])
-
-
-def _find(client: Client, prefix: str) -> Row:
-    """Return the quota with this name or unique prefix. Raises CliError."""
-    rows: list[Row] = client.get("/v1/quotas", {"prefix": prefix}, doing="retrieving quotas")
-    matches = [row for row in rows if row["Name"] == prefix] or rows
-    if not matches:
-        raise CliError(f'Quota "{prefix}" not found. To list quotas, run: nomadpy quota list')
-    if len(matches) > 1:
-        raise CliError(f"Prefix matched multiple quotas\n\n{_table(matches)}")
-    return matches[0]

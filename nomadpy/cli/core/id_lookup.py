@@ -77,6 +77,25 @@ def _with_prefix(client: Client, path: str, typed: str, kind: str, key: str) -> 
     return [row for row in matches if row[key] == typed] or matches
 
 
+def find_by_name(client: Client, kind: str, prefix: str) -> Row:
+    """Return the "namespace", "node pool" or "quota" with this name or unique prefix. Raises CliError."""
+    path = f"/v1/{kind.replace(' ', '/')}s"
+    rows: list[Row] = client.get(path, {"prefix": prefix}, doing=f"retrieving {kind}s")
+    matches = [row for row in rows if row["Name"] == prefix] or rows
+    if not matches:
+        raise CliError(
+            f'{kind.capitalize()} "{prefix}" not found. To list {kind}s, run: nomadpy {kind} list'
+        )
+    if len(matches) > 1:
+        raise CliError(f"Prefix matched multiple {kind}s\n\n{name_table(matches)}")
+    return matches[0]
+
+
+def name_table(rows: list[Row]) -> str:
+    """Format objects as their names and descriptions."""
+    return table("Name|Description", [[row["Name"], row["Description"]] for row in rows])
+
+
 def rows_named(client: Client, path: str, name: str) -> list[Row]:
     """Return the objects in a list that have this name."""
     return [row for row in client.get(path, doing=f'looking up "{name}"') if row["Name"] == name]

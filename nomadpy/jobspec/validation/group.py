@@ -12,6 +12,7 @@ from nomadpy.jobspec.validation.task import task_errors
 from nomadpy.models.allocations import interruptions
 from nomadpy.models.allocations.lease import MIN_LEASE_S
 from nomadpy.models.autoscaling.scaling import ScalingPolicy
+from nomadpy.models.csi.volume import ACCESS_MODES as CSI_ACCESS
 from nomadpy.models.jobs.job import (
     DisconnectStrategy,
     Job,
@@ -35,13 +36,6 @@ HOST_ACCESS = (
     "single-node-writer",
     "single-node-single-writer",
     "single-node-multi-writer",
-)
-CSI_ACCESS = (
-    "single-node-reader-only",
-    "single-node-writer",
-    "multi-node-reader-only",
-    "multi-node-single-writer",
-    "multi-node-multi-writer",
 )
 ATTACHMENTS = ("file-system", "block-device")
 

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 from nomadpy.config.urls import is_web_url
 from nomadpy.models.cluster.alerts import AlertChannelSpec, Reach
 from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.state.catalog.nodes import host_of
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import JOB_POLICIES
 
@@ -72,9 +73,9 @@ def classify(spec: AlertChannelSpec, *, restricted: bool) -> tuple[str, str]:
 
 def reach_of(state: Snapshot, namespace: str, server_addresses: Iterable[str]) -> Reach:
     """Return the limits of a restricted channel. The cluster's hosts trust each other, so their public addresses are denied."""
-    denied = [_host(address) for address in server_addresses]
+    denied = [host_of(address) for address in server_addresses]
     for node in state.nodes():
-        denied.append(_host(node.http_addr))
+        denied.append(host_of(node.http_addr))
         denied += [
             value
             for name, value in (node.attributes or {}).items()
@@ -85,10 +86,6 @@ def reach_of(state: Snapshot, namespace: str, server_addresses: Iterable[str]) -
     return Reach(
         allowed=tuple(dict.fromkeys(_egress(state, namespace))), denied=tuple(dict.fromkeys(denied))
     )
-
-
-def _host(address: str) -> str:
-    return address.rpartition(":")[0].strip("[]")
 
 
 def _egress(state: Snapshot, name: str) -> Iterator[str]:

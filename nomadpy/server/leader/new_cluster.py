@@ -11,7 +11,7 @@ from nomadpy.fsm.commands import (
     RootKeyUpsert,
     SchedulerConfigSet,
 )
-from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
+from nomadpy.models.cluster.operator import SchedulerConfiguration
 from nomadpy.models.network.overlay import SINCE_FORMAT, ClusterNetwork
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
@@ -19,17 +19,12 @@ from nomadpy.server.core import Core
 from nomadpy.server.keyring.key_rotation import KeyRotation
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
+from nomadpy.state.reads import DEFAULT_AUTOPILOT
 from nomadpy.state.tables.node_subnets import cluster_network
 
 log = logs.get(__name__)
 
 RETRY_S = 1.0
-_AUTOPILOT = AutopilotConfiguration(
-    cleanup_dead_servers=True,
-    last_contact_threshold="200ms",
-    max_trailing_logs=250,
-    server_stabilization_time="10s",
-)
 
 
 class NewCluster(Duty):
@@ -72,7 +67,7 @@ class NewCluster(Duty):
         ):
             await core.propose(ClusterNetworkSet(config=network, cas=0))
         if snapshot.autopilot_config().create_index == 0:
-            await core.propose(AutopilotConfigSet(config=_AUTOPILOT, cas=None))
+            await core.propose(AutopilotConfigSet(config=DEFAULT_AUTOPILOT, cas=None))
         if snapshot.scheduler_config().create_index == 0:
             config = SchedulerConfiguration(
                 scheduler_algorithm=core.settings.scheduler_algorithm,

@@ -24,10 +24,8 @@ def upsert_methods(tx: Transaction, methods: list[AuthMethod]) -> None:
             method,
             create_time=now if before is None else before.create_time,
             modify_time=now,
-            create_index=tx.index if before is None else before.create_index,
-            modify_index=tx.index,
         )
-        tx.put(schema.ACL_AUTH_METHODS, method.name, method)
+        tx.upsert(schema.ACL_AUTH_METHODS, method.name, method)
 
 
 def delete_methods(tx: Transaction, names: list[str]) -> None:
@@ -56,10 +54,8 @@ def upsert_rules(tx: Transaction, rules: list[BindingRule]) -> None:
             rule,
             create_time=now if before is None else before.create_time,
             modify_time=now,
-            create_index=tx.index if before is None else before.create_index,
-            modify_index=tx.index,
         )
-        tx.put(schema.ACL_BINDING_RULES, rule.id, rule)
+        tx.upsert(schema.ACL_BINDING_RULES, rule.id, rule)
 
 
 def delete_rules(tx: Transaction, ids: list[str]) -> None:

@@ -5,13 +5,13 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.job.rows import jobs_table
 from nomadpy.cli.commands.node.status import nodes_table
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
-from nomadpy.cli.core.id_lookup import note_hidden
+from nomadpy.cli.core.id_lookup import find_by_name, name_table, note_hidden
 from nomadpy.cli.core.output import duration, pairs, say, section, stamp, table
 from nomadpy.cli.files.spec_file import Field, Part, Schema, read_spec, truth
 from nomadpy.cli.files.spec_file import pairs as map_of_texts
@@ -109,7 +109,7 @@ def delete(call: Call) -> int:
 )
 def info(call: Call) -> int:
     """Show a node pool."""
-    pool = _find(call.client, call.operand())
+    pool = find_by_name(call.client, "node pool", call.operand())
     if call.formatted(pool):
         return 0
     lifetime = duration(pool["NodeIdentityTTL"])
@@ -169,7 +169,7 @@ def init(call: Call) -> int:
 )
 def jobs(call: Call) -> int:
     """List the jobs in a node pool."""
-    pool = _find(call.client, call.operand())
+    pool = find_by_name(call.client, "node pool", call.operand())
     path = f"/v1/node/pool/{escaped(pool['Name'])}/jobs"
     rows = call.client.get(path, _page(call), doing="querying node pool jobs")
     if not call.formatted(rows):
@@ -208,7 +208,7 @@ def list_(call: Call) -> int:
     """List node pools."""
     rows = call.client.get("/v1/node/pools", _page(call), doing="querying node pools")
     if not call.formatted(rows):
-        say(_table(rows))
+        say(name_table(rows))
     if not rows:
         note_hidden(call.client, "node pools without a node_pool rule")
     return 0
@@ -222,7 +222,7 @@ def list_(call: Call) -> int:
 )
 def nodes(call: Call) -> int:
     """List the nodes in a node pool."""
-    pool = _find(call.client, call.operand())
+    pool = find_by_name(call.client, "node pool", call.operand())
     path = f"/v1/node/pool/{escaped(pool['Name'])}/nodes"
     rows = call.client.get(path, _page(call), doing="querying node pool nodes")
     if not call.formatted(rows):
@@ -237,22 +237,3 @@ def _page(call: Call) -> Row:
         "per_page": options.number("per-page"),
         "next_token": options.text("page-token") or None,
     }
-
-
-def _table(rows: list[Row]) -> str:
-    return table("Name|Description", [[row["Name"], row["Description"]] for row in rows])
-
-
-def _find(client: Client, prefix: str) -> Row:
-    """Return the node pool with this name or unique prefix. Raises CliError."""
-    rows: list[Row] = client.get(
-        "/v1/node/pools", {"prefix": prefix}, doing="retrieving node pools"
-    )
-    matches = [row for row in rows if row["Name"] == prefix] or rows
-    if not matches:
-        raise CliError(
-            f'Node pool "{prefix}" not found. To list node pools, run: nomadpy node pool list'
-        )
-    if len(matches) > 1:
-        raise CliError(f"Prefix matched multiple node pools\n\n{_table(matches)}")
-    return matches[0]
