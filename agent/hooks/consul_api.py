@@ -17,6 +17,7 @@ from nomadpy.agent.network.alloc_networks import AllocNetworks, Record, gateways
 from nomadpy.agent.network.plugins import PluginError
 from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.job import all_services
 
 PORT = 8500
 DOCKER_GATEWAY = "172.17.0.1"
@@ -97,11 +98,7 @@ class ConsulApiHook(AllocHook):
 def uses_port(alloc: Allocation, port: int) -> bool:
     """Return whether the group declares this port inside its network, for a task, a service or an upstream."""
     group = task_env.group_of(alloc)
-    tasks = group.tasks or ()
-    services = [
-        *(group.services or ()),
-        *(service for task in tasks for service in task.services or ()),
-    ]
+    services = all_services(group)
     return (
         any(
             (mapping.to if mapping.to > 0 else mapping.value) == port

@@ -16,7 +16,14 @@ from typing import Literal, NamedTuple
 from nomadpy.jobspec.dependencies import BATCH_TYPES, COMPLETE, HEALTHY, target_of
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import server_terminal
-from nomadpy.models.jobs.job import Dependency, Job, TaskGroup, TaskGroupSummary, find_group
+from nomadpy.models.jobs.job import (
+    Dependency,
+    Job,
+    TaskGroup,
+    TaskGroupSummary,
+    all_services,
+    find_group,
+)
 from nomadpy.models.statuses import EVAL_TERMINAL
 from nomadpy.scheduler.reconcile.alloc_sets import has_finished
 from nomadpy.scheduler.reconcile.reschedule import next_reschedule, policy_of
@@ -169,8 +176,7 @@ class Dependencies:
         static = [
             declared.name
             for group in groups
-            for services in (group.services, *(task.services for task in group.tasks or ()))
-            for declared in services or ()
+            for declared in all_services(group)
             if "${" not in declared.name
         ]
         wanted = [service] if service else static

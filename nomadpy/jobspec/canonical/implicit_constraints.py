@@ -11,8 +11,7 @@ from nomadpy.jobspec import vault_paths
 from nomadpy.models.image_pins import pin_of
 from nomadpy.models.images import images_of_group, mounted_images
 from nomadpy.models.jobs.constraint import Constraint
-from nomadpy.models.jobs.job import Job, TaskGroup
-from nomadpy.models.jobs.service import Service
+from nomadpy.models.jobs.job import Job, TaskGroup, all_services
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.network.overlay import BACKEND_ATTRIBUTE
 from nomadpy.models.nodes.node import (
@@ -97,12 +96,12 @@ def _group(job: Job, group: TaskGroup) -> TaskGroup:
         # Nomad requires a version here, which a node does not know until it has reached Vault.
         target = f"${{attr.{vault_paths.attribute(cluster, 'accessible')}}}"
         require(Constraint(l_target=target, operand="is_set"), once_per_target=True)
-    native = [service for service in _services(group) if service.provider == "nomad"]
+    native = [service for service in all_services(group) if service.provider == "nomad"]
     if native:
         require(SERVICE_DISCOVERY)
         if any(service.checks for service in native):
             require(SERVICE_CHECKS)
-    if any(service.ingress_gateway or service.exposed_paths for service in _services(group)):
+    if any(service.ingress_gateway or service.exposed_paths for service in all_services(group)):
         require(LISTENERS)
     if any(images_of_group(group)):
         require(IMAGES)
@@ -112,7 +111,7 @@ def _group(job: Job, group: TaskGroup) -> TaskGroup:
         # Adopting a running image must leave the rest of the job as its release recorded it.
         if task.meta and (pin := pin_of(task)) and not pin.adopted:
             require(_PINS)
-    if any(service.transparent_proxy for service in _services(group)):
+    if any(service.transparent_proxy for service in all_services(group)):
         require(VIRTUAL_NAMES)
     if any(network.mode == "bridge" for network in group.networks or []):
         if job.network_policy is not None:
@@ -129,10 +128,3 @@ def _group(job: Job, group: TaskGroup) -> TaskGroup:
     if len(held) == before:
         return group
     return msgspec.structs.replace(group, constraints=held)
-
-
-def _services(group: TaskGroup) -> list[Service]:
-    out = list(group.services or [])
-    for task in group.tasks or []:
-        out += task.services or []
-    return out

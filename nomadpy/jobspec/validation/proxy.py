@@ -6,7 +6,7 @@ import re
 
 from nomadpy.hcl.durations import format_duration, go_quote
 from nomadpy.jobspec.validation.patterns import valid_hostname
-from nomadpy.models.jobs.job import Job, TaskGroup, proxied_services_of
+from nomadpy.models.jobs.job import Job, TaskGroup, all_services, proxied_services_of
 from nomadpy.models.jobs.service import Service, ServiceProxy
 from nomadpy.runtime.units import SECOND
 
@@ -48,10 +48,7 @@ def group_proxy_errors(group: TaskGroup) -> list[str]:
     modes = [network.mode for network in group.networks or ()]
     if any(mode == "bridge" or mode.startswith("cni/") for mode in modes):
         return []
-    services = [
-        *(group.services or ()),
-        *(service for task in group.tasks or () for service in task.services or ()),
-    ]
+    services = all_services(group)
     problems = [
         f"Service {service.name}: proxy: allow requires an isolated network, because in "
         'host mode callers can bypass the proxy; add network { mode = "bridge" }'

@@ -348,6 +348,14 @@ def find_group(job: Job | None, name: str) -> TaskGroup | None:
     return next((group for group in groups if group.name == name), None)
 
 
+def all_services(group: TaskGroup) -> list[Service]:
+    """Return a group's own services, followed by those of its tasks."""
+    services = list(group.services or ())
+    for task in group.tasks or ():
+        services += task.services or ()
+    return services
+
+
 def scaling_policies_of(job: Job) -> list[ScalingPolicy]:
     """Return the scaling policies of a job's groups and tasks."""
     policies = []
@@ -364,14 +372,10 @@ def proxied_services_of(job: Job) -> list[Service]:
     """
     if job.stop:
         return []
-    services: list[Service] = []
-    for group in job.task_groups or ():
-        services += group.services or ()
-        for task in group.tasks or ():
-            services += task.services or ()
     return [
         service
-        for service in services
+        for group in job.task_groups or ()
+        for service in all_services(group)
         if service.proxy is not None
         or service.sidecar is not None
         or service.ingress is not None
@@ -384,6 +388,5 @@ def is_tagged_for_routing(job: Job) -> bool:
     return not job.stop and any(
         has_routing_tags(service.tags)
         for group in job.task_groups or ()
-        for services in (group.services, *(task.services for task in group.tasks or ()))
-        for service in services or ()
+        for service in all_services(group)
     )

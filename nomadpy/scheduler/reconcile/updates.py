@@ -17,7 +17,7 @@ import msgspec
 
 from nomadpy.jobspec.connect_variables import connect_services
 from nomadpy.models.image_pins import PIN_KEY, changes_image, pin_of
-from nomadpy.models.jobs.job import Job, TaskGroup, find_group
+from nomadpy.models.jobs.job import Job, TaskGroup, all_services, find_group
 from nomadpy.models.jobs.service import Service, ServiceCheck
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.jobs.task_blocks import LogConfig, RestartPolicy
@@ -65,12 +65,7 @@ def _has_new_strict_probe(before: TaskGroup, after: TaskGroup) -> bool:
 
 
 def _checks(group: TaskGroup) -> list[ServiceCheck]:
-    return [
-        check
-        for services in (group.services, *(task.services for task in group.tasks or ()))
-        for service in services or ()
-        for check in service.checks or ()
-    ]
+    return [check for service in all_services(group) for check in service.checks or ()]
 
 
 def _probe_view(check: ServiceCheck) -> ServiceCheck:

@@ -22,6 +22,7 @@ from nomadpy.models.consul.catalog import (
     Removal,
 )
 from nomadpy.models.envelope import Answer
+from nomadpy.models.jobs.job import all_services
 from nomadpy.models.nodes.proxy import DEFAULT_DATACENTER
 from nomadpy.rpc.authorization import namespace_of, require
 from nomadpy.rpc.dispatch import CallContext
@@ -256,8 +257,7 @@ class CatalogWrites:
         return {
             service.name.lower()
             for group in groups or ()
-            for services in (group.services, *(task.services for task in group.tasks or ()))
-            for service in services or ()
+            for service in all_services(group)
             if not permissions.denies_service(service_place(namespace, service.name))
         } - {external.ANY_NAME}
 

@@ -11,7 +11,7 @@ from nomadpy.models.allocations.handover import is_unreplaced
 from nomadpy.models.allocations.health_events import IMAGE_CHECK_FAILED, last_image_result
 from nomadpy.models.allocations.task_failure import failing_check, last_failure, missing_input
 from nomadpy.models.jobs.health import DEGRADED, DEPLOYING, FAILING, HEALTHY
-from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.job import Job, TaskGroup, all_services
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.network.service_tags import gated_ports
 from nomadpy.models.nodes.node import is_suspect
@@ -300,12 +300,7 @@ def _has_pending_main_task(alloc: Allocation, group: TaskGroup) -> bool:
 
 
 def _check_types(group: TaskGroup) -> list[str]:
-    return [
-        check.type
-        for services in (group.services, *(task.services for task in group.tasks or ()))
-        for service in services or ()
-        for check in service.checks or ()
-    ]
+    return [check.type for service in all_services(group) for check in service.checks or ()]
 
 
 def _events(alloc: Allocation) -> list[tuple[str, TaskEvent]]:

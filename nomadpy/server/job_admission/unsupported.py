@@ -6,7 +6,7 @@ ignored setting from a pending one. Remove an entry when its feature is implemen
 
 from __future__ import annotations
 
-from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.job import Job, TaskGroup, all_services
 from nomadpy.models.jobs.task import Task
 from nomadpy.server.job_admission.connect import connect_errors, connect_warnings
 
@@ -16,8 +16,7 @@ def refused(job: Job) -> list[str]:
     return [
         f'group "{group.name}": service "{service.name}": {reason}'
         for group in job.task_groups or []
-        for services in (group.services, *(task.services for task in group.tasks or []))
-        for service in services or []
+        for service in all_services(group)
         for reason in connect_errors(service, group)
     ]
 

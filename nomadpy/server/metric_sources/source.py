@@ -7,7 +7,7 @@ from typing import Protocol
 import msgspec
 
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.job import Job, TaskGroup, all_services
 from nomadpy.scheduler.scaling.policy import Check
 from nomadpy.scheduler.scaling.queries import Query
 from nomadpy.scheduler.scaling.strategies import Measurement
@@ -51,5 +51,4 @@ def group_in(snapshot: Snapshot, job: Job, group: TaskGroup) -> Group:
 
 def services_of(group: TaskGroup) -> tuple[str, ...]:
     """Return the names of a group's services, including task-level services."""
-    lists = [group.services, *(task.services for task in group.tasks or [])]
-    return tuple(dict.fromkeys(service.name for services in lists for service in services or []))
+    return tuple(dict.fromkeys(service.name for service in all_services(group)))

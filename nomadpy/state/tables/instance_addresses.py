@@ -8,7 +8,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.jobs.job import TaskGroup, find_group
+from nomadpy.models.jobs.job import TaskGroup, all_services, find_group
 from nomadpy.models.jobs.resources import PortMapping
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.network.addresses import destination_of, is_host_local
@@ -109,10 +109,7 @@ def _attribute(reads: Reads, row: ServiceRegistration, name: str) -> str:
 
 def _is_on_local_bridge(alloc: Allocation, group: TaskGroup, address: str) -> bool:
     tasks = group.tasks or ()
-    services = [
-        *(group.services or ()),
-        *(service for task in tasks for service in task.services or ()),
-    ]
+    services = all_services(group)
     mode = next((network.mode for network in group.networks or ()), "")
     status = alloc.network_status
     if mode == "bridge" and status is not None and status.address:
