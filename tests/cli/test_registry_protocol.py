@@ -69,7 +69,7 @@ class TokenRegistry(BaseHTTPRequestHandler):
 
     def do_GET(self):
         sent, token = self.headers.get("Authorization", ""), None
-        if self.path == "/token?service=test":
+        if self.path.partition("&scope=")[0] == "/token?service=test":
             token = {"": "guest", f"Basic {base64.b64encode(b'a:b').decode()}": "user"}.get(sent)
         allowed = token or sent == "Bearer user" or (sent and "/public/" in self.path)
         self.send_response(200 if allowed else 401)

@@ -45,10 +45,10 @@ def test_a_link_that_appears_just_before_the_file_is_opened_is_rejected(
 ) -> None:
     real_open = os.open
 
-    def replace_and_open(path: str, flags: int) -> int:
+    def replace_and_open(path: str, flags: int, mode: int, *, dir_fd: int | None) -> int:
         (root / "file").unlink()
         (root / "file").symlink_to(root.parent / "private")
-        return real_open(path, flags)
+        return real_open(path, flags, mode, dir_fd=dir_fd)
 
     monkeypatch.setattr(os, "open", replace_and_open)
     with pytest.raises(OutsideError), pinned_file(f"{root}/file", str(root)):
