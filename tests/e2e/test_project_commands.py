@@ -49,7 +49,7 @@ def test_a_built_site_is_opened_copied_to_and_redeployed_without_docker(site, tm
     app = App(site, tmp_path / "blog")
     app.write(
         "Dockerfile",
-        f"FROM {IMAGE}\nRUN busybox --install -s /bin && mkdir /files && ln -s /files /link && rm /bin/tar /bin/sh",
+        f"FROM {IMAGE}\nRUN busybox --install -s /bin && mkdir /files && ln -s /files /link && ln -s scratch /alias && rm /bin/tar /bin/sh",
     )
     app.write("html/index.html", page := os.urandom(100_000).hex())
     web = service(
@@ -92,7 +92,7 @@ def test_a_built_site_is_opened_copied_to_and_redeployed_without_docker(site, tm
     assert "no such file" in app.cli("cp", "web:/missing", ".", status=1)
     assert "no such directory" in app.cli("cp", "a b", "web:/missing/", status=1)
     assert "a mounted file" in app.cli("cp", "a b", "web:/etc/hostname", status=1)
-    assert "in memory" in app.cli("cp", "a b", "web:/scratch", status=1)
+    assert "in memory" in app.cli("cp", "a b", "web:/alias/new", status=1)
     app.write("scratch/file", "hidden")
     assert "in memory" in app.cli("cp", "scratch", "web:/", status=1)
     assert "read-only" in app.cli("cp", "a b", "web:/www", status=1)

@@ -70,6 +70,7 @@ def upload(tmp_path, monkeypatch):
     """Return a function that sends messages to the agent's side, and returns its error."""
     monkeypatch.setattr(uploads, "user_id", AsyncMock(return_value=0))
     engine, put = AsyncMock(inspect=AsyncMock(return_value={"HostConfig": {}})), AsyncMock()
+    engine.real_path.return_value = "/"
 
     async def send(*messages):
         async def inputs():

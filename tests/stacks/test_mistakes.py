@@ -543,6 +543,15 @@ def test_an_edited_job_is_not_reported_as_its_release(app):
     assert "current" not in app.cli("stack", "outdated", status=1)
 
 
+def test_a_grant_or_revocation_that_would_have_no_effect_is_rejected(app, monkeypatch):
+    monkeypatch.setenv("NOMAD_TOKEN", app.api.settings.token)
+    assert '"my-app"' in app.cli("stack", "grant", "My_App", "cap=net_admin", status=1)
+    app.cli("stack", "grant", "my-app", "path=/srv", "path=/srv:ro")
+    assert "also allows" in app.cli("stack", "revoke", "my-app", "path=/srv:ro", status=1)
+    app.cli("stack", "revoke", "my-app")
+    assert app.api.get("/v1/grants") == []
+
+
 def test_later_commands_mention_the_data_that_down_v_kept(app, stored):
     app.cli("down", "-v")
     assert "does not erase" in app.cli("down", "-v", "-erase")

@@ -219,16 +219,28 @@ class DockerEngine:
 
     async def is_directory(self, container: str, path: str) -> bool:
         """Whether a container has a directory, or a link to one, at a path."""
+        status = await self._stat(container, f"{path}/.")
+        return bool(status.get("mode", 0) >> 31)  # This is Go's os.ModeDir.
+
+    async def real_path(self, container: str, path: str) -> str:
+        """Resolve the links in a container's path, which does not have to exist."""
+        real = "/"
+        for name in filter(None, path.split("/")):
+            real = f"{real.rstrip('/')}/{name}"
+            real = (await self._stat(container, real)).get("linkTarget") or real
+        return real
+
+    async def _stat(self, container: str, path: str) -> dict[str, Any]:
         try:
             async with self._request(
-                "HEAD", f"/containers/{container}/archive", {"path": f"{path}/."}
+                "HEAD", f"/containers/{container}/archive", {"path": path}
             ) as response:
-                status = json.loads(
+                status: dict[str, Any] = json.loads(
                     base64.urlsafe_b64decode(response.headers["X-Docker-Container-Path-Stat"])
                 )
         except EngineError:
-            return False
-        return bool(status["mode"] >> 31)  # This is Go's os.ModeDir.
+            return {}
+        return status
 
     async def remove(self, container: str) -> None:
         """Force-remove a container and its anonymous volumes. A missing container is not an error.

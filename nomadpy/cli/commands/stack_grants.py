@@ -8,8 +8,9 @@ from nomadpy.api_client.routes.grants import grant_path
 from nomadpy.api_client.views import views
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.output import age, say, table
+from nomadpy.importers.model import slug
 from nomadpy.jobspec.docker_needs import effect_of, explain_grants
-from nomadpy.models.access.grant import FORMS, Grant, access_error
+from nomadpy.models.access.grant import FORMS, Grant, access_error, granted_to
 from nomadpy.stacks.jobs import stack_jobs
 
 
@@ -23,6 +24,8 @@ from nomadpy.stacks.jobs import stack_jobs
 def grant(call: Call) -> int:
     """Add grants."""
     stack, *accesses = call.operands
+    if stack != slug(stack):
+        raise CliError(f'That project would be deployed as "{slug(stack)}", so use that name.')
     if error := next(filter(None, map(access_error, accesses)), ""):
         raise CliError(f"Error: {error}")
     for access in accesses:
@@ -65,6 +68,9 @@ def revoke(call: Call) -> int:
         raise CliError(
             f'Stack "{stack}" has no grants in this namespace. See `nomadpy stack grants`.'
         )
+    kept = granted_to(stack, (grant for grant in grants if grant.access not in accesses))
+    if implied := ", ".join(sorted(kept.intersection(accesses))):
+        raise CliError(f"The grant without :ro also allows {implied}. Revoke that one.")
     for access in accesses:
         call.client.delete(grant_path(stack, access), doing=f"revoking {access}")
         say(f'Revoked {access} from stack "{stack}"')

@@ -28,6 +28,7 @@ from nomadpy.models.allocations.attach import (
     CopiedEntry,
 )
 
+_MAX_DEPTH = 64
 _TYPES = {"file": tarfile.REGTYPE, "directory": tarfile.DIRTYPE, "link": tarfile.SYMTYPE}
 
 
@@ -44,7 +45,10 @@ class Copy:
         verb, path, name = [*command, "", ""][:3]
         path, problem = f"/{path.lstrip('/')}", ""
         try:
-            _check_visible(path, in_memory := await self._memory_mounts())
+            if path.count("/") > _MAX_DEPTH:
+                raise DriverError(f"a path can have {_MAX_DEPTH} components")
+            real_path = await self.engine.real_path(self.container, path)
+            _check_visible(real_path, in_memory := await self._memory_mounts())
             if verb == COPY_IN:
                 await self._copy_in(path, name, inputs, in_memory)
             else:
@@ -62,13 +66,16 @@ class Copy:
     async def _memory_mounts(self) -> list[str]:
         facts = await self.engine.inspect(self.container)
         mounts = [row["Destination"] for row in facts.get("Mounts") or () if row["Type"] == "tmpfs"]
-        return ["/dev", "/proc", "/sys", *mounts, *(facts["HostConfig"].get("Tmpfs") or ())]
+        mounts += facts["HostConfig"].get("Tmpfs") or ()
+        resolved = [await self.engine.real_path(self.container, mount) for mount in mounts]
+        return ["/dev", "/proc", "/sys", *resolved]
 
     async def _copy_in(
         self, path: str, name: str, inputs: AsyncIterator[ExecInput], in_memory: list[str]
     ) -> None:
         is_into = await self.engine.is_directory(self.container, path)
         directory, root = (path, name) if is_into else posixpath.split(posixpath.normpath(path))
+        directory = await self.engine.real_path(self.container, directory)
         uid = await user_id(self.engine, self.container)
         # The data is on the disk twice, and the other tasks need room too.
         free_bytes = (await asyncio.to_thread(shutil.disk_usage, self.spool_dir)).free
