@@ -38,7 +38,7 @@ from nomadpy.agent.drivers.docker import storage
 from nomadpy.agent.drivers.docker.attachment import Attachment
 from nomadpy.agent.drivers.docker.container_config.bind_sources import BindSources, release_sources
 from nomadpy.agent.drivers.docker.container_config.group_dns import with_group_names
-from nomadpy.agent.drivers.docker.container_config.labels import container_name, is_of, is_ours
+from nomadpy.agent.drivers.docker.container_config.labels import container_name, is_ours
 from nomadpy.agent.drivers.docker.container_config.mounts import HOST_KEYS, SEEN, writable_sources
 from nomadpy.agent.drivers.docker.container_config.request import (
     ContainerSpec,
@@ -66,6 +66,7 @@ from nomadpy.agent.drivers.docker.health import Health, health_of, was_frozen
 from nomadpy.agent.drivers.docker.image.images import Images
 from nomadpy.agent.drivers.docker.image_mounts import add_image_binds, unpack_images
 from nomadpy.agent.drivers.docker.logs import LogFollower
+from nomadpy.agent.drivers.docker.named_containers import create_named, remove_named, remove_quietly
 from nomadpy.agent.drivers.docker.network import driver_network, port_map
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
 from nomadpy.agent.drivers.docker.subpaths import with_subpaths
@@ -316,7 +317,7 @@ class DockerDriver:
         try:
             return await self._start_in(task, config, image, helper)
         except BaseException:
-            await self._remove_quietly(helper)
+            await remove_quietly(self._engine, helper)
             raise
 
     async def _maintain(self) -> None:
@@ -383,7 +384,7 @@ class DockerDriver:
         except BaseException as error:
             # The daemon may have restarted with another cgroup driver.
             self._info = None
-            await self._remove_quietly(container)
+            await remove_quietly(self._engine, container)
             if isinstance(error, EngineError | OSError):
                 raise DriverError(
                     f"Failed to start container {container[:12]}: {error}",
@@ -431,10 +432,10 @@ class DockerDriver:
             )
         if not container and facts["State"].get("Status") in NEVER_STARTED:
             # The previous agent process exited between creating the container and starting it.
-            await self._remove_named(task.alloc_id, task.task)
+            await remove_named(self._engine, task.alloc_id, task.task)
             raise TaskNotFoundError(f"the container of task {handle.task_id} was never started")
         if not container and started_before_crash(facts["State"]):
-            await self._remove_named(task.alloc_id, task.task)
+            await remove_named(self._engine, task.alloc_id, task.task)
             raise TaskNotFoundError(f"the host crashed while task {handle.task_id} was starting")
         image = str(facts.get("Image", ""))
         self._images.hold(image)
@@ -514,7 +515,7 @@ class DockerDriver:
         if task is None:
             # An earlier agent process may have died in the middle of this.
             alloc_id, _, name = task_id.partition("/")
-            await self._remove_named(alloc_id, name, include_task=self._policy.gc.container)
+            await remove_named(self._engine, alloc_id, name, include_task=self._policy.gc.container)
             return
         await _cancel(task.follower)
         await self._cpu.remove(task_id)
@@ -536,7 +537,7 @@ class DockerDriver:
         if task_id in self._tasks:
             await self.destroy(task_id)
         alloc_id, _, name = task_id.partition("/")
-        await self._remove_named(alloc_id, name, include_task=self._policy.gc.container)
+        await remove_named(self._engine, alloc_id, name, include_task=self._policy.gc.container)
         for purpose in ("", NETWORK_HELPER):
             await asyncio.to_thread(MountStage(paths.task, purpose).release)
 
@@ -647,29 +648,7 @@ class DockerDriver:
         if self._engine.is_absent():
             return 0
         tasks = await asyncio.to_thread(_directories_in, root)
-        return sum([await self._remove_named(alloc_id, task) for task in tasks])
-
-    async def _remove_named(self, alloc_id: str, task: str, *, include_task: bool = True) -> bool:
-        """Remove a task's container and its network helper by name.
-
-        Returns whether the task's container was running.
-        """
-        was_running = False
-        name = f"{task}-{alloc_id}"
-        for container in (name, f"{name}{docker_join.SUFFIX}"):
-            try:
-                facts = await self._engine.inspect(container)
-            except EngineError as error:
-                if error.answer_status == 404:
-                    continue
-                raise
-            if is_of(facts["Config"]["Labels"], alloc_id):
-                was_running = was_running or (
-                    container == name and bool(facts["State"].get("Running"))
-                )
-                if container != name or include_task or was_running:
-                    await self._engine.remove(str(facts["Id"]))
-        return was_running
+        return sum([await remove_named(self._engine, alloc_id, task) for task in tasks])
 
     # -- containers ----------------------------------------------------------------------------
 
@@ -703,43 +682,8 @@ class DockerDriver:
     async def _create(
         self, task: TaskConfig, config: DockerTaskConfig, body: dict[str, Any]
     ) -> str:
-        """Create the container, first removing one with the same name if it belonged to this task."""
-        name = container_name(task)
         attempts = config.container_exists_attempts or self._policy.container_exists_attempts
-        for attempt in range(max(1, attempts)):
-            try:
-                return await self._engine.create(name, body)
-            except EngineError as error:
-                if error.answer_status != 409:
-                    raise DriverError(
-                        f"Failed to create container: {error.message}",
-                        recoverable=error.recoverable,
-                    ) from error
-                log.info("container name is already in use", name=name, attempt=attempt)
-                await self._free_name(name, task)
-        raise DriverError(f"container name {name} is still in use", recoverable=True)
-
-    async def _free_name(self, name: str, task: TaskConfig) -> None:
-        try:
-            facts = await self._engine.inspect(name)
-        except EngineError as error:
-            if error.answer_status == 404:
-                return
-            raise
-        if not is_ours(facts["Config"]["Labels"], task):
-            raise DriverError(
-                f"container name {name} is in use by a container that this client did not create"
-            )
-        await self._engine.remove(str(facts["Id"]))
-
-    async def _remove_quietly(self, container: str) -> None:
-        """Clean up after a failed start. If that fails, the container is removed when its name is next needed."""
-        try:
-            async with asyncio.timeout(KILL_GRACE_S):
-                await self._engine.remove(container)
-        except (DriverError, TimeoutError) as error:
-            reason = str(error) or f"timed out after {KILL_GRACE_S:g} s"
-            log.warning("failed to remove container", container=container[:12], reason=reason)
+        return await create_named(self._engine, task, body, attempts)
 
     async def _stop_signal(self, task: _Task) -> str:
         """Return the image's STOPSIGNAL, or Docker's default."""

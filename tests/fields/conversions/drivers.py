@@ -199,6 +199,7 @@ def qemu_program(config):
 def create_attempts(config, policy=PERMISSIVE):
     driver = mock.AsyncMock(_policy=policy)
     driver._engine.create.side_effect = engine.EngineError("in use", answer_status=409)
+    driver._engine.inspect.side_effect = engine.EngineError("gone", answer_status=404)
     with contextlib.suppress(DriverError):
         asyncio.run(DockerDriver._create(driver, task(config), config, {}))
     return driver._engine.create.call_count
@@ -207,9 +208,10 @@ def create_attempts(config, policy=PERMISSIVE):
 @converts("plugin.docker", DockerPolicy(), "container_exists disable_log gc.container")
 def container_lifecycle(policy):
     driver = mock.AsyncMock(_policy=policy, _tasks={})
-    asyncio.run(DockerDriver.destroy(driver, "a/t"))
+    with mock.patch(f"{DockerDriver.__module__}.remove_named") as remove:
+        asyncio.run(DockerDriver.destroy(driver, "a/t"))
     attempts = create_attempts(BOX, policy)
-    return attempts, DockerDriver._collects_logs(driver, task({})), driver._remove_named.call_args
+    return attempts, DockerDriver._collects_logs(driver, task({})), remove.call_args.kwargs
 
 
 @converts(
