@@ -62,6 +62,11 @@ def test_gpus_become_a_device_request(gpus, count):
     assert (result.group().tasks[0].resources.devices[0].count, result.missing) == (count, [])
 
 
+def test_a_gpus_capabilities_reach_the_nvidia_runtime():
+    [task] = compose("gpus: [{capabilities: [gpu, video, compute]}]").group().tasks
+    assert task.env["NVIDIA_DRIVER_CAPABILITIES"] == "video,compute"
+
+
 def test_hooks_are_converted_unless_a_node_is_too_old():
     fields = "pre_stop: [{command: 'a \"b c\"', user: u, environment: [A=1], privileged: true}]"
     result = compose(fields)

@@ -30,6 +30,7 @@ ATTRIBUTES = {
     "node.platform.arch": "attr.cpu.arch",
 }
 _UNLIMITED_PARALLELISM = 1000
+_NVIDIA_CAPABILITIES = ("compute", "compat32", "graphics", "utility", "video", "display")
 
 
 def add_deployment(
@@ -132,7 +133,10 @@ def _resources(service: Field, container: Container, *, swarm: bool) -> None:
     requests = gpus.children()
     for device in (*reserved["devices"], *requests):
         device.accept(driver="nvidia")
-        if "gpu" not in device["capabilities"].texts() and device not in requests:
+        capabilities = device["capabilities"].texts()
+        if libraries := [name for name in capabilities if name in _NVIDIA_CAPABILITIES]:
+            container.env.setdefault("NVIDIA_DRIVER_CAPABILITIES", ",".join(libraries))
+        if "gpu" not in capabilities and device not in requests:
             device.skip("GPUs are the only supported devices")
         elif device["count"].text("all") in ("all", "-1"):
             device.differs("the task gets one GPU")
