@@ -201,7 +201,18 @@ def test_disallowed_options_name_the_setting_and_a_crash_fails_up(site):
     assert re.search(r"stack grant .* cap=net_admin", nomadpy(site, "bad", "up", status=1))
     assert not site.api.get("/v1/jobs", prefix="bad")
     file.write_text("services: {a: {image: 'busybox:local', expose: [80], command: 'false'}}")
-    assert 'Stack "bad" did not deploy' in nomadpy(site, "bad", "up", status=1)
+    with subprocess.Popen(
+        [sys.executable, "-um", "nomadpy", "up"],
+        cwd=file.parent,
+        env=site.environment,
+        text=True,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+    ) as up:
+        advice = next(line for line in up.stdout if "keeps exiting" in line)
+        nomadpy(site, "bad", "deployment", "fail", "-detach", advice.split()[-1])
+        assert 'Stack "bad" did not deploy' in up.stdout.read()
+    assert up.returncode == 1
     file.write_text("services: {a: {image: 'busybox:local', command: 'true'}}")
     assert "job stop -purge bad-a" in nomadpy(site, "bad", "up", status=1)
 

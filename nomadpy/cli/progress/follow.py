@@ -25,6 +25,7 @@ from nomadpy.runtime.printable import one_line
 
 DEPLOYED = ("successful", "failed", "cancelled")
 INTERRUPTED = 130
+_CRASH_LOOP_RESTARTS = 3
 _WAIT = "2s"  # what a deployment is waiting for can change while its index does not
 _WAIT_LIVE = "1s"
 _NODE_TIMEOUT_S = 2.0
@@ -186,7 +187,14 @@ class Follower:
         failed = [
             a for a in allocs if a.get("ClientStatus") == "failed" and a["ID"] not in self._judged
         ]
-        if not failed:
+        states = (
+            state
+            for a in allocs
+            if not _has_recovered(a)
+            for state in (a.get("TaskStates") or {}).values()
+        )
+        is_crashing = any(state.get("Restarts", 0) >= _CRASH_LOOP_RESTARTS for state in states)
+        if not (failed or is_crashing):
             return False
         from nomadpy.cli.progress.permanent_errors import (
             cannot_succeed,
@@ -203,6 +211,11 @@ class Follower:
             [self._short(deployment["ID"])],
             namespace=self._namespace,
         )
+        if is_crashing:
+            self._report_once(
+                "A task keeps exiting. In case it needs another service first, the deployment can wait until its "
+                f"healthy deadline, 5 minutes by default. To end it now, run: {fail}"
+            )
         for alloc in failed:
             if alloc.get("NextAllocation") or not (error := permanent_error(alloc)):
                 continue
