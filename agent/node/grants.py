@@ -9,11 +9,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook
 from nomadpy.jobspec.docker_needs import needs_of
 from nomadpy.models.access.grant import GRANTS_ATTRIBUTE, NodeGrants, access_error, granted_to
+from nomadpy.models.allocations.task_failure import NO_GRANT
 from nomadpy.models.cluster.settings import ClientSettingsRequest
 from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.jobs.stack_meta import STACK_KEY
@@ -27,6 +28,7 @@ log = logs.get(__name__)
 
 REVOKED_GRACE_S = 30
 _WAIT_S = 60
+_RECHECK_S = 3
 _TIMEOUT_S = 10
 
 
@@ -43,6 +45,7 @@ class GrantsHook(TaskHook):
         self._node = node
         # This lets a task restart while the servers are unreachable.
         self._known: WeakKeyDictionary[HookedTask, set[str]] = WeakKeyDictionary()
+        self._revoked: WeakSet[HookedTask] = WeakSet()
 
     async def prepare(self, subject: HookedTask, state: HookState) -> Prepared:
         """See Hook."""
@@ -59,11 +62,16 @@ class GrantsHook(TaskHook):
             if subject not in self._known:
                 message = f"failed to read the stack's grants: {cause.message}"
                 raise SetupError(message, recoverable=True) from cause
+        if missing := sorted(wanted - self._known[subject]):
+            subject.say(NO_GRANT + ", ".join(missing))
+        # If it failed instead, the delay before its replacement would keep growing until the next grant.
+        while subject in self._revoked and wanted - self._known[subject]:
+            await asyncio.sleep(_RECHECK_S)
+            with contextlib.suppress(NomadError):
+                await self._refresh(subject, 0)
         used = sorted(wanted & self._known[subject])
         await state.save("\n".join(used).encode())
-        if missing := sorted(wanted.difference(used)):
-            subject.say(f"On this node, the stack has no grant for {', '.join(missing)}")
-        else:
+        if wanted.issubset(used):
             subject.say(f"Using the stack's grants: {', '.join(used)}")
         return Prepared(grants=used)
 
@@ -79,6 +87,7 @@ class GrantsHook(TaskHook):
                 log.warning("failed to read grants", alloc=subject.alloc.id, error=error.message)
                 await asyncio.sleep(_TIMEOUT_S)
         reason = f"The grant of {', '.join(sorted(revoked))} was revoked"
+        self._revoked.add(subject)
         subject.restart(reason)
         # The job chooses its own grace period, which can last for hours. The task's exit cancels this loop.
         while True:

@@ -218,6 +218,13 @@ def check_nodes(client: Client, stack: Stack, report: Callable[[str], object]) -
         ]
         if _missing(wanted, nodes):
             advice = _grant_advice(client, namespace, stack.name, wanted, nodes)
+            advice += [
+                one_line(
+                    f"The stack's grant {need.access}:ro is read-only. To use it instead, add :ro to the mount."
+                )
+                for _, need in _missing(wanted, nodes)
+                if advice and f"{need.access}:ro" in granted
+            ]
             raise CliError(unmet(wanted, nodes, advice))
 
 

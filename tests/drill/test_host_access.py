@@ -124,7 +124,10 @@ def test_all_of_them_work_after_a_docker_restart_and_a_reboot(site):
 
 def test_a_revocation_stops_only_its_user_until_the_next_grant(site):
     site.nomadpy("stack revoke watch path=/var/run/docker.sock:ro")
-    wait(lambda: site.get("/v1/job/watch-socket-proxy")["Status"] != "running", "the proxy to fail")
+    wait(
+        lambda: "stack grant" in site.get("/v1/job/watch-socket-proxy/health")["Reason"],
+        "the proxy to stop",
+    )
     assert site.hosts_of("node-exporter")
     assert not site.hosts_of("socket-proxy")
     site.nomadpy("stack grant watch path=/var/run/docker.sock:ro")

@@ -202,6 +202,7 @@ def add_placement(project: Project, workload: Workload) -> None:
             [Rule("attr.cpu.arch", "=", ARCHITECTURES.get(machine, machine))] if machine else []
         )
     granted = granted_to(project.inputs.stack_name(workload.id), project.inputs.cluster.grants)
+    accesses = set()
     for container in group.containers:
         if options := ",".join(filter(container.options.get, NEWER_OPTIONS)):
             group.rules.append(Rule(f"attr.{DOCKER_OPTIONS_ATTRIBUTE}", "set_contains", options))
@@ -213,6 +214,8 @@ def add_placement(project: Project, workload: Workload) -> None:
         for need in needs_of(
             {**container.options, "volumes": paths, "mounts": nfs_mounts(container)}
         ):
+            if need.attribute not in ALLOW_LISTS:
+                accesses.add(need.access)
             if need.access in granted:
                 group.rules.append(Rule(f"attr.{GRANTS_ATTRIBUTE}", "=", "true"))
             elif project.inputs.cluster.allowed_paths.intersection(need.allowing_paths):
@@ -220,6 +223,8 @@ def add_placement(project: Project, workload: Workload) -> None:
                 group.rules.append(Rule(f"attr.{ALLOWED_PATHS}", "set_contains_any", directories))
             elif need.attribute not in ALLOW_LISTS:
                 group.rules.append(Rule(f"attr.{need.attribute}", "regexp", need.pattern))
+    for field in workload.origin.walk() if accesses and accesses <= granted else ():
+        field.remarks[:] = [remark for remark in field.remarks if " a grant," not in remark[1]]
     if workload.type in ("service", "batch") and _uses_host_paths(group):
         # An empty volume pins all such services to one node, where they share the paths as they do in Compose.
         group.containers[0].mounts.append(Mount("volume", project.scoped("host-paths"), ""))

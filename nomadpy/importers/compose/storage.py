@@ -285,7 +285,7 @@ def _named(project: Project, entry: Field, mount: Mount) -> Mount:
     is_new = not project.storage.deployed.generation(_cluster_name(project, mount.source, volume))
     share = nfs_share(options) if project.inputs.compose_semantics else ""
     if share and is_new and not _subpath(entry):
-        volume["driver_opts"].approximate("an NFS share needs a grant, and is not backed up")
+        volume["driver_opts"].approximate("an NFS share is not backed up")
         return mount._replace(kind="nfs", source=share, nfs_options=tuple(options.items()))
     volume_name = project.storage.docker_volume(
         _cluster_name(project, mount.source, volume), mount.source

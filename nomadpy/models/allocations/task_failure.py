@@ -15,6 +15,7 @@ from nomadpy.models.allocations.health_events import OUT_OF_RETRIES
 HOST_SHORTAGE = "its host ran short of memory"
 RAISE_MEMORY = "raise memory or memory_max in the task's resources"
 RAISE_MEM_LIMIT = "raise the service's mem_limit"
+NO_GRANT = "On this node, the stack has no grant for "
 _START_ERRORS = frozenset(
     ("Driver Failure", "Setup Failure", "Task hook failed", "Failed Validation")
 )
@@ -74,15 +75,24 @@ def last_failure(state: TaskState) -> Failure | None:
 
 
 def missing_input(state: TaskState) -> Failure | None:
-    """Return what a pending task's templates are waiting for."""
+    """Return what a pending task is waiting for."""
     if state.state != "pending" or not state.events:
         return None
     newest = state.events[-1]
+    if failure := _missing_grant(newest):
+        return failure
     match = _MISSING_INPUT.match(newest.display_message)
     if match is None:
         return None
     inputs = newest.display_message[match.end() :]
     return Failure(f"is waiting for template input {inputs}", newest.time, ran=False)
+
+
+def _missing_grant(event: TaskEvent) -> Failure | None:
+    if not event.display_message.startswith(NO_GRANT):
+        return None
+    accesses = event.display_message.removeprefix(NO_GRANT)
+    return Failure(f"needs `nomadpy stack grant` for {accesses}", event.time, ran=False)
 
 
 def failing_check(event: TaskEvent, *, with_result: bool) -> str:
@@ -108,6 +118,10 @@ def _cause(events: Sequence[TaskEvent]) -> Failure | None:
         if event.type in _CAUSED_BY_OTHERS:
             return None
         if event.type in _START_ERRORS and exited is None:
+            if (position := events.index(event)) and (
+                cause := _missing_grant(events[position - 1])
+            ):
+                return cause
             error = event.display_message.removeprefix("failed to start task: ")
             error = error.rpartition("unable to start container process: ")[2].removesuffix(
                 ": unknown"

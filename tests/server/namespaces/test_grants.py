@@ -109,8 +109,12 @@ async def test_a_restored_task_that_ignores_a_revocation_is_killed():
         await write(world, method=methods.REVOKE)
         await asyncio.sleep(35)
         assert [call[0] for call in subject.method_calls] == ["restart", "signal"]
-        assert not await granted(hook, subject)
         watch.cancel()
+        restart = group.create_task(granted(hook, subject))
+        await asyncio.sleep(600)
+        assert not restart.done()
+        await write(world)
+        assert await restart == ["path=/srv"]
 
 
 async def test_the_number_of_grants_is_limited(monkeypatch):
