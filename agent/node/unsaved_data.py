@@ -61,8 +61,6 @@ class UnsavedDataHook(TaskHook):
 
 
 def _describe(subject: HookedTask, changed: list[str]) -> str:
-    from nomadpy.agent.drivers.docker.writable_copies import written_files
-
     name, sentences = subject.task.name, []
     for path in data_directories(changed)[:3]:
         volume = f'add a volume such as "{name}-{posixpath.basename(path)}:{path}"'
@@ -70,7 +68,4 @@ def _describe(subject: HookedTask, changed: list[str]) -> str:
         sentences.append(
             f"It seems to keep data in {path}, which a restart discards: save the data, and {advice}."
         )
-    files = written_files(posixpath.dirname(subject.paths.alloc))
-    if paths := ", ".join(file.path for file in files if file.task == name):
-        sentences.append(f"It has written to {paths}: run `nomadpy up` to move that to a volume.")
     return one_line(" ".join(sentences))[:1000]

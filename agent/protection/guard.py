@@ -236,9 +236,13 @@ class MemoryGuard:
         return f"{HOST_SHORTAGE}: {usage}"
 
     def _record(self, kind: str, task: _Task, message: str, fix: str) -> None:
-        key = kind, task.namespace, task.job_id
+        self.report(_finding(kind, task, message, fix))
+
+    def report(self, finding: MemoryFinding) -> None:
+        """Have the leader raise an alert about a job for REPORT_S."""
+        key = finding.kind, finding.namespace, finding.job_id
         self._incidents.pop(key, None)
-        self._incidents[key] = self._clock.monotonic(), _finding(kind, task, message, fix)
+        self._incidents[key] = self._clock.monotonic(), finding
         if len(self._incidents) > _MAX_FINDINGS:
             del self._incidents[next(iter(self._incidents))]
 

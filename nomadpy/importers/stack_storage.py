@@ -14,8 +14,10 @@ from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, Protocol
 
 from nomadpy.importers.service_inputs import Checkout, ProjectIdentity
+from nomadpy.models.allocations.written_file import (
+    WrittenFile,
+)
 from nomadpy.models.image_pins import ImagePin
-from nomadpy.models.nodes.stats import WrittenFile
 
 INCOMPLETE = "incomplete"
 """The origin of a volume whose seeding has not finished. Such a volume is never mounted."""

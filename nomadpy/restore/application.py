@@ -28,7 +28,7 @@ from nomadpy.restore import jobs, volumes
 from nomadpy.restore.journal import Part, is_within, pending, timestamp
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.units import SECOND
-from nomadpy.stacks.data_changes import check_no_written_files
+from nomadpy.stacks.data_changes import check_files_are_saved
 from nomadpy.stacks.deployed import StackState, read_stack, volume_sources
 from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.record import DEPLOYED, restore_key
@@ -92,7 +92,10 @@ def plan_application(
             f'Namespace "{namespace}" has no stack, job or database named "{name}". If it was removed, deploy it first.'
         )
     for job in specs if earlier is None else ():
-        check_no_written_files(client, job)
+        for file in check_files_are_saved(client, stack, job):
+            warnings.append(
+                f"{file.path!r} is not in a volume yet, so it keeps its current content."
+            )
     parts = _volume_parts(client, stack, specs, until_ns)
     for database in _attached(client, name, specs) if databases is not False else ():
         others = set(database.allow_from.split()) - {f"{namespace}/{job.id}" for job in specs}

@@ -4,24 +4,34 @@ from __future__ import annotations
 
 import contextlib
 import json
+import math
 import posixpath
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.routes.lookups import find
-from nomadpy.api_client.routes.variables import read_items
+from nomadpy.api_client.routes.lookups import find, readable
+from nomadpy.api_client.routes.variables import read_items, write_items
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JOB_FILE_KEY
 from nomadpy.importers.model import identifier
 from nomadpy.importers.stack_storage import Backing, StackStorage, base_name
 from nomadpy.jobspec.data_mounts import data_mounts, detached_mounts
+from nomadpy.models.access.variable import Variable
 from nomadpy.models.allocations.allocation import AllocationListStub
+from nomadpy.models.allocations.written_file import (
+    WrittenFile,
+    decode_saved,
+    saved_path,
+    saved_prefix,
+)
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.stack_meta import UNSAVED_DATA_EVENT
-from nomadpy.models.nodes.stats import WrittenFile
 from nomadpy.models.replies import JobPlanResponse
+from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.deployed import StackState, mounts_of
 from nomadpy.stacks.jobs import job_tasks
@@ -45,7 +55,10 @@ class Detached(NamedTuple):
 
 
 class Discarded(NamedTuple):
-    """A directory or file with data that exists only in an allocation that is about to be replaced."""
+    """A directory or file with data that exists only in an allocation that is about to be replaced.
+
+    alloc_id: "" for a file that the servers have saved.
+    """
 
     job: str
     task: str
@@ -54,6 +67,8 @@ class Discarded(NamedTuple):
     is_file: bool = False
 
     def __str__(self) -> str:
+        if not self.alloc_id:
+            return f"stops using what the service wrote to {self.target}"
         return f"deletes what allocation {self.alloc_id[:8]} wrote to {self.target}, which is not in a volume"
 
 
@@ -143,11 +158,15 @@ def replaces_allocations(plan: JobPlanResponse | Row) -> bool:
 
 
 def discarded(
-    client: Client, state: StackState, old: Job | Row, storage: StackStorage | None
+    client: Client,
+    state: StackState,
+    old: Job | Row,
+    storage: StackStorage | None,
+    new: Job | None = None,
 ) -> list[Discarded]:
     """Return the data that replacing a job's allocations deletes. What cannot be inspected counts as data.
 
-    storage: that of the next release, which knows where the images have volumes.
+    storage: that of the next release, which knows where the images have volumes. new: None if the job is removed.
     """
     old = view(Job, old)
     exposed = list(_outside_volumes(state, old, storage))
@@ -160,30 +179,58 @@ def discarded(
                 if _is_unchanged(client, old, loss, copy) if copy else _is_empty(client, old, loss):
                     continue
             losses.append(loss)
-    seeds = storage.seeds.values() if storage else ()
-    kept = {seed.written.content for seed in seeds if seed.written}
-    return losses + [
-        Discarded(old.id, file.task, file.path, alloc_id, is_file=True)
-        for alloc_id, file in written_files(client, old)
-        if file.content not in kept
+    seeded = [seed.written for seed in (storage.seeds.values() if storage else ()) if seed.written]
+    kept = _writable_copies(new or Job()) | {(file.task, file.path) for file in seeded}
+    mounted = _writable_copies(old)
+    losses += [
+        Discarded(old.id, file.task, file.path, file.alloc_id if file.problem else "", is_file=True)
+        for file in (written_files(client, state, [old]) if mounted else ())
+        if (file.task, file.path) in (mounted if file.problem else mounted - kept)
+        and all(file.content != other.content for other in seeded)
     ]
+    return list(dict.fromkeys(losses))
 
 
-def written_files(client: Client, job: Job) -> Iterator[tuple[str, WrittenFile]]:
-    """Yield the changed copies of mounted files with their allocation IDs, newest first.
+def written_files(client: Client, state: StackState, jobs: Sequence[Job]) -> list[WrittenFile]:
+    """Return a stack's saved files, and the unsaved ones of `jobs`, newest first. Raises CliError.
 
-    An allocation that was drained or has exited counts if no newer one has changed that file.
+    Only running instances can contribute several versions of one file.
     """
-    copies = [
-        WrittenFile(task=task.name, path=path)
-        for _, task in job_tasks(job)
+    # Nodes come first, because they save a file before they stop listing it.
+    indexed = [pair for job in jobs for pair in _unsaved_files(client, job)]
+    for variable in _saved_variables(client, state):
+        try:
+            if items := read_items(client, variable.path, state.namespace):
+                indexed.append((variable.modify_index, decode_saved(variable.path, items)))
+        except InvalidRequestError as error:
+            raise CliError(error.message) from error
+    files, seen = [], set()
+    for index, file in sorted(indexed, key=lambda pair: -pair[0]):
+        if index == math.inf or (file.task, file.path) not in seen:
+            seen.add((file.task, file.path))
+            files.append(file)
+    return files
+
+
+def _saved_variables(client: Client, state: StackState) -> list[Variable]:
+    rows = readable(client, "/v1/vars", namespace=state.namespace, prefix=saved_prefix(state.name))
+    return views(Variable, rows or ())
+
+
+def _writable_copies(job: Job) -> set[tuple[str, str]]:
+    return {
+        (task.name, path)
+        for _, task in (() if JOB_FILE_KEY in (job.meta or {}) else job_tasks(job))
         for path in (task.config or {}).get("writable_copies") or ()
-    ]
-    if not copies or JOB_FILE_KEY in (job.meta or {}):
+    }
+
+
+def _unsaved_files(client: Client, job: Job) -> Iterator[tuple[float, WrittenFile]]:
+    """Yield each with the index at which its allocation ended."""
+    if not (mounted := _writable_copies(job)):
         return
     rows = find(client, f"/v1/job/{escaped(job.id)}/allocations", job.namespace) or ()
-    mounted, seen = {(file.task, file.path) for file in copies}, set()
-    for alloc in sorted(views(AllocationListStub, rows), key=lambda alloc: -alloc.create_index):
+    for alloc in views(AllocationListStub, rows):
         is_live = alloc.client_status in ("pending", "running") and alloc.desired_status == "run"
         if not is_live and alloc.job_version != job.version and not job.stop:
             continue
@@ -191,23 +238,41 @@ def written_files(client: Client, job: Job) -> Iterator[tuple[str, WrittenFile]]
             path = f"/v1/client/allocation/{alloc.id}/written-files"
             files = views(WrittenFile, find(client, path, job.namespace) or ())
         except CliError as error:
-            files = copies if is_live and alloc.client_status == "running" else []
+            unknown = mounted if is_live and alloc.client_status == "running" else ()
+            files = [WrittenFile(task=t, path=p, problem=str(error)) for t, p in sorted(unknown)]
             client.warn(f"Cannot check whether {job.id} has changed its mounted files. {error}")
-        for file in files:
-            if (place := (file.task, file.path)) in mounted and (is_live or place not in seen):
-                seen.add(place)
-                yield alloc.id, file
+        for file in (file for file in files if (file.task, file.path) in mounted):
+            yield math.inf if is_live else alloc.modify_index, replace(file, alloc_id=alloc.id)
 
 
-def check_no_written_files(client: Client, job: Job) -> None:
-    """Raise CliError if stopping a job's instances would discard what they wrote to mounted files."""
-    for _, file in written_files(client, job):
+def check_files_are_saved(client: Client, state: StackState, job: Job) -> list[WrittenFile]:
+    """Return the files that a job has written. Raises CliError if stopping its instances would discard one."""
+    mounted = _writable_copies(job)
+    files = written_files(client, state, [job]) if mounted else []
+    for file in (file for file in files if file.problem):
         raise CliError(
             one_line(
-                f'No changes were made: "{file.task}" has written to {file.path}, which is not in a volume yet. '
+                f'No changes were made: what "{file.task}" wrote to {file.path} is not saved: {file.problem}.'
             )
-            + "To move it to one, run `nomadpy stack redeploy` or `nomadpy up` first."
+            + " To move it to a volume, run `nomadpy stack redeploy` or `nomadpy up` first."
         )
+    return [file for file in files if (file.task, file.path) in mounted]
+
+
+def delete_moved_files(client: Client, state: StackState, jobs: Sequence[Job]) -> None:
+    """Delete the saved files that `jobs` now mount from volumes. A failure is a warning."""
+    moved = {
+        saved_path(state.name, task.name, block["target"])
+        for job in jobs
+        for _, task in (() if JOB_FILE_KEY in (job.meta or {}) else job_tasks(job))
+        for block in (task.config or {}).get("volume_subpath") or ()
+    }
+    try:
+        for variable in _saved_variables(client, state) if moved else ():
+            if variable.path in moved:
+                write_items(client, variable.path, {}, state.namespace)
+    except CliError as error:
+        client.warn(str(error))
 
 
 def unsaved_data(allocs: Sequence[AllocationListStub]) -> list[str]:

@@ -286,7 +286,9 @@ def inspect_data(
         if old := state.jobs.get(job.id):
             data.files[job.id] = changed_files(client, old, job.job, unsaved)
             if not plan or replaces_allocations(plan):
-                data.discarded.extend(discarded(client, state, old, stack.storage))
+                data.discarded.extend(
+                    discarded(client, state, old, stack.storage, view(Job, job.job))
+                )
     for job_id in scope.removed(state, stack):
         data.discarded.extend(discarded(client, state, state.jobs[job_id], None))
     if storage := stack.storage:
@@ -331,6 +333,8 @@ def make_plan(
         action = _action(old, diff, files)
         if action == "run again" and not scope.reruns:
             action = "unchanged"
+        targets = {target for mounts in mounts_of(new).values() for target in mounts}
+        files = [file for file in files if file.action != "removed" or file.target not in targets]
         notes = [*image_notes(old, new), *map(str, files), *_changed_uploads(old, new)]
         notes += _new_volumes(new, checked.stack.storage, data.backed_up)
         diff = view(JobDiff, _masked(plan["Diff"])) if action == "update" else None
@@ -355,6 +359,9 @@ def _action(old: Job, diff: JobDiff | None, files: list[FileChange]) -> Action:
 def _new_volumes(job: Job, storage: StackStorage | None, backed_up: set[str]) -> Iterator[str]:
     if storage is None:
         return
+    for name in sorted(volume_sources(job) - storage.deployed.volumes):
+        if name.endswith("-host-paths") and name not in storage.chosen.values():
+            yield f'creates the empty volume "{name}", which keeps the services with host paths on one node'
     for mounts in mounts_of(job).values():
         for target, (_, name, _) in mounts.items():
             if name not in storage.chosen.values() or name in storage.deployed.volumes:

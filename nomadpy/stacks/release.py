@@ -23,7 +23,7 @@ from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.statuses import AUTO_REVERTED, NOT_PLACED
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.stacks.apply import Applied, write_stack
-from nomadpy.stacks.data_changes import detached, remember_mounts
+from nomadpy.stacks.data_changes import delete_moved_files, detached, remember_mounts
 from nomadpy.stacks.deployed import attached_volumes, volume_sources
 from nomadpy.stacks.history import History, abandon_after, add_release, digest, same_jobs
 from nomadpy.stacks.jobs import stack_jobs, task_names
@@ -103,6 +103,7 @@ class Deployer:
                 record.unfinished = None if record.releases else Intent()
 
         def before_register() -> None:
+            seeding.stop_writers(self._state)
             seeding.fill()
             if lock:
                 lock.confirm()
@@ -142,6 +143,9 @@ class Deployer:
                 self._record_definitions(record)
 
         self.save(record_result)
+        # Until now, a failed update could return to a version that needs them.
+        if not (status or is_detached):
+            delete_moved_files(self._client, self._state, views(Job, self._registered))
         return status
 
     def _stop_previous_writers(self) -> None:

@@ -16,13 +16,18 @@ from nomadpy.api_client.views import views
 from nomadpy.importers.jobs.stack import Stack
 from nomadpy.importers.model import slug
 from nomadpy.importers.stack_storage import INCOMPLETE, Seed
+from nomadpy.models.allocations.written_file import WrittenFile
 from nomadpy.models.nodes.host_volume import HostVolumeStub, index_of
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.building import local_docker
 from nomadpy.stacks.building.data_images import DataImages, write_file_layer
+from nomadpy.stacks.data_changes import written_files
+from nomadpy.stacks.deployed import StackState, read_stack
+from nomadpy.stacks.jobs import task_names
 from nomadpy.stacks.record import update_record
 from nomadpy.stacks.requests import delete_volume, host_volumes
 from nomadpy.stacks.seed_job import fill_volume, purge_job
+from nomadpy.stacks.stopping import stop_in_order
 
 
 class Seeding:
@@ -35,6 +40,7 @@ class Seeding:
         self._seeds = {name: seed for name, seed in seeds.items() if name in needed}
         origins = stack.storage.deployed.origins if stack.storage else {}
         self._abandoned = {name for name, origin in origins.items() if origin == INCOMPLETE}
+        self._job_ids = {job.id for job in stack.jobs}
         self._images: dict[str, list[str]] = {}
 
     def upload(self) -> None:
@@ -45,10 +51,7 @@ class Seeding:
         images = DataImages(self._client, self._namespace)
         for name, seed in self._seeds.items():
             if seed.written:
-                pack = partial(write_file_layer, os.path.basename(seed.path), seed.written)
-                self._images[name] = [
-                    images.upload_layer(slug("seed", name), seed.written.path, pack)
-                ]
+                self._upload_written(name, seed.written)
                 continue
             self._images[name] = [images.upload(seed.path)] if seed.path else []
             for volume in seed.docker_volumes:
@@ -57,6 +60,31 @@ class Seeding:
                 self._images[name].append(images.upload_layer(slug("seed", name), source, export))
         if self._seeds:
             self._set_origins(dict.fromkeys(self._seeds, INCOMPLETE))
+
+    def stop_writers(self, state: StackState) -> None:
+        """Stop the services whose files move to volumes, and upload what they have written since the plan."""
+        moving = {name: seed.written for name, seed in self._seeds.items() if seed.written}
+        client, tasks = self._client, {file.task for file in moving.values()}
+        jobs = [job for job in state.specs if job.id in self._job_ids and tasks & task_names(job)]
+        if not jobs:
+            return
+        names = ", ".join(job.id for job in jobs)
+        client.report(f"Stopping {names} to move written files to volumes")
+        if stop_in_order(client, jobs):
+            raise CliError(f"{names} may still be writing. Check that the nodes are reachable.")
+        files = written_files(client, state, read_stack(client, state.namespace, state.name).specs)
+        latest = {(file.task, file.path): file for file in files}
+        for name, planned in moving.items():
+            file = latest.get((planned.task, planned.path), planned)
+            if file.content is None:
+                raise CliError(one_line(f"{file.path} has grown too large to move."))
+            if file.content != planned.content:
+                self._upload_written(name, file)
+
+    def _upload_written(self, name: str, file: WrittenFile) -> None:
+        pack = partial(write_file_layer, os.path.basename(self._seeds[name].path), file)
+        images = DataImages(self._client, self._namespace)
+        self._images[name] = [images.upload_layer(slug("seed", name), file.path, pack)]
 
     def fill(self) -> None:
         """Copy the data into the volumes."""

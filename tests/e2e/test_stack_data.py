@@ -428,8 +428,9 @@ def test_a_mounted_file_follows_local_edits_until_the_service_writes_to_it(app):
         app.cli("up")
         assert (app.sh("a", "cat /app.conf"), app.volumes()) == (content, [])
     app.sh("a", "printf + >> /app.conf")
-    assert "wrote to /app.conf" in app.cli("down", status=1)
-    assert "wrote to /app.conf" in app.cli("stack", "rollback", app.name, status=1)
+    app.cli("stack", "rollback", app.name)
+    app.sh("a", "test -w /app.conf")
+    assert "/app.conf is kept" in app.cli("down", "-v")
     assert "from the service's current copy" in app.cli("up")
     app.sh("a", "printf + >> /app.conf")
     app.cli("down", "-v")
@@ -439,6 +440,32 @@ def test_a_mounted_file_follows_local_edits_until_the_service_writes_to_it(app):
     app.write("app.conf", "three")
     app.cli("up", "-reseed", "./app.conf")
     assert (app.sh("a", "cat /app.conf"), len(app.volumes())) == ("three", 2)
+
+
+@pytest.mark.long
+def test_a_file_moves_to_its_volume_with_what_the_service_writes_as_it_exits(app):
+    script = "printf + >> /f; trap 'printf . >> /f; exit' TERM; sleep 3600 & wait"
+    app.define({"a": service("./app.conf:/f", command=["sh", "-c", script])})
+    app.write("app.conf", "0")
+    app.cli("up")
+    assert "/f: removed" not in app.cli("stack", "redeploy", app.name)
+    assert (app.sh("a", "cat /f"), len(app.volumes())) == ("0+.+", 1)
+
+
+@pytest.mark.long
+def test_a_written_file_survives_a_move_whose_update_is_rolled_back(app):
+    def deploy(status=0, **fields):
+        app.define({"a": service("./app.conf:/f", **fields)})
+        app.cli("up", status=status)
+        wait(lambda: app.allocations("a"), "a running instance", seconds=60)
+        return app.sh("a", "printf + >> /f; cat /f")
+
+    app.write("app.conf", "0")
+    assert [deploy(), deploy(1, command=["/missing"], init=False), deploy()] == [
+        "0+",
+        "0++",
+        "0+++",
+    ]
 
 
 @pytest.mark.long

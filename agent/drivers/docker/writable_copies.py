@@ -6,86 +6,147 @@ The copies last as long as the allocation. They may hold secrets, so they are ou
 from __future__ import annotations
 
 import hashlib
-import json
+import io
 import os
 import shutil
 from pathlib import Path
-from typing import Any
+from typing import BinaryIO
+
+import msgspec
 
 from nomadpy.agent.alloc_dir.host_layout import is_noexec
 from nomadpy.agent.drivers.base import DriverError, TaskConfig
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
-from nomadpy.models.nodes.stats import WrittenFile
+from nomadpy.models.allocations.written_file import (
+    MAX_SAVED_BYTES,
+    WrittenFile,
+)
 from nomadpy.runtime.atomic_file import replace_file, sync_path
 
 MAX_RETURNED_BYTES = 2 << 20
 
 
+class Record(msgspec.Struct):
+    """A copy's content when it was created or last saved. For version and problem, see WrittenFile."""
+
+    target: str
+    size: int
+    digest: str
+    version: int = 0
+    problem: str = ""
+
+
+class WritableCopy:
+    """Its record is written last, so that a partial copy is never mistaken for data. Methods raise OSError."""
+
+    def __init__(self, alloc_root: str | Path, task: str, target: str) -> None:
+        self.task, self.target = task, target
+        name = hashlib.sha256(target.encode()).hexdigest()[:32]
+        self.path = Path(alloc_root, STATE_DIR, f"{task}.copies", name)
+        self._record = self.path.with_suffix(".json")
+
+    def record(self) -> Record | None:
+        """Return None unless the copy is complete."""
+        try:
+            return msgspec.json.decode(self._record.read_bytes(), type=Record)
+        except FileNotFoundError:
+            return None
+
+    def size(self) -> int:
+        """Return its size in bytes."""
+        return self.path.stat().st_size if self.path.exists() else 0
+
+    def is_changed(self) -> bool:
+        """Whether it has writes that are not saved."""
+        record = self.record()
+        return bool(record and (record.size != self.size() or record.digest != self._digest()))
+
+    def read(self, max_bytes: int) -> WrittenFile:
+        """Return its current state."""
+        record = self.record() or Record("", 0, "")
+        with self.path.open("rb") as opened:
+            content, status = opened.read(max_bytes + 1), self.path.stat()
+        is_large = status.st_size > MAX_SAVED_BYTES
+        return WrittenFile(
+            task=self.task,
+            path=self.target,
+            content=content if len(content) <= max_bytes else None,
+            user=status.st_uid,
+            group=status.st_gid,
+            mode=status.st_mode & 0o777,
+            version=record.version,
+            problem=f"it exceeds {MAX_SAVED_BYTES >> 10} KiB" if is_large else record.problem,
+        )
+
+    def receive(self, file: WrittenFile) -> None:
+        """Take the servers' version, unless the task has just written its own."""
+        if not self.is_changed():
+            self.fill(io.BytesIO(file.content or b""), file)
+
+    def fill(self, source: BinaryIO, file: WrittenFile) -> None:
+        """Write it in place, because a container may have it mounted. file: its owner, mode and version."""
+        self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._record.unlink(missing_ok=True)
+        sync_path(self.path.parent)
+        with open(os.open(self.path, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as opened:
+            shutil.copyfileobj(source, opened)
+            opened.truncate()
+        if os.geteuid() == 0:
+            os.chown(self.path, file.user, file.group)
+        self.path.chmod(file.mode & 0o777)
+        self._store(Record(self.target, self.size(), self._digest(), file.version))
+
+    def mark_saved(self, content: bytes, version: int) -> None:
+        """Record what the servers have received."""
+        self._store(Record(self.target, len(content), hashlib.sha256(content).hexdigest(), version))
+
+    def mark_problem(self, problem: str) -> bool:
+        """Record why it cannot be saved, and return whether that is new."""
+        if (record := self.record()) is None or record.problem == problem:
+            return False
+        self._store(msgspec.structs.replace(record, problem=problem))
+        return True
+
+    def _store(self, record: Record) -> None:
+        sync_path(self.path)
+        replace_file(self._record, msgspec.json.encode(record), 0o600)
+
+    def _digest(self) -> str:
+        with self.path.open("rb") as file:
+            return hashlib.file_digest(file, "sha256").hexdigest()
+
+
 def bind_copies(binds: list[str], task: TaskConfig, targets: list[str]) -> list[str]:
     """Point the binds at copies, and return the paths of the new ones. Raises DriverError."""
-    directory = Path(task.paths.alloc).parent / STATE_DIR / f"{task.task}.copies"
+    root = Path(task.paths.alloc).parent
     positions, created = {bind.split(":")[1]: at for at, bind in enumerate(binds)}, []
     for target in targets:
         source, _, rest = (binds[positions[target]] if target in positions else "").partition(":")
         if not (source.startswith("/") and os.path.isfile(source)):
             raise DriverError(f"writable_copies: no regular file is mounted at {target}")
-        copy = directory / hashlib.sha256(target.encode()).hexdigest()[:32]
+        copy = WritableCopy(root, task.task, target)
         try:
-            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-            if os.stat(source).st_mode & 0o111 and is_noexec(str(directory)):
+            status, record = os.stat(source), copy.record()
+            if status.st_mode & 0o111 and is_noexec(str(root)):
                 continue  # A copy of a script could not run.
-            if not _origin_if_written(copy):
-                _copy(source, copy, target)
-                created.append(str(copy))
+            if not (record and (record.version or copy.is_changed())):
+                original = WrittenFile(user=status.st_uid, group=status.st_gid, mode=status.st_mode)
+                with open(source, "rb") as opened:
+                    copy.fill(opened, original)
+                created.append(str(copy.path))
         except OSError as cause:
             raise DriverError(f"failed to copy {target}: {cause}", recoverable=True) from cause
         labels = {"z", "Z"}.intersection(rest.partition(":")[2].split(","))
-        binds[positions[target]] = ",".join([f"{copy}:{target}:rw", *labels])
+        binds[positions[target]] = ",".join([f"{copy.path}:{target}:rw", *labels])
     return created
 
 
 def written_files(alloc_root: str) -> list[WrittenFile]:
-    """Return an allocation's changed copies, even after its tasks have exited. Raises OSError."""
+    """Return an allocation's unsaved copies, even after its tasks have exited. Raises OSError."""
     files, remaining = [], MAX_RETURNED_BYTES
     for record in sorted(Path(alloc_root, STATE_DIR).glob("*.copies/*.json")):
-        if origin := _origin_if_written(copy := record.with_suffix("")):
-            with copy.open("rb") as opened:
-                content, status = opened.read(remaining + 1), copy.stat()
-            file = WrittenFile(
-                task=copy.parent.stem,
-                path=origin["target"],
-                content=content if len(content) <= remaining else None,
-                user=status.st_uid,
-                group=status.st_gid,
-                mode=status.st_mode & 0o777,
-            )
+        target = msgspec.json.decode(record.read_bytes(), type=Record).target
+        if (copy := WritableCopy(alloc_root, record.parent.stem, target)).is_changed():
+            files.append(file := copy.read(remaining))
             remaining -= len(file.content or b"")
-            files.append(file)
     return files
-
-
-def _copy(source: str, copy: Path, target: str) -> None:
-    """The record is written last, so that a partial copy is never mistaken for data."""
-    record, status = copy.with_suffix(".json"), os.stat(source)
-    record.unlink(missing_ok=True)
-    copy.unlink(missing_ok=True)
-    shutil.copy(source, copy)
-    if os.geteuid() == 0:
-        os.chown(copy, status.st_uid, status.st_gid)
-    sync_path(copy)
-    origin = {"target": target, "size": copy.stat().st_size, "digest": _digest(copy)}
-    replace_file(record, json.dumps(origin).encode(), 0o600)
-
-
-def _origin_if_written(copy: Path) -> dict[str, Any]:
-    try:
-        origin: dict[str, Any] = json.loads(copy.with_suffix(".json").read_bytes())
-        is_same = copy.stat().st_size == origin["size"] and _digest(copy) == origin["digest"]
-    except FileNotFoundError:
-        return {}
-    return {} if is_same else origin
-
-
-def _digest(path: Path) -> str:
-    with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()

@@ -29,6 +29,7 @@ from nomadpy.agent.ingress.controller import IngressController
 from nomadpy.agent.ingress.haproxy import Haproxy
 from nomadpy.agent.ingress.settings import ingress_settings
 from nomadpy.agent.network import task_interfaces
+from nomadpy.agent.node.saved_files import SavedFilesHook
 from nomadpy.agent.node.unsaved_data import UnsavedDataHook
 from nomadpy.agent.overlay.controller import Overlay
 from nomadpy.agent.perimeter.guard import PerimeterGuard
@@ -268,6 +269,7 @@ class ClientParts:
                         TaskApiHook(self._task_sockets),
                         RawSocketsHook(caller, lambda: _proof(agent)),
                         UnsavedDataHook(drivers),
+                        SavedFilesHook(caller, lambda: _proof(agent), memory.report),
                         *containers,
                         *([read_only_logs.ReadOnlyLogsHook()] if protects_logs else []),
                         *(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nomadpy.models.allocations.written_file import WrittenFile
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import WriteOptions
 
@@ -37,3 +38,13 @@ class VariableReply(Call, frozen=True, kw_only=True, omit_defaults=True):
     def __repr__(self) -> str:
         """Omit the items from logs."""
         return f"VariableReply(index={self.index}, conflict={self.conflict})"
+
+
+class FileSync(Call, frozen=True, kw_only=True):
+    """A node's copy of a file, with the version that it is based on. It has content only if it is to be saved."""
+
+    node_id: str
+    secret_id: str
+    alloc_id: str
+    file: WrittenFile
+    options: WriteOptions = WriteOptions()

@@ -35,6 +35,7 @@ KINDS = {
     "memory-pressure": "namespace:read-job",
     "process-limit": "namespace:read-job",
     "disk-saturated": "namespace:read-job",
+    "file-not-saved": "namespace:read-job",
     "deployment-failed": "namespace:read-job",
     "job-failed-over": "namespace:read-job",
     "job-unhealthy": "namespace:read-job",

@@ -146,17 +146,6 @@ class AllocFileInfo(Wire, frozen=True, kw_only=True, omit_defaults=True):
     content_type: str = ""
 
 
-class WrittenFile(Wire, frozen=True, kw_only=True):
-    """One of a task's `writable_copies` that has changed. Content is null if it is too large."""
-
-    task: str = ""
-    path: str = ""
-    content: bytes | None = None
-    user: int = 0
-    group: int = 0
-    mode: int = 0
-
-
 class StreamFrame(Wire, frozen=True, kw_only=True, omit_defaults=True):
     offset: int = 0
     data: bytes | None = None

@@ -29,6 +29,7 @@ _MEMORY_WAITS_S = {
     "out-of-memory": 0,
     "process-limit": 0,
     "disk-saturated": 0,
+    "file-not-saved": 0,
     "memory-pressure": 40,
 }
 """Pressure must show in two of a host's reports, which are 30 seconds apart."""

@@ -128,11 +128,16 @@ def is_safe_to_undo(snapshot: Snapshot, deployment: Deployment) -> bool:
 
     A file whose `failure_action` is not a rollback gets a progress deadline, and keeps its choice.
     """
-    stable = last_stable(snapshot, deployment)
+    stable, previous = last_stable(snapshot, deployment), deployment.job_version - 1
+    job = snapshot.job_version(deployment.namespace, deployment.job_id, previous)
+    if job and job.stop:
+        tasks = (task for group in job.task_groups or () for task in group.tasks or ())
+        if any("writable_copies" in (task.config or {}) for task in tasks):
+            previous -= 1  # `up` stops a service to move its written files to volumes.
     if (
         stable is None
         or STACK_KEY not in (stable.meta or {})
-        or stable.version != deployment.job_version - 1
+        or stable.version != previous
         or any(state.progress_deadline for state in (deployment.task_groups or {}).values())
     ):
         return False

@@ -27,14 +27,33 @@ from nomadpy.models.access.variable import (
     VariableMetadata,
     Written,
 )
-from nomadpy.models.envelope import ALL_NAMESPACES, Answer
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.terminal_status import terminal
+from nomadpy.models.allocations.written_file import (
+    ITEM,
+    MAX_SAVED_BYTES,
+    WrittenFile,
+    decode_saved,
+    saved_path,
+)
+from nomadpy.models.calls.variables import FileSync
+from nomadpy.models.envelope import ALL_NAMESPACES, Answer, WriteOptions
+from nomadpy.models.jobs.job import find_group
+from nomadpy.models.jobs.preview import is_preview
+from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.network.middleware import VARIABLES as INGRESS_VARIABLES
 from nomadpy.models.registries import LOGINS
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import variables
-from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, UnsupportedError
+from nomadpy.runtime.errors import (
+    ConflictError,
+    InvalidRequestError,
+    NotFoundError,
+    UnsupportedError,
+)
 from nomadpy.server.endpoint_base import Services, appears
 from nomadpy.server.ingress.named_middleware import definition_error
+from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import visible_to
@@ -68,6 +87,7 @@ class Variables:
         register(variables.LIST, self.list)
         register(variables.GET, self.get)
         register(variables.APPLY, self.apply)
+        register(variables.SYNC_FILE, self.sync_file)
 
     # -- reads ----------------------------------------------------------------------------------------
 
@@ -130,6 +150,37 @@ class Variables:
             else _encode(self._output(request, written, with_items=reads))
         )
         return calls.VariableReply(body=body, index=applied.index)
+
+    async def sync_file(self, _: CallContext, request: FileSync) -> WrittenFile:
+        """Save a task's file and return its version, or else return the saved file if it is newer.
+
+        The last write wins, but an allocation that has ended cannot overwrite one that it never saw.
+        """
+        await self._core.raft.read_index()
+        snapshot, file, stored = self._core.snapshot(), request.file, WrittenFile()
+        alloc, path = _file_owner(snapshot, request)
+        if variable := snapshot.variable(alloc.namespace, path):
+            stored = decode_saved(path, self._decrypted(snapshot, variable, lock=None).items)
+        is_newer = stored.version > file.version
+        if file.content is None or file.content == stored.content:
+            return stored if is_newer else WrittenFile(version=stored.version)
+        is_conflict = is_newer and stored.alloc_id != alloc.id
+        problem = "two instances changed it at the same time" if is_conflict else ""
+        if is_conflict and (terminal(alloc) or alloc.next_allocation):
+            return WrittenFile(version=file.version, problem=problem)
+        version = max(stored.version, file.version) + 1
+        file = msgspec.structs.replace(file, version=version, alloc_id=alloc.id, problem="")
+        write = calls.VariableApply(
+            op="set",
+            path=path,
+            items={ITEM: _encode(file).decode()},
+            cas=variable.modify_index if variable else 0,
+            options=WriteOptions(namespace=alloc.namespace),
+        )
+        if conflict := msgspec.convert((await self._propose(write)).value, Written).conflict:
+            error = InvalidRequestError if conflict == "lock" else ConflictError
+            raise error(f'the variable "{path}" is locked or has just changed')
+        return WrittenFile(version=version, problem=problem)
 
     def _check_release_edit(self, request: calls.VariableApply, *, can_read: bool) -> None:
         """Running tasks never see such an edit, so a leaked password would only seem to be rotated."""
@@ -323,6 +374,26 @@ def check(request: calls.VariableApply) -> None:
     problem = path_error(request.path) or definition_error(request.path, request.items or {})
     if problem:
         raise _rejection(problem)
+
+
+def _file_owner(snapshot: Snapshot, request: FileSync) -> tuple[Allocation, str]:
+    """Return the allocation and the file's variable. A node reaches only the files that its own tasks mount."""
+    node = known_node(snapshot, request.node_id, request.secret_id)
+    alloc, file = snapshot.alloc(request.alloc_id), request.file
+    if alloc is None or alloc.job is None or alloc.node_id != node.id:
+        raise InvalidRequestError("the node has no such allocation")
+    group = find_group(alloc.job, alloc.task_group)
+    configs = {task.name: task.config for task in (group and group.tasks) or ()}
+    if file.path not in ((configs.get(file.task) or {}).get("writable_copies") or ()):
+        raise InvalidRequestError("the task has no writable copy at that path")
+    if len(file.content or b"") > MAX_SAVED_BYTES:
+        raise InvalidRequestError(f"it exceeds {MAX_SAVED_BYTES >> 10} KiB")
+    stack = (alloc.job.meta or {}).get(STACK_KEY, "")
+    if is_preview(stack) and snapshot.job(alloc.namespace, alloc.job_id) is None:
+        raise InvalidRequestError("its preview was removed")
+    if problem := path_error(path := saved_path(stack, file.task, file.path)):
+        raise InvalidRequestError(problem)
+    return alloc, path
 
 
 def path_error(path: str) -> str:

@@ -63,9 +63,7 @@ class ComposeConversion:
         self._creates_volumes = True
         self.identity: ProjectIdentity | None = None
         self._warned: set[str] = set()
-        self._written_files = cache(
-            lambda: [file for job in self.state.specs for _, file in written_files(client, job)]
-        )
+        self._written_files = cache(lambda: written_files(client, self.state, self.state.specs))
         self._recorded = SavedProject(map_host_dirs=sources.map_host_dirs)
 
     @cached_property

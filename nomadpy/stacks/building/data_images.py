@@ -20,8 +20,10 @@ from nomadpy.api_client.routes.lookups import readable
 from nomadpy.importers.compose.binds import PLACEHOLDERS
 from nomadpy.importers.stack_storage import Tree
 from nomadpy.local.images import push_archive
+from nomadpy.models.allocations.written_file import (
+    WrittenFile,
+)
 from nomadpy.models.images import DATA_DIRECTORY, MAX_IMAGE_BYTES
-from nomadpy.models.nodes.stats import WrittenFile
 from nomadpy.runtime.printable import one_line, size
 from nomadpy.stacks.cluster import node_architecture
 from nomadpy.stacks.requests import create_namespace

@@ -23,7 +23,7 @@ from nomadpy.models.nodes.volume_backup import VolumeCopy
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.apply import remove
-from nomadpy.stacks.data_changes import discarded
+from nomadpy.stacks.data_changes import delete_moved_files, discarded
 from nomadpy.stacks.deployed import StackState, attached_volumes, read_stack
 from nomadpy.stacks.operations.deletions import (
     Deletion,
@@ -79,6 +79,9 @@ def take_down(
                 confirm([volume.name for volume in doomed])
         for job in state.jobs.values():
             for loss in discarded(client, state, job, None):
+                if not loss.alloc_id:
+                    client.report(one_line(f"{loss.job}: {loss.target} is kept for the next `up`"))
+                    continue
                 if loss.is_file and not volumes:
                     raise CliError(
                         one_line(
@@ -87,6 +90,7 @@ def take_down(
                         )
                     )
                 client.warn(one_line(f"{loss.job}: {loss}"))
+        delete_moved_files(client, state, state.specs)
     data = "some volumes may be deleted" if volumes else "its volumes are kept"
     undo = ", or `up -restore` to undo it" if volumes and back_up else ""
     with if_interrupted(

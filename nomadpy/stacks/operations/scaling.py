@@ -14,7 +14,7 @@ from nomadpy.jobspec.validation.hazards import shared_database_warnings
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.apply import add_instance_volumes
-from nomadpy.stacks.data_changes import check_no_written_files
+from nomadpy.stacks.data_changes import check_files_are_saved
 from nomadpy.stacks.deployed import StackState
 from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.operations.services import find_service
@@ -36,7 +36,7 @@ def scale_services(
         scaled = view(TaskGroup, group | {"Count": count})
         for warning in shared_database_warnings(view(Job, job), scaled):
             raise CliError(f"No changes were made: {warning}.")
-        check_no_written_files(client, view(Job, job))
+        check_files_are_saved(client, state, view(Job, job))
     in_files = {key: n for row in read_projects(client, state) for key, n in row.counts.items()}
 
     def remember(record: Record) -> None:

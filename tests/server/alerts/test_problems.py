@@ -434,6 +434,7 @@ def test_every_kind_has_a_scenario_here_or_in_the_drill():
     copies = {"volume-failed-over", "volume-replica-behind", "volume-backup-inconsistent"}
     # tests/host/small_host.py raises these.
     memory = {"out-of-memory", "memory-pressure", "process-limit", "disk-saturated"}
+    copies.add("file-not-saved")  # tests/e2e/test_written_files.py raises it.
     assert KINDS.keys() - {kind for _, kind, _, _ in CASES} == {"disk-full", *copies, *memory}
 
 
