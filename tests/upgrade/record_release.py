@@ -7,6 +7,7 @@ of the server with a row in every table. All of it, including the keys, is gener
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import io
 import json
@@ -17,21 +18,26 @@ import tarfile
 import tempfile
 import time
 import urllib.request
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from nomadpy.demo.client import ApiClient, until
 from nomadpy.demo.leftovers import remove_folder
+from nomadpy.models.allocations.written_file import saved_prefix
 from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.pki.web import issue_from_ca
 from nomadpy.runtime.clock import SystemClock
 from tests.support.csi_cluster import WRITER, with_volume
+from tests.support.docker_daemon import PrivateDocker
 from tests.support.network_namespaces import own_host
 from tests.support.private_host import private_host
 from tests.support.real_cluster import job, shell
+from tests.support.registry import running_registry
 from tests.support.upgrade import transient_rows
 from tests.support.upgrade.one_node import TOKEN, api_state, run_csi_plugin, running
 
@@ -300,6 +306,64 @@ def push_image(api: ApiClient, directory: Path, source: Path) -> None:
     api.put("/v1/jobs", {"Job": user})
 
 
+@contextlib.contextmanager
+def docker_and_image() -> Iterator[tuple[str, str]]:
+    """Yield the settings for a private Docker, and the tag of a tiny image in a private registry."""
+    docker = PrivateDocker()
+    try:
+        docker.start()
+        with running_registry() as registry:
+            with mock.patch("tests.support.registry._busybox_layer", return_value=bytes(1024)):
+                registry.publish("app:1", "1")
+            yield (
+                f'plugin "docker" {{\n config {{ endpoint = "{docker.endpoint}" }}\n}}\n',
+                f"{registry.host}/app:1",
+            )
+    finally:
+        docker.remove()
+
+
+def deploy_stacks(api: ApiClient, directory: Path, source: Path, tag: str) -> None:
+    """Store a grant, a pinned and copied image, a saved project, a schedule, a scaled count, a written file and a deletion."""
+    env = {"NOMAD_ADDR": f"http://{api.address}", "NOMAD_TOKEN": TOKEN, "PYTHONPATH": str(source)}
+    env["DOCKER_HOST"] = f"unix://{directory}/no-docker.sock"
+
+    def cli(*lines: str) -> None:
+        for line in lines:
+            command = [sys.executable, "-m", "nomadpy", *line.split()]
+            subprocess.run(command, cwd=directory, env=env, check=True)
+
+    def define(name: str, **services: object) -> None:
+        project = {"name": name, "services": services, "volumes": {"data": None}}
+        (directory / "compose.yaml").write_text(json.dumps(project))
+
+    service = {"image": tag, "scale": 0, "restart": "always"}
+    define(
+        "wiki",
+        web=service | {"environment": ["KEY"]},
+        dump=service | {"x-nomadpy-schedule": "0 0 0 1 1 * 2099"},
+    )
+    cli("env set KEY=recorded", "up -detach", "scale -detach web=0")
+    cli("stack grant wiki cap=net_admin", "cluster set chaos.node_faults=true")
+    until(
+        lambda: api.get("/v1/images/stack/wiki")[0]["Copy"] == "stored", seconds=120, what="a copy"
+    )
+    busybox = os.path.realpath("/bin/busybox")
+    (directory / "app.conf").write_text("original")
+    editor = {
+        "image": tag,
+        "network_mode": "none",
+        "command": "/busybox sh -c 'echo written > /app.conf'",
+    }
+    define(
+        "edited", editor=editor | {"volumes": [f"{busybox}:/busybox:ro", "./app.conf:/app.conf"]}
+    )
+    cli(f"stack grant edited path={busybox}:ro", "up", "stack revoke edited")
+    until(lambda: api.get("/v1/vars", prefix=saved_prefix("edited")), seconds=120, what="the file")
+    define("gone", db=service | {"volumes": ["data:/data"]})
+    cli("up -detach", "down -v")
+
+
 def store_join_state(api: ApiClient) -> None:
     """Store a CA, a join token that will have expired before any test runs, and a revocation."""
     certificate, key = create_ca(now_ns=SystemClock().now_ns())
@@ -340,9 +404,14 @@ def main() -> None:
     data = Path(tempfile.mkdtemp(prefix="nomadpy-recorded-")) / "data"
     try:
         # A low threshold, so that there is a raft snapshot with a log after it.
-        with own_host(), running(data, source=source, threshold=60, token=TOKEN) as api:
+        with (
+            own_host(),
+            docker_and_image() as (settings, tag),
+            running(data, source=source, threshold=60, token=TOKEN, settings=settings) as api,
+        ):
             attach_volume(api, data.parent)
             push_image(api, data.parent, source)
+            deploy_stacks(api, data.parent, source, tag)
             write(api)
             (data.parent / "told.json").write_text(
                 json.dumps(settled_state(api), indent=1, sort_keys=True)

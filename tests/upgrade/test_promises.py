@@ -25,6 +25,7 @@ RECORDED_FORMATS = {
     "221f390": 12,
     "f042360": 12,
     "a8e1baa": 13,
+    "cc75a02": 13,
 }
 """The log format of each commit that has a data directory in recorded/."""
 

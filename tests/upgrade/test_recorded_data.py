@@ -12,11 +12,16 @@ from typing import Any
 
 import pytest
 
+from nomadpy.api_client.client import Client, Settings
 from nomadpy.demo.client import ApiClient, until
 from nomadpy.demo.leftovers import remove_folder
 from nomadpy.fsm.formats import HIGHEST
+from nomadpy.models.allocations.written_file import decode_saved, saved_path
 from nomadpy.pki.keyring import Keyring
 from nomadpy.simulator.scratch_restore import verify
+from nomadpy.stacks.deployed import read_stack
+from nomadpy.stacks.operations.deletions import load_deletions
+from nomadpy.stacks.operations.redeploy import plan_redeploy
 from nomadpy.state.persistence import persist
 from tests.support.csi_cluster import with_volume
 from tests.support.network_namespaces import own_host
@@ -35,10 +40,11 @@ REEVALUATED_FIELDS = {"SnapshotIndex", "ClassEligibility", "FailedTGAllocs", "Wa
 
 LATEST = Path(__file__).parent / "recorded/f042360.tar.xz"
 THIRD_RELEASE = Path(__file__).parent / "recorded/d3f5f84.tar.xz"
+FORMAT_13 = Path(__file__).parent / "recorded/cc75a02.tar.xz"
 # These have `full/`, with a row in every table.
 WITH_EVERY_TABLE = [
     Path(__file__).parent / f"recorded/{commit}.tar.xz"
-    for commit in ("a8e1baa", "f042360", "2b10440", "2f6839c", "221f390")
+    for commit in ("cc75a02", "a8e1baa", "f042360", "2b10440", "2f6839c", "221f390")
 ]
 
 pytestmark = pytest.mark.real_time
@@ -170,6 +176,26 @@ def test_a_recorded_subnet_image_and_csi_volume_are_still_usable(stored: Path) -
                 seconds=60,
                 what="the plugin to stop",
             )
+
+
+@pytest.mark.rotating(3)
+@pytest.mark.parametrize("stored", [FORMAT_13], indirect=True, ids=["13"])
+def test_recorded_grants_pins_projects_and_deletions_are_still_usable(stored: Path) -> None:
+    with (
+        running(stored / "data", token=TOKEN) as api,
+        contextlib.closing(Client(Settings(f"http://{api.address}", token=TOKEN))) as client,
+    ):
+        assert [grant["Access"] for grant in api.get("/v1/grants")] == ["cap=net_admin"]
+        (plan,) = plan_redeploy(client, "wiki")
+        jobs = {text.id: text.job for text in plan.checked.stack.jobs}
+        assert "0 0 0 1 1 * 2099" in str(jobs["wiki-dump"]["Periodic"])
+        (pin,) = read_stack(client, "default", "wiki").record.pins.values()
+        assert pin.digest in str(jobs["wiki-web"])
+        assert pin.reference in [image["Origin"] for image in api.get("/v1/images")]
+        (deletion,) = load_deletions(client, read_stack(client, "default", "gone"))
+        assert [volume.name for volume in deletion.volumes] == ["gone-data"]
+        path = saved_path("edited", "editor", "/app.conf")
+        assert decode_saved(path, api.get(f"/v1/var/{path}")["Items"]).content == b"written\n"
 
 
 def test_a_saved_snapshot_passes_verification(stored: Path) -> None:

@@ -56,7 +56,7 @@ async def _protect_volume(server):
 
     def volume():
         table = server.store.snapshot().rows(HOST_VOLUMES)
-        (key,) = table.keys()
+        (key,) = (key for key, row in table.items() if row.name == "kept")
         return table.get(key)
 
     propose, volume_id = server.server.core.propose, volume().id

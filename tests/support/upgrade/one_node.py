@@ -175,6 +175,8 @@ def api_state(api: ApiClient, *, logs: bool = True) -> dict[str, Any]:
         fetch("/v1/network/status")
     with contextlib.suppress(ApiError):
         fetch("/v1/cluster/settings").pop("PendingNodes")
+    with contextlib.suppress(ApiError):
+        fetch("/v1/grants")
     for policy in fetch("/v1/sentinel/policies"):
         fetch(f"/v1/sentinel/policy/{policy['Name']}")
     for framework in fetch("/v1/frameworks"):
