@@ -144,7 +144,7 @@ def test_setup_and_the_first_deployment_survive_power_cuts(tmp_path):
         ):
             cutter.cut("setup", site.init_command, milestone(argument), within_s)
         cutter.cut("setup", site.init_command)
-        wait(site._has_every_host, "the host to return")
+        wait(site.has_every_host, "the host to return")
         assert_packages_are_intact(cutter.host)
         site.adapt_to_lab()
         members = identity(site)
@@ -154,7 +154,7 @@ def test_setup_and_the_first_deployment_survive_power_cuts(tmp_path):
             ("Registered job", 5),
         ):
             cutter.cut("up", site.up_command, cutter.printed(text), within_s)
-            wait(site._has_every_host, "the host to return")
+            wait(site.has_every_host, "the host to return")
         cutter.cut("up", site.up_command)
         site.wait_until_working()
         assert set(members) < set(identity(site))
@@ -189,7 +189,7 @@ def test_updates_and_image_transfers_survive_power_cuts(tmp_path):
                 cutter.add_layers()
                 for phase, milestone, arguments, within_s in cuts:
                     cutter.cut(phase, site.up_command, milestone(*arguments), within_s)
-                    wait(site._has_every_host, "the host to return")
+                    wait(site.has_every_host, "the host to return")
                 # `up` loads the image before it changes a job. After any later cut, the update finishes without a command.
                 if cuts[-1] in (layer, image):
                     site.laptop.type_in(site.up_command)
@@ -211,7 +211,7 @@ def test_adding_hosts_survives_power_cuts(tmp_path):
         ):
             cutter.cut("cluster add", site.add_command, cutter.created(directory), within_s)
         third.cut("cluster add", site.add_command)
-        wait(site._has_every_host, "every host to be a voter and a ready node")
+        wait(site.has_every_host, "every host to be a voter and a ready node")
         assert len(identity(site)) == 2 * len(site.hosts)
         site.laptop.type_in(site.up_command)
         site.wait_until_working()

@@ -51,6 +51,7 @@ PARTS = {
     "drill-default-other": "drill/test_default_*.py drill/test_recorded_backups.py",
     "drill-alerts": "drill/test_alert*.py",
     "drill-distribution": "drill/test_distribution_upgrade.py",
+    "drill-year": "drill/test_year.py",
     "drill-apps": "drill/test_other_applications.py",
     "drill-schedulers": "drill/test_other_schedulers.py",
     "drill-other": "drill/*",

@@ -41,6 +41,7 @@ class HostCgroup:
         # Cleanup runs in reverse order, and the v1 freezer must go first: frozen processes ignore SIGKILL.
         mounts = sorted(hierarchies(), key=lambda mount: "freezer" in mount.options)
         self._directories = [Path(mount.target, name) for mount in mounts]
+        self._memory_mb = 0
         for directory in self._directories:
             journal.note("cgroup", str(directory))
 
@@ -55,6 +56,13 @@ class HostCgroup:
             if (available := directory.parent / "cgroup.controllers").exists():
                 for controller in _CONTROLLERS.intersection(available.read_text().split()):
                     (directory.parent / "cgroup.subtree_control").write_text(f"+{controller}")
+        self.limit_memory(self._memory_mb)
+
+    def limit_memory(self, memory_mb: int) -> None:
+        """Set a limit that also applies after a reboot."""
+        self._memory_mb = memory_mb
+        if memory_mb and (limit := self._find("memory.limit_in_bytes") or self._find("memory.max")):
+            limit.write_text(f"{memory_mb}M")
 
     def entering(self) -> list[str]:
         """Return a command prefix that joins the cgroup."""

@@ -166,6 +166,14 @@ class Host:
                 finished.set()
                 watcher.result()
 
+    def limit_memory(self, memory_mb: int) -> None:
+        """Make the host this small. Its /proc/meminfo is then a fixed file, with half of the memory available."""
+        self._cgroup.limit_memory(memory_mb)
+        sizes = {"MemTotal": memory_mb << 10, "MemAvailable": memory_mb << 9}
+        names = (line.partition(":")[0] for line in Path("/proc/meminfo").read_text().splitlines())
+        self.write("/etc/meminfo", "\n".join(f"{name}: {sizes.get(name, 0)} kB" for name in names))
+        self.run("echo /etc/meminfo /proc/meminfo none bind >>/etc/fstab && mount -a && sync -f /")
+
     def freeze(self) -> None:
         """Suspend every process. The host's kernel still acknowledges and forwards packets."""
         self._cgroup.freeze()

@@ -32,7 +32,7 @@ _PYPI = {
 }
 
 
-def _base_archive(packages):
+def base_archive(packages=_DEBIAN):
     def build(directory):
         partners.install(
             "mmdebstrap",
@@ -69,7 +69,7 @@ def build_host_access_images(host):
 
 def build_images(host, packages=_DEBIAN, images=("postgres:17", "miniflux:2", *_PYPI)):
     """Create the images in the host's Docker, as if it had pulled them. The downloads are cached."""
-    with _base_archive(packages).open("rb") as archive:
+    with base_archive(packages).open("rb") as archive:
         host.feed("docker import -c 'ENV PATH=/app/bin:/usr/sbin:/usr/bin' - base:local", archive)
     for image in images:
         context = host.home / "context"

@@ -210,7 +210,7 @@ class DefaultSite:
                 lambda host=host: request(host, self.tls).release == self.release,
                 f"release {self.release} through {host.name}",
             )
-        wait(self._has_every_host, "every host to be a healthy voter and a ready node")
+        wait(self.has_every_host, "every host to be a healthy voter and a ready node")
         for service in SERVICES:
             wait(lambda s=service: len(self.hosts_of(s)) == 1, f"one container of {service}")
         wait(self._processes_jobs, "the worker to process a job")
@@ -221,7 +221,7 @@ class DefaultSite:
         command = "cat /proc/sys/kernel/random/boot_id"
         return {host: host.run(command) for host in self.running_hosts()}
 
-    def _has_every_host(self):
+    def has_every_host(self):
         servers = self.get("/v1/operator/autopilot/health")["Servers"]
         voters = sum(server["Voter"] and server["Healthy"] for server in servers)
         ready = sum(node["Status"] == "ready" for node in self.get("/v1/nodes"))

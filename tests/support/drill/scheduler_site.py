@@ -51,9 +51,9 @@ class SchedulerSite:
             self.api.stop(job.id, purge=True)
         for variable in list(self.api.variables(prefix="nomad/jobs/")):
             self.api.delete_variable(variable.path)
-        wait(self._has_every_host, "every host to be a healthy voter and a ready node")
+        wait(self.has_every_host, "every host to be a healthy voter and a ready node")
 
-    def _has_every_host(self):
+    def has_every_host(self):
         with contextlib.suppress(sdk.NomadError):
             health = self.api.request("GET", "/v1/operator/autopilot/health")
             ready = sum(node.status == "ready" for node in self.api.nodes())
