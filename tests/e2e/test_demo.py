@@ -104,7 +104,7 @@ def test_without_docker_the_demo_uses_processes_and_ctrl_c_stops_them(sandbox: P
     rest, _ = process.communicate(timeout=LIMIT_S)
     text = "".join(output) + rest
     assert process.returncode == 0, text
-    assert "Using processes only: " in text
+    assert "Using processes only: dockerd failed to start" in text
     assert "All 2 tasks kept their PIDs and containers" in text
     assert "export NOMAD_ADDR=https://127.0.0.1:" in text
     assert "Stopping." in rest.splitlines()
