@@ -182,9 +182,12 @@ def add_instance_volumes(
     for group in (group for group in job.task_groups or () if group.name == group_name):
         requests = [request for request in (group.volumes or {}).values() if request.type == "host"]
         per_alloc = [request.source for request in requests if request.per_alloc]
-        if not per_alloc or count > min(
-            MAX_MEMBERS, (group.scaling and group.scaling.max) or count
-        ):
+        if not per_alloc or count > ((group.scaling and group.scaling.max) or count):
+            return
+        if count > MAX_MEMBERS:
+            client.warn(
+                f"Warning: no volumes were created, so the new instances cannot start. Scale to at most {MAX_MEMBERS}."
+            )
             return
         existing = {volume["Name"] for volume in host_volumes(client, job.namespace)}
         shared = existing & {request.source for request in requests}

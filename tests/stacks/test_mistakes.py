@@ -24,6 +24,7 @@ from nomadpy.importers.jobs.volumes import VolumeSet
 from nomadpy.provisioning.maintenance import service_dependencies
 from nomadpy.restore import deleted_volumes
 from nomadpy.sdk.testing import dev_agent
+from nomadpy.stacks.apply import add_instance_volumes
 from nomadpy.stacks.building import local_docker
 from nomadpy.stacks.deployed import read_stack
 from nomadpy.stacks.lock import DeployLock, lock_path
@@ -530,6 +531,16 @@ def test_ctrl_c_reports_the_state_that_it_leaves(app, stored, step, line, advice
     app.up("-restore")
     assert stored() == ["kept", "kept"]
     assert not app.api.get(f"/v1/job/{app.name}-a")["Stop"]
+
+
+def test_scaling_past_the_limit_on_instance_volumes_warns(app):
+    app.define(a={})
+    app.up()
+    job = app.api.get(f"/v1/job/{app.name}-a")
+    job["TaskGroups"][0]["Volumes"] = {"own": {"Type": "host", "Source": "own", "PerAlloc": True}}
+    with mock.patch.object(app.api, "warn") as warn:
+        add_instance_volumes(app.api, job, "a", 501, print)
+    assert "at most 500" in warn.call_args[0][0]
 
 
 def test_an_edited_job_is_not_reported_as_its_release(app):
