@@ -190,7 +190,8 @@ class ClusterRestore(Operation[RestoreOptions]):
 
     def _check_network(self, plan: RestorePlan) -> NetworkCheck:
         """Hosts that an interrupted run has set up keep their addresses, and their agents may be stopped."""
-        check, requested = NetworkCheck(self.options, self.progress), self.options.advertise
+        check = NetworkCheck(self.options, self.progress, plan.journal.network)
+        requested = self.options.advertise
         if not all(host.agent for host in self._hosts):
             for index, (host, role) in enumerate(zip(self._hosts, plan.roles, strict=True)):
                 address = requested[index] if requested and not host.agent else ""

@@ -12,6 +12,7 @@ import msgspec
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.retrying_reads import passes
+from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.provisioning.profile import Profile
 from nomadpy.runtime.units import SECOND
 
@@ -77,6 +78,7 @@ class Journal(msgspec.Struct, kw_only=True):
     """The new node that gets each old node's volumes."""
     is_released: bool = False
     is_finished: bool = False
+    network: ClusterNetwork | None = None
 
 
 def pending(parts: list[Part], kind: Kind) -> list[Part]:

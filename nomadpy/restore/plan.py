@@ -34,6 +34,7 @@ from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
 from nomadpy.state.persistence import archive, persist
+from nomadpy.state.tables.node_subnets import cluster_network
 from nomadpy.state.tables.trust import trusted_cas
 
 _REHEARSAL_CA_DAYS = 10 * 365
@@ -63,6 +64,7 @@ def plan_cluster(
         saved_ns=to_ns(meta.created),
         original=_original(state, meta),
         parts=list(parts_of(state, to_ns(meta.created))),
+        network=cluster_network(state),
     )
     first, file = (
         rewrite.for_new_hosts(state, now_ns=now_ns, entropy=entropy, rehearsal_ca=ca),

@@ -72,6 +72,7 @@ def rotate_a_password(year):
     password = secrets.token_hex()
     year.nomadpy(f"exec db psql -U miniflux -c \"ALTER USER miniflux PASSWORD '{password}'\"")
     year.app.type_in(re.search(r"run: (.*)", year.nomadpy(f"env set PASSWORD={password}"))[1])
+    year.nomadpy("up")  # The checkout's .env still has the old password.
     assert password in year.nomadpy("exec miniflux printenv DATABASE_URL")
 
 
@@ -153,7 +154,9 @@ def lose_the_cluster(year):
     year.app.directory = shutil.copytree(checkout, site.laptop.host.home / "miniflux")
     site.hosts += [rent(site.laptop, f"new{n}") for n in (1, 2, 3)]
     with site.registry.outage():
-        times = disaster.restored_times(site.nomadpy(disaster.restore_command(site.hosts)))
+        printed = site.nomadpy(disaster.restore_command(site.hosts))
+    assert "gets no tunnel" not in printed
+    times = disaster.restored_times(printed)
     year.may_lose_after = datetime.fromisoformat(times["volume", "miniflux-db"]).timestamp()
     build_images(site.laptop.host, images=IMAGES.values())
 

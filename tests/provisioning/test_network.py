@@ -4,6 +4,7 @@ import contextlib
 import os
 import subprocess
 from collections import defaultdict
+from unittest import mock
 
 import pytest
 from jepsen_style.lab.lan import private_lan
@@ -17,6 +18,7 @@ from nomadpy.models.network.overlay import ClusterNetwork, free_ranges, settings
 from nomadpy.provisioning.network.facts import (
     RPC,
     TASKS,
+    VXLAN,
     WIREGUARD,
     Address,
     Path,
@@ -27,6 +29,8 @@ from nomadpy.provisioning.network.facts import (
 from nomadpy.provisioning.network.layout import Layout
 from nomadpy.provisioning.network.measure import measure, survey
 from nomadpy.provisioning.network.problems import find_problems
+from nomadpy.provisioning.remote import network_check
+from nomadpy.provisioning.remote.setup import SetupOptions
 from nomadpy.provisioning.ssh import Session
 
 NETWORK = ClusterNetwork(enabled=True, allow_unencrypted=True, cidr="10.64.0.0/12", modify_index=1)
@@ -111,6 +115,28 @@ class TestProbes:
         peers[0].survey = replace(peers[0].survey, has_wireguard=False)
         layout = Layout(peers, paths, ClusterNetwork(enabled=True))
         assert list(layout.addresses.values()) == ["10.114.0.2", "10.114.0.3"]
+
+    def test_a_restore_warns_about_vxlan_but_stops_for_rpc(self, machines, monkeypatch):
+        with running_site(PROVIDERS["digitalocean"]) as cloud:
+            peers = [machines.rent(cloud), machines.rent(cloud)]
+            paths = measure(peers, machines.sessions)
+        check = network_check.NetworkCheck(SetupOptions(), progress := mock.Mock(), NETWORK)
+        monkeypatch.setattr(check, "_without_login", peers)
+        monkeypatch.setattr(network_check, "_measured", lambda *_: paths)
+        peers[0].survey = replace(peers[0].survey, has_wireguard=False)
+
+        def block(port):
+            for path in paths.values():
+                path.open.discard(port)
+                path.blocked.add(port)
+            check.run()
+
+        check.run()
+        assert "WireGuard" not in str(progress.warn.call_args_list)
+        block(VXLAN)
+        assert VXLAN.text() in str(progress.warn.call_args_list)
+        with pytest.raises(CliError, match="Nothing was installed"):
+            block(RPC)
 
     def test_sites_with_the_same_private_address_use_nat_and_find_a_black_hole(self, machines):
         provider = PROVIDERS["aws"]._replace(open_ports="1-65535")

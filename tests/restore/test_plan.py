@@ -13,6 +13,7 @@ from nomadpy.backups.s3 import backup_name
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.cluster.backups import EncryptionKeys, RecoveryFile, Storage
 from nomadpy.models.gotime import from_ns
+from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.restore.plan import check_no_newer_snapshot, plan_cluster
 from nomadpy.runtime.units import SECOND
@@ -31,6 +32,7 @@ def recovery():
     with store.transaction(1) as tx:
         ca = RootKey(key_id="ca", ca_certificate_pem=create_ca(now_ns=time.time_ns())[0])
         tx.put(schema.NODE_AUTHORITY, schema.ONLY, ca)
+        tx.put(schema.CLUSTER_NETWORK, schema.ONLY, ClusterNetwork(allow_unencrypted=True))
     with s3_server() as s3:
         bucket = s3.new_bucket()
         for second, length in ((10, None), (20, None), (30, -1)):
@@ -66,6 +68,11 @@ def test_only_a_rehearsal_gets_another_ca(recovery, is_rehearsal):
     journal, snapshot = plan_cluster(recovery, is_rehearsal=is_rehearsal, until_ns=0, warn=print)
     ca = archive.state_of(archive.read(io.BytesIO(snapshot))).node_authority()
     assert (ca.ca_certificate_pem.decode() != journal.original.ca_pem) == is_rehearsal
+
+
+def test_the_plan_has_the_snapshots_network_settings(recovery):
+    journal, _ = plan_cluster(recovery, is_rehearsal=False, until_ns=0, warn=print)
+    assert journal.network.allow_unencrypted
 
 
 def test_a_snapshot_that_appears_during_the_restore_stops_it(recovery):

@@ -54,11 +54,13 @@ class NetworkCheck:
 
     layout: Layout
 
-    def __init__(self, options: CheckOptions, progress: Progress) -> None:
+    def __init__(
+        self, options: CheckOptions, progress: Progress, restored: ClusterNetwork | None = None
+    ) -> None:
         self._options, self._settings, self._progress = options, options.settings, progress
         self._peers: dict[Host, Peer] = {}
         self._without_login: list[Peer] = []
-        self._network = ClusterNetwork(enabled=True)
+        self._network, self._is_restore = restored or ClusterNetwork(enabled=True), bool(restored)
         self._problems: list[Finding] = []
         self._public = options.settings.public_address
 
@@ -141,6 +143,10 @@ class NetworkCheck:
             if not self._open_firewalls(applied):
                 break
         self._problems = find_problems(self.layout)
+        if may_stop and self._is_restore:
+            # A problem that only affects VXLAN must not hold up a recovery.
+            encrypted = Layout(peers, self.layout.paths, ClusterNetwork(enabled=True))
+            may_stop = any(problem.status == "fail" for problem in find_problems(encrypted))
         may_stop = may_stop and not self._options.ignores_checks
         failures = [problem for problem in self._problems if may_stop and problem.status == "fail"]
         for problem in self._problems:
