@@ -112,7 +112,10 @@ def test_scaling_to_zero_keeps_what_a_service_wrote_to_a_project_file(site, tmp_
     app.define({"web": service("./app.conf:/app.conf")})
     app.cli("up")
     app.sh("web", "echo written > /app.conf")
-    assert "stack redeploy" in app.cli("scale", "web=0", status=1)
+    app.cli("scale", "web=0")
+    wait(lambda: not app.allocations("web"), "the instance to stop")
+    app.cli("scale", "web=1")
+    assert app.sh("web", "cat /app.conf") == "written"
     for line in ("redeploy", "scale web=0", "scale web=1"):
         app.cli(*line.split())
     assert app.sh("web", "cat /app.conf") == "written"
