@@ -230,6 +230,7 @@ def exec_in(task: Task, request: dict[str, Any], fds: list[int]) -> process.Iden
         groups=task.spec.groups,
         cgroups=task.spec.cgroups,
         join=task.spec.join,
+        oom_score_adj=task.spec.oom_score_adj,
         mark=task.mark,
         network=task.spec.network,
     )

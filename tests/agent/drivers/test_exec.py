@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from nomadpy.agent.drivers.base import DriverError, TaskConfig, TaskMount
+from nomadpy.agent.drivers.base import DriverError, ExecInput, TaskConfig, TaskMount
 from nomadpy.agent.drivers.isolation import cgroups, container_spec
 from nomadpy.agent.drivers.isolation.capabilities import DEFAULT_CAPS, grant
 from nomadpy.agent.drivers.isolation.seccomp import profile
@@ -252,7 +252,7 @@ def disk(tmp_path: Path):
 
 
 @pytest.mark.real_time
-async def test_a_task_does_not_inherit_the_agents_oom_score(tmp_path: Path) -> None:
+async def test_tasks_and_sessions_do_not_inherit_the_agents_oom_score(tmp_path: Path) -> None:
     """Under `OOMScoreAdjust=-1000`, the kernel could not kill a task at its memory limit."""
     driver, runtime = make_driver(), open_to_all(tmp_path) / "runtime"
     await driver.fingerprint()
@@ -262,3 +262,16 @@ async def test_a_task_does_not_inherit_the_agents_oom_score(tmp_path: Path) -> N
     driver._runtime = str(runtime)
     assert await run(driver, make_task(tmp_path, "cat /proc/self/oom_score_adj")) == 0
     assert log_text(tmp_path) == "0\n"
+
+    async def no_input():
+        yield ExecInput(closed=True)
+
+    task = make_task(tmp_path, "echo ready; sleep 60")
+    await driver.start(task)
+    await until(lambda: "ready" in log_text(tmp_path))
+    command = ["/bin/cat", "/proc/self/oom_score_adj"]
+    session = driver.exec(task.id, command, tty=False, inputs=no_input())
+    output = b"".join([event.data async for event in session])
+    await driver.stop(task.id, signal="SIGKILL", timeout_s=5)
+    await driver.destroy(task.id)
+    assert output == b"0\n"

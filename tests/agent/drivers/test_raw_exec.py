@@ -476,6 +476,18 @@ async def test_exec_works_with_pipes_and_a_tty(tmp_path: Path) -> None:
     await driver.destroy(task.id)
 
 
+async def test_an_exec_session_has_its_tasks_oom_score(tmp_path: Path) -> None:
+    driver = make_driver()
+    config = {"command": "/bin/sleep", "args": ["60"], "oom_score_adj": 700}
+    task = make_task(tmp_path, "", config=config)
+    await driver.start(task)
+    command = ["cat", "/proc/self/oom_score_adj"]
+    result = await collect(driver.exec(task.id, command, tty=False, inputs=events(hold=True)))
+    await driver.stop(task.id, signal="SIGKILL", timeout_s=5)
+    await driver.destroy(task.id)
+    assert result == (b"700\n", b"", 0)
+
+
 async def test_an_abandoned_exec_session_is_killed(tmp_path: Path) -> None:
     driver = make_driver()
     task = make_task(tmp_path, "sleep 60")
