@@ -186,6 +186,8 @@ def _part(part: str, field: str, low: int, high: int, names: dict[str, int]) -> 
     start_text, dash, end_text = span.partition("-")
     start = _number(start_text, names)
     end = _number(end_text, names) if dash else (high if slash else start)
+    if names is _WEEKDAYS and start and end == 0:
+        raise CronError(f"{problem}; write 7 for Sunday at the end of a range")
     if start is None or end is None or not low <= start <= end <= high:
         raise problem
     return set(range(start, end + 1, step))

@@ -105,6 +105,11 @@ def test_a_fixed_time_that_the_clock_skips_runs_right_after_the_gap() -> None:
     ]
 
 
+def test_a_range_of_weekdays_can_end_with_7_for_sunday() -> None:
+    days = [launch[:10] for launch in launches("0 0 * * fri-7", "2026-01-01 00:00", "UTC", 4)]
+    assert days == ["2026-01-02", "2026-01-03", "2026-01-04", "2026-01-09"]
+
+
 def test_repeated_wall_time_runs_once() -> None:
     assert launches("30 1 * * *", "2026-11-01 00:00", "America/New_York", 2) == [
         "2026-11-01 01:30:00",
@@ -140,6 +145,10 @@ def test_an_expression_without_a_future_has_no_next_launch() -> None:
         ("* * * * mon#6", "syntax error in day-of-week field: 'mon#6'"),
         ("*/0 * * * *", "syntax error in minute field: '*/0'"),
         ("5-1 * * * *", "syntax error in minute field: '5-1'"),
+        (
+            "0 0 * * fri-sun",
+            "syntax error in day-of-week field: 'fri-sun'; write 7 for Sunday at the end of a range",
+        ),
         ("1,,2 * * * *", "syntax error in minute field: ''"),
         ("@fortnightly", "missing field(s)"),
     ],
