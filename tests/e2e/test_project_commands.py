@@ -58,7 +58,7 @@ def test_a_built_site_is_opened_copied_to_and_redeployed_without_docker(site, tm
         command="httpd -f -p 8000 -h /www",
         environment=["KEY"],
         user="1000",
-        tmpfs="/scratch",
+        tmpfs=["/scratch", "/files/cache"],
     )
     del web["network_mode"]
     app.define({"web": web | {"x-nomadpy-expose": "blog.example.org:8000"}})
@@ -87,7 +87,8 @@ def test_a_built_site_is_opened_copied_to_and_redeployed_without_docker(site, tm
         ("/files/new/.", "out/html", "out/html/index.html"),
         ("files/a b", ".", "a b"),
     ]:
-        app.cli("cp", f"web:{source}", destination)
+        output = app.cli("cp", f"web:{source}", destination)
+        assert ("omits the contents of /files/cache," in output) == (source == "/files")
         assert (app.directory / path).read_text() == page
     assert "no such file" in app.cli("cp", "web:/missing", ".", status=1)
     assert "no such directory" in app.cli("cp", "a b", "web:/missing/", status=1)

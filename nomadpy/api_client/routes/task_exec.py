@@ -33,8 +33,9 @@ def stream(
     stdin: Iterable[bytes] = (),
     *,
     with_stderr: bool = False,
+    warns: bool = False,
 ) -> Iterator[bytes]:
-    """Yield a command's stdout, and b"" while it is silent. Raises CliError."""
+    """Yield a command's stdout, and b"" while it is silent. warns: show its stderr as a warning if it succeeds. Raises CliError."""
     from nomadpy.api_client.websocket import WebSocket
 
     query = {"task": task, "command": json.dumps(command), "tty": False}
@@ -46,9 +47,11 @@ def stream(
                 errors = (errors + _data(message, "stderr"))[-_MAX_ERROR_BYTES:]
                 yield _data(message, "stdout") + (_data(message, "stderr") if with_stderr else b"")
                 if message.get("exited"):
+                    reason = one_line(" ".join(errors.decode(errors="replace").split()))
                     if code := (message.get("result") or {}).get("exit_code"):
-                        reason = " ".join(errors.decode(errors="replace").split())
-                        raise CommandError(one_line(reason or f"exit code {code}"))
+                        raise CommandError(reason or f"exit code {code}")
+                    if warns and reason:
+                        client.warn(reason)
                     return
     except OSError as error:
         raise CliError(f"Lost the connection to allocation {alloc_id[:8]}: {error}") from error

@@ -60,7 +60,7 @@ def copy_files(
     try:
         for alloc in allocs[:1] if outward else allocs:
             if outward:
-                archive = stream(client, alloc["ID"], task, [COPY_OUT, remote[2]])
+                archive = stream(client, alloc["ID"], task, [COPY_OUT, remote[2]], warns=True)
                 save_archive(client, archive, name, destination)
             else:
                 messages = _messages(client, source)

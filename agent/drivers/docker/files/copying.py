@@ -55,6 +55,9 @@ class Copy:
                 async with contextlib.aclosing(self.engine.read_files(self.container, path)) as tar:
                     async for chunk in tar:
                         await put(ExecOutput(channel="stdout", data=chunk))
+                if hidden := [mount for mount in in_memory if _is_within(mount, real_path)]:
+                    warning = f"The copy omits the contents of {', '.join(hidden)}, because Docker cannot copy from memory. Use `exec` with cat."
+                    await put(ExecOutput(channel="stderr", data=warning.encode()))
         except (DriverError, OSError, ValueError, msgspec.DecodeError) as error:
             is_missing = isinstance(error, EngineError) and error.answer_status == 404
             problem = "no such file or directory in the container" if is_missing else str(error)
@@ -102,10 +105,14 @@ class Copy:
 def _check_visible(path: str, in_memory: list[str]) -> None:
     """Docker would use the directory that such a mount hides."""
     for mount in in_memory:
-        if f"{posixpath.normpath(path)}/".startswith(f"{mount.rstrip('/')}/"):
+        if _is_within(path, mount):
             raise DriverError(
                 f"{mount} is in memory, where Docker cannot copy; use `exec` with cat"
             )
+
+
+def _is_within(path: str, directory: str) -> bool:
+    return f"{posixpath.normpath(path)}/".startswith(f"{directory.rstrip('/')}/")
 
 
 def _header(name: str, entry: CopiedEntry, uid: int) -> tarfile.TarInfo:
