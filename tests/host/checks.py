@@ -167,6 +167,16 @@ def test_tasks_of_every_driver_serve_on_the_bridge(guest):
         assert usage["MaxUsage"] >= usage["Usage"] > 0
 
 
+@pytest.mark.parametrize("fault", ["freeze=web", "cut=web", "reset=web", "slow=8s:web"])
+def test_a_service_fault_reaches_every_driver_and_ends_on_its_own(guest, fault):
+    guest.run(f"{CLI} operator fault -for 30s {fault}")
+    urls = " ".join(f"http://10.0.2.15:{port}/" for port in jobs.MAPPED_PORTS.values())
+    requests = f"curl -s -m 5 -Z --parallel-immediate -w '%{{http_code}} ' {urls}"
+    assert guest.attempt(requests).stdout.split() == ["000"] * len(DRIVERS)
+    until_served(guest)
+    assert guest.run(requests).count("200") == len(DRIVERS)
+
+
 def test_an_exec_task_cannot_read_the_hosts_secrets(guest):
     paths = ["/etc/nomadpy/admin.env", "/etc/shadow", "/etc/passwd"]
     # Readable by everyone, so that only the task's isolation can keep it out.
