@@ -364,3 +364,10 @@ def test_a_team_sees_and_stops_its_service_fault(stage: Stage, anonymous_page: P
     page.get_by_text("No active faults").wait_for()
     assert api.get("/v1/faults") == []
     api.delete("/v1/job/icy", purge="true")
+
+
+def test_faults_that_cannot_be_read_are_not_shown_as_absent(stage: Stage, page: Page) -> None:
+    page.route("**/v1/faults?*", lambda route: route.fulfill(status=500, body="rpc timeout"))
+    page.goto(stage.at("/faults"))
+    page.get_by_text("rpc timeout").wait_for()
+    expect(page.get_by_text("No active faults")).to_have_count(0)

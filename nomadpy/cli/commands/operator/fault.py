@@ -110,8 +110,11 @@ def _effect_of(api: FaultApi, injected: Any) -> str:
     return str(FaultEffect(count=effect["Count"], unit=effect["Unit"])) if effect else "unknown"
 
 
-def _active_faults(call: Call) -> list[Any]:
-    """Return the node faults and the namespace's service faults. A token may be allowed to read only one of the two."""
+def _active_faults(call: Call) -> tuple[list[Any], str]:
+    """Return the node faults and the namespace's service faults, and what to say if there are none.
+
+    A token may be allowed to read only one of the two kinds, and only node faults can be read without a leader.
+    """
     active, denial = [], None
     try:
         active = FaultApi(call.client.settings).listed()["Faults"]
@@ -128,12 +131,12 @@ def _active_faults(call: Call) -> list[Any]:
             raise
         if error.code not in (403, 404):
             warn(f"Service faults are not included. {error}")
-        return active
+        return active, "No active faults" if error.code == 404 else "No active node faults"
     now_ns = SystemClock().now_ns()
     for entry in services:
         remaining = max(0, min(entry["EndTime"] - now_ns, entry["Duration"]))
         active.append({**entry, "Node": "", "Remaining": remaining})
-    return active
+    return active, "No active service faults" if denial else "No active faults"
 
 
 def _stop(call: Call, entry: Any) -> Any:
@@ -186,7 +189,7 @@ def _await_end(api: FaultApi, injected: Any, for_s: float, signals: list[int]) -
 )
 def list_faults(call: Call) -> int:
     """List active faults."""
-    active = _active_faults(call)
+    active, if_none = _active_faults(call)
     if not call.formatted(active):
         rows = [
             [
@@ -198,7 +201,7 @@ def list_faults(call: Call) -> int:
             ]
             for f in active
         ]
-        say(table("ID|Target|Fault|Amount|Ends in", rows) if rows else "No active faults")
+        say(table("ID|Target|Fault|Amount|Ends in", rows) if rows else if_none)
     return 0
 
 
@@ -213,7 +216,8 @@ def stop(call: Call) -> int:
     prefix = call.operand()
     if bool(prefix) == call.options.on("all"):
         raise UsageError("Specify either a fault ID or -all")
-    matches = [entry for entry in _active_faults(call) if entry["ID"].startswith(prefix)]
+    active, if_none = _active_faults(call)
+    matches = [entry for entry in active if entry["ID"].startswith(prefix)]
     if prefix and len(matches) != 1:
         raise CliError(
             f'{len(matches)} active faults match the ID prefix "{prefix}". To list faults, run: '
@@ -228,7 +232,7 @@ def stop(call: Call) -> int:
     if failures:
         raise CliError("\n".join(failures))
     if not matches:
-        say("No active faults")
+        say(if_none)
     return 0
 
 

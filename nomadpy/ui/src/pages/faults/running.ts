@@ -49,9 +49,11 @@ export function useFaults(everyMs: number): Live<Fault[]> {
   useEvery(services, everyMs);
   const faults = [...(nodes.data?.Faults ?? []).map(onNode), ...(services.data ?? []).map(onService)];
   const shown = nodes.error?.status === 403 ? services : nodes;
+  const failure = services.error && ![403, 404].includes(services.error.status) ? services.error : undefined;
   return {
     ...shown,
-    data: shown.data && (services.data || services.error) ? faults : undefined,
+    error: shown.error ?? failure,
+    data: shown.data && (failure ? faults.length : services.data || services.error) ? faults : undefined,
     reload: () => {
       nodes.reload();
       services.reload();
