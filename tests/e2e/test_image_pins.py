@@ -185,3 +185,14 @@ def test_the_daemon_resolves_a_tag_that_the_agent_cannot_reach(app):
         app.run("docker", "image", "rm", f"{registry.host}/db@{digest}")
         assert "db: unchanged" in app.cli("up")
         assert registry.requests() == served
+
+
+def test_a_digest_in_the_file_holds_when_its_tag_moves(app, registry):
+    digest = registry.publish("db", "1")
+    app.define({"db": service(image=f"{registry.host}/db:latest@{digest}")})
+    app.cli("up")
+    registry.publish("db", "2")
+    assert "fixed by its digest" in app.cli("stack", "outdated", app.name)
+    assert "db: unchanged" in app.cli("up", "-pull")
+    crash(app)
+    assert version(app) == "1"

@@ -13,6 +13,7 @@ import pytest
 
 from nomadpy.provisioning.host import agent, packages, switch, versions
 from nomadpy.provisioning.host.process import HostError
+from tests.support.cli.faking import fake_agent
 
 
 @pytest.fixture
@@ -63,6 +64,20 @@ def test_an_upgrade_does_not_drop_a_driver_plugin(root):
     agent.UNIT.write_text(f"ExecStart={root}/bin/nomadpy agent -config /c\n")
     with pytest.raises(HostError, match="lacks these plugins: countdown"):
         switch.validate(print, str(environment(root / "versions/2")), 1)
+
+
+def test_a_repaired_agent_that_runs_but_fails_its_health_check_is_reported(root, monkeypatch):
+    agent.UNIT.write_text(f"ExecStart={environment(root)}/bin/nomadpy agent -config /c\n")
+    command = [root / "bin/python", "-uc", "print(); open(0).read()"]
+    with (
+        subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process,
+        fake_agent({"GET /v1/agent/health": (500, "no leader")}, monkeypatch),
+    ):
+        process.stdout.readline()
+        (root / "agent.lock").write_text(str(process.pid))
+        facts = {"data_dir": str(root), "local_url": os.environ["NOMAD_ADDR"]}
+        with pytest.raises(HostError, match=r"not healthy .* no leader"):
+            switch.restart_rebuilt(print, facts, 0)
 
 
 def test_a_version_stays_while_a_process_runs_from_it(root):

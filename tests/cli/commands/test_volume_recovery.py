@@ -42,6 +42,28 @@ def test_a_rerun_follows_the_recovery_in_progress(capsys, monkeypatch):
     assert (status, out.startswith('Recovered volume "db"')) == (0, True)
 
 
+@pytest.mark.parametrize("words", ["recover -yes db", "replica restore -yes db 4f2a"])
+@pytest.mark.parametrize(
+    ("end", "expected"),
+    [({"Error": "the disk is full"}, "the disk is full"), ({"ID": "other"}, "another operation")],
+)
+def test_a_recovery_that_fails_is_not_reported_as_done(capsys, monkeypatch, words, end, expected):
+    """The volume still has the record of an earlier recovery, which does not count either."""
+    done = {"ID": "o", "Kind": "recover", "NodeID": "n", "BackupID": "", "Error": "", "Step": ""}
+    plan = {"NodeID": "n", "NodeName": "n", "WriterRisk": "", "Jobs": [], "Warnings": []}
+    states = [{**VOLUME, "Operation": done | change} for change in ({"ID": "earlier"}, end)]
+    routes = {**ROUTES, "GET /v1/volume/host/v": sequence(*states)}
+    for path in ("/v1/volume/host/v/recover", "/v1/volume/host/v/restore"):
+        routes |= {
+            f"GET {path}": plan | {"Replica": {"ID": "4f2a", "Time": 1}},
+            f"PUT {path}": done,
+        }
+    with fake_agent(routes, monkeypatch):
+        status, out, err = run(capsys, "volume", *words.split())
+    assert (status, expected in err) == (1, True), err
+    assert not any(word in out.lower() for word in ("recovered", "restored"))
+
+
 @pytest.mark.parametrize("read_only", [False, True])
 def test_a_drain_warns_about_the_writers_of_host_volumes(capsys, monkeypatch, read_only):
     request = {"Type": "host", "Source": "db", "ReadOnly": read_only}
