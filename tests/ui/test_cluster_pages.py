@@ -361,7 +361,7 @@ def test_a_team_sees_and_stops_its_service_fault(stage: Stage, anonymous_page: P
     page.goto(stage.at("/faults"))
     page.get_by_text("Namespace default").wait_for()
     page.get_by_role("button", name="Stop freeze on icy (replica 0)").click()
-    page.get_by_text("No active faults").wait_for()
+    page.get_by_text("No active faults visible to your token").wait_for()
     assert api.get("/v1/faults") == []
     api.delete("/v1/job/icy", purge="true")
 
@@ -371,3 +371,15 @@ def test_faults_that_cannot_be_read_are_not_shown_as_absent(stage: Stage, page: 
     page.goto(stage.at("/faults"))
     page.get_by_text("rpc timeout").wait_for()
     expect(page.get_by_text("No active faults")).to_have_count(0)
+
+
+def test_an_operator_without_a_namespace_is_told_that_faults_may_be_hidden(
+    stage: Stage, anonymous_page: Page
+) -> None:
+    api, page = stage.api, anonymous_page
+    rules = 'operator { policy = "read" }\nagent { policy = "read" }\nnode { policy = "read" }'
+    api.put("/v1/acl/policy/hosts", {"Name": "hosts", "Rules": rules})
+    secret = api.put("/v1/acl/token", {"Type": "client", "Policies": ["hosts"]})["SecretID"]
+    page.add_init_script(f"sessionStorage.setItem('nomadpy.token', {json.dumps(secret)})")
+    page.goto(stage.at("/faults"))
+    expect(page.get_by_text("No active faults visible to your token")).to_be_visible()

@@ -37,7 +37,7 @@ export default function Faults() {
               ]}
             />
           ) : (
-            <Empty icon={Zap} certain title="No active faults">
+            <Empty icon={Zap} title="No active faults">
               <code>nomadpy chaos</code> injects temporary faults into services and nodes, and measures how your application handles them.
             </Empty>
           )
