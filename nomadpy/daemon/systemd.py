@@ -6,6 +6,7 @@ Source: sd_notify(3) and systemd-run(1). Outside systemd, nothing here has an ef
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import re
 import shlex
@@ -25,6 +26,8 @@ log = logs.get(__name__)
 
 COMMAND_TIMEOUT_S = 60.0
 _PINGS_PER_PERIOD = 4
+_SYSTEM_SLICE = "system.slice"
+_ACCOUNTING = ("MemoryAccounting", "TasksAccounting")
 _SLICE = """[Unit]
 Description=nomadpy tasks
 # By default, systemd stops a slice's containers as soon as shutdown begins, before they are marked as interrupted.
@@ -166,7 +169,7 @@ def _write_limits(share: Share | None) -> None:
     texts = {
         cgroups.DEFAULT_PARENT: share and f"MemoryMax={share.ceiling_mb}M\nTasksMax=75%",
         # This keeps the code of the agent, Docker and SSH in memory while a task fills the page cache.
-        "system.slice": share and f"MemoryLow={share.total_mb - share.ceiling_mb}M",
+        _SYSTEM_SLICE: share and f"MemoryLow={share.total_mb - share.ceiling_mb}M",
     }
     has_changed = False
     for unit, settings in texts.items():
@@ -183,7 +186,7 @@ def _write_limits(share: Share | None) -> None:
     if has_changed:
         _run("systemctl", "daemon-reload")
         # A reload does not apply limits to a running slice. Setting any of its properties does, and these are defaults.
-        accounting = ("MemoryAccounting=yes", "TasksAccounting=yes")
+        accounting = [f"{name}=yes" for name in _ACCOUNTING]
         for unit in texts:
             _run("systemctl", "set-property", "--runtime", unit, *accounting)
 
@@ -204,11 +207,24 @@ def stop_tasks_units(alloc_dir: str) -> None:
         if not users and _slice_file().exists():
             _run("systemctl", "stop", cgroups.DEFAULT_PARENT)
             _slice_file().unlink()
-            _write_limits(None)
+            _remove_drop_ins()
     except OSError as error:
         raise DefiniteError(
             f"failed to stop the systemd unit nomadpy-tasks.service: {error}"
         ) from error
+
+
+def _remove_drop_ins() -> None:
+    """Remove the limits, and the files that `systemctl set-property` wrote to apply them. Other drop-ins are kept."""
+    _write_limits(None)
+    for unit in (cgroups.DEFAULT_PARENT, _SYSTEM_SLICE):
+        properties = Path(f"{cgroups.RUNTIME_UNITS}.control", f"{unit}.d")
+        for name in _ACCOUNTING:
+            (properties / f"50-{name}.conf").unlink(missing_ok=True)
+        for directory in (properties, Path(cgroups.RUNTIME_UNITS, f"{unit}.d")):
+            with contextlib.suppress(OSError):
+                directory.rmdir()
+    _run("systemctl", "daemon-reload")
 
 
 def _slice_file() -> Path:

@@ -79,6 +79,22 @@ def test_tasks_stop_after_the_agent_and_before_docker_and_their_slice_outlasts_b
     assert "docker.service" in properties["After"].split()
 
 
+def test_cleanup_removes_the_slices_drop_ins_but_not_the_operators(tmp_path, monkeypatch):
+    monkeypatch.setattr(systemd.cgroups, "RUNTIME_UNITS", str(tmp_path / "system"))
+    monkeypatch.setattr(systemd, "_run", lambda *_: "")
+    kept = {"system/system.slice.d/mine.conf", "system.control/system.slice.d/50-CPUWeight.conf"}
+    created = {"system/nomad.slice"}
+    for unit in ("nomad.slice", "system.slice"):
+        created.add(f"system/{unit}.d/00-nomadpy.conf")
+        created.add(f"system.control/{unit}.d/50-MemoryAccounting.conf")
+    for name in kept | created:
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text("[Slice]\n")
+    systemd.stop_tasks_units("/var/lib/nomadpy/alloc")
+    assert {str(path.relative_to(tmp_path)) for path in tmp_path.rglob("*.conf")} == kept
+    assert not list(tmp_path.rglob("nomad*"))
+
+
 @pytest.mark.parametrize(
     ("jobs", "kind"),
     [

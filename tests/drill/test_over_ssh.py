@@ -335,6 +335,7 @@ def test_a_removed_host_hands_over_its_volume_and_can_be_added_again(site):
     notes = [host.attempt("cat /var/lib/nomadpy/host_volumes/*/note").stdout for host in site.hosts]
     assert "precious\n" in notes[1:]
     assert not alpha.run("docker ps -q; pgrep -a 'haproxy|nomadpy'; ls /opt | grep nomadpy; true")
+    assert not alpha.run("find /etc/systemd /run/systemd/system* -name '*nomad*'")
     assert alpha.run("cat /var/lib/nomadpy/mine") == "kept\n"
 
     # As a server without a client, it runs as an unprivileged user.

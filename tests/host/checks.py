@@ -401,15 +401,17 @@ def test_uninstalling_leaves_nothing_behind(guest):
     assert "still running" in guest.attempt("nomadpy node cleanup").stderr
     guest.run("nomadpy node cleanup -force")
     guest.run(
-        "rm -r /etc/systemd/system/nomadpy.service /usr/local/bin/nomadpy /opt/nomadpy /etc/nomadpy"
+        "rm -r /etc/systemd/system/nomadpy.service* /usr/local/bin/nomadpy /opt/nomadpy /etc/nomadpy"
         " /var/lib/nomadpy; systemctl daemon-reload"
     )
     # Leave out kernel threads, the children of PID 2: an idle worker keeps the name of the last device that it served.
     leftovers = guest.run(
         "ps -N --ppid 2 -o args; ip -br link; iptables-save; cat /proc/mounts; docker ps -a;"
         "systemctl list-units --type=service,scope,slice,mount; ls /run /run/systemd/system /var/lib/cni/networks;"
-        "ls /sys/fs/cgroup/nomad.slice || true"
+        "nft list tables; find /etc/systemd /run/systemd/system*; ls /sys/fs/cgroup/nomad.slice || true"
     )
     words = ("nomad", "NOMAD", "CNI", "veth", "httpd", "supervisors", jobs.IMAGE)
     lines = [line for line in leftovers.splitlines() if "ps -N --ppid 2" not in line]
     assert [line for line in lines if any(word in line for word in words)] == []
+    assert guest.run("systemctl show -P DropInPaths system.slice") == ""
+    assert guest.run("cat /sys/fs/cgroup/system.slice/memory.low") == "0"

@@ -136,6 +136,8 @@ def _on_trial(unit: Service, environment: str) -> Iterator[None]:
         yield
     finally:
         _TRIAL.unlink()
+        with contextlib.suppress(OSError):
+            _TRIAL.parent.rmdir()
         run("systemctl", "daemon-reload", doing="reloading systemd")
 
 
