@@ -173,6 +173,10 @@ class StackStorage:
     """The keys of the report's findings."""
     written_files: Callable[[], Sequence[WrittenFile]] = tuple
     """Returns the mounted files that the deployed services have changed."""
+    overwritten: dict[str, WrittenFile] = field(default_factory=dict)
+    """The written files that `reseed` replaces before any volume has them, by local path."""
+    unmovable: dict[str, WrittenFile] = field(default_factory=dict)
+    """The written files whose content cannot be fetched, by local path."""
 
     def volume(self, name: str, seed: Seed | None = None, *, replace: bool = False) -> str:
         """Return the generation to mount. A new one is filled from `seed`."""

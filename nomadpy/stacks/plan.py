@@ -152,6 +152,7 @@ class StackPlan:
             )
         if not allow_data_loss:
             self.check_losses(settings, from_files=not self.scope.rollback_to)
+            self._check_reseeded_files()
             self._check_single_writer()
             self._check_databases()
         if self.scope.rollback_to:
@@ -170,7 +171,7 @@ class StackPlan:
             if isinstance(loss, Discarded) and loss.is_file:
                 lines.append(
                     "    To keep it, pause writes and run `nomadpy up`. If it exceeds 2 MiB or differs "
-                    "between instances, first copy it over the local file, and add -reseed FILE."
+                    "between instances, first copy it over the local file, and add -reseed FILE -allow-data-loss."
                 )
             elif isinstance(loss, Discarded):
                 words = ["-t=false", "-task", loss.task, loss.alloc_id[:8]]
@@ -204,6 +205,14 @@ class StackPlan:
             for old in obsolete
             if writes(deployed[old], mount)
         ]
+
+    def _check_reseeded_files(self) -> None:
+        storage = self.checked.stack.storage
+        files = storage.overwritten.values() if storage else ()
+        if lines := [f'  what "{file.task}" wrote to {file.path}' for file in files]:
+            head = "No changes were made, because -reseed would delete data that is not in a volume yet:"
+            tail = "To keep a copy, first deploy without -reseed. To proceed anyway, add -allow-data-loss."
+            raise CliError(each_line([head, *lines, tail]))
 
     def _check_single_writer(self) -> None:
         lines = [

@@ -71,7 +71,9 @@ class Deployer:
         self.number = 0
         """0 until the release is recorded."""
 
-    @if_interrupted("Some services may already be updating. Run the command again to finish.")
+    @if_interrupted(
+        "Some services may already be updating, or stopped so that their data can move. Run the command again to finish."
+    )
     def submit(self, *, allow_data_loss: bool = False) -> Applied:
         """Verify the plan, create and seed its volumes, register its jobs, and record the release."""
         self.plan.verify(self._client.settings, allow_data_loss=allow_data_loss)

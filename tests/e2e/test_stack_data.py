@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -430,7 +431,9 @@ def test_a_mounted_file_follows_local_edits_until_the_service_writes_to_it(app):
     app.sh("a", "printf + >> /app.conf")
     app.cli("stack", "rollback", app.name)
     app.sh("a", "test -w /app.conf")
+    assert "-reseed would delete" in app.cli("up", "-reseed", "./app.conf", status=1)
     assert "/app.conf is kept" in app.cli("down", "-v")
+    assert "-reseed would delete" in app.cli("up", "-reseed", "./app.conf", status=1)
     assert "from the service's current copy" in app.cli("up")
     app.sh("a", "printf + >> /app.conf")
     app.cli("down", "-v")
@@ -438,8 +441,24 @@ def test_a_mounted_file_follows_local_edits_until_the_service_writes_to_it(app):
     app.cli("up")
     assert app.sh("a", "cat /app.conf") == "two++"
     app.write("app.conf", "three")
-    app.cli("up", "-reseed", "./app.conf")
+    assert "the local file's owner and mode" in app.cli("up", "-reseed", "./app.conf")
     assert (app.sh("a", "cat /app.conf"), len(app.volumes())) == ("three", 2)
+
+
+@pytest.mark.long
+def test_the_commands_that_up_prints_keep_a_file_that_is_too_large_to_move(app):
+    app.define({"a": service("./app.conf:/f")})
+    app.write("app.conf", "0")
+    app.cli("up")
+    app.sh("a", "busybox seq 900000 >> /f")
+    digest = app.sh("a", "busybox md5sum /f")
+    assert "-reseed would delete" in app.cli("up", "-reseed", "./app.conf", status=1)
+    printed = " ".join(app.cli("up").split())
+    copy, flags = re.search(r"`nomadpy (cp .*?)`, and add `(.*?)`", printed).groups()
+    app.cli(*shlex.split(copy))
+    app.cli("up", *shlex.split(flags))
+    assert (app.sh("a", "busybox md5sum /f"), len(app.volumes())) == (digest, 1)
+    assert "cannot move" not in app.cli("up")
 
 
 @pytest.mark.long

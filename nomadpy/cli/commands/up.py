@@ -89,7 +89,7 @@ _SELECTION_FLAGS = (
         Flag("no-deps", "Do not deploy the dependencies of the named services."),
         many(
             "reseed",
-            "Start a mounted directory over from the local files, or a volume over from the image. "
+            "Start a mounted directory or file over from the local files, or a volume over from the image. "
             "The previous volume is detached and kept. Can be repeated.",
             "path or volume",
         ),

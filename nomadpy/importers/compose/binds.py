@@ -173,22 +173,30 @@ class Bind:
             note = f"the service has written to the file, so {note}"
         elif not seed and self._has_changed(name):
             note = f"the file has changed locally, but {note}"
-        self._entry.differs(
-            f"{note}. To deploy the local file, add :ro or run {self._reseed_hint()}"
-        )
+        if reseeds:
+            note += ", with the local file's owner and mode. Check that they let the service write to it"
+        else:
+            note += f". To deploy the local file, add :ro or run {self._reseed_hint()}"
+        self._entry.differs(note)
         subpath = os.path.basename(self._path)
         return [self._mount._replace(kind="volume", source=name, subpath=subpath)]
 
     def _file_seed(self, size: int, *, is_new: bool, reseeds: bool) -> Seed | None:
         seed, name = Seed(self._scan().digest, self._path), os.path.basename(self._path)
-        if not reseeds:
-            is_mounted = not is_new and any(old.kind == "volume" for old in self._running)
-            if is_mounted or self._deployed_host_path():
-                return None
-            places = {(slug(use.task), use.target) for use in self._uses}
-            for file in self._storage.written_files():
-                if (file.task, file.path) in places and file.content is not None:
-                    return seed._replace(written=file)
+        is_mounted = not is_new and any(old.kind == "volume" for old in self._running)
+        if is_mounted or self._deployed_host_path():
+            return seed if seed.origin and reseeds else None
+        places = {(slug(use.task), use.target) for use in self._uses}
+        for file in self._storage.written_files():
+            if (file.task, file.path) not in places:
+                continue
+            if reseeds:
+                if file.content != self._inputs.load(self._path):
+                    self._storage.overwritten[self._path] = file
+            elif file.content is None:
+                self._storage.unmovable[self._path] = file
+            else:
+                return seed._replace(written=file)
         is_placeholder = not size and not _CONFIG_NAME.fullmatch(name)
         is_sqlite = self._inputs.load(self._path).startswith(b"SQLite format 3\0")
         is_data = is_placeholder or is_sqlite or _DATA_NAME.fullmatch(name)

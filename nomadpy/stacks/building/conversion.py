@@ -5,11 +5,13 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import os
+import shlex
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import cache, cached_property
 
 from nomadpy.api_client.client import Client, Read, escaped
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.settings import format_command
 from nomadpy.importers.compose.project import project_name
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.jobs.stack import JobText, Stack
@@ -385,6 +387,15 @@ class ComposeConversion:
     def _warn_about(self, stack: Stack) -> None:
         storage = _storage_of(stack)
         tasks = {task for job in stack.jobs for task in task_names(job.job)}
+        for path, file in storage.unmovable.items():
+            words = ["-name", stack.name, f"{file.task}:{file.path}", path]
+            copy = format_command(self._client.settings, "cp", words, namespace=self._namespace)
+            flags = shlex.join(["-reseed", path, "-allow-data-loss"])
+            self._warn(
+                f'{file.path} of service "{file.task}" cannot move to a volume, because it exceeds 2 MiB '
+                "or its node is unreachable. A reschedule would discard its unsaved writes. "
+                f"To keep them, pause writes, run `{copy}`, and add `{flags}` to your next `up`."
+            )
         for task, path in storage.unprotected:
             if task in tasks:
                 self._warn(

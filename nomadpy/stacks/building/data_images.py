@@ -90,7 +90,9 @@ class DataImages:
                 ) from error
             pushed = push_archive(self._client, archive, name, namespace=self._namespace)
         self._client.report(
-            one_line(f"Uploaded {source} ({size(pushed.sent_bytes)})"), "image", name
+            one_line(f"Uploaded {source} (sent {size(pushed.sent_bytes)} of new layers)"),
+            "image",
+            name,
         )
         return pushed.reference
 
