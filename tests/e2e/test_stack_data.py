@@ -182,9 +182,14 @@ def test_a_registry_images_volume_is_kept_even_when_the_local_docker_is_unavaila
     with registry() as served:
         image = served.push("db", "1", volumes=("/db",))
         app.define({"a": service(image=image, environment=["V"], healthcheck={})})
-        assert f"Pulling {image}" in app.cli("up", V="1")
+        assert f"Pulling {image.removesuffix(':1')}@sha256:" in app.cli("up", V="1")
         app.sh("a", "echo row > /db/row")
-        printed = app.cli("up", V="2", DOCKER_HOST=f"unix://{app.directory}/none")
+        no_docker = f"unix://{app.directory}/none"
+        # The pin remembers its image's volumes, so only a new image needs Docker.
+        assert "Cannot check whether" not in app.cli("up", V="1", DOCKER_HOST=no_docker)
+        image = served.push("other", "2", volumes=("/db",))
+        app.define({"a": service(image=image, environment=["V"], healthcheck={})})
+        printed = app.cli("up", V="2", DOCKER_HOST=no_docker)
     assert "Cannot check whether" in printed
     assert app.sh("a", "echo $V $(cat /db/row)") == "2 row"
 
@@ -290,7 +295,11 @@ def test_services_and_profiles_select_what_is_deployed(app):
     assert app.volumes() == [cache]
     app.cli("down", "-v", "-name", app.name)
     assert app.volumes() == []
-    assert not app.site.api.get("/v1/vars", prefix=f"nomad/jobs/~stack-{app.name}")
+    # Only the record that `up -restore` needs remains.
+    prefix = f"nomad/jobs/~stack-{app.name}"
+    assert [row["Path"] for row in app.site.api.get("/v1/vars", prefix=prefix)] == [
+        f"{prefix}/deleted"
+    ]
 
 
 @pytest.mark.long
