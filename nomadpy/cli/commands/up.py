@@ -183,7 +183,8 @@ def _deploy(call: Call, plan: StackPlan) -> int:
     show_plan(call, plan)
     applied = deployer.submit(allow_data_loss=call.options.on("allow-data-loss"))
     is_brief = not (call.options.on("verbose") or plan.changes_jobs)
-    (applied._replace(registered=[]) if is_brief else applied).report_warnings(call.client.warn)
+    # A job also looks unchanged if the servers ignored the edit, and only their warning says so.
+    applied.report_warnings(call.client.warn)
     status = 0 if call.options.on("detach") else follow_stack(call, applied.registered)
     hint = format_command(
         call.client.settings, "stack ps", [stack.name], namespace=plan.state.namespace
