@@ -1,4 +1,4 @@
-"""Keep newer tables out of the state of a cluster that can still be downgraded to log format 9 to 12.
+"""Keep newer tables out of the state of a cluster that can still be downgraded to log format 9 to 13.
 
 An older server keeps every table index that it finds in a snapshot, and includes them in its state checksum. After a
 downgrade, a server that loaded such a snapshot would appear to differ from one that replayed the log. So newer tables stay
@@ -28,11 +28,13 @@ _TABLES_OF_FORMAT_11 = _TABLES_OF_FORMAT_10.union(
     "alert_channels alert_notices alert_silences alerts alloc_leases cluster_settings".split()
 )
 _TABLES_OF_FORMAT_12 = _TABLES_OF_FORMAT_11.union(("backup_records", "volume_replicas"))
+_TABLES_OF_FORMAT_13 = _TABLES_OF_FORMAT_12.union(("service_faults",))
 _TABLES_BY_FORMAT = {
     9: TABLES_OF_FORMAT_9,
     10: _TABLES_OF_FORMAT_10,
     11: _TABLES_OF_FORMAT_11,
     12: _TABLES_OF_FORMAT_12,
+    13: _TABLES_OF_FORMAT_13,
 }
 
 
