@@ -1,0 +1,67 @@
+"""The files of a run, what a client reports about a finished allocation, and their limits."""
+
+from __future__ import annotations
+
+from nomadpy.models.base import Wire
+
+RUN_FILES_FORMAT = 14
+
+MAX_FILES = 1000
+"""For a run's inputs, and for each allocation's outputs."""
+MAX_BYTES = 5 << 30
+"""The total size of a run's inputs, and of each allocation's outputs."""
+MAX_NAME_BYTES = 255
+MAX_STDOUT_BYTES = 16 << 20
+INLINE_BYTES = 1024
+"""How much of a task's stdout, and of its stderr, is part of the result itself."""
+
+
+class RunFile(Wire, frozen=True, kw_only=True):
+    """name: a relative path. digest: `sha256:HEX`. An empty file has no blob in the store."""
+
+    name: str
+    size: int
+    digest: str
+
+
+class TaskOutput(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """What a task printed since its last start.
+
+    stdout: all of it, unless `stdout_file` has it because it is long or is not UTF-8. stdout_problem: how it differs from
+    what the task wrote, or "" if it is exact.
+    """
+
+    task: str
+    stdout: str = ""
+    stdout_file: RunFile | None = None
+    stdout_problem: str = ""
+    stderr_tail: str = ""
+
+
+class AllocResult(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """What a batch allocation left behind. Its files are already stored. tasks: only those that printed something."""
+
+    outputs: tuple[RunFile, ...] = ()
+    tasks: tuple[TaskOutput, ...] = ()
+
+    @property
+    def files(self) -> tuple[RunFile, ...]:
+        """The outputs and the stdout files."""
+        return (*self.outputs, *(task.stdout_file for task in self.tasks if task.stdout_file))
+
+
+def name_problem(name: str) -> str:
+    """Return why a file cannot have this name, or "" if it can."""
+    if any(_is_forbidden(character) for character in name):
+        return "it must be UTF-8, without backslashes or control characters"
+    if len(name.encode()) > MAX_NAME_BYTES:
+        return f"it is longer than {MAX_NAME_BYTES} bytes"
+    if any(part in ("", ".", "..") for part in name.split("/")):
+        return 'it must be a relative path without empty, "." or ".." components'
+    return ""
+
+
+def _is_forbidden(character: str) -> bool:
+    is_control = character < " " or "\x7f" <= character <= "\x9f"
+    is_surrogate = "\ud800" <= character <= "\udfff"
+    return is_control or is_surrogate or character == "\\"
