@@ -24,9 +24,9 @@ import threading
 from pathlib import Path
 from typing import Any, Literal
 
-import mfusepy  # type: ignore[import-untyped]
 import msgspec
 
+from nomadpy.faults.disk.libfuse import mfusepy
 from nomadpy.faults.disk.rules import Rule, Rules, Space
 from nomadpy.faults.disk.unsynced import Unsynced
 from nomadpy.runtime.entropy import SeededEntropy
