@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping
 import msgspec
 
 from nomadpy.agent.drivers.base import TaskPaths, translated
+from nomadpy.jobspec.children import protected_meta
 from nomadpy.jobspec.config_expressions import evaluated, is_expression
 from nomadpy.jobspec.interpolate import interpolate, interpolate_value, lookup, references
 from nomadpy.models.allocations.allocation import Allocation
@@ -32,7 +33,7 @@ class TaskEnvironment(msgspec.Struct, frozen=True, kw_only=True):
 
     host_names: the same, with host paths. inherited: the agent's variables that the driver passes on, also included
     in `names`. template_names: what a template's `env` function sees, which is `names` without secrets or values
-    set by templates.
+    set by templates. placement: the names that say where the task runs, with nothing from hooks or the job.
     """
 
     variables: dict[str, str]
@@ -40,6 +41,7 @@ class TaskEnvironment(msgspec.Struct, frozen=True, kw_only=True):
     host_names: dict[str, str]
     inherited: dict[str, str] = {}
     template_names: dict[str, str] = {}
+    placement: dict[str, str] = {}
 
     def resolve(self, text: str) -> str:
         """Interpolate the defined names in `text`, leaving the rest unchanged."""
@@ -101,11 +103,13 @@ def build(
     for mapping in ports_of(alloc, task.name):
         variables.update(_port(mapping, (ports_inside or {}).get(mapping.label, mapping.to)))
     variables.update(_task_networks(alloc, task.name))
+    facts = _node_names(node, region)
+    placement = facts | variables
     variables.update({key: translated(value, paths, seen) for key, value in extra.items()})
     variables.update(devices or {})
-    facts = _node_names(node, region)
     known = {**facts, **(more_names or {})}
-    variables.update(_meta_variables(_merged_meta(alloc, group, task), known | variables))
+    meta = _merged_meta(alloc, group, task, placement)
+    variables.update(_meta_variables(meta, known | variables))
     known = {**(inherited or {}), **known, **variables}
     variables.update(_resolved(task.env or {}, known))
     template_names = {**(inherited or {}), **facts, **variables, **(devices or {})}
@@ -121,6 +125,7 @@ def build(
         host_names=names,
         inherited=dict(inherited or {}),
         template_names=template_names,
+        placement=placement,
     )
     if seen == paths:
         return environment
@@ -186,12 +191,13 @@ def names_of(alloc: Allocation, node: Node, region: str) -> dict[str, str]:
     names = {**_node_names(node, region), **_identity(alloc, node, region)}
     for mapping in ports_of(alloc, ""):
         names.update(_port(mapping, mapping.to))
-    return names | _meta_variables(_merged_meta(alloc, group_of(alloc), None), names)
+    meta = _merged_meta(alloc, group_of(alloc), None, names)
+    return names | _meta_variables(meta, names)
 
 
 def in_group_scope(alloc: Allocation, environment: TaskEnvironment) -> TaskEnvironment:
     """Return a task's environment as a group's service sees it: the group's and the job's metadata override the task's."""
-    meta = _merged_meta(alloc, group_of(alloc), None)
+    meta = _merged_meta(alloc, group_of(alloc), None, environment.placement)
     if not meta:
         return environment
     overridden = _meta_variables(meta, environment.names).keys()
@@ -308,9 +314,12 @@ def _task_networks(alloc: Allocation, task: str) -> dict[str, str]:
     return variables
 
 
-def _merged_meta(alloc: Allocation, group: TaskGroup, task: Task | None) -> dict[str, str]:
+def _merged_meta(
+    alloc: Allocation, group: TaskGroup, task: Task | None, placement: Mapping[str, str]
+) -> dict[str, str]:
+    """Return the metadata, to be interpolated once."""
     job = alloc.job
-    job_meta = (job.meta if job is not None else None) or {}
+    job_meta = protected_meta(job, placement) if job is not None else {}
     # Optional dispatch metadata is defined even if it was omitted.
     optional: dict[str, str] = {}
     if job is not None and job.dispatched and job.parameterized_job is not None:

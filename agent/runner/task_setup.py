@@ -79,7 +79,7 @@ class TaskSetup:
         self._context = context
         self.pause = TaskPause()
         self.alloc = alloc
-        self._names_user = bool(task.user)
+        self._user_as_written = task.user
         self.task = self._with_user(task)
         self.network: DriverNetwork | None = None
         self.started_at = ZERO_TIME
@@ -238,7 +238,7 @@ class TaskSetup:
         if attempt == 1:
             now_ns = context.clock.now_ns()
             self._post(messages.Note(event=events.setup(now_ns, "Building Task Directory")))
-        if isinstance(driver, AssignsUsers) and not self._names_user:
+        if isinstance(driver, AssignsUsers) and not self._user_as_written:
             await driver.assign_user(self.paths, stable=bool(task_env.group_of(self.alloc).volumes))
             task = self.task = self._with_user(msgspec.structs.replace(self.task, user=""))
         await context.directories.build(self.alloc.id, task.name, task.user)
@@ -299,7 +299,8 @@ class TaskSetup:
             attempt=attempt,
             config=config,
             env=environment.variables,
-            user=environment.resolve(task.user),
+            # `task.user` is already resolved, and a second pass would expand the values in it.
+            user=environment.resolve(self._user_as_written) or task.user,
             resources=task_env.task_resources(alloc, task.name),
             ports=task_env.ports_of(alloc, task.name),
             mounts=prepared.mounts,

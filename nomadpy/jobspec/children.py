@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 import msgspec
 
+from nomadpy.jobspec.interpolate import escape, interpolate
 from nomadpy.models.jobs.job import Job, ParameterizedJobConfig
 from nomadpy.runtime.errors import InvalidRequestError, ValidationError
 from nomadpy.runtime.units import SECOND
@@ -61,11 +62,40 @@ def dispatched(
     return msgspec.structs.replace(
         _child(parent, f"{parent.id}{DISPATCH}{name}", now_ns),
         dispatched=True,
+        parameterized_job=_without_used_defaults(rules, parent.meta or {}, meta),
         payload=payload or None,
         meta={**(parent.meta or {}), **meta} or None,
         priority=priority or parent.priority,
         dispatch_idempotency_token=token,
     )
+
+
+def protected_meta(job: Job, placement: Mapping[str, str]) -> dict[str, str]:
+    """Return the job's metadata, such that interpolating it once cannot put a secret into a dispatched value.
+
+    Whoever dispatches a job may have no right to edit it. Their values are resolved here, only with the names that describe
+    the allocation's `placement`, and then escaped. Node metadata is excluded, because operators can store anything in it.
+    """
+    rules = job.parameterized_job
+    if rules is None or not job.dispatched:
+        return job.meta or {}
+    sent = {*(rules.meta_required or ()), *(rules.meta_optional or ())}
+    public = {name: value for name, value in placement.items() if not name.startswith("meta.")}
+    return {
+        key: escape(interpolate(value, public)) if key in sent else value
+        for key, value in (job.meta or {}).items()
+    }
+
+
+def _without_used_defaults(
+    rules: ParameterizedJobConfig, defaults: Mapping[str, str], meta: Mapping[str, str]
+) -> ParameterizedJobConfig:
+    """The job's author wrote the defaults, so `protected_meta` must leave their references alone."""
+    used = {key for key, value in defaults.items() if key not in meta and "${" in value}
+    if used.isdisjoint(rules.meta_optional or ()):
+        return rules
+    optional = [key for key in rules.meta_optional or () if key not in used]
+    return msgspec.structs.replace(rules, meta_optional=optional or None)
 
 
 def _child(parent: Job, job_id: str, now_ns: int) -> Job:

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
+from nomadpy.jobspec.children import protected_meta
 from nomadpy.jobspec.interpolate import interpolate, interpolate_value
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.service import ConsulConnect, Service
@@ -60,17 +61,20 @@ def _variables(
         "NOMAD_REGION": job.region,
     }
     names |= {key: value for key, value in on_node.items() if not key.startswith("NOMAD_META_")}
+    names = _short(names)
+    job_meta = protected_meta(job, names)
+    levels = (job_meta, group.meta, task.meta) if task else (source.meta, job_meta, group.meta)
     meta = {
         f"NOMAD_META_{spelling}": value
-        for level in ((job, group, task) if task else (source, job, group))
-        for key, value in (level.meta or {}).items()
+        for level in levels
+        for key, value in (level or {}).items()
         for form in (_NOT_IN_NAME.sub("_", key), key)
         for spelling in (form.upper(), form)
     }
-    names = _short(names)
     # As in a task's environment, an entry can refer to one other entry.
     siblings = _short({key: interpolate(value, names) for key, value in _short(meta).items()})
-    return names | _short({key: interpolate(value, siblings) for key, value in siblings.items()})
+    known = siblings | names
+    return names | _short({key: interpolate(meta[key], known) for key in siblings})
 
 
 def _short(names: Mapping[str, str]) -> dict[str, str]:

@@ -45,6 +45,11 @@ def interpolate_value(value: Any, env: Mapping[str, str]) -> Any:
     return value
 
 
+def escape(text: str) -> str:
+    """Return the string that `interpolate` turns into `text`, whichever names are known."""
+    return text.replace("${", "$${")
+
+
 def lookup(reference: str, env: Mapping[str, str]) -> str | None:
     """Resolve the content of a `${...}`, or return None if it is unknown."""
     name = reference.strip()

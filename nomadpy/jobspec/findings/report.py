@@ -6,7 +6,7 @@ import itertools
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from nomadpy.jobspec.findings import consul, ignored, nodes, values, variables
+from nomadpy.jobspec.findings import consul, dispatch, ignored, nodes, values, variables
 from nomadpy.jobspec.findings.blocks import Block, Fields, blocks_of, maps
 from nomadpy.jobspec.findings.cluster import BlockCheck, Cluster
 from nomadpy.jobspec.findings.vault import VaultFindings
@@ -30,6 +30,7 @@ def findings(job: Fields, cluster: Cluster, more: Sequence[BlockCheck] = ()) -> 
     all_findings = itertools.chain(
         (finding for block in blocks for finding in _check_block(block, cluster, more, ports)),
         (finding for block in blocks for finding in vault.in_block(block)),
+        dispatch.in_templates(blocks),
         variables.in_templates(
             [block for block in blocks if block.text("EmbeddedTmpl")], cluster, vault.in_template
         ),
