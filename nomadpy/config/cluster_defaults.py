@@ -222,7 +222,7 @@ INHERITED = (
     ),
     *(
         ClusterDefault(("server", name), None, "server")
-        for name in ("oidc_issuer", "ingress_tags", "image_limit_mb")
+        for name in ("oidc_issuer", "ingress_tags", "image_limit_mb", "run_files_limit_mb")
     ),
 )
 """What a joining host gets from the server, if that has it. `doctor` reports differences in the other shared settings."""

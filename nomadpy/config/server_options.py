@@ -49,6 +49,8 @@ class ServerOptions(msgspec.Struct, frozen=True, kw_only=True):
     job_max_count: int = 50_000
     image_limit_mb: Annotated[int, not_negative("; 0 disables image uploads")] = 20 * 1024
     """The total size of each namespace's images."""
+    run_files_limit_mb: Annotated[int, not_negative("; 0 disables run files")] = 20 * 1024
+    """The total size of the inputs and outputs of each namespace's runs."""
     restrict_privileged_ports: bool = False
     """Whether ports below 1024 are limited to the default namespace and to namespaces that list them."""
     require_declared_ports: bool = False

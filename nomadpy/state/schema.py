@@ -62,6 +62,7 @@ from nomadpy.models.jobs.job import (
     scaling_policies_of,
 )
 from nomadpy.models.jobs.queued_child import QueuedChild
+from nomadpy.models.jobs.run_files import ReportedResult, RunBlob
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.network.certificates import CertificateKey, StoredCertificate
@@ -673,6 +674,21 @@ WEB_CERTIFICATES: TableSpec[CertificateKey, StoredCertificate] = TableSpec(
 IMAGES: TableSpec[ImageKey, Image] = TableSpec(
     "images", key_type=ImageKey, row_type=Image, indexes={"namespace": attrgetter("namespace")}
 )
+RUN_BLOBS: TableSpec[tuple[str, str], RunBlob] = TableSpec(
+    "run_blobs",
+    key_type=tuple[str, str],
+    row_type=RunBlob,
+    indexes={"placement": attrgetter("namespace", "nodes")},
+    sums=SumSpec(
+        kind=attrgetter("namespace", "size"),
+        amounts=lambda row: (row.namespace, {"bytes": row.size, "blobs": 1}),
+    ),
+)
+"""The contents of run files, by namespace and digest."""
+ALLOC_RESULTS: TableSpec[str, ReportedResult] = TableSpec(
+    "alloc_results", key_type=str, row_type=ReportedResult
+)
+"""By allocation ID."""
 NODE_AUTHORITY: TableSpec[str, RootKey] = TableSpec(
     "node_authority", key_type=str, row_type=RootKey
 )

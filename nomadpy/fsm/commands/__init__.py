@@ -26,6 +26,7 @@ from nomadpy.fsm.commands.jobs import *
 from nomadpy.fsm.commands.kv import *
 from nomadpy.fsm.commands.nodes import *
 from nomadpy.fsm.commands.overlay import *
+from nomadpy.fsm.commands.run_files import *
 from nomadpy.fsm.commands.scheduling import *
 from nomadpy.fsm.commands.trust import *
 from nomadpy.fsm.commands.variables import *
@@ -155,6 +156,9 @@ Command = (
     | VolumeReplicasWrite
     | BackupRecordsUpdate
     | ServiceFaultSet
+    | RunBlobsStore
+    | RunBlobsMove
+    | RunBlobsDelete
 )
 
 

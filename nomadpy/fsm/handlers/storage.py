@@ -13,6 +13,7 @@ from nomadpy.state.tables import (
     host_volumes,
     images,
     operator,
+    run_files,
     variables,
     volume_replicas,
     web_certificates,
@@ -126,3 +127,16 @@ def apply_image_update(tx: Transaction, c: commands.ImageUpdate) -> None:
 
 def apply_image_delete(tx: Transaction, c: commands.ImageDelete) -> None:
     images.delete(tx, c.key, c.modify_index)
+
+
+def apply_run_blobs_store(tx: Transaction, c: commands.RunBlobsStore) -> None:
+    run_files.check_quota(tx, c.namespace, c.blobs, c.limit_bytes, is_stdout=c.is_stdout)
+    run_files.store(tx, c.namespace, c.blobs, c.nodes, c.alloc_id)
+
+
+def apply_run_blobs_move(tx: Transaction, c: commands.RunBlobsMove) -> None:
+    run_files.move(tx, c.namespace, c.digests, c.nodes)
+
+
+def apply_run_blobs_delete(tx: Transaction, c: commands.RunBlobsDelete) -> None:
+    run_files.delete(tx, c.keys, c.unused_index)

@@ -7,6 +7,7 @@ import msgspec
 from nomadpy.models.base import ZERO_TIME, Duration, Time, Wire, always
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.resources import AllocatedResources, DNSConfig, Resources
+from nomadpy.models.jobs.run_files import AllocResult
 
 
 class NodeScoreMeta(Wire, frozen=True, kw_only=True):
@@ -147,6 +148,8 @@ class Allocation(Wire, frozen=True, kw_only=True, omit_defaults=True):
     modify_time: int = always(lambda: 0)
     shared_resources: Resources | None = always(lambda: None)
     signing_key_id: str = always(lambda: "")
+    result: AllocResult | None = None
+    """Set only in a client's final update. It is stored separately, because reading an allocation must not reveal logs."""
 
 
 def alloc_index(alloc: Allocation) -> int:

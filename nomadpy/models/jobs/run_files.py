@@ -12,6 +12,8 @@ MAX_BYTES = 5 << 30
 """The total size of a run's inputs, and of each allocation's outputs."""
 MAX_NAME_BYTES = 255
 MAX_STDOUT_BYTES = 16 << 20
+MAX_BLOBS = 50_000
+"""Distinct files per namespace."""
 INLINE_BYTES = 1024
 """How much of a task's stdout, and of its stderr, is part of the result itself."""
 
@@ -48,6 +50,23 @@ class AllocResult(Wire, frozen=True, kw_only=True, omit_defaults=True):
     def files(self) -> tuple[RunFile, ...]:
         """The outputs and the stdout files."""
         return (*self.outputs, *(task.stdout_file for task in self.tasks if task.stdout_file))
+
+
+class ReportedResult(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """A row of the allocation results table. digests: the blobs that its client has stored, which precede the result."""
+
+    digests: tuple[str, ...] = ()
+    result: AllocResult = AllocResult()
+
+
+class RunBlob(Wire, frozen=True, kw_only=True):
+    """A row of the run blobs table. nodes: those with a verified copy, sorted. store_index: when it was last uploaded."""
+
+    namespace: str
+    digest: str
+    size: int
+    nodes: tuple[str, ...]
+    store_index: int
 
 
 def name_problem(name: str) -> str:

@@ -45,6 +45,7 @@ def delete(tx: Transaction, eval_ids: Iterable[str], alloc_ids: Iterable[str]) -
         tx.delete(schema.EVALS, eval_id)
     for alloc_id in alloc_ids:
         tx.delete(schema.ALLOCS, alloc_id)
+        tx.delete(schema.ALLOC_RESULTS, alloc_id)
 
 
 def _created_ns(tx: Transaction, evaluation: Evaluation, existing: Evaluation | None) -> int:

@@ -749,6 +749,16 @@ COMMANDS: list[c.Command] = [
             node_ids=("n1",),
         )
     ),
+    c.RunBlobsStore(
+        namespace="default",
+        blobs=[Blob(digest="sha256:c", size=3)],
+        nodes=["n1"],
+        limit_bytes=100,
+        alloc_id="a1",
+        is_stdout=True,
+    ),
+    c.RunBlobsMove(namespace="default", digests=["sha256:c"], nodes=["n1", "n2"]),
+    c.RunBlobsDelete(keys=[("default", "sha256:c")], unused_index=2),
 ]
 
 

@@ -1,0 +1,33 @@
+"""Commands for the blobs of run files. They carry metadata only."""
+
+from __future__ import annotations
+
+import msgspec
+
+from nomadpy.models.images import Blob
+
+
+class RunBlobsStore(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=136):
+    """Record blobs that `nodes` have, within the namespace's quota. alloc_id: the allocation that wrote them, or ""."""
+
+    namespace: str
+    blobs: list[Blob]
+    nodes: list[str]
+    limit_bytes: int
+    alloc_id: str = ""
+    is_stdout: bool = False
+
+
+class RunBlobsMove(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=137):
+    """Replace the nodes that keep these blobs."""
+
+    namespace: str
+    digests: list[str]
+    nodes: list[str]
+
+
+class RunBlobsDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=138):
+    """Delete blobs by namespace and digest, unless they were stored again after `unused_index`."""
+
+    keys: list[tuple[str, str]]
+    unused_index: int
