@@ -48,6 +48,7 @@ from nomadpy.fsm.commands import (
     RegionServersSet,
     Replicate,
     RootKeyUpsert,
+    RunBlobsStore,
     SchedulerConfigSet,
     ServiceFaultSet,
     ServiceReport,
@@ -162,6 +163,7 @@ def full() -> Snapshot:
     m.run(WebCertificatesWrite(rows=[certificate]))
     image = Image(namespace="default", name="web", blobs=(Blob(digest="sha256:c", size=1),))
     m.run(ImagePush(image=image, limit_bytes=1))
+    m.run(next(command for command in COMMANDS if isinstance(command, RunBlobsStore)))
     for kind in (LeaseSet, VolumeReplicasWrite, BackupRecordsUpdate, ServiceFaultSet):
         m.run(next(command for command in COMMANDS if isinstance(command, kind)))
     m.run(CSIVolumeSet(volume=StoredVolume(namespace="default", id="db", external_id="vol-1")))
