@@ -139,6 +139,7 @@ class CompiledRights:
         self._variables = _ScopedRules()
         self.keys = KeyRules()
         self._services = _ScopedRules()
+        self._runs = _ScopedRules()
         self._levels: dict[str, Granted] = {}
         self._known: dict[tuple[str, str], bool] = {}
         for rules in policies:
@@ -155,6 +156,8 @@ class CompiledRights:
                 self.keys.add(rule.name, path.path_spec, path.capabilities or ())
             for service in rule.services or ():
                 self._services.add(service_place(rule.name, service.name), (service.policy,))
+            for runs in rule.runs or ():
+                self._runs.add(runs_place(rule.name, runs.name), (runs.policy, "read"))
         for kind, scopes in (("node_pool", rules.node_pools), ("host_volume", rules.host_volumes)):
             for scope in scopes or ():
                 self._scopes[kind].add(scope.name, scope.capabilities or ())
@@ -189,6 +192,8 @@ class CompiledRights:
                     for rule, granted in self._services.rules()
                 )
             return not denied and requested in self._services.find(scope)
+        if kind == "runs":
+            return requested in self._run_levels(scope)
         scopes = self._scopes.get(kind)
         if scopes is not None:
             return requested in scopes.find(scope)
@@ -196,6 +201,14 @@ class CompiledRights:
         return requested in granted or any(
             broader in granted for broader in _IMPLIED_BY.get(requested, ())
         )
+
+    def _run_levels(self, place: str) -> Granted:
+        """Return the levels for one job's runs. Without a place, return "some" if any job's runs are readable."""
+        if not place:
+            return frozenset("some" for _, granted in self._runs.rules() if "read" in granted)
+        if DENY in self._scopes["namespace"].find(place.partition(_SEPARATOR)[0]):
+            return _DENIED
+        return self._runs.find(place)
 
     def denies_service(self, place: str) -> bool:
         """Return whether a `deny` rule covers a service or its namespace."""
@@ -239,6 +252,11 @@ def _variable_scope(namespace: str, path: str) -> str:
 def service_place(namespace: str, name: str) -> str:
     """Return the scope in which to check `service:write`. Service names are case-insensitive."""
     return f"{namespace}{_SEPARATOR}{name.lower()}"
+
+
+def runs_place(namespace: str, job_id: str) -> str:
+    """Return the scope in which to check `runs:read` and `runs:write`."""
+    return f"{namespace}{_SEPARATOR}{job_id}"
 
 
 _SEPARATOR = "\0"

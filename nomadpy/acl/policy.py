@@ -9,7 +9,7 @@ import functools
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -182,10 +182,20 @@ class ServiceRules(Wire, frozen=True, kw_only=True):
     policy: str = ""
 
 
+class RunRules(Wire, frozen=True, kw_only=True):
+    """Access to the runs of the jobs that match a name or glob. An extension. `write` also starts, retries and cancels them."""
+
+    name: str = ""
+    policy: str = ""
+
+
+_Named = TypeVar("_Named", ServiceRules, RunRules)
+
+
 class NamespaceRules(Wire, frozen=True, kw_only=True):
     """Rules for a namespace name or glob. `capabilities` includes those implied by `policy`.
 
-    `kv` and `services` are extensions, so they are omitted when unused.
+    `kv`, `services` and `runs` are extensions, so they are omitted when unused.
     """
 
     name: str = ""
@@ -194,6 +204,7 @@ class NamespaceRules(Wire, frozen=True, kw_only=True):
     variables: VariableRules | None = None
     kv: VariableRules | msgspec.UnsetType = msgspec.field(default=msgspec.UNSET, name="KV")
     services: list[ServiceRules] | msgspec.UnsetType = msgspec.UNSET
+    runs: list[RunRules] | msgspec.UnsetType = msgspec.UNSET
 
 
 class PlaceRules(Wire, frozen=True, kw_only=True):
@@ -290,6 +301,7 @@ class _Fields:
     paths: dict[str, VariableRules] = field(default_factory=dict)
     """The `variables` and `kv` blocks."""
     services: list[ServiceRules] = field(default_factory=list)
+    runs: list[RunRules] = field(default_factory=list)
 
 
 class _Reader:
@@ -336,7 +348,7 @@ class _Reader:
 
     def _namespace(self, name: str, part: Part, entry: Entry) -> NamespaceRules:
         self._check_name(_SCOPE_NAME, name, entry, "namespace")
-        known = ("policy", "capabilities", *_PATH_BLOCKS, "service")
+        known = ("policy", "capabilities", *_PATH_BLOCKS, "service", "runs")
         fields = self._fields(part, known, namespace=name)
         return NamespaceRules(
             name=name,
@@ -347,6 +359,7 @@ class _Reader:
             variables=fields.paths.get("variables"),
             kv=fields.paths.get("kv", msgspec.UNSET),
             services=fields.services or msgspec.UNSET,
+            runs=fields.runs or msgspec.UNSET,
         )
 
     def _node_pool(self, name: str, part: Part, entry: Entry) -> PlaceRules:
@@ -426,19 +439,20 @@ class _Reader:
                 self._check_capabilities(fields, noun, known)
                 yield VariablePath(path_spec=path, capabilities=in_effect(fields.capabilities))
 
-    def _services(self, entry: Entry) -> list[ServiceRules]:
+    def _named_rules(self, entry: Entry, kind: type[_Named]) -> list[_Named]:
         """Earlier releases ignored this key, so a mistake in it is treated as an unknown key, and stored policies still load."""
-        before, services = len(self.problems), []
+        before = len(self.problems)
+        rules = []
         for name, part in self._labeled_blocks(entry):
             fields = self._fields(part, ("policy",))
             # The catalog is not filtered by name, so reading is all or nothing.
-            levels = (DENY, "read", "write") if name == "*" else (DENY, "write")
-            self._check_level(fields, "service", levels)
-            services.append(ServiceRules(name=name, policy=fields.policy))
+            levels = (DENY, "read", "write") if name == "*" or kind is RunRules else (DENY, "write")
+            self._check_level(fields, entry.name, levels)
+            rules.append(kind(name=name, policy=fields.policy))
         errors = self.problems[before:]
         del self.problems[before:]
         self.unknown += errors[: max(0, MAX_SHOWN - len(self.unknown))]
-        return [] if errors else services
+        return [] if errors else rules
 
     def _fields(self, part: Part, known: tuple[str, ...], *, namespace: str = "") -> _Fields:
         fields = _Fields(part)
@@ -450,7 +464,9 @@ class _Reader:
                     hint = did_you_mean(name, known) or f"Valid keys: {', '.join(known)}."
                     self.unknown.append(self._make_problem(entry, f"{INVALID_KEYS}{name}", hint))
             elif name == "service":
-                fields.services += self._services(entry)
+                fields.services += self._named_rules(entry, ServiceRules)
+            elif name == "runs":
+                fields.runs += self._named_rules(entry, RunRules)
             elif entry.labels:
                 self._problem(entry, f"Invalid rule: {name} does not take a label")
             elif name in _PATH_BLOCKS:

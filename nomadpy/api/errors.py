@@ -22,6 +22,8 @@ def error_response(error: NomadError) -> Reply:
     if reason := refusal_reason(error):
         # Names in it come from the request.
         headers[HEADER] = quote(reason, safe=_PLAIN)
+    if isinstance(delay_s := error.details.get("retry_after_s"), int):
+        headers["Retry-After"] = str(delay_s)
     return text_response(error.status, error.message, headers)
 
 

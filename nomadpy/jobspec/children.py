@@ -17,12 +17,53 @@ MAX_QUEUED = 10_000
 """The maximum number of queued or running children for a job that limits its concurrency."""
 PERIODIC = "/periodic-"
 DISPATCH = "/dispatch-"
+RETRY = "/retry-"
+
+
+def is_parent(job: Job) -> bool:
+    """Whether a job only launches children."""
+    return job.periodic is not None or (job.parameterized_job is not None and not job.dispatched)
+
+
+def run_owner(job: Job) -> str:
+    """Return the ID of the job that lists this job's runs, and whose callers can read them.
+
+    A one-off command has a parent too, but its output is not for that parent's callers.
+    """
+    prefixes = tuple(job.parent_id + kind for kind in (DISPATCH, PERIODIC, RETRY))
+    return job.parent_id if job.parent_id and job.id.startswith(prefixes) else job.id
 
 
 def launched(parent: Job, launch_ns: int, now_ns: int) -> Job:
     """Return the child job for one launch. Its ID includes the launch time in seconds."""
     job_id = f"{parent.id}{PERIODIC}{launch_ns // SECOND_NS}"
-    return msgspec.structs.replace(_child(parent, job_id, now_ns), periodic=None)
+    return _launch(parent, job_id, now_ns)
+
+
+def check_launchable(job: Job) -> None:
+    """Raise ValidationError unless the job is periodic and has its parameters."""
+    if job.periodic is None:
+        raise ValidationError("can't force launch non-periodic job")
+    rules = job.parameterized_job
+    if rules and not job.dispatched and (rules.meta_required or rules.payload == "required"):
+        raise ValidationError(
+            f'job "{job.id}" has required parameters; dispatch it with `nomadpy job dispatch`, '
+            "then force the dispatched job",
+            status=400,
+        )
+
+
+def relaunched(parent: Job, now_ns: int, random: str) -> Job:
+    """Return the child job that retries a periodic launch. It leaves the schedule as it is. Raises ValidationError."""
+    check_launchable(parent)
+    return _launch(parent, f"{parent.id}{RETRY}{now_ns // SECOND_NS}-{random}", now_ns)
+
+
+def _launch(parent: Job, job_id: str, now_ns: int) -> Job:
+    # A child that was not dispatched would look like another parameterized job, and never finish.
+    rules = parent.parameterized_job if parent.dispatched else None
+    child = _child(parent, job_id, now_ns)
+    return msgspec.structs.replace(child, periodic=None, parameterized_job=rules)
 
 
 def launch_of(child: Job) -> int | None:

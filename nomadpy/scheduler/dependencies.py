@@ -15,6 +15,7 @@ from typing import Literal, NamedTuple
 
 from nomadpy.jobspec.dependencies import BATCH_TYPES, COMPLETE, HEALTHY, target_of
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.outcome import end_of, has_succeeded, has_timed_out
 from nomadpy.models.allocations.terminal_status import server_terminal
 from nomadpy.models.jobs.job import (
     Dependency,
@@ -24,8 +25,8 @@ from nomadpy.models.jobs.job import (
     all_services,
     find_group,
 )
+from nomadpy.models.jobs.run import SKIPPED, SUCCEEDED
 from nomadpy.models.statuses import EVAL_TERMINAL
-from nomadpy.scheduler.reconcile.alloc_sets import has_finished
 from nomadpy.scheduler.reconcile.reschedule import next_reschedule, policy_of
 from nomadpy.scheduler.reconcile.updates import same_version
 from nomadpy.scheduler.snapshot import Snapshot
@@ -156,17 +157,24 @@ class Dependencies:
         newest = run.version == target.version
         if newest and under_way(self._snapshot, target, groups):
             return False
+        row = self._snapshot.run_of(run)
+        if row and row.run.finished and {group.name for group in groups} == set(row.run.counts):
+            # Scaling a one-time job to zero skips it on purpose, but a paused schedule has produced nothing.
+            return row.run.state == SUCCEEDED or (row.run.state == SKIPPED and not run.parent_id)
+        # Single groups can be complete while the run continues, and a result can expire before its job does.
         if target.type == "sysbatch":
             # It finished wherever it was placed. Only its evaluation knows which nodes it should have run on.
             if not newest or target.status != "dead":
                 return False
             last = {(a.node_id, a.task_group): a for a in self._allocs(run, groups)}
-            return all(has_finished(alloc) for alloc in last.values())
+            return all(has_succeeded(alloc) for alloc in last.values())
         done: dict[str, set[str]] = {}
         for alloc in self._allocs(run, groups):
-            if has_finished(alloc):
+            if has_succeeded(alloc):
                 done.setdefault(alloc.task_group, set()).add(alloc.name)
         counts = {group.name: group.count for group in run.task_groups or ()}
+        for name, indexes in (run.done_indexes or {}).items():
+            counts[name] = counts.get(name, 0) - len(indexes)
         return all(
             len(done.get(group.name, ())) >= counts.get(group.name, group.count) for group in groups
         )
@@ -216,7 +224,7 @@ class Dependencies:
                 running = alloc.deployment_status is not None and bool(
                     alloc.deployment_status.healthy
                 )
-            if running or (batch and has_finished(alloc)):
+            if running or (batch and has_succeeded(alloc)):
                 present.setdefault(alloc.task_group, set()).add(f"{alloc.node_id}{alloc.name}")
         return all(
             len(present.get(group.name, ())) >= (1 if is_system else max(1, group.count))
@@ -230,9 +238,10 @@ class Dependencies:
         if under_way(self._snapshot, target, groups) and target.type in BATCH_TYPES:
             return ""
         counts = _counts(self._snapshot, target, groups)
-        for alloc in (
-            self._allocs(target, groups) if any(summary.failed for summary in counts) else ()
-        ):
+        may_have_failed = target.type in BATCH_TYPES or any(summary.failed for summary in counts)
+        for alloc in self._allocs(target, groups) if may_have_failed else ():
+            if has_timed_out(alloc):
+                return end_of(alloc).text
             if _given_up(alloc, target):
                 return f'allocation {alloc.id[:8]} of group "{alloc.task_group}" has no reschedule attempts left'
         evaluations = sorted(
@@ -244,7 +253,8 @@ class Dependencies:
         newest = evaluations[-1] if evaluations else None
         rejected = newest.status_description if newest and newest.status == "failed" else ""
         if target.status == "dead":
-            return rejected or "it stopped without completing"
+            row = self._snapshot.run_of(target)
+            return (row.run.reason if row else rejected) or "it stopped without completing"
         if rejected and not any(
             summary.running or summary.starting or summary.complete for summary in counts
         ):

@@ -13,6 +13,7 @@ from nomadpy.models.csi.volume import StoredVolume
 from nomadpy.models.frameworks.framework import Framework, FrameworkRole
 from nomadpy.models.jobs.job import Job, JobSummary
 from nomadpy.models.jobs.queued_child import QueuedChild
+from nomadpy.models.jobs.run import StoredRun
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.nodes.host_volume import HostVolume, TaskGroupHostVolumeClaim
 from nomadpy.models.nodes.node import Node, NodePool
@@ -55,6 +56,10 @@ class Snapshot(Protocol):
 
     def job_summary(self, namespace: str, job_id: str) -> JobSummary | None:
         """The counts of a job's allocations."""
+        ...
+
+    def run_of(self, job: Job) -> StoredRun | None:
+        """The newest run of one version of a batch job."""
         ...
 
     def queued_child(self, namespace: str, job_id: str) -> QueuedChild | None:

@@ -127,6 +127,8 @@ from nomadpy.server.peers.upgrade_timer import UpgradeTimer
 from nomadpy.server.previews.expiry import PreviewExpiry
 from nomadpy.server.reads.query import Queries
 from nomadpy.server.regions.federation import Federation
+from nomadpy.server.runs.reads import RunReads
+from nomadpy.server.runs.writes import RunWrites
 from nomadpy.server.scheduling.explain import Explain
 from nomadpy.server.scheduling.planning import Planning
 from nomadpy.server.scheduling.what_if import WhatIf
@@ -174,6 +176,8 @@ _ENDPOINTS = (
     HealthReads,
     JobGraphs,
     JobChildren,
+    RunReads,
+    RunWrites,
     JobLogs,
     JobPlan,
     JobPolicies,

@@ -24,7 +24,14 @@ from nomadpy.state.engine.changes import Change
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.kv import sessions
 from nomadpy.state.schema import JobKey
-from nomadpy.state.tables import alloc_endpoints, child_queue, framework_tasks, services, suspicion
+from nomadpy.state.tables import (
+    alloc_endpoints,
+    child_queue,
+    framework_tasks,
+    runs,
+    services,
+    suspicion,
+)
 
 _BINS = {
     "pending": "starting",
@@ -50,8 +57,9 @@ def settle(tx: Transaction) -> None:
     framework_tasks.follow(tx, allocs)
     sessions.follow(tx, changes)
     _count_deployments(tx, allocs)
-    _set_statuses(tx, changes)
+    touched = _set_statuses(tx, changes)
     child_queue.follow(tx)
+    runs.follow(tx, touched)
     _count_summaries(tx, changes, allocs)
 
 
@@ -77,7 +85,8 @@ def job_status(tx: Transaction, job: Job, *, collected: bool = False) -> str:
     return "pending"
 
 
-def _set_statuses(tx: Transaction, changes: list[Change]) -> None:
+def _set_statuses(tx: Transaction, changes: list[Change]) -> list[JobKey]:
+    """Update the jobs that the changes affect, and return their keys."""
     collected: dict[JobKey, bool] = {}
     for change in changes:
         if change.table == "jobs":
@@ -97,6 +106,7 @@ def _set_statuses(tx: Transaction, changes: list[Change]) -> None:
         if status != job.status:
             job = msgspec.structs.replace(job, status=status, modify_index=tx.index)
             tx.put(schema.JOBS, key, job)
+    return list(collected)
 
 
 # -- summaries --------------------------------------------------------------------------------------

@@ -42,6 +42,7 @@ from nomadpy.models.jobs.job import (
     scaling_policies_of,
 )
 from nomadpy.models.jobs.queued_child import QueuedChild
+from nomadpy.models.jobs.run import StoredRun
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.nodes.host_volume import HostVolume, TaskGroupHostVolumeClaim
 from nomadpy.models.nodes.node import ALL_POOL, Node, NodePool
@@ -216,6 +217,21 @@ class Reads:
         rows = self.rows(schema.QUEUED_CHILDREN)
         in_queue_order = ordered(rows, schema.QUEUED_CHILDREN, "turn")
         return in_queue_order.between((*queue, False), (*queue, True))
+
+    def newest_run(self, namespace: str, job_id: str) -> StoredRun | None:
+        """The newest run of a dispatched, launched or plain batch job, which may have been garbage collected."""
+        rows = select(self.rows(schema.RUNS), "run_job", (namespace, job_id))
+        return max(rows, key=lambda row: row.run.create_index, default=None)
+
+    def run_of(self, job: Job) -> StoredRun | None:
+        """The newest run of one version of a job. A stopped version has the run that came before it."""
+        rows = (
+            row
+            for row in select(self.rows(schema.RUNS), "run_job", (job.namespace, job.id))
+            if row.job_create_index == job.create_index
+            and (row.job_version < job.version if job.stop else row.job_version == job.version)
+        )
+        return max(rows, key=lambda row: row.run.create_index, default=None)
 
     # -- nodes ----------------------------------------------------------------------------------
 

@@ -5,6 +5,7 @@ Keys and indexes are not part of any format: snapshots store only rows, and inde
 
 from __future__ import annotations
 
+from enum import IntEnum
 from operator import attrgetter, itemgetter
 from typing import Any
 
@@ -62,6 +63,7 @@ from nomadpy.models.jobs.job import (
     scaling_policies_of,
 )
 from nomadpy.models.jobs.queued_child import QueuedChild
+from nomadpy.models.jobs.run import QUEUED, RunNotice, StoredRun
 from nomadpy.models.jobs.run_files import ReportedResult, RunBlob
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.jobs.stack_meta import STACK_KEY
@@ -193,6 +195,33 @@ def queue_of(row: QueuedChild) -> QueueKey:
     return row.namespace, row.parent_id, row.key
 
 
+class RunPhase(IntEnum):
+    """Groups a job's runs in the indexes."""
+
+    QUEUED = 0
+    RUNNING = 1
+    FINISHED = 2
+
+
+def _phase_of_run(row: StoredRun) -> tuple[str, str, RunPhase]:
+    run = row.run
+    if run.finished:
+        return run.namespace, run.job_id, RunPhase.FINISHED
+    return run.namespace, run.job_id, RunPhase.QUEUED if run.state == QUEUED else RunPhase.RUNNING
+
+
+def _turn_of_run(row: StoredRun) -> tuple[object, ...]:
+    """Queued runs are in the order in which they start, and results in the order in which they were recorded."""
+    run = row.run
+    if run.finished:
+        return *_phase_of_run(row), run.modify_index, run.id
+    return *_phase_of_run(row), row.queue_key, -run.priority, run.create_index, run.id
+
+
+def _use_of_run(row: StoredRun) -> tuple[str, Amounts]:
+    return row.run.namespace, {"finished" if row.run.finished else "unfinished": row.size}
+
+
 def _use_of_alloc(alloc: Allocation) -> tuple[str, Amounts]:
     use = {} if server_terminal(alloc) else usage.allocated(alloc.allocated_resources)
     return alloc.namespace, {**use, usage.PRESENT: 1}
@@ -310,12 +339,54 @@ QUEUED_CHILDREN: TableSpec[JobKey, QueuedChild] = TableSpec(
     },
     orders={
         "turn": OrderSpec(
-            place=lambda row: (*queue_of(row), row.running, row.number, row.job_id),
-            key=lambda place: (place[0], place[5]),
+            place=lambda row: (*queue_of(row), row.running, -row.priority, row.number, row.job_id),
+            key=itemgetter(0, -1),
         )
     },
 )
 """The unfinished children of jobs that limit concurrency. Waiting children sort first."""
+RUNS: TableSpec[str, StoredRun] = TableSpec(
+    "runs",
+    key_type=str,
+    row_type=StoredRun,
+    indexes={
+        "job": attrgetter("run.namespace", "run.job_id"),
+        "run_job": attrgetter("run.namespace", "run.run_job_id"),
+        "phase": _phase_of_run,
+        "unfinished": lambda row: (
+            None if row.run.finished else (row.run.namespace, row.run.run_job_id)
+        ),
+        "idempotency_key": lambda row: (
+            (row.run.namespace, row.run.job_id, row.idempotency_key)
+            if row.idempotency_key
+            else None
+        ),
+        "retry_of": lambda row: row.run.retry_of or None,
+    },
+    orders={
+        name: OrderSpec(place=place, key=itemgetter(-1))
+        for name, place in (
+            ("history", attrgetter("run.namespace", "run.job_id", "run.create_index", "run.id")),
+            ("expiry", attrgetter("run.namespace", "expiry_ns", "run.modify_index", "run.id")),
+            ("turn", _turn_of_run),
+        )
+    },
+    sums=SumSpec(kind=attrgetter("run.namespace", "run.finished", "size"), amounts=_use_of_run),
+)
+RUN_CLOCK: TableSpec[str, int] = TableSpec("run_clock", key_type=str, row_type=int)
+"""The retention clock, in nanoseconds. See tables/run_limits.py."""
+RUN_NOTICES: TableSpec[str, RunNotice] = TableSpec(
+    "run_notices",
+    key_type=str,
+    row_type=RunNotice,
+    indexes={"channel": attrgetter("namespace", "channel")},
+    orders={
+        "turn": OrderSpec(
+            place=attrgetter("namespace", "channel", "number", "run_id"), key=itemgetter(-1)
+        )
+    },
+)
+"""By run ID."""
 NODES: TableSpec[str, Node] = TableSpec(
     "nodes",
     key_type=str,

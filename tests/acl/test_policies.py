@@ -119,7 +119,7 @@ def parse_errors(text: str, name: str = "dev.hcl") -> str:
         ),
         (
             'namespace "x" { denied = true }',
-            "Valid keys: policy, capabilities, variables, kv, service.",
+            "Valid keys: policy, capabilities, variables, kv, service, runs.",
         ),
     ],
 )

@@ -32,6 +32,7 @@ from nomadpy.api.response import read_response, write_response
 from nomadpy.api.routes.exec import action
 from nomadpy.api.routes.job_children import dispatch, dispatch_payload, force
 from nomadpy.api.routes.job_parsing import parse
+from nomadpy.api.routes.runs import list_runs, submit
 from nomadpy.api.routing import raw_tail
 from nomadpy.api.rpc_handlers import read
 from nomadpy.models import calls
@@ -329,6 +330,7 @@ _WRITES: dict[str, dict[str, _JobHandler]] = {
     "/rollback": _put_or_post(_rollback),
     "/stable": _put_or_post(_stability),
     "/periodic/force": _put_or_post(force),
+    "/runs": {"GET": list_runs, **_put_or_post(submit)},
     "/dispatch": _put_or_post(dispatch),
     "/dispatch/payload": _put_or_post(dispatch_payload),
 }

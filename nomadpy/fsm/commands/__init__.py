@@ -27,6 +27,7 @@ from nomadpy.fsm.commands.kv import *
 from nomadpy.fsm.commands.nodes import *
 from nomadpy.fsm.commands.overlay import *
 from nomadpy.fsm.commands.run_files import *
+from nomadpy.fsm.commands.runs import *
 from nomadpy.fsm.commands.scheduling import *
 from nomadpy.fsm.commands.trust import *
 from nomadpy.fsm.commands.variables import *
@@ -156,6 +157,10 @@ Command = (
     | VolumeReplicasWrite
     | BackupRecordsUpdate
     | ServiceFaultSet
+    | RunStart
+    | RunCancel
+    | RunsDelete
+    | RunNoticesSent
     | RunBlobsStore
     | RunBlobsMove
     | RunBlobsDelete

@@ -20,6 +20,7 @@ from nomadpy.models.nodes.node import (
     FEATURES_ATTRIBUTE,
     IMAGE_MOUNTS,
     PINNED_IMAGES,
+    RUN_FILES,
 )
 
 SERVICE_DISCOVERY = Constraint(
@@ -31,6 +32,9 @@ LISTENERS = Constraint(
 )
 IMAGES = Constraint(
     l_target=f"${{attr.{FEATURES_ATTRIBUTE}}}", r_target=CLUSTER_IMAGES, operand="set_contains"
+)
+INPUT_FILES = Constraint(
+    l_target=f"${{attr.{FEATURES_ATTRIBUTE}}}", r_target=RUN_FILES, operand="set_contains"
 )
 _IMAGE_MOUNTS = Constraint(
     l_target=f"${{attr.{FEATURES_ATTRIBUTE}}}", r_target=IMAGE_MOUNTS, operand="set_contains"

@@ -27,6 +27,7 @@ BLOCKS = {
         migrate Migrate MigrateStrategy
         depends_on DependsOn list Dependency omitted
         network_policy NetworkPolicy NetworkPolicy omitted
+        runs RunPolicy RunPolicy omitted
         meta Meta map string
         ui UI JobUIConfig
         task +tasks list Task
@@ -166,6 +167,18 @@ BLOCKS = {
         meta_optional MetaOptional list string
         max_running MaxRunning int omitted
         concurrency_key ConcurrencyKey string omitted
+    """,
+    "RunPolicy": """
+        max_count MaxCount int omitted
+        max_time_limit MaxTimeLimit duration omitted
+        max_retries MaxRetries int omitted
+        max_priority MaxPriority int omitted
+        max_cpu MaxCPU int omitted
+        max_memory MaxMemoryMB int omitted
+        max_queued MaxQueued int omitted
+        retention Retention duration omitted
+        notify Notify string omitted
+        callers Callers list string omitted
     """,
     "ReschedulePolicy": """
         attempts Attempts int?

@@ -12,6 +12,7 @@ from urllib.parse import quote
 from nomadpy.hcl.durations import go_quote
 from nomadpy.jobspec.canonical.defaults import DEFAULT_STAGGER
 from nomadpy.jobspec.dependencies import dependency_errors
+from nomadpy.jobspec.run_policy import run_policy_errors
 from nomadpy.jobspec.schedules import cron
 from nomadpy.jobspec.validation.error_list import format_errors, nested
 from nomadpy.jobspec.validation.group import group_errors, group_warnings
@@ -43,6 +44,7 @@ def validate(
     problems += network_policy_errors(job)
     problems += dependency_errors(job)
     problems += _queues(job)
+    problems += run_policy_errors(job, max_priority)
     if job.periodic is not None and job.periodic.enabled:
         problems += _periodic(job.periodic, job.type)
     if job.parameterized_job is not None and not job.dispatched:

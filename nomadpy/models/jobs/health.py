@@ -17,6 +17,9 @@ STATES = (HEALTHY, DEPLOYING, DEGRADED, FAILING, BLOCKED, SUCCEEDED, FAILED, STO
 FINISHED = frozenset({SUCCEEDED, FAILED, STOPPED})
 UNHEALTHY = frozenset({DEGRADED, FAILING, BLOCKED, FAILED})
 
+SCALED_TO_ZERO = "scaled to zero"
+"""The reason for a job that is stopped because every count is zero."""
+
 SINCE_FORMAT = 10
 """The first log format that stores health. Before it, health is only computed on request."""
 

@@ -9,6 +9,8 @@ from nomadpy.models.base import Duration, Wire, always
 from nomadpy.models.jobs.constraint import Affinity, Constraint, Spread
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.resources import NetworkResource
+from nomadpy.models.jobs.run import RunPolicy
+from nomadpy.models.jobs.run_files import RunFile
 from nomadpy.models.jobs.service import Service
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.jobs.task_blocks import Consul, RestartPolicy
@@ -266,6 +268,10 @@ class Job(Wire, frozen=True, kw_only=True, omit_defaults=True):
     # Servers set these on submission, so that neither an upgrade nor a namespace change publishes a blocked route.
     traefik_tags_version: int | None = None
     traefik_default_rule: str | None = None
+    # Since log format 14. Only the runs API sets the last two.
+    run_policy: RunPolicy | None = None
+    run_inputs: list[RunFile] | None = None
+    done_indexes: dict[str, list[int]] | None = None
 
 
 class TaskGroupSummary(Wire, frozen=True, kw_only=True):
@@ -346,6 +352,11 @@ def find_group(job: Job | None, name: str) -> TaskGroup | None:
     """Return the task group with this name, or None."""
     groups = (job.task_groups if job is not None else None) or ()
     return next((group for group in groups if group.name == name), None)
+
+
+def done_indexes(job: Job, group: TaskGroup) -> set[int]:
+    """Return the indexes that a retry skips, because an earlier attempt completed them."""
+    return {index for index in (job.done_indexes or {}).get(group.name, ()) if index < group.count}
 
 
 def all_services(group: TaskGroup) -> list[Service]:

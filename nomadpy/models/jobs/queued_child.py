@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import msgspec
 
+DEFAULT_PRIORITY = 50
 
-class QueuedChild(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """An unfinished child job. `key` selects one of the parent's queues, and `number` gives the order.
+
+class QueuedChild(msgspec.Struct, frozen=True, kw_only=True, gc=False, omit_defaults=True):
+    """An unfinished child job. `key` selects one of the parent's queues, which is ordered by `priority`, then `number`.
 
     A `running` child holds a slot until its tasks have exited. `most` is the parent's latest concurrency limit.
     """
@@ -18,3 +20,5 @@ class QueuedChild(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     number: int
     most: int
     running: bool = False
+    # Since log format 14.
+    priority: int = DEFAULT_PRIORITY

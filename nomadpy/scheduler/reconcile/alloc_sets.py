@@ -10,6 +10,7 @@ from collections.abc import Iterable
 import msgspec
 
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
+from nomadpy.models.allocations.outcome import has_finished
 from nomadpy.models.allocations.terminal_status import (
     client_terminal,
     server_terminal,
@@ -83,27 +84,6 @@ def replaced_while_unknown(alloc: Allocation, group: TaskGroup | None) -> bool:
     if group is None or alloc.next_allocation:
         return True
     return next_reschedule(alloc, group.reschedule_policy).eligible
-
-
-def has_finished(alloc: Allocation) -> bool:
-    """Return whether a batch allocation finished its work.
-
-    An allocation that was evicted, migrated, or stopped is also marked complete if its tasks obeyed the signal. It
-    counts as finished only if its main tasks exited on their own before the signal arrived.
-    """
-    if alloc.client_status != "complete":
-        return False
-    if not server_terminal(alloc):
-        return True
-    lifecycles = (
-        alloc.allocated_resources.task_lifecycles if alloc.allocated_resources else None
-    ) or {}
-    main = [
-        {event.type for event in state.events or ()}
-        for name, state in (alloc.task_states or {}).items()
-        if lifecycles.get(name) is None
-    ]
-    return bool(main) and all("Terminated" in seen and "Killing" not in seen for seen in main)
 
 
 def lost_while_stopping(allocs: Iterable[Allocation], snapshot: Snapshot) -> list[AllocStop]:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 import msgspec
 
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.outcome import has_finished
 from nomadpy.models.allocations.terminal_status import server_terminal, terminal
 from nomadpy.models.jobs.job import Job, TaskGroup, find_group
 from nomadpy.models.nodes.node import Node, pressure_of
@@ -18,7 +19,6 @@ from nomadpy.models.scheduling.plan import AllocStop
 from nomadpy.scheduler.job_nodes import in_pool
 from nomadpy.scheduler.reconcile.alloc_sets import (
     disconnect_rules,
-    has_finished,
     lost_while_stopping,
 )
 from nomadpy.scheduler.reconcile.descriptions import LOST, NOT_NEEDED

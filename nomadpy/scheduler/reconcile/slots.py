@@ -7,7 +7,7 @@ import msgspec
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
 from nomadpy.models.allocations.handover import has_started, is_retired, keeps_disk
 from nomadpy.models.allocations.terminal_status import server_terminal, stopping
-from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.job import Job, TaskGroup, done_indexes
 from nomadpy.scheduler.reconcile.alloc_sets import AllocSets, replaced_while_unknown
 from nomadpy.scheduler.reconcile.descriptions import LOST, MIGRATING, NOT_NEEDED
 from nomadpy.scheduler.reconcile.reconciled import Placement
@@ -26,6 +26,10 @@ def places_to_fill(
     """Return the slots to fill: replacements first, then new ones with the lowest free indexes."""
     open_slots = group.count - len(kept) - len(migrating)
     used = {alloc_index(alloc) for alloc in [*kept, *migrating]}
+    if job.done_indexes:
+        done = done_indexes(job, group)
+        open_slots -= len(done)
+        used |= done
     placements: list[Placement] = []
     for alloc, rescheduled in _to_replace(sets, group, kept):
         if len(placements) >= open_slots:

@@ -32,6 +32,8 @@ TYPES = {
     "JobRegister": "JobRegistered",
     "JobDeregister": "JobDeregistered",
     "JobBatchPurge": "JobBatchDeregistered",
+    "RunStart": "JobRegistered",
+    "RunCancel": "JobDeregistered",
     "JobScale": "JobRegistered",
     "NodeRegister": "NodeRegistration",
     "NodeStatus": "NodeStreamEvent",

@@ -7,8 +7,8 @@ from typing import Literal, NamedTuple
 
 from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation, TaskEvent, TaskState
-from nomadpy.models.allocations.handover import is_unreplaced
 from nomadpy.models.allocations.health_events import IMAGE_CHECK_FAILED, last_image_result
+from nomadpy.models.allocations.outcome import Cause, end_of, has_timed_out
 from nomadpy.models.allocations.task_failure import failing_check, last_failure, missing_input
 from nomadpy.models.jobs.health import DEGRADED, DEPLOYING, FAILING, HEALTHY
 from nomadpy.models.jobs.job import Job, TaskGroup, all_services
@@ -28,16 +28,6 @@ CHECK_GRACE_NS = 30_000_000_000
 WAITING_FOR_PORT = "waiting for port"
 _STOP_SIGNALS = (2, 9, 15)
 """SIGINT, SIGKILL and SIGTERM."""
-_TIMED_OUT = "allocation exceeded max_run_duration"
-
-
-class Cause(NamedTuple):
-    """A reason, when it arose, and the allocation and task that it is about."""
-
-    text: str
-    time_ns: int = 0
-    alloc_id: str = ""
-    task: str = ""
 
 
 class Condition(NamedTuple):
@@ -94,7 +84,7 @@ class Inspector:
     def condition(self, alloc: Allocation, group: TaskGroup) -> Condition:
         """Return the condition of an allocation that the servers want to run."""
         status = alloc.client_status
-        if status == "complete" and alloc.client_description != _TIMED_OUT:
+        if status == "complete" and not has_timed_out(alloc):
             return Condition("finished")
         if status in ("complete", "failed", "lost"):
             return Condition("dead", cause=end_of(alloc))
@@ -215,27 +205,6 @@ class Inspector:
         if due_ns > self._now_ns:
             self.recheck_ns = min(self.recheck_ns or due_ns, due_ns)
         return due_ns <= self._now_ns
-
-
-def end_of(alloc: Allocation) -> Cause:
-    """Return why an allocation ended without finishing its work."""
-    if alloc.client_status == "lost" or is_unreplaced(alloc):
-        return Cause(f'node "{alloc.node_name}" was lost', alloc.modify_time, alloc.id)
-    if alloc.desired_status == "evict":
-        return Cause("preempted by a job with a higher priority", alloc.modify_time, alloc.id)
-    failures = [
-        Cause(f'task "{name}" {failure.text}', failure.time_ns, alloc.id, name)
-        for name, state in sorted((alloc.task_states or {}).items())
-        if state.failed and (failure := last_failure(state))
-    ]
-    if failures:
-        return min(failures, key=lambda cause: cause.time_ns)
-    text = alloc.client_description
-    if text != _TIMED_OUT:
-        stopped = alloc.client_status != "failed"
-        detail = alloc.desired_description if stopped else text
-        text = f"allocation {'was stopped' if stopped else 'failed'}: {detail}".removesuffix(": ")
-    return Cause(text, alloc.modify_time, alloc.id)
 
 
 def started_ns(alloc: Allocation) -> int:

@@ -7,18 +7,26 @@ from typing import NamedTuple
 
 import msgspec
 
+from nomadpy.jobspec.children import is_parent, launch_of
 from nomadpy.jobspec.dependencies import BATCH_TYPES
+from nomadpy.jobspec.run_results import STOPPED_EARLY
+from nomadpy.jobspec.schedules.periodic import is_launched, launch_after
+from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.outcome import Cause, end_of
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs import health as states
-from nomadpy.models.jobs.health import HealthRecord, JobHealth, LastRun
+from nomadpy.models.jobs import run as run_states
+from nomadpy.models.jobs.health import SCALED_TO_ZERO, HealthRecord, JobHealth, LastRun
 from nomadpy.models.jobs.job import Job, proxied_services_of
+from nomadpy.models.jobs.run import Run
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
+from nomadpy.runtime.units import SECOND
 from nomadpy.server.deployments.waits import stranded_volume, waits_for
 from nomadpy.server.health import lost_disks
-from nomadpy.server.health.allocations import Cause, Inspector, end_of
+from nomadpy.server.health.allocations import Inspector
 from nomadpy.server.health.groups import GroupHealth, Placement, assess_group
 from nomadpy.server.ingress.admission import middleware_warnings
 from nomadpy.state import schema
@@ -31,6 +39,8 @@ MAX_REASON = 400
 RUNS_INSPECTED = 20
 """The number of unfinished child jobs, oldest first, that are checked for problems."""
 
+_OVERDUE_NS = 300 * SECOND
+"""How long an unfinished run can hold up the next launch before its schedule is degraded."""
 _WORST_FIRST = (states.FAILING, states.BLOCKED, states.DEGRADED, states.DEPLOYING, states.HEALTHY)
 
 
@@ -48,10 +58,12 @@ def assess(snapshot: Snapshot, job: Job, now_ns: int) -> Assessment:
     """
     record = record_of(snapshot, job)
     previous = None if record is None else record.health
-    if _is_parent(job):
+    if is_parent(job):
         health, recheck_ns = _assess_parent(snapshot, job, previous, now_ns)
     elif record is not None and _is_final(job, record):
         return Assessment(record.health)
+    elif not job.stop and (result := _result_of(snapshot, job)):
+        health, recheck_ns = Assessment(_health_after(result, job))
     else:
         health, recheck_ns = _assess_job(snapshot, job, now_ns)
     since = min(health.since or job.submit_time, now_ns)
@@ -75,17 +87,13 @@ def size_of(snapshot: Snapshot, job: Job) -> int:
     """Return how many allocations `assess` reads. For a job with children, this is an estimate."""
     key = (job.namespace, job.id)
     allocs, jobs = snapshot.rows(schema.ALLOCS), snapshot.rows(schema.JOBS)
-    if not _is_parent(job):
+    if not is_parent(job):
         return allocs.count("job", key)
     per_run = sum(group.count for group in job.task_groups or ())
     if job.type == "sysbatch":
         per_run *= snapshot.node_count()
     runs = min(jobs.count("live_parent", key), RUNS_INSPECTED) + 1
     return runs * per_run
-
-
-def _is_parent(job: Job) -> bool:
-    return job.periodic is not None or (job.parameterized_job is not None and not job.dispatched)
 
 
 def _is_final(job: Job, record: HealthRecord) -> bool:
@@ -99,6 +107,30 @@ def _is_final(job: Job, record: HealthRecord) -> bool:
     return record.health.state in states.FINISHED and record.modify_index > job.modify_index
 
 
+def _result_of(snapshot: Snapshot, job: Job) -> Run | None:
+    """Return a finished batch job's result, unless it has expired or the log format has none."""
+    row = snapshot.run_of(job) if job.status == "dead" else None
+    return row.run if row is not None and row.run.finished else None
+
+
+def _health_after(run: Run, job: Job) -> JobHealth:
+    health = JobHealth(
+        reason=run.reason, since=run.finish_time, alloc_id=run.alloc_id, task=run.task
+    )
+    if run.state == run_states.SUCCEEDED:
+        return msgspec.structs.replace(health, state=states.SUCCEEDED)
+    if run.state == run_states.CANCELED:
+        return msgspec.structs.replace(health, state=states.STOPPED)
+    if _is_scaled_to_zero(job):
+        return msgspec.structs.replace(health, state=states.STOPPED, reason=SCALED_TO_ZERO)
+    unfinished = sum(map(len, run.failed_indexes.values()))
+    return msgspec.structs.replace(health, state=states.FAILED, desired=unfinished)
+
+
+def _is_scaled_to_zero(job: Job) -> bool:
+    return not any(group.count for group in job.task_groups or ())
+
+
 # -- jobs with allocations --------------------------------------------------------------------------
 
 
@@ -108,9 +140,9 @@ def _assess_job(snapshot: Snapshot, job: Job, now_ns: int) -> Assessment:
         for alloc in snapshot.allocs_by_job(job.namespace, job.id)
         if alloc.job is None or alloc.job.create_index == job.create_index
     ]
-    if job.stop or not any(group.count for group in job.task_groups or ()):
+    if job.stop or _is_scaled_to_zero(job):
         running = sum(alloc.client_status == "running" for alloc in allocs)
-        reason = "" if job.stop else "scaled to zero"
+        reason = "" if job.stop else SCALED_TO_ZERO
         return Assessment(JobHealth(state=states.STOPPED, running=running, reason=reason))
     allocs.sort(key=lambda alloc: alloc.create_index)
     open_evals = select(snapshot.rows(schema.EVALS), "live_job", (job.namespace, job.id))
@@ -336,9 +368,16 @@ def _assess_parent(
     runs = [assess(snapshot, child, now_ns) for child in live]
     recheck_ns = min((run.recheck_ns for run in runs if run.recheck_ns), default=0)
     for run, _ in runs:
-        if run.state in states.UNHEALTHY:
+        # A queue that is being worked off is not a problem.
+        if run.state in states.UNHEALTHY and not (run.state == states.BLOCKED and health.running):
             cause = Cause(f"current run: {run.reason}", run.since, run.alloc_id, run.task)
             return result(run.state, cause, recheck_ns)
+    if _is_scaled_to_zero(job):
+        return result(states.STOPPED, Cause(SCALED_TO_ZERO), recheck_ns)
+    overdue, due_ns = _overdue(job, live, now_ns)
+    recheck_ns = min(filter(None, (recheck_ns, due_ns)), default=0)
+    if overdue.state and (last is None or last.state != states.FAILED):
+        return result(overdue.state, Cause(overdue.reason, overdue.since), recheck_ns)
     if job.periodic is not None and not job.periodic.enabled and last is None:
         return result(states.STOPPED, Cause("the schedule is disabled"), recheck_ns)
     if last is None:
@@ -346,8 +385,26 @@ def _assess_parent(
         return result(states.HEALTHY, Cause(text), recheck_ns)
     if last.state == states.SUCCEEDED:
         return result(states.SUCCEEDED, Cause("", last.finish_time), recheck_ns)
+    if last.reason == SCALED_TO_ZERO:
+        return result(states.HEALTHY, Cause("no runs since it was scaled up"), recheck_ns)
     cause = Cause(f"last run: {last.reason}", last.finish_time, last.alloc_id, last.task)
     return result(states.FAILED, cause, recheck_ns)
+
+
+def _overdue(job: Job, live: list[Job], now_ns: int) -> Assessment:
+    """Report the oldest launch if it has outlasted its period. Otherwise, the state is ""."""
+    launch_ns = next(filter(None, map(launch_of, live)), None)
+    due_ns = launch_after(job, launch_ns) if launch_ns and is_launched(job) else None
+    if job.periodic is None or launch_ns is None or due_ns is None or now_ns < due_ns:
+        return Assessment(JobHealth(), due_ns or 0)
+    reason = f"the run from {gotime.from_ns(launch_ns)} has not finished"
+    health = JobHealth(state=states.HEALTHY, reason=reason, since=due_ns)
+    if not job.periodic.prohibit_overlap:
+        return Assessment(health)
+    if now_ns < due_ns + _OVERDUE_NS:
+        return Assessment(health, due_ns + _OVERDUE_NS)
+    reason += ", so later runs are skipped; stop it, or set a time limit"
+    return Assessment(msgspec.structs.replace(health, state=states.DEGRADED, reason=reason))
 
 
 def _runs(snapshot: Snapshot, job: Job, *, finished: bool) -> Span[Job]:
@@ -362,17 +419,18 @@ def _last_run(
 ) -> LastRun | None:
     if child is None or (known is not None and known.create_index > child.create_index):
         return known
-    if child.stop and known is not None and known.job_id == child.id:
+    if result := _result_of(snapshot, child):
+        health = _health_after(result, child)
+    elif child.stop and known is not None and known.job_id == child.id:
         # Stopping a run that has already finished does not change its result.
         return known
-    health = assess(snapshot, child, now_ns).health
+    else:
+        health = assess(snapshot, child, now_ns).health
     first = snapshot.job_version(child.namespace, child.id, 0) or child
     return LastRun(
         job_id=child.id,
-        state=states.SUCCEEDED
-        if health.state == states.STOPPED and not child.stop
-        else health.state,
-        reason="stopped before it finished" if child.stop else health.reason,
+        state=health.state,
+        reason=STOPPED_EARLY if child.stop and result is None else health.reason,
         alloc_id=health.alloc_id,
         task=health.task,
         start_time=first.submit_time,

@@ -8,15 +8,15 @@ from typing import NamedTuple
 from nomadpy.jobspec.dependencies import BATCH_TYPES, COMPLETE
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
 from nomadpy.models.allocations.handover import is_unreplaced
+from nomadpy.models.allocations.outcome import Cause, end_of, has_succeeded
 from nomadpy.models.allocations.terminal_status import server_terminal
 from nomadpy.models.jobs import health as states
 from nomadpy.models.jobs.dependency_wait import SHOWN
-from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.job import Job, TaskGroup, done_indexes
 from nomadpy.models.scheduling.evaluation import Evaluation
-from nomadpy.scheduler.reconcile.alloc_sets import has_finished
 from nomadpy.scheduler.reconcile.updates import same_version
 from nomadpy.server.deployments.waits import no_room_text
-from nomadpy.server.health.allocations import WAITING_FOR_PORT, Cause, Condition, Inspector, end_of
+from nomadpy.server.health.allocations import WAITING_FOR_PORT, Condition, Inspector
 
 _EVERY_NODE = ("system", "sysbatch")
 QUEUED = "waiting for a free slot in the queue"
@@ -62,7 +62,7 @@ def assess_group(
     if job.type in _EVERY_NODE and desired:
         desired = len(conditions) + placement.queued
     if job.type in BATCH_TYPES:
-        desired = max(0, desired - len(finished))
+        desired = max(0, desired - len(finished) - len(done_indexes(job, group)))
     placed = len(working) + len(starting) + len(waiting) + len(suspect) + len(broken)
     up = len(working) + sum(condition.running for condition in starting)
     running = min(desired, up + sum(condition.running for condition in broken))
@@ -135,7 +135,7 @@ def _conditions(
             continue
         if not server_terminal(alloc):
             condition = inspector.condition(alloc, group)
-        elif has_finished(alloc):
+        elif has_succeeded(alloc):
             condition = Condition("finished")
         elif job.status == "dead" or alloc.client_status == "failed":
             condition = Condition("dead", cause=end_of(alloc))

@@ -6,9 +6,9 @@ from collections.abc import Iterable
 
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.handover import DISK_LOST
+from nomadpy.models.allocations.outcome import Cause
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.jobs.job import DATABASE_META
-from nomadpy.server.health.allocations import Cause
 
 REPORT_NS = 3600 * 10**9
 """How long the job is degraded. Nothing can bring the data back, so the report must expire."""

@@ -32,6 +32,7 @@ from nomadpy.models.csi.plugin import plugin_blocks
 from nomadpy.models.csi.volume import SINCE_FORMAT as CSI_FORMAT
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.jobs.job import Job, Multiregion, proxied_services_of
+from nomadpy.models.jobs.run import RUNS_FORMAT
 from nomadpy.models.network.ingress import BACKEND_CA_FORMAT, INGRESS_FORMAT
 from nomadpy.models.network.middleware import MIDDLEWARE_FORMAT
 from nomadpy.models.network.overlay import SINCE_FORMAT as NETWORK_FORMAT
@@ -58,7 +59,7 @@ from nomadpy.server.job_admission.newer_settings import (
     without_newer_routes,
     without_newer_settings,
 )
-from nomadpy.server.job_admission.parents import with_verified_parent
+from nomadpy.server.job_admission.parents import with_stored_run, with_verified_parent
 from nomadpy.server.job_admission.scaling_policies import policy_notes
 from nomadpy.server.job_admission.similar_jobs import SimilarJobs
 from nomadpy.server.job_admission.task_networks import isolation_warnings, network_escapes
@@ -116,6 +117,7 @@ def admit(
         raw, region=settings.region, namespace=namespace, previous=previous, new_policy_id=new_id
     )
     job, parent_warnings = with_verified_parent(snapshot, job, rights)
+    job = with_stored_run(job, previous)
     job = with_exposed_defaults(job, settings.identities)
     job, team_warnings = with_team_defaults(job, snapshot.namespace(job.namespace))
     problems = validate(
@@ -252,6 +254,7 @@ def _too_new(job: Job, snapshot: Snapshot, *, federated: bool) -> list[str]:
         ),
         "the ingress setting backend_ca": BACKEND_CA_FORMAT if verifies_backends(job) else 0,
         "the network_policy block": NETWORK_FORMAT if job.network_policy else 0,
+        "the runs block": RUNS_FORMAT if job.run_policy else 0,
         "the csi_plugin block": CSI_FORMAT if next(plugin_blocks(job), None) else 0,
         "the service proxy block": proxies.SINCE_FORMAT if proxied_services_of(job) else 0,
     }

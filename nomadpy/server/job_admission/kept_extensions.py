@@ -25,6 +25,7 @@ _TASK: _Fields = {
 }
 _JOB: _Fields = {
     "NetworkPolicy": None,
+    "RunPolicy": None,
     "DependsOn": None,
     "Periodic": {"MaxRunning": None},
     "ParameterizedJob": {"MaxRunning": None, "ConcurrencyKey": None},

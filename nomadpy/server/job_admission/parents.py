@@ -34,6 +34,15 @@ def with_verified_parent(reads: Reads, job: Job, rights: Rights) -> tuple[Job, l
     return replace(job, parent_id=parent_id), [warning] if job.parent_id else []
 
 
+def with_stored_run(job: Job, stored: Job | None) -> Job:
+    """Keep the fields that only the runs API can set. Otherwise, knowing a file's digest would be enough to read it."""
+    inputs = stored.run_inputs if stored else None
+    done = stored.done_indexes if stored else None
+    if job.run_inputs == inputs and job.done_indexes == done:
+        return job
+    return replace(job, run_inputs=inputs, done_indexes=done)
+
+
 def _may_add_child(reads: Reads, job: Job, rights: Rights) -> bool:
     return (
         _is_named_as_child(job)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nomadpy.fsm import commands
-from nomadpy.jobspec.children import MAX_QUEUED, SECOND_NS, dispatched
+from nomadpy.jobspec.children import MAX_QUEUED, SECOND_NS, check_launchable, dispatched
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
@@ -11,6 +11,7 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import jobs
 from nomadpy.runtime.errors import ConflictError, ValidationError
+from nomadpy.server.core import Core
 from nomadpy.server.endpoint_base import Services, evaluation_of, written
 from nomadpy.server.job_admission.admission import check_registration_enabled
 from nomadpy.server.job_admission.namespace_rules import rule_errors
@@ -44,7 +45,7 @@ class JobChildren:
         before = _dispatched_by(snapshot, parent, token)
         if before is not None:
             return _response(before, "", 0, snapshot.index)
-        self._check(snapshot, parent)
+        check_launch(core, parent)
         if snapshot.count_queued_children(parent.namespace, parent.id) >= MAX_QUEUED:
             raise ValidationError(
                 f'job "{parent.id}" has reached the limit of {MAX_QUEUED} queued or running '
@@ -91,9 +92,8 @@ class JobChildren:
         job = snapshot.job(single(request.options), request.id)
         if job is None:
             raise ValidationError("job not found")
-        if job.periodic is None:
-            raise ValidationError("can't force launch non-periodic job")
-        self._check(snapshot, job)
+        check_launchable(job)
+        check_launch(core, job)
         launch_ns = core.clock.now_ns()
         for _attempt in range(TRIES):
             try:
@@ -108,12 +108,15 @@ class JobChildren:
             f'job "{job.id}" was launched {TRIES} times within a minute; try again later'
         )
 
-    def _check(self, snapshot: Snapshot, job: Job) -> None:
-        check_registration_enabled(snapshot)
-        namespace = snapshot.namespace(job.namespace)
-        restrict = self._core.settings.restrict_privileged_ports
-        if namespace and (broken := rule_errors(job, namespace, restrict_privileged=restrict)):
-            raise ValidationError(format_errors(broken))
+
+def check_launch(core: Core, parent: Job) -> None:
+    """Raise ValidationError if the operator or the namespace's rules forbid a new child."""
+    snapshot = core.snapshot()
+    check_registration_enabled(snapshot)
+    namespace = snapshot.namespace(parent.namespace)
+    restrict = core.settings.restrict_privileged_ports
+    if namespace and (broken := rule_errors(parent, namespace, restrict_privileged=restrict)):
+        raise ValidationError(format_errors(broken))
 
 
 def _created_at(snapshot: Snapshot, proposed: Job, index: int) -> Job | None:

@@ -32,6 +32,7 @@ from nomadpy.server.leader.new_cluster import NewCluster
 from nomadpy.server.liveness.missed_heartbeats import SilentNodes
 from nomadpy.server.liveness.stranded import StrandedAllocations
 from nomadpy.server.peers.members import Outgoing
+from nomadpy.server.runs.retention import RunRetention
 from nomadpy.server.scheduling.plan_applier import PlanApplier
 from nomadpy.server.scheduling.worker import RunBlocking
 from nomadpy.server.scheduling.worker_pool import WorkerPool
@@ -91,6 +92,7 @@ class LeaderDuties:
             self.locks,
             self.session_timers,
             PeriodicJobs(core),
+            RunRetention(core),
             queue,
             self.workers,
             self.sessions,

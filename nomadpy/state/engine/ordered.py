@@ -57,6 +57,14 @@ class SortedKeys(Generic[P]):
         for number in range(len(self._chunks)):
             yield from self._keys(number)
 
+    def rank(self, key: Any) -> int:
+        """Return the number of keys below `key`."""
+        if not self._chunks:
+            return 0
+        at = self._chunk_of(key)
+        earlier = sum(len(self._keys(number)) for number in range(at))
+        return earlier + bisect.bisect_left(self._keys(at), key)
+
     def rising(self, start: Any) -> Iterator[P]:
         """Iterate in ascending order from `start`, inclusive."""
         at = self._chunk_of(start)

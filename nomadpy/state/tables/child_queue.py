@@ -14,7 +14,8 @@ import msgspec
 from nomadpy.jobspec.dependencies import DEPENDENCIES_FORMAT
 from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.jobs.queued_child import QueuedChild
+from nomadpy.models.jobs.queued_child import DEFAULT_PRIORITY, QueuedChild
+from nomadpy.models.jobs.run import RUNS_FORMAT
 from nomadpy.state import schema
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.schema import QUEUED_CHILDREN, JobKey, QueueKey, queue_of
@@ -92,6 +93,7 @@ def _note_child(tx: Transaction, key: JobKey, queues: dict[QueueKey, _Changed]) 
             key=name,
             number=tx.index,
             most=limit,
+            priority=job.priority if tx.log_format() >= RUNS_FORMAT else DEFAULT_PRIORITY,
         )
         queues.setdefault(queue_of(row), _Changed()).joined.append(row)
         return

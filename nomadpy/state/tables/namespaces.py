@@ -11,7 +11,14 @@ from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, Validatio
 from nomadpy.state import schema
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables import alerts, images, run_files, service_faults, web_certificates
+from nomadpy.state.tables import (
+    alerts,
+    images,
+    run_files,
+    run_limits,
+    service_faults,
+    web_certificates,
+)
 from nomadpy.state.tables.cluster_settings import delete_grants
 
 
@@ -53,6 +60,7 @@ def _delete_contents(tx: Transaction, name: str) -> None:
     service_faults.delete_namespace(tx, name)
     images.delete_namespace(tx, name)
     run_files.delete_namespace(tx, name)
+    run_limits.delete_namespace(tx, name)
     delete_grants(tx, name)
 
 

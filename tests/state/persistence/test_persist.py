@@ -29,6 +29,7 @@ from nomadpy.fsm.commands import (
     FrameworkUpsert,
     HostVolumeUpsert,
     ImagePush,
+    JobDeregister,
     JobHealthUpdate,
     JobPolicyUpsert,
     JobRegister,
@@ -49,6 +50,7 @@ from nomadpy.fsm.commands import (
     Replicate,
     RootKeyUpsert,
     RunBlobsStore,
+    RunsDelete,
     SchedulerConfigSet,
     ServiceFaultSet,
     ServiceReport,
@@ -84,6 +86,7 @@ from nomadpy.models.images import Blob, Image
 from nomadpy.models.jobs.health import HealthChange, HealthRecord
 from nomadpy.models.jobs.job import JobSubmission, PeriodicConfig, TaskGroup, VolumeRequest
 from nomadpy.models.jobs.resources import AllocatedResources, AllocatedTaskResources, Resources
+from nomadpy.models.jobs.run import RunPolicy
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.network.certificates import StoredCertificate
@@ -175,7 +178,15 @@ def full() -> Snapshot:
         )
     )
     m.run(JobPolicyUpsert(policy=SentinelPolicy(name="all", policy="true")))
+    _add_run(m)
     return m.state
+
+
+def _add_run(m: Machine) -> None:
+    m.run(LogFormatSet(version=14))
+    m.run(JobRegister(job=job("once", type="batch", run_policy=RunPolicy(notify="app"))))
+    m.run(JobDeregister(namespace="default", job_id="once", purge=True))
+    m.run(RunsDelete(clock_ns=1))
 
 
 def claimed(m: Machine) -> None:

@@ -151,6 +151,13 @@ ROWS = [
     ),
     Row("PUT POST", "/v1/job/{job}/dispatch", "namespace:dispatch-job", 500, 500, body={}),
     Row("PUT POST", "/v1/job/{job}/dispatch/payload", "namespace:dispatch-job", 500, 500, body="x"),
+    # -- runs, which are our own
+    Row("PUT POST", "/v1/job/{job}/runs", "namespace:dispatch-job", 400, 404, body={}),
+    Row("GET", "/v1/job/{job}/runs", "namespace:read-job", missing=404),
+    Row("GET", "/v1/run/none", "namespace:read-job", 404),
+    Row("DELETE", "/v1/run/none", f"{_SUBMIT}|namespace:purge-job", 404),
+    Row("PUT POST", "/v1/run/none/cancel", f"{_SUBMIT}|namespace:deregister-job", 404),
+    Row("PUT POST", "/v1/run/none/retry", "namespace:dispatch-job", 404),
     # -- nodes
     Row("GET", "/v1/nodes", "node:read"),
     Row("GET", "/v1/node/{node}", "node:read", missing=404),

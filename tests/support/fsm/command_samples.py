@@ -61,6 +61,7 @@ from nomadpy.models.jobs.constraint import Constraint
 from nomadpy.models.jobs.health import HealthChange, HealthRecord, JobHealth, LastRun
 from nomadpy.models.jobs.job import JobSubmission
 from nomadpy.models.jobs.resources import RequestedDevice
+from nomadpy.models.jobs.run import RunRequest
 from nomadpy.models.jobs.service import ReportedService
 from nomadpy.models.network.certificates import StoredCertificate
 from nomadpy.models.network.overlay import ClusterNetwork, Endpoint
@@ -749,6 +750,17 @@ COMMANDS: list[c.Command] = [
             node_ids=("n1",),
         )
     ),
+    c.RunStart(
+        job=job("etl/dispatch-1", type="batch", parent_id="etl", dispatched=True),
+        evaluation=evaluation("e9", job_id="etl/dispatch-1"),
+        request=RunRequest(meta={"day": "monday"}, count=2),
+        idempotency_key="key",
+        fingerprint="digest",
+        size=1000,
+    ),
+    c.RunCancel(run_id="r1", evaluation=evaluation("e9")),
+    c.RunsDelete(run_ids=["r1"], clock_ns=600),
+    c.RunNoticesSent(channel=("default", "app"), delivered=["r1"], failed="r2", error="timed out"),
     c.RunBlobsStore(
         namespace="default",
         blobs=[Blob(digest="sha256:c", size=3)],

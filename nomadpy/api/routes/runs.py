@@ -1,0 +1,190 @@
+"""/v1/job/:id/runs and /v1/run/:id. Unlike Nomad's routes, these reject unknown fields and parameters."""
+
+from __future__ import annotations
+
+import asyncio
+import codecs
+import contextlib
+import math
+from collections.abc import Iterable
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from nomadpy.api.context import Api, Route
+from nomadpy.api.messages import Reply, Request
+from nomadpy.api.request import body_bytes, go_duration, query_options, write_options
+from nomadpy.api.response import read_response, write_response
+from nomadpy.api.rpc_handlers import path_name, read, writer
+from nomadpy.models import calls
+from nomadpy.models.base import Wire
+from nomadpy.models.calls.runs import RunRetry, RunSubmit
+from nomadpy.models.envelope import Answer
+from nomadpy.models.jobs.run import RunRequest
+from nomadpy.models.jobs.run_files import RunFile
+from nomadpy.rpc.methods import runs
+from nomadpy.runtime.errors import InvalidRequestError, NomadError, TooLargeError
+from nomadpy.runtime.units import SECOND
+
+MAX_BODY_BYTES = 128 << 10
+MAX_WAIT_S = 3600
+_POLL_S = 60.0
+"""The longest single call to a server, so that a wait moves on from one that has been cut off."""
+_RETRY_S = 0.5
+_PARAMETERS = ("wait", "namespace", "region", "pretty")
+_READ_PARAMETERS = (*_PARAMETERS, "index", "stale")
+_LIST_PARAMETERS = (*_READ_PARAMETERS, "state", "per_page", "next_token", "reverse")
+
+
+class _Progress(Wire, frozen=True):
+    id: str
+    finished: bool
+
+
+async def submit(api: Api, request: Request, job_id: str) -> Reply:
+    """PUT or POST /v1/job/:id/runs."""
+    return await start(api, request, job_id, parse_request(await _json_object(api, request)))
+
+
+def parse_request(fields: dict[str, Any]) -> RunRequest:
+    """Convert a body's fields. Raises InvalidRequestError naming the one that is wrong."""
+    _reject_unknown("field", fields, RunRequest.__struct_encode_fields__)
+    if isinstance(text := fields.get("TimeLimit"), str):
+        if (limit_ns := go_duration(text)) is None:
+            raise InvalidRequestError('TimeLimit must be a duration such as "90s" or "2h"')
+        fields = fields | {"TimeLimit": limit_ns}
+    for name, value in fields.items():
+        if isinstance(value, int) and value.bit_length() > 63:
+            raise InvalidRequestError(f"{name} is out of range")
+    try:
+        return msgspec.convert(fields, RunRequest)
+    except ValueError as error:
+        raise InvalidRequestError(f"the request is invalid: {error}") from error
+
+
+def submission(
+    api: Api, request: Request, job_id: str, body: RunRequest, inputs: tuple[RunFile, ...] = ()
+) -> RunSubmit:
+    """Return the call for a request. Raises InvalidRequestError for a bad parameter or header."""
+    _check_query(api, request, _PARAMETERS)
+    return RunSubmit(
+        job_id=job_id,
+        request=body,
+        inputs=inputs,
+        idempotency_key=_idempotency_key(request),
+        will_wait=query_options(api, request).wait_ns > 0,
+        options=write_options(api, request),
+    )
+
+
+async def start(
+    api: Api, request: Request, job_id: str, body: RunRequest, inputs: tuple[RunFile, ...] = ()
+) -> Reply:
+    """Submit a run whose inputs are stored, and wait as long as the request asks."""
+    answer = await api.caller.call(runs.SUBMIT, submission(api, request, job_id, body, inputs))
+    return await _written(api, request, answer)
+
+
+async def list_runs(api: Api, request: Request, job_id: str) -> Reply:
+    """GET /v1/job/:id/runs."""
+    _check_query(api, request, _LIST_PARAMETERS)
+    return await read(api, request, runs.LIST, job_id, words=("state",))
+
+
+async def _get(api: Api, request: Request) -> Reply:
+    _check_query(api, request, _READ_PARAMETERS)
+    options = query_options(api, request)
+    if options.min_index:
+        return await read(api, request, runs.GET, path_name(request))
+    call = calls.Read(id=path_name(request), options=replace(options, wait_ns=0))
+    answer = await api.caller.call(runs.GET, call)
+    return await read_response(request, await _wait(api, request, answer))
+
+
+async def _cancel(api: Api, request: Request) -> Reply:
+    await _check_action(api, request)
+    call = calls.Write(id=path_name(request), options=write_options(api, request))
+    return await _written(api, request, await api.caller.call(runs.CANCEL, call))
+
+
+async def _retry(api: Api, request: Request) -> Reply:
+    await _check_action(api, request)
+    call = RunRetry(
+        id=path_name(request),
+        idempotency_key=_idempotency_key(request),
+        options=write_options(api, request),
+    )
+    return await _written(api, request, await api.caller.call(runs.RETRY, call))
+
+
+async def _written(api: Api, request: Request, answer: Answer) -> Reply:
+    # The write happened, so the caller must get the run's ID even if it can no longer be read.
+    with contextlib.suppress(NomadError):
+        answer = await _wait(api, request, answer)
+    return await write_response(request, answer)
+
+
+async def _wait(api: Api, request: Request, answer: Answer) -> Answer:
+    """Return the finished run, or its last known state when the wait time is over. Outlasts elections and lost servers."""
+    options = query_options(api, request)
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + options.wait_ns / SECOND
+    while (remaining_s := deadline - loop.time()) > 0:
+        progress = msgspec.json.decode(answer.body, type=_Progress)
+        if progress.finished:
+            break
+        wait_ns = math.ceil(min(remaining_s, _POLL_S) * SECOND)
+        call = calls.Read(id=progress.id, options=replace(options, wait_ns=wait_ns))
+        try:
+            answer = await api.caller.call(runs.GET, call)
+        except NomadError as error:
+            if error.status < 500:
+                raise
+            await asyncio.sleep(_RETRY_S)
+    return answer
+
+
+async def _json_object(api: Api, request: Request) -> dict[str, Any]:
+    body = (await body_bytes(api, request)).removeprefix(codecs.BOM_UTF8)
+    if len(body) > MAX_BODY_BYTES:
+        raise TooLargeError(f"the body exceeds {MAX_BODY_BYTES} bytes; send data as input files")
+    try:
+        return msgspec.json.decode(body.strip() or b"{}", type=dict[str, Any])
+    except (ValueError, RecursionError) as error:
+        raise InvalidRequestError(
+            f'the body must be a JSON object such as {{"Meta": {{"name": "value"}}}}: {error}'
+        ) from error
+
+
+async def _check_action(api: Api, request: Request) -> None:
+    _check_query(api, request, _PARAMETERS)
+    if await _json_object(api, request):
+        raise InvalidRequestError("this request takes no fields; send an empty body")
+
+
+def _check_query(api: Api, request: Request, known: tuple[str, ...]) -> None:
+    _reject_unknown("query parameter", request.query, known)
+    if query_options(api, request).wait_ns > MAX_WAIT_S * SECOND:
+        raise InvalidRequestError("wait must be at most 1h; read the run again to wait longer")
+
+
+def _reject_unknown(noun: str, names: Iterable[str], known: tuple[str, ...]) -> None:
+    for name in names:
+        if name not in known:
+            raise InvalidRequestError(f"unknown {noun} {name[:64]!r}; use {', '.join(known)}")
+
+
+def _idempotency_key(request: Request) -> str:
+    key = request.headers.get("Idempotency-Key")
+    if key is not None and not (key and key.isascii() and key.isprintable()):
+        raise InvalidRequestError("Idempotency-Key must be printable ASCII, and not empty")
+    return key or ""
+
+
+ROUTES = [
+    Route("GET", "/v1/run/{id}", _get),
+    Route("DELETE", "/v1/run/{id}", writer(runs.DELETE)),
+    Route("PUT POST", "/v1/run/{id}/cancel", _cancel),
+    Route("PUT POST", "/v1/run/{id}/retry", _retry),
+]

@@ -1,0 +1,44 @@
+"""Commands for runs. Results need no command, because the entry that ends a run also records its result."""
+
+from __future__ import annotations
+
+import msgspec
+
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.run import RunRequest
+from nomadpy.models.scheduling.evaluation import Evaluation
+
+
+class RunStart(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=130):
+    """Register a child job and its run. size: the job's bytes. Value: the ID of the run that has the idempotency key."""
+
+    job: Job
+    evaluation: Evaluation
+    request: RunRequest | None = None
+    retry_of: str = ""
+    idempotency_key: str = ""
+    fingerprint: str = ""
+    size: int = 0
+
+
+class RunCancel(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=131):
+    """Stop a run's job, unless the run has finished."""
+
+    run_id: str
+    evaluation: Evaluation
+
+
+class RunsDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=132):
+    """Delete finished runs, and advance the retention clock to `clock_ns`."""
+
+    run_ids: list[str] = []
+    clock_ns: int = 0
+
+
+class RunNoticesSent(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=133):
+    """Record which results a channel accepted. The one that `failed` with `error` moves to the end of the queue."""
+
+    channel: tuple[str, str]
+    delivered: list[str] = []
+    failed: str = ""
+    error: str = ""

@@ -1,0 +1,158 @@
+"""Runs, an extension to Nomad's API. A run is one execution of a batch job, and has one final result.
+
+Times are Unix nanoseconds by the leader's clock, or 0.
+"""
+
+from __future__ import annotations
+
+from nomadpy.models.base import Duration, Wire, always
+from nomadpy.models.jobs.run_files import RunFile
+
+RUNS_FORMAT = 14
+
+QUEUED = "queued"
+RUNNING = "running"
+SUCCEEDED = "succeeded"
+FAILED = "failed"
+TIMED_OUT = "timed_out"
+CANCELED = "canceled"
+SKIPPED = "skipped"
+"""There was nothing to run, because every count was zero or a sysbatch job matched no node."""
+STATES = (QUEUED, RUNNING, SUCCEEDED, FAILED, TIMED_OUT, CANCELED, SKIPPED)
+
+DEFAULT_RETENTION_NS = 7 * 86_400 * 10**9
+RETENTION_TICK_NS = 600 * 10**9
+"""How often the leader advances the retention clock."""
+MAX_INSTANCES = 1000
+"""The highest count that a caller can request, and how many instances without outputs a result lists."""
+
+
+class RunPolicy(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """A job's `runs` block: what callers can override, and what happens to results.
+
+    Notify names the channel that gets each result. Callers are the jobs of the same namespace whose tasks can start runs.
+    """
+
+    max_count: int = 0
+    max_time_limit: Duration = 0
+    max_retries: int = 0
+    max_priority: int = 0
+    max_cpu: int = 0
+    max_memory_mb: int = 0
+    max_queued: int = 0
+    retention: Duration = 0
+    notify: str = ""
+    callers: list[str] | None = None
+
+
+class RunRequest(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """The parameters of a run. An omitted setting keeps the job's value."""
+
+    meta: dict[str, str] | None = None
+    payload: bytes | None = None
+    count: int | None = None
+    time_limit: Duration | None = None
+    retries: int | None = None
+    priority: int | None = None
+    cpu: int | None = None
+    memory_mb: int | None = None
+
+
+class RunTask(Wire, frozen=True, kw_only=True):
+    """How a task ended, and what it printed. ExitCode is null if it never exited. StdoutFile replaces a long Stdout."""
+
+    task: str
+    exit_code: int | None = None
+    signal: int = 0
+    restarts: int = 0
+    stdout: str = ""
+    stdout_file: RunFile | None = None
+    stdout_problem: str = ""
+    stderr_tail: str = ""
+
+
+class RunInstance(Wire, frozen=True, kw_only=True):
+    """The result of one index of a group. Attempts counts its allocations, and the other fields describe the deciding one."""
+
+    group: str
+    index: int
+    state: str
+    reason: str = ""
+    exit_code: int | None = None
+    attempts: int = 1
+    alloc_id: str = ""
+    node_name: str = ""
+    outputs: tuple[RunFile, ...] = ()
+    tasks: tuple[RunTask, ...] = ()
+
+    @property
+    def files(self) -> tuple[RunFile, ...]:
+        """The outputs and the stdout files."""
+        return (*self.outputs, *(task.stdout_file for task in self.tasks if task.stdout_file))
+
+
+class Run(Wire, frozen=True, kw_only=True):
+    """A run, which never changes once it is Finished.
+
+    JobID is the job that callers name, and RunJobID is the one that has the allocations. AllocID and Task are the source of
+    Reason. QueuePosition is 1 for the job's next run to start. Withheld names the fields that the token cannot read.
+    """
+
+    id: str
+    namespace: str
+    job_id: str
+    run_job_id: str
+    state: str = QUEUED
+    finished: bool = False
+    reason: str = ""
+    exit_code: int | None = None
+    alloc_id: str = ""
+    task: str = ""
+    attempt: int = 1
+    retry_of: str = ""
+    priority: int = 0
+    queue_position: int = 0
+    meta: dict[str, str] = always(dict)
+    inputs: tuple[RunFile, ...] = ()
+    submit_time: int = 0
+    start_time: int = 0
+    finish_time: int = 0
+    counts: dict[str, int] = always(dict)
+    failed_indexes: dict[str, list[int]] = always(dict)
+    instances: tuple[RunInstance, ...] = ()
+    instances_omitted: int = 0
+    withheld: tuple[str, ...] = ()
+    create_index: int = 0
+    modify_index: int = 0
+
+    @property
+    def files(self) -> tuple[RunFile, ...]:
+        """Every file that the run refers to."""
+        return (*self.inputs, *(file for instance in self.instances for file in instance.files))
+
+
+class StoredRun(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """A run, and what only the servers need.
+
+    request: what a retry repeats. queue_key: the value of the job's `concurrency_key`. expiry_ns: a reading of the
+    retention clock. size: the bytes that count toward the namespace's limit.
+    """
+
+    run: Run
+    job_create_index: int
+    job_version: int
+    request: RunRequest | None = None
+    idempotency_key: str = ""
+    fingerprint: str = ""
+    queue_key: str = ""
+    expiry_ns: int = 0
+    size: int = 0
+
+
+class RunNotice(Wire, frozen=True, kw_only=True):
+    """A result that a channel has not accepted yet. number: gives the order of delivery."""
+
+    run_id: str
+    namespace: str
+    channel: str
+    number: int

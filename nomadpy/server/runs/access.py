@@ -1,0 +1,72 @@
+"""Decide who can use a job's runs.
+
+Access comes from a capability in the namespace, from a policy's `runs` rule for the job, or from being a task of one of
+the job's `callers`.
+"""
+
+from __future__ import annotations
+
+from nomadpy.acl.compiled import runs_place
+from nomadpy.acl.missing_permission import refusal
+from nomadpy.acl.permissions import Rights
+from nomadpy.acl.workload import WorkloadRights
+from nomadpy.models.jobs.run import StoredRun
+from nomadpy.rpc.authorization import Needs, granted
+from nomadpy.rpc.methods import runs
+from nomadpy.runtime.errors import NotFoundError
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.schema import RUNS
+
+START = runs.SUBMIT.needs
+CANCEL = runs.CANCEL.needs
+DELETE = runs.DELETE.needs
+READ = runs.GET.needs
+READ_LOGS: Needs = ("namespace:read-logs", "namespace:read-fs")
+READ_FILES: Needs = ("namespace:read-fs",)
+
+
+def has_access(
+    snapshot: Snapshot, rights: Rights, namespace: str, job_id: str, needs: Needs
+) -> bool:
+    """Whether the caller can perform one of the operations above on a job's runs."""
+    if granted(needs, rights, namespace):
+        return True
+    if needs == DELETE:
+        return False
+    level = "write" if needs in (START, CANCEL) else "read"
+    place = runs_place(namespace, job_id)
+    if rights.allows(f"runs:{level}", place):
+        return True
+    if not isinstance(rights, WorkloadRights) or rights.namespace != namespace:
+        return False
+    job = snapshot.job(namespace, job_id)
+    callers = job.run_policy.callers if job and job.run_policy else None
+    return rights.job_id in (callers or ()) and not rights.allows("runs:deny", place)
+
+
+def require_access(
+    snapshot: Snapshot, rights: Rights, namespace: str, job_id: str, needs: Needs
+) -> None:
+    """Raise PermissionDeniedError unless the caller `has_access`."""
+    if not has_access(snapshot, rights, namespace, job_id, needs):
+        raise refusal(needs, namespace)
+
+
+def find_run(
+    snapshot: Snapshot, rights: Rights, namespace: str, run_id: str, needs: Needs
+) -> StoredRun:
+    """Return a run by its ID, or the newest run of the batch job with that ID in `namespace`.
+
+    Raises NotFoundError or PermissionDeniedError. Neither reveals whether a run that the caller cannot read exists.
+    """
+    row = snapshot.rows(RUNS).get(run_id) or snapshot.newest_run(namespace, run_id)
+    if row is not None:
+        job = (row.run.namespace, row.run.job_id)
+        if has_access(snapshot, rights, *job, needs):
+            return row
+        if has_access(snapshot, rights, *job, READ):
+            raise refusal(needs, row.run.namespace)
+    is_per_job = isinstance(rights, WorkloadRights) or rights.allows("runs:some")
+    if is_per_job or granted(needs, rights, namespace):
+        raise NotFoundError("run not found; its result may have expired or been deleted")
+    raise refusal(needs, namespace)

@@ -1,0 +1,222 @@
+"""Keep a record of every run of a batch job.
+
+The entry that starts a job opens its run, and the entry that ends it records the result, so no election or garbage
+collection can come in between. A finished run is never written again. If its job runs again, that is a new run.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import uuid
+
+from msgspec.structs import replace
+
+from nomadpy.jobspec.children import is_parent, run_owner
+from nomadpy.jobspec.dependencies import BATCH_TYPES
+from nomadpy.jobspec.run_results import Evidence, with_result
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.frameworks.framework import launched_by
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.run import (
+    QUEUED,
+    RUNNING,
+    RUNS_FORMAT,
+    SUCCEEDED,
+    Run,
+    RunRequest,
+    StoredRun,
+)
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
+from nomadpy.state.engine.table import select
+from nomadpy.state.engine.transaction import Transaction
+from nomadpy.state.reads import Reads
+from nomadpy.state.schema import ALLOCS, EVALS, JOBS, RUNS, JobKey
+from nomadpy.state.tables import child_queue, run_files, run_limits, run_notices
+
+
+def follow(tx: Transaction, touched: list[JobKey]) -> None:
+    """Open, update and finish the runs of the jobs whose rows changed. Job statuses must be up to date."""
+    if not touched or tx.log_format() < RUNS_FORMAT:
+        return
+    earlier = {change.key: change.before for change in tx.changes() if change.table == JOBS.name}
+    rows = []
+    for key in touched:
+        job = tx.job(*key)
+        if row := _next_row(tx, earlier.get(key, job), job):
+            rows.append(row)
+    if not rows:
+        return
+    # Read everything before writing, because ordered reads of a modified table are slower.
+    run_limits.delete(tx, run_limits.displaced_by(tx, [row for row in rows if row.run.finished]))
+    for row in rows:
+        tx.put(RUNS, row.run.id, row)
+
+
+def _next_row(tx: Transaction, before: Job | None, job: Job | None) -> StoredRun | None:
+    """Return the job's run if this transaction changes it."""
+    if job is None or not _is_runnable(job):
+        # It was purged or replaced by another kind of job, if it ever had a run.
+        if before is None or before is job or (row := _unfinished(tx, before)) is None:
+            return None
+        return _finished(tx, row, replace(before, stop=True))
+    stored = _unfinished(tx, job)
+    if stored is not None:
+        row = _in_progress(tx, stored, job)
+    elif _begins(tx, before, job):
+        previous = tx.run_of(job)
+        request = previous.request if previous else _dispatch_request(job)
+        row = _in_progress(tx, opened(tx, job, request, previous), job)
+    else:
+        return None
+    if _has_ended(tx, job):
+        return _finished(tx, row, job)
+    return None if row is stored else row
+
+
+def _is_runnable(job: Job) -> bool:
+    return job.type in BATCH_TYPES and not is_parent(job) and not launched_by(job)
+
+
+def _unfinished(reads: Reads, job: Job) -> StoredRun | None:
+    rows = select(reads.rows(RUNS), "unfinished", (job.namespace, job.id))
+    return rows[0] if rows else None
+
+
+def _begins(tx: Transaction, before: Job | None, job: Job) -> bool:
+    """Whether a job without an unfinished run needs one. A pending evaluation is not enough: it may find nothing to do."""
+    if job.stop:
+        return False
+    if before is None or before.job_modify_index != job.job_modify_index:
+        return True
+    # A job that was already running started before the log format had runs.
+    is_running = "running" in (before.status, job.status)
+    return is_running or tx.rows(EVALS).count("blocked_job", (job.namespace, job.id)) > 0
+
+
+def _dispatch_request(job: Job) -> RunRequest | None:
+    """Reconstruct the request for a job that Nomad's dispatch route created."""
+    rules = job.parameterized_job
+    if rules is None:
+        return None
+    parameters = {*(rules.meta_required or ()), *(rules.meta_optional or ())}
+    meta = {key: value for key, value in (job.meta or {}).items() if key in parameters}
+    return RunRequest(meta=meta, payload=job.payload)
+
+
+def opened(
+    tx: Transaction, job: Job, request: RunRequest | None, previous: StoredRun | None
+) -> StoredRun:
+    """Return a new run of a stored job. It keeps the `previous` attempt's results for the indexes that the job skips."""
+    seed = f"{job.namespace}/{job.id}/{tx.index}/{tx.now_ns}".encode()
+    run = Run(
+        id=str(uuid.UUID(bytes=hashlib.sha256(seed).digest()[:16], version=4)),
+        namespace=job.namespace,
+        job_id=run_owner(job),
+        run_job_id=job.id,
+        priority=job.priority,
+        meta=(request.meta if request else None) or {},
+        inputs=tuple(job.run_inputs or ()),
+        submit_time=tx.now_ns if previous else job.submit_time,
+        counts=_counts(job),
+        create_index=tx.index,
+        modify_index=tx.index,
+    )
+    if previous is not None:
+        done = {group: set(indexes) for group, indexes in (job.done_indexes or {}).items()}
+        kept = tuple(
+            instance
+            for instance in previous.run.instances
+            if instance.index in done.get(instance.group, ())
+        )
+        attempt = previous.run.attempt + 1
+        run = replace(run, attempt=attempt, retry_of=previous.run.id, instances=kept)
+    return StoredRun(
+        run=run,
+        job_create_index=job.create_index,
+        job_version=job.version,
+        request=request,
+        queue_key=child_queue.limit_of(job, None)[1],
+    )
+
+
+def _counts(job: Job) -> dict[str, int]:
+    return {group.name: group.count for group in job.task_groups or ()}
+
+
+def _in_progress(tx: Transaction, row: StoredRun, job: Job) -> StoredRun:
+    """Follow the job's start and its updates. Returns the same object if nothing changed."""
+    if job.stop:
+        return row
+    run = row.run
+    if job.version != row.job_version:
+        run = replace(run, priority=job.priority, counts=_counts(job))
+    if run.state == QUEUED and job.status == "running":
+        run = replace(run, state=RUNNING, start_time=tx.now_ns)
+    if run is row.run:
+        return row
+    return replace(row, run=replace(run, modify_index=tx.index), job_version=job.version)
+
+
+def _has_ended(tx: Transaction, job: Job) -> bool:
+    # A stopped job stays pending while it has a delayed evaluation, which will place nothing.
+    if job.status != "dead" and not job.stop:
+        return False
+    key = (job.namespace, job.id)
+    if tx.rows(ALLOCS).count("live_job", key):
+        return False
+    return not any(map(_is_exiting, tx.allocs_by_job(*key)))
+
+
+def _is_exiting(alloc: Allocation) -> bool:
+    """Whether a stopped allocation's client has yet to report how its tasks ended."""
+    if alloc.client_status == "pending":
+        return any(state.state != "pending" for state in (alloc.task_states or {}).values())
+    return alloc.client_status == "running"
+
+
+def _finished(tx: Transaction, row: StoredRun, job: Job) -> StoredRun:
+    """Return the run with its result, and queue its notice."""
+    evidence = Evidence(
+        job=job,
+        version=row.job_version,
+        allocs=list(tx.allocs_by_job(job.namespace, job.id)),
+        evaluations=list(tx.evals_by_job(job.namespace, job.id)),
+        result_of=lambda alloc_id: run_files.result_of(tx, alloc_id),
+    )
+    run = replace(with_result(row.run, evidence), finish_time=tx.now_ns, modify_index=tx.index)
+    row = replace(row, run=run, expiry_ns=run_limits.expiry_ns(tx, job))
+    if run.state == SUCCEEDED:
+        row = replace(row, request=None)
+    if job.run_policy is not None and job.run_policy.notify:
+        run_notices.enqueue(tx, run, job.run_policy.notify)
+    return replace(row, size=run_limits.size_of(row))
+
+
+def with_key(reads: Reads, job: JobKey, key: str, fingerprint: str | None) -> StoredRun | None:
+    """Return the job's run with an idempotency key. Raises InvalidRequestError (422) if another request used the key.
+
+    fingerprint: the request's digest, or None if it is not known yet.
+    """
+    rows = select(reads.rows(RUNS), "idempotency_key", (*job, key))
+    if rows and fingerprint not in (None, rows[0].fingerprint):
+        raise InvalidRequestError(
+            f"this Idempotency-Key started run {rows[0].run.id} with a different request; "
+            "use a new key for new work",
+            status=422,
+            subcode="key-reused",
+        )
+    return rows[0] if rows else None
+
+
+def retryable(reads: Reads, run_id: str) -> StoredRun:
+    """Return a run that can be retried. Raises NotFoundError or ConflictError."""
+    row = reads.rows(RUNS).get(run_id)
+    if row is None:
+        raise NotFoundError("run not found")
+    if not row.run.finished:
+        raise ConflictError(f"run {run_id} is still {row.run.state}; wait for it, or cancel it")
+    if row.run.state == SUCCEEDED:
+        raise ConflictError(f"run {run_id} succeeded, so it has nothing to retry; start a new run")
+    if later := reads.rows(RUNS).members("retry_of", run_id):
+        raise ConflictError(f"run {run_id} was already retried; its next attempt is run {later[0]}")
+    return row
