@@ -88,12 +88,14 @@ class Consumer:
         """Its oom_score_adj. Every task ranks above the platform, which so needs no setting that its children would inherit."""
         if not self.excess_mb:
             return 150 if self.writes_volume else 250
-        replaceable = 0 if self.writes_volume else 250 if self.is_replicated else 200
-        return 350 + replaceable + (400 if self.trend.growth_mb else 0)
+        if self.writes_volume:
+            # It may only be filling its cache. The kernel adds its size, which exposes a real leak.
+            return 500 if self.trend.growth_mb else 350
+        return (600 if self.is_replicated else 550) + (400 if self.trend.growth_mb else 0)
 
 
 def by_blame(task: Consumer) -> tuple[int, float, float]:
-    """A sort key under which the last task is the first to be killed."""
+    """A sort key that follows the kernel's ranking, in which the last task is the first to be killed."""
     return task.score, task.trend.growth_mb, task.excess_mb
 
 
@@ -108,12 +110,24 @@ def choose_victim(tasks: Sequence[Consumer], share: Share, available_mb: int) ->
     if not is_over and available_mb >= LOW_MB:
         return None
     # If another program has taken the memory, steady tasks are not to blame.
-    candidates = (
+    if not is_over and not any(task.excess_mb and task.trend.growth_mb for task in tasks):
+        return None
+    return _first_to_go(tasks)
+
+
+def _first_to_go(tasks: Sequence[Consumer]) -> Consumer | None:
+    stateless = [task for task in tasks if task.excess_mb and not task.writes_volume]
+    growing = [task for task in tasks if task.excess_mb and task.trend.growth_mb]
+    if not growing or any(task.trend.growth_mb for task in stateless):
+        return max(stateless, key=by_blame, default=None)
+    # Growth alone cannot tell a database's cache from a leak, but only a leak outgrows the other tasks.
+    writer = max(growing, key=by_blame)
+    larger = (
         task
-        for task in tasks
-        if task.excess_mb and (task.trend.growth_mb or (is_over and not task.writes_volume))
+        for task in stateless
+        if task.excess_mb > writer.excess_mb * (1 if task.is_replicated else 2)
     )
-    return max(candidates, key=by_blame, default=None)
+    return max(larger, key=by_blame, default=writer)
 
 
 def is_tight(tasks: Sequence[Consumer], share: Share, available_mb: int) -> bool:
@@ -128,7 +142,7 @@ def choose_suspect(tasks: Sequence[Consumer], previous: Consumer | None) -> Cons
     """Return the task that a warning names. Similar leaks do not alternate, which would restart the alert's wait."""
     leaks = [task for task in tasks if task.forecast_mb and task.trend.growth_mb]
     if not leaks:
-        return max(tasks, key=by_blame)
+        return _first_to_go(tasks) or max(tasks, key=by_blame)
     return max(leaks, key=lambda task: task.forecast_mb * (1.5 if task is previous else 1))
 
 

@@ -174,3 +174,18 @@ async def test_a_full_host_reserves_nothing_until_its_work_has_fit_for_an_hour(t
     restarted_during_a_leak = Reservation(SHARE, tmp_path, enforced.append)
     await restarted_during_a_leak.update(0, 100, 550)
     assert restarted_during_a_leak.is_active
+
+
+@pytest.mark.parametrize(("share", "available_mb"), [(SHARE, 200), (Share(1950, 400), 10)])
+@pytest.mark.parametrize(
+    ("grown_mb", "is_replicated", "victim"),
+    [(95, True, "web"), (95, False, "web"), (250, True, "web"), (400, True, "db")],
+)
+def test_a_growing_database_is_killed_only_once_it_outgrows_the_others(
+    share, available_mb, grown_mb, is_replicated, victim
+):
+    database = task("db", grown_mb, mb_per_s=(grown_mb - 70) / 60, writes_volume=True)
+    webs = [task("web", 310, is_replicated=is_replicated) for _ in range(2)]
+    assert database.trend.growth_mb
+    assert ranking.choose_victim([database, *webs], share, available_mb).job_id == victim
+    assert database.score < webs[0].score
