@@ -93,6 +93,7 @@ FORMER = {
     },
     "cli.commands.operator.snapshot_source": {"local.snapshots": "SnapshotSource"},
     "cli.commands.postgres.members": {"_compat.host_commands": "member_runner"},
+    "provisioning.operations.reboot": {"provisioning.remote.quorum": "missing_servers"},
     "restore.hosts": {"provisioning.profile": "profile_of"},
     "cli.core.hints": {"api_client.settings": "proposed=format_command"},
     "cli.files.volume_spec": {"cli.files.spec_values": "size_in_bytes"},

@@ -99,11 +99,26 @@ def test_an_upgrade_steps_down_and_announces_a_restart_until_it_ends(hosts, clus
 @pytest.mark.parametrize(
     "verb", ["upgrade -timeout 5s", "reboot -timeout 5s", "remove", "address -advertise 192.0.2.9"]
 )
-def test_no_server_stops_while_another_is_down(hosts, cluster, dead, verb):
+@pytest.mark.parametrize("listed_in", ["Servers", "MissingServers", "Agents"])
+def test_no_server_stops_while_another_is_down(hosts, cluster, dead, verb, listed_in):
+    """After a minute, autopilot removes the dead server from Raft."""
+    health = {"Servers": [hosts._server(host) for host in hosts.servers if host.is_on]}
+    if listed_in == "MissingServers":
+        health[listed_in] = [{"ID": dead.server_id, "Name": dead.name}]
+        hosts.responses["/v1/cluster/hosts"] = {"Agents": []}
+    if listed_in != "Servers":
+        hosts.responses["/v1/operator/autopilot/health"] = health
     before = hosts.summary()
     output = cluster(f"{verb} h2", fails=True)
-    assert "quorum" in output or "not healthy: h3" in output
+    assert "quorum" in output
+    assert "h3" in output
     assert hosts.summary() == before
+
+
+def test_force_upgrades_a_server_while_another_is_down(hosts, cluster, dead, monkeypatch):
+    monkeypatch.setattr(hosts, "_stop", lambda _: None)
+    assert "although the quorum is at risk without h3" in cluster("upgrade -force -timeout 5s h2")
+    assert "confirm h2" in hosts.steps
 
 
 @pytest.mark.parametrize(

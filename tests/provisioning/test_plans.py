@@ -9,6 +9,7 @@ from nomadpy.models.nodes.node import NodeListStub
 from nomadpy.provisioning.inventory import Member
 from nomadpy.provisioning.operations import add, address, reboot, remove, upgrade
 from nomadpy.provisioning.profile import Profile
+from nomadpy.provisioning.remote import quorum
 from nomadpy.provisioning.remote.facts import AgentFacts, HostFacts
 from nomadpy.provisioning.remote.servers import ServerHealth
 from nomadpy.provisioning.remote.settings import HostSettings
@@ -84,7 +85,7 @@ def test_a_server_is_not_rebooted_while_another_is_down(in_raft, down, missing):
     agents = [
         HostAgent(id=name, name=name, role="server", online=name not in down) for name in "abc"
     ]
-    assert reboot.missing_servers(host("a"), servers(in_raft, down), agents) == missing
+    assert quorum.missing_servers(host("a"), servers(in_raft, down), agents) == missing
 
 
 def test_a_server_keeps_its_address_while_another_is_down():

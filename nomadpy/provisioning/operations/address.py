@@ -13,7 +13,8 @@ from nomadpy.provisioning.remote.facts import HostFacts
 from nomadpy.provisioning.remote.network_check import CheckOptions, NetworkCheck
 from nomadpy.provisioning.remote.operation import ClusterOperation
 from nomadpy.provisioning.remote.outside import report_shared_contexts
-from nomadpy.provisioning.remote.servers import server_health, step_down
+from nomadpy.provisioning.remote.quorum import expected_servers, missing_servers
+from nomadpy.provisioning.remote.servers import step_down
 from nomadpy.provisioning.remote.settings import HostSettings
 
 
@@ -41,7 +42,7 @@ def make_plan(
     options: AddressOptions, host: HostFacts, servers: Sequence[ServerHealth]
 ) -> AddressPlan:
     """Pure. Raises CliError if the restart could cost quorum."""
-    unhealthy = [server.name for server in servers if not (server.healthy or server.id in host.ids)]
+    unhealthy = missing_servers(host, servers)
     if unhealthy and host.agent.server_id and not options.ignores_checks:
         raise CliError(
             f"Restarting {host.agent.name} could cost quorum, because these servers are not healthy: "
@@ -67,7 +68,7 @@ class AddressChange(ClusterOperation[AddressOptions]):
                 f"The version on {agent.name} lacks this command. First run: nomadpy cluster upgrade {agent.name}"
             )
         plan = make_plan(
-            options, host.facts, [] if options.ignores_checks else server_health(client)
+            options, host.facts, [] if options.ignores_checks else expected_servers(client)
         )
         check = self._check = NetworkCheck(options, self.progress)
         if advertise := options.settings.advertise:

@@ -12,7 +12,6 @@ from typing import NamedTuple
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.nodes import list_nodes, read_node
 from nomadpy.models.cluster.alerts import MAX_GRACE_S
-from nomadpy.models.cluster.hosts import HostAgent
 from nomadpy.models.cluster.operator import ServerHealth
 from nomadpy.models.jobs.health import HEALTHY, UNHEALTHY
 from nomadpy.models.nodes.node import Node, is_rebooting
@@ -25,6 +24,7 @@ from nomadpy.provisioning.remote.facts import HostFacts
 from nomadpy.provisioning.remote.hosts import Host
 from nomadpy.provisioning.remote.operation import ClusterOperation, HostOptions, lasting_problem
 from nomadpy.provisioning.remote.outside import serves_sites
+from nomadpy.provisioning.remote.quorum import quorum_problem
 from nomadpy.provisioning.remote.servers import server_health, step_down
 from nomadpy.runtime.printable import one_line
 
@@ -107,18 +107,6 @@ def make_plan(
         return not row.was_interrupted, bool(row.primaries), row.host.agent.server_id in leaders
 
     return RebootPlan(sorted(reboots, key=position), options.update, warnings)
-
-
-def missing_servers(
-    host: HostFacts, servers: Sequence[ServerHealth], agents: Sequence[HostAgent]
-) -> list[str]:
-    """Return the other servers without which this one's reboot would risk the quorum. Pure."""
-    others = [server for server in servers if server.id not in host.ids]
-    missing = [server.name for server in others if not server.healthy]
-    if len(others) < 2:  # Autopilot may have removed a dead server.
-        online = {agent.name for agent in agents if agent.online} | {host.agent.name}
-        missing += [a.name for a in agents if a.role == "server" and a.name not in online]
-    return list(dict.fromkeys(missing))
 
 
 def _check(options: RebootOptions, reboot: HostReboot) -> None:
@@ -249,11 +237,8 @@ class Reboot(ClusterOperation[RebootOptions]):
         for node in maintenance.rebooting_nodes(client):
             if node.id not in host.ids:
                 return f"another `cluster reboot` has not finished with {node.name}"
-        if host.agent.server_id:
-            servers = server_health(client)
-            agents = maintenance.survey(client).agents if len(servers) < 3 else []
-            if missing := missing_servers(host.facts, servers, agents):
-                return f"the quorum is at risk without {', '.join(missing)}"
+        if problem := quorum_problem(client, host.facts):
+            return problem
         databases = (
             db for db in replicated_databases(client) if db.has_member_on(host.agent.node_id)
         )

@@ -28,9 +28,9 @@ from nomadpy.provisioning.remote.operation import (
     lasting_problem,
 )
 from nomadpy.provisioning.remote.outside import report_shared_contexts, serves_sites
+from nomadpy.provisioning.remote.quorum import expected_servers, missing_servers
 from nomadpy.provisioning.remote.saved_contexts import move_context
 from nomadpy.provisioning.remote.servers import (
-    server_health,
     step_down,
     tolerance_warning,
     tolerated_failures,
@@ -150,7 +150,7 @@ def _remaining_voters(host: HostFacts, servers: Sequence[ServerHealth]) -> tuple
     voters, healthy = len(health), sum(health)
     if tolerated_failures(voters, healthy) < 0:
         reason = (
-            f"only {healthy} of the other {voters} voters are healthy"
+            f"only {healthy} of the other {voters} voters are healthy (down: {', '.join(missing_servers(host, servers))})"
             if voters
             else "it is the only voter"
         )
@@ -230,7 +230,7 @@ class Remove(ClusterOperation[RemoveOptions]):
         client, node_id = self.client, host.agent.node_id
         volumes = _volumes(client, node_id) if node_id else []
         cluster = Surroundings(
-            server_health(client), list_nodes(client), volumes, serves_sites(client)
+            expected_servers(client), list_nodes(client), volumes, serves_sites(client)
         )
         return make_plan(self.options, host, roles, cluster)
 

@@ -22,6 +22,7 @@ from nomadpy.provisioning.maintenance import announced_restart
 from nomadpy.provisioning.remote.facts import HostFacts
 from nomadpy.provisioning.remote.hosts import Host, in_parallel
 from nomadpy.provisioning.remote.operation import ClusterOperation, HostOptions, lasting_problem
+from nomadpy.provisioning.remote.quorum import quorum_problem
 from nomadpy.provisioning.remote.servers import server_health, step_down, unhealthy_servers
 from nomadpy.provisioning.remote.setup import load_bundle
 
@@ -36,6 +37,8 @@ class UpgradeOptions(HostOptions):
     to: str = ""
     wheels: str = ""
     timeout_s: float = 180
+    force: bool = False
+    """After the timeout, restart an agent although a server is down."""
 
 
 class Target(NamedTuple):
@@ -214,9 +217,13 @@ class Upgrade(ClusterOperation[UpgradeOptions]):
 
     def _switch(self, host: Host, environment: str) -> None:
         client, timeout_s = self.client, self.options.timeout_s
-        # Restarting a server while another is unhealthy could cost the quorum.
-        if problem := lasting_problem(lambda: unhealthy_servers(client, host.ids), timeout_s):
-            raise CliError(f"Did not restart {host.destination}: {problem}.")
+        if problem := lasting_problem(lambda: self._obstacle(host), timeout_s):
+            if not self.options.force:
+                raise CliError(
+                    f"Did not restart {host.destination}: {problem}. "
+                    "Start or replace each such server, or pass -force to accept an outage of the API."
+                )
+            host.report(f"Continuing because of -force, although {problem}")
         # Step down first, because the next leader is already upgraded and supports the announcement.
         step_down(client, host)
         name = host.agent.name
@@ -227,6 +234,10 @@ class Upgrade(ClusterOperation[UpgradeOptions]):
                     "The current leader cannot wait for this restart. If it takes over 10 seconds, tasks may be rescheduled"
                 )
             self._restart(host, environment)
+
+    def _obstacle(self, host: Host) -> str:
+        """A client waits too, because the new version may be what made a server unhealthy."""
+        return quorum_problem(self.client, host.facts) or unhealthy_servers(self.client, host.ids)
 
     def _restart(self, host: Host, environment: str) -> None:
         timeout_s = self.options.timeout_s

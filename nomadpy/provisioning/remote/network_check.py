@@ -22,6 +22,7 @@ from nomadpy.provisioning.network.problems import find_problems
 from nomadpy.provisioning.progress import Progress
 from nomadpy.provisioning.remote.hosts import Connections, Host, in_parallel
 from nomadpy.provisioning.remote.operation import HostOptions, lasting_problem
+from nomadpy.provisioning.remote.quorum import quorum_problem
 from nomadpy.provisioning.remote.settings import HostSettings
 
 _MOVE_S = 120
@@ -220,6 +221,12 @@ class NetworkCheck:
 
     def move(self, client: Client, host: Host, flags: Sequence[str] = ()) -> None:
         """Give a member its new addresses, and wait until the cluster has them. Raises CliError."""
+        if not self._options.ignores_checks and (
+            problem := lasting_problem(lambda: quorum_problem(client, host.facts), _MOVE_S)
+        ):
+            raise CliError(
+                f"Did not restart {host.agent.name} with its new address: {problem}. To continue anyway, pass -ignore-checks."
+            )
         host.report("Restarting the agent with its new address")
         arguments = ["cluster", "address", *self.configure(host), *flags]
         host.call("enroll", environment=host.agent.environment, arguments=arguments)

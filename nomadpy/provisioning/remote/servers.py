@@ -7,8 +7,8 @@ from collections.abc import Sequence
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.views import views
-from nomadpy.models.cluster.operator import ServerHealth
+from nomadpy.api_client.views import view
+from nomadpy.models.cluster.operator import OperatorHealthReply, ServerHealth
 from nomadpy.provisioning.remote.hosts import Host
 from nomadpy.provisioning.remote.operation import lasting_problem
 
@@ -37,11 +37,16 @@ def tolerance_warning(voters: int, healthy: int | None = None) -> list[str]:
 
 
 def server_health(client: Client) -> list[ServerHealth]:
-    """Return the leader's view of each server."""
+    """Return the leader's view of each Raft peer."""
+    return health_report(client).servers or []
+
+
+def health_report(client: Client) -> OperatorHealthReply:
+    """Return autopilot's report."""
     response = client.raw("GET", "/v1/operator/autopilot/health")
     if response.status not in (200, 429):  # 429 means that a server is unhealthy.
         raise client.failed(response, "querying the servers' health")
-    return views(ServerHealth, json.loads(response.body)["Servers"])
+    return view(OperatorHealthReply, json.loads(response.body))
 
 
 def unhealthy_servers(client: Client, ignored_ids: list[str]) -> str:

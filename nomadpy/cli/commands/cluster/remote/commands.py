@@ -108,6 +108,7 @@ token.""",
             "to", "Go back to this version, which must still be installed on the hosts.", "version"
         ),
         text("timeout", "How long each host has to become healthy. Defaults to 3m.", "duration"),
+        Flag("force", "After the timeout, restart an agent even if a server is down."),
         _IGNORE_LOCK,
         _DRY_RUN,
         _USER,

@@ -94,7 +94,12 @@ def upgrade_hosts(call: Call) -> None:
     if "to" in flags.given and (wheels or not to):
         raise UsageError("-to requires a version, and cannot be combined with -wheels")
     options = UpgradeOptions(
-        **host_options(flags), hosts=call.operands, to=to, wheels=wheels, timeout_s=timeout_s
+        **host_options(flags),
+        hosts=call.operands,
+        to=to,
+        wheels=wheels,
+        timeout_s=timeout_s,
+        force=flags.on("force"),
     )
     with Upgrade(call.client.settings, options, Terminal(flags)) as upgrade:
         plan = upgrade.plan()
