@@ -169,11 +169,11 @@ def test_the_previous_cli_and_sdk_work_before_and_after_finalization(site):
     use_previous_tools(site, "finalized")
 
 
-def test_the_next_up_pins_the_running_image_and_replaces_no_container(site):
+def test_the_next_up_keeps_the_pinned_image_and_replaces_no_container(site):
     before, deployed = containers(site), site.database_images[-1]
-    assert deployed.digest not in site.nomadpy("stack history -json notes")
+    assert deployed.digest in site.nomadpy("stack history -json notes")
     site.publish_database()
-    with site.step("Pin the stack's images"):
+    with site.step("Deploy after the tag has moved"):
         site.laptop.type_in(site.up_command)
     assert containers(site) == before
     assert deployed.digest in site.nomadpy("stack history -json notes")

@@ -26,6 +26,7 @@ RECORDED_FORMATS = {
     "f042360": 12,
     "a8e1baa": 13,
     "cc75a02": 13,
+    "8c33f22": 13,
 }
 """The log format of each commit that has a data directory in recorded/."""
 

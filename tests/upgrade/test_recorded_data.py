@@ -38,13 +38,13 @@ REWRITTEN_FIELDS = {"ModifyIndex", "ModifyTime"}
 # Blocked evaluations are retried on this machine's nodes, and deployments report the result.
 REEVALUATED_FIELDS = {"SnapshotIndex", "ClassEligibility", "FailedTGAllocs", "WaitsFor"}
 
-LATEST = Path(__file__).parent / "recorded/f042360.tar.xz"
+LATEST = Path(__file__).parent / "recorded/8c33f22.tar.xz"
 THIRD_RELEASE = Path(__file__).parent / "recorded/d3f5f84.tar.xz"
 FORMAT_13 = Path(__file__).parent / "recorded/cc75a02.tar.xz"
 # These have `full/`, with a row in every table.
 WITH_EVERY_TABLE = [
     Path(__file__).parent / f"recorded/{commit}.tar.xz"
-    for commit in ("cc75a02", "a8e1baa", "f042360", "2b10440", "2f6839c", "221f390")
+    for commit in ("8c33f22", "cc75a02", "a8e1baa", "f042360", "2b10440", "2f6839c", "221f390")
 ]
 
 pytestmark = pytest.mark.real_time
@@ -155,7 +155,7 @@ def test_a_recorded_subnet_image_and_csi_volume_are_still_usable(stored: Path) -
     with running(stored / "data", token=TOKEN) as api:
         (node,) = api.get("/v1/network/status")["Nodes"]
         assert node["Subnet"] == "10.160.0.0/24"
-        assert [image["Nodes"] for image in api.get("/v1/images")] == [[node["ID"]]]
+        assert {tuple(image["Nodes"]) for image in api.get("/v1/images")} == {(node["ID"],)}
         assert [a["State"] for a in api.get("/v1/volume/csi/disk")["Attachments"]] == ["attached"]
         try:
             run_csi_plugin(api, stored)
@@ -179,7 +179,7 @@ def test_a_recorded_subnet_image_and_csi_volume_are_still_usable(stored: Path) -
 
 
 @pytest.mark.rotating(3)
-@pytest.mark.parametrize("stored", [FORMAT_13], indirect=True, ids=["13"])
+@pytest.mark.parametrize("stored", [FORMAT_13, LATEST], indirect=True, ids=["13", "latest"])
 def test_recorded_grants_pins_projects_and_deletions_are_still_usable(stored: Path) -> None:
     with (
         running(stored / "data", token=TOKEN) as api,

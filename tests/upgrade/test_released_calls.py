@@ -16,6 +16,17 @@ AGENT = 'data_dir = "/data"\nserver { enabled = true }\n'
 
 # Each program also passes on its release.
 PROGRAMS = {
+    "8c33f22e": """
+from types import SimpleNamespace
+
+from nomadpy.daemon.certificates.renewal import due_in_s
+from nomadpy.models.cluster.operator import ServerHealth
+from nomadpy.provisioning.operations.reboot import missing_servers
+
+servers = [ServerHealth(id=name, name=name, voter=True, healthy=name != "c") for name in "abc"]
+assert missing_servers(host=SimpleNamespace(ids=["a"]), servers=servers, agents=[]) == ["c"]
+assert due_in_s(begins_ns=0, ends_ns=3 * 10**9, now_ns=0) == 2
+""",
     "f042360d": """
 from nomadpy.api_client.client import Answered, Client, Settings
 from nomadpy.api_client.errors import CliError
