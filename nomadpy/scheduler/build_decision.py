@@ -10,6 +10,7 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.plan import JobRef, Plan
 from nomadpy.models.scheduling.plan_annotations import DesiredUpdates, PlanAnnotations
+from nomadpy.models.scheduling.precedence import AWAITS_RUNS
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.decision import ClassEligibility, Decision, blocked, reblocked
 from nomadpy.scheduler.outcome import Outcome
@@ -86,6 +87,13 @@ def conclude(
             finished = msgspec.structs.replace(finished, blocked_eval=waiting.id)
             new_evals.append(waiting)
     evaluations = [finished, *new_evals]
+    if outcome.awaits_runs and not (outcome.refusal or outcome.waits):
+        evaluations = [
+            msgspec.structs.replace(row, status_description=AWAITS_RUNS)
+            if row.failed_tg_allocs
+            else row
+            for row in evaluations
+        ]
     return Decision(
         plan=_plan(evaluation, snapshot, job, outcome, evaluations),
         evaluations=evaluations,

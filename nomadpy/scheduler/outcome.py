@@ -41,6 +41,7 @@ class Outcome(msgspec.Struct):
     quota: str = ""
     waits: list[Wait] = []
     refusal: str = ""
+    awaits_runs: bool = False
 
     def hold(self, held: Holds, missing: dict[str, int]) -> None:
         """Record the slots that stay empty because their groups are on hold, and the reason."""

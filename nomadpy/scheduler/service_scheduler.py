@@ -18,12 +18,14 @@ from nomadpy.models.allocations.handover import has_started
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.frameworks.framework import launched_by
 from nomadpy.models.jobs.job import Job, TaskGroup, find_group
+from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.nodes.host_volume import index_of
 from nomadpy.models.nodes.node import ALL_POOL, Node
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.plan import AllocStop
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.build_decision import conclude
+from nomadpy.scheduler.capacity.kept_room import KeptRooms
 from nomadpy.scheduler.decision import Decision
 from nomadpy.scheduler.distinct_updates import DistinctStays
 from nomadpy.scheduler.job_nodes import in_datacenters, in_pool, with_location_constraints
@@ -38,6 +40,7 @@ from nomadpy.scheduler.placement.node_table import NodeTable
 from nomadpy.scheduler.placement.preemption import Preemptor
 from nomadpy.scheduler.placement.remaining_quota import quota_room
 from nomadpy.scheduler.placement.resource_request import Grant
+from nomadpy.scheduler.placement.waiting_work import awaits_only_runs, kept_rooms
 from nomadpy.scheduler.planned_allocs import new_allocation, updated_in_place
 from nomadpy.scheduler.reconcile.descriptions import UPDATING
 from nomadpy.scheduler.reconcile.groups import GroupReconciler
@@ -106,6 +109,8 @@ def schedule_groups(
             lane,
         ).run()
         keep_unreplaced(outcome.stops, wanted, outcome.placements, snapshot)
+        if outcome.failed and STACK_KEY in (job.meta or ()) and not job.dispatched:
+            outcome.awaits_runs = awaits_only_runs(evaluation, outcome, snapshot, table, now_ns)
     return conclude(
         evaluation, snapshot, job, outcome, now_ns=now_ns, entropy=entropy, dry_run=dry_run
     )
@@ -282,8 +287,15 @@ class _GroupPass:
                 index=key[2],
                 claims=self._claims_of(version.group),
                 lane=self._lane,
+                kept_rooms=self._kept_rooms if self._job.type == "batch" else dict,
             )
         return placer
+
+    def _kept_rooms(self) -> KeptRooms:
+        preempts = may_preempt(self._config, self._job.type)
+        return kept_rooms(
+            self._evaluation, self._snapshot, self._table, self._now_ns, preempts=preempts
+        )
 
     def _claims_of(self, group: TaskGroup) -> volumes.GroupClaims:
         claims = self._claims.get(group.name)

@@ -58,6 +58,14 @@ class Snapshot(Protocol):
         """The counts of a job's allocations."""
         ...
 
+    def waiting_evals(self, scope: str) -> Iterable[Evaluation]:
+        """The evaluations that wait for capacity, in order."""
+        ...
+
+    def live_batch_allocs(self) -> Iterable[Allocation]:
+        """The allocations of batch jobs that are not terminal."""
+        ...
+
     def run_of(self, job: Job) -> StoredRun | None:
         """The newest run of one version of a batch job."""
         ...

@@ -218,6 +218,18 @@ class Reads:
         in_queue_order = ordered(rows, schema.QUEUED_CHILDREN, "turn")
         return in_queue_order.between((*queue, False), (*queue, True))
 
+    def waiting_evals(self, scope: str) -> Span[Evaluation]:
+        """The evaluations that wait for capacity, in order. See models/scheduling/precedence.py."""
+        waiting = ordered(self.rows(schema.EVALS), schema.EVALS, "waiting")
+        return waiting.between((scope,), (scope + "\0",))
+
+    def live_batch_allocs(self) -> list[Allocation]:
+        """The allocations of batch jobs that are not terminal."""
+        jobs = self.rows(schema.JOBS).members("running_batch", True)
+        return [
+            alloc for job in jobs for alloc in select(self.rows(schema.ALLOCS), "live_job", job)
+        ]
+
     def newest_run(self, namespace: str, job_id: str) -> StoredRun | None:
         """The newest run of a dispatched, launched or plain batch job, which may have been garbage collected."""
         rows = select(self.rows(schema.RUNS), "run_job", (namespace, job_id))

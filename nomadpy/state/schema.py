@@ -85,6 +85,7 @@ from nomadpy.models.quotas import usage
 from nomadpy.models.quotas.quota import QuotaSpec
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.precedence import waiting_place
 from nomadpy.models.statuses import (
     CLIENT_TERMINAL,
     DEPLOYMENT_TERMINAL,
@@ -274,6 +275,7 @@ JOBS: TableSpec[JobKey, Job] = TableSpec(
         "live_parent": lambda job: (
             (job.namespace, job.parent_id) if job.parent_id and job.status != "dead" else None
         ),
+        "running_batch": lambda job: (job.type == "batch" and job.status == "running") or None,
         "dispatch_token": _dispatch_token,
         "periodic": lambda job: True if job.periodic is not None else None,
         "deploys_inputs": lambda job: deploys_inputs(job) or None,
@@ -312,7 +314,10 @@ JOB_SUMMARIES: TableSpec[JobKey, JobSummary] = TableSpec(
     "job_summaries", key_type=JobKey, row_type=JobSummary
 )
 JOB_HEALTH: TableSpec[JobKey, HealthRecord] = TableSpec(
-    "job_health", key_type=JobKey, row_type=HealthRecord
+    "job_health",
+    key_type=JobKey,
+    row_type=HealthRecord,
+    indexes={"top_level": lambda row: not row.parent_id or None},
 )
 HEALTH_NOTIFICATIONS: TableSpec[int, HealthNotification] = TableSpec(
     "health_notifications", key_type=int, row_type=HealthNotification
@@ -472,7 +477,7 @@ EVALS: TableSpec[str, Evaluation] = TableSpec(
         "live_job": _live_job_of_eval,
         "blocked_job": _blocked_job_of_eval,
     },
-    orders={"created": _CREATED},
+    orders={"created": _CREATED, "waiting": OrderSpec(place=waiting_place, key=itemgetter(-1))},
 )
 DEPLOYMENTS: TableSpec[str, Deployment] = TableSpec(
     "deployments",

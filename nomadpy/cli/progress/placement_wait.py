@@ -1,4 +1,4 @@
-"""Wait out a placement failure that lasts only as long as a host's reboot, or a volume's move, restore or recovery."""
+"""Wait out a placement failure that lasts only as long as running batch work, a host's reboot, or a volume's move, restore or recovery."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import Any
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError
 from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
+from nomadpy.models.scheduling.precedence import AWAITS_RUNS, PATIENCE_S
 from nomadpy.models.statuses import REBOOTING
 from nomadpy.runtime.clock import SystemClock
 
@@ -23,7 +24,7 @@ _REBOOT_S = 600
 def await_placement(reader: RetryingReader, failed: Row, report: Callable[[str], None]) -> str:
     """Return the evaluation that placed the job once its volumes or nodes were back, or "" if the failure stands."""
     wait, polls = _Wait(reader, failed, report), 0
-    for step in (wait.for_volumes, wait.for_reboots):
+    for step in (wait.for_runs, wait.for_volumes, wait.for_reboots):
         try:
             polls = max(polls, step())
         except ApiError as error:
@@ -34,11 +35,24 @@ def await_placement(reader: RetryingReader, failed: Row, report: Callable[[str],
 
 
 class _Wait:
-    """`for_volumes` and `for_reboots` return how many polls the scheduler then gets to place the job."""
+    """`for_runs`, `for_volumes` and `for_reboots` return how many polls the scheduler then gets to place the job."""
 
     def __init__(self, reader: RetryingReader, failed: Row, report: Callable[[str], None]) -> None:
         self._reader, self._failed, self._report = reader, failed, report
         self._job_path = f"/v1/job/{escaped(failed['JobID'])}"
+
+    def for_runs(self) -> int:
+        if self._failed.get("StatusDescription") != AWAITS_RUNS:
+            return 0
+        self._report(AWAITS_RUNS.capitalize())
+        index = 0
+        deadline_s = SystemClock.monotonic() + PATIENCE_S
+        while SystemClock.monotonic() < deadline_s:
+            evaluations, index = self._read(f"{self._job_path}/evaluations", index)
+            blocked = (row for row in evaluations if row["Status"] == "blocked")
+            if all(row.get("StatusDescription") != AWAITS_RUNS for row in blocked):
+                return _RACE_POLLS
+        return 0
 
     def for_volumes(self) -> int:
         metrics = self._failed["FailedTGAllocs"].values()

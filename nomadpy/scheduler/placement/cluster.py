@@ -13,6 +13,7 @@ import msgspec
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.exclusive_resources import holds_alone
 from nomadpy.models.allocations.terminal_status import client_terminal, server_terminal
+from nomadpy.models.frameworks.framework import Size
 from nomadpy.models.jobs.job import find_group
 from nomadpy.models.nodes.node import Node
 from nomadpy.scheduler.capacity.cores import count as count_cores
@@ -20,6 +21,7 @@ from nomadpy.scheduler.capacity.devices import DeviceKey, DeviceUse
 from nomadpy.scheduler.capacity.devices import count as count_devices
 from nomadpy.scheduler.capacity.fit import Amount, Capacity, usage
 from nomadpy.scheduler.capacity.ports import NodePorts
+from nomadpy.scheduler.capacity.reservations import size_of
 from nomadpy.scheduler.capacity.stopping_allocs import beyond
 from nomadpy.scheduler.placement.node_table import NodeRow, NodeTable, NodeView
 from nomadpy.scheduler.placement.remaining_quota import QuotaRoom
@@ -82,6 +84,10 @@ class NodeState:
         self._leaving: dict[str, DeviceUse] = {}
         self._yielded: set[str] = set()
         self._ports: NodePorts | None = None
+
+    def free(self) -> Size:
+        """Return the CPU, memory and disk that are not in use."""
+        return size_of(self.have).less(Size(self.cpu, self.memory_mb, self.disk_mb))
 
     def ports(self) -> NodePorts:
         """Return the node's current port usage. Assigning ports updates it."""

@@ -7,7 +7,7 @@ allocations. Ports are checked only on the chosen node; if they are in use, the 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 
 import msgspec
 
@@ -15,9 +15,11 @@ from nomadpy.models.allocations.allocation import Allocation, AllocationMetric, 
 from nomadpy.models.cluster.operator import GPU_AWARE, SchedulerConfiguration
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.resources import Resources
+from nomadpy.models.scheduling.precedence import KEPT_ROOM
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.capacity.errors import GrantError
 from nomadpy.scheduler.capacity.fit import Amount
+from nomadpy.scheduler.capacity.kept_room import KeptRoom, KeptRooms
 from nomadpy.scheduler.capacity.reservations import Reservations, owner_of, size_of
 from nomadpy.scheduler.placement.cluster import Cluster, NodeState
 from nomadpy.scheduler.placement.distinct import DistinctRules, SpreadScore
@@ -68,8 +70,12 @@ class GroupPlacer:
         index: int = 0,
         claims: GroupClaims | None = None,
         lane: Lane | None = None,
+        kept_rooms: Callable[[], KeptRooms] = dict,
     ) -> None:
-        """index: the index of the allocations to place, for per_alloc. claims: the group's volume claims in this pass."""
+        """index: the index of the allocations to place, for per_alloc. claims: the group's volume claims in this pass.
+
+        kept_rooms: returns the capacity to leave to other jobs. It is called only if a node has room.
+        """
         self._cluster = cluster
         self._job = job
         self._group = group
@@ -82,7 +88,6 @@ class GroupPlacer:
         self.volumes = VolumeRules(cluster.snapshot, job, group, index, self._claims)
         self._sticky = sticky(group)
         self._reservations = Reservations(cluster.snapshot)
-        self._rules = self._distincts or bool(self.volumes) or bool(self._reservations.by_node)
         for node, name in cluster.job_allocs.values():
             self._distinct.count(node, name, 1)
             self._spread.count(node, name, 1)
@@ -104,6 +109,11 @@ class GroupPlacer:
             # In so small a lane, the instances of the service would share nodes.
             request = msgspec.structs.replace(request, lane=None)
             known = node_ranking(cluster.view, request)
+        self._kept = kept_rooms() if known.order.keys else {}
+        self._rules = bool(
+            self._distincts or self.volumes or self._reservations.by_node or self._kept
+        )
+        self.feasible = known.feasible
         self._packing = request.score_in_lane
         self._requirements = request
         self.feasibility = known.feasibility.copy()
@@ -340,7 +350,24 @@ class GroupPlacer:
             problem = self._reservations.problem(
                 state.node.id, state.have, state.wanted(), owner, requested
             )
-        return problem or (self.volumes.problem(state) if self.volumes else "")
+        problem = problem or (self.volumes.problem(state) if self.volumes else "")
+        if (
+            not problem
+            and (kept := self._kept.get(state.node.id))
+            and self._takes_from(kept, state)
+        ):
+            return KEPT_ROOM
+        return problem
+
+    def _takes_from(self, kept: KeptRoom, state: NodeState) -> bool:
+        """Whether an allocation would fit on the node, but only by using what is kept for other jobs."""
+        if self.ask.shortage(state):
+            return False
+        if (kept.has_cores and self.ask.cores) or (kept.has_devices and self.ask.devices):
+            return True
+        if 0 < state.have.max_allocs <= state.count + kept.allocs:
+            return True
+        return not state.free().less(kept.size).covers(size_of(self.ask.amount(state.have)))
 
     def _select_best(self) -> Choice | None:
         while True:

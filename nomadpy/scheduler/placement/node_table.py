@@ -29,6 +29,7 @@ from nomadpy.scheduler.capacity.cores import count as count_cores
 from nomadpy.scheduler.capacity.devices import WHOLE, DeviceKey
 from nomadpy.scheduler.capacity.devices import count as count_devices
 from nomadpy.scheduler.capacity.fit import Amount, Capacity, capacity, first_shortage, usage
+from nomadpy.scheduler.capacity.kept_room import KeptRooms
 from nomadpy.scheduler.capacity.plan_fit import NodePlan, node_plan_fits
 from nomadpy.scheduler.capacity.readiness import not_ready
 from nomadpy.scheduler.placement.feasibility import ready_nodes
@@ -156,6 +157,8 @@ class NodeTable:
 
     def __init__(self) -> None:
         self._feed: collections.deque[tuple[int, list[Change]]] = collections.deque()
+        self.kept_rooms: dict[tuple[str, ...], KeptRooms] = {}
+        """The claims of waiting evaluations, by their IDs. They are shared within one batch of evaluations."""
         self._seen_index = -1
         self._gap = -1  # the newest change that was not kept
         self._index = -1
@@ -192,6 +195,8 @@ class NodeTable:
         index = snapshot.index
         if index < self._index:
             return False
+        if index > self._index:
+            self.kept_rooms.clear()
         seen_index, gap = max(self._index, self._seen_index), self._gap
         rebuild = gap > self._index or (
             seen_index < index and seen_index < snapshot.table_index(*_FOLLOWED)
@@ -323,6 +328,7 @@ class NodeTable:
     def forget_assumed(self) -> None:
         """Discard all assumed changes."""
         self._overrides.clear()
+        self.kept_rooms.clear()
         for before, after in reversed(self._assumed):
             self._count(after, before)
         self._assumed.clear()

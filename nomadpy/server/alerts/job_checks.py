@@ -38,9 +38,9 @@ _LATE_NS = 5 * MINUTE
 
 def health(facts: Facts) -> Results:
     """Report the recorded job health. A parent job speaks for its runs."""
-    for record in values(facts.state.rows(schema.JOB_HEALTH)):
+    for record in select(facts.state.rows(schema.JOB_HEALTH), "top_level", True):
         state, reason = record.health.state, record.health.reason
-        if record.parent_id or (state not in states.UNHEALTHY and state != states.DEPLOYING):
+        if state not in states.UNHEALTHY and state != states.DEPLOYING:
             continue
         job = facts.state.job(record.namespace, record.job_id)
         if job is None or reason.startswith("certificate for "):  # That has its own alert.

@@ -17,6 +17,7 @@ from nomadpy.models.allocations.terminal_status import server_terminal, stopping
 from nomadpy.models.jobs.job import Job, find_group
 from nomadpy.models.scheduling.deployment import Deployment, DeploymentState
 from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.precedence import AWAITS_RUNS
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE, DEPLOYMENT_WAITING
 from nomadpy.server.deployments.progress import (
     grouped,
@@ -116,7 +117,14 @@ def _placement_failure(snapshot: Snapshot, deployment: Deployment, group: str) -
     stranded = stranded_volume(
         snapshot, snapshot.job(newest.namespace, newest.job_id), newest, group
     )
-    return stranded or f"no node fits: {no_room_text((newest.failed_tg_allocs or {})[group])}"
+    return stranded or unplaced_text(newest, group)
+
+
+def unplaced_text(evaluation: Evaluation, group: str) -> str:
+    """Return why a blocked evaluation could not place a group."""
+    if evaluation.status_description == AWAITS_RUNS:
+        return AWAITS_RUNS
+    return f"no node fits: {no_room_text((evaluation.failed_tg_allocs or {})[group])}"
 
 
 def stranded_volume(snapshot: Snapshot, job: Job | None, evaluation: Evaluation, group: str) -> str:

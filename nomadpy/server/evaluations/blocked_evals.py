@@ -13,7 +13,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.precedence import has_yielded
 from nomadpy.scheduler.offers.job_share import held_back
+from nomadpy.server.evaluations.waiting_lines import WaitingLines
 
 MAX_CLASSES = 100_000
 
@@ -29,6 +31,10 @@ class BlockedEvals:
         self._gained_any = 0
         # quota -> index at which it last gained capacity
         self._freed: dict[str, int] = {}
+        self.lines = WaitingLines()
+        # Whether an evaluation may have yielded to other work, and the index at which some last stopped waiting.
+        self._has_yielded = False
+        self._claim_ended = 0
 
     def set_enabled(self, enabled: bool) -> None:
         """Turning it off drops all evaluations."""
@@ -37,14 +43,20 @@ class BlockedEvals:
             self._by_job.clear()
             self._gained.clear()
             self._freed.clear()
+            self.lines.clear()
+            self._claim_ended = 0
             self._gained_any = 0
 
     def block(self, evaluation: Evaluation) -> Evaluation | None:
         """Block an evaluation. Returns it immediately if capacity appeared after its snapshot."""
         if not self.enabled:
             return None
+        if evaluation.id in self.lines.parked:
+            self.untrack(evaluation.namespace, evaluation.job_id)
+            return None
         if self._missed(evaluation):
             return evaluation
+        self._has_yielded = self._has_yielded or has_yielded(evaluation)
         self._by_job[(evaluation.namespace, evaluation.job_id)] = evaluation
         return None
 
@@ -123,6 +135,14 @@ class BlockedEvals:
         """Evaluations that left resources to frameworks, which may have declined them since."""
         return self._pop_matching(held_back)
 
+    def unblock_yielded(self, index: int = 0) -> list[Evaluation]:
+        """Return the evaluations that yielded to other work. index: when some of that stopped waiting, if it did."""
+        self._claim_ended = max(self._claim_ended, index)
+        if not self._has_yielded:
+            return []
+        self._has_yielded = False
+        return self._pop_matching(has_yielded)
+
     def _pop_matching(self, chosen: Callable[[Evaluation], bool]) -> list[Evaluation]:
         unblocked = [evaluation for evaluation in self._by_job.values() if chosen(evaluation)]
         for evaluation in unblocked:
@@ -130,24 +150,26 @@ class BlockedEvals:
         return unblocked
 
     def __len__(self) -> int:
-        return len(self._by_job)
+        return len(self._by_job) + len(self.lines.parked)
 
     def evaluations(self) -> list[Evaluation]:
         """All blocked evaluations."""
-        return list(self._by_job.values())
+        return [*self._by_job.values(), *self.lines.parked.values()]
 
     @property
     def escaped(self) -> int:
         """The number of evaluations that any node could unblock, regardless of class."""
-        return sum(e.escaped_computed_class for e in self._by_job.values())
+        return sum(e.escaped_computed_class for e in self.evaluations())
 
     @property
     def limited(self) -> int:
         """The number of evaluations blocked on a quota."""
-        return sum(bool(e.quota_limit_reached) for e in self._by_job.values())
+        return sum(bool(e.quota_limit_reached) for e in self.evaluations())
 
     def _missed(self, evaluation: Evaluation) -> bool:
         if self._gained_any > evaluation.snapshot_index:
+            return True
+        if self._claim_ended > evaluation.snapshot_index and has_yielded(evaluation):
             return True
         if self._freed.get(evaluation.quota_limit_reached, 0) > evaluation.snapshot_index:
             return True

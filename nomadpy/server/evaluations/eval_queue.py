@@ -16,6 +16,7 @@ from nomadpy.models.csi.plugin import plugin_blocks, plugin_health
 from nomadpy.models.nodes.host_volume import READY
 from nomadpy.models.nodes.node import Node, pressure_of
 from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.precedence import waiting_place
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
@@ -73,6 +74,8 @@ class EvalQueue(Duty):
             self._route_evaluation(evaluation)
         for evaluation in self._quota_waits.restore(snapshot):
             self._enqueue(evaluation)
+        # The previous leader may have unblocked evaluations without living to schedule them.
+        self._wake_all(snapshot.index)
 
     def stop(self) -> None:
         """Empty both queues."""
@@ -120,6 +123,11 @@ class EvalQueue(Duty):
                 self.broker.forget(change.key)
                 self.blocked.ended(before)
                 self.job_waits.ended(before)
+                for evaluation in self.blocked.lines.leave(before.id):
+                    self._enqueue(evaluation)
+            if before and waiting_place(before) and not (after and waiting_place(after)):
+                for evaluation in self.blocked.unblock_yielded(index):
+                    self._enqueue(evaluation)
         elif change.table == "allocs":
             self._alloc_changed(before, after, index)
         elif change.table == "nodes":
@@ -143,11 +151,17 @@ class EvalQueue(Duty):
             row = after or before
             self.blocked.untrack(row.namespace, row.id)
             self.job_waits.forget(row.namespace, row.id)
+            for eval_id in self._core.snapshot().rows(EVALS).members("blocked_job", change.key):
+                for evaluation in self.blocked.lines.leave(eval_id):
+                    self._enqueue(evaluation)
             if after is None and any(plugin_blocks(row)):
                 # Its plugin may no longer need a controller.
                 self._wake_all(index)
 
     def _route_evaluation(self, evaluation: Evaluation) -> None:
+        if evaluation.type == "batch" and not self._is_restoring:
+            for released in self.blocked.lines.note(evaluation, self._core.snapshot()):
+                self._enqueue(released)
         if evaluation.status == "pending":
             self._enqueue(evaluation)
         elif evaluation.status == "blocked":
@@ -276,10 +290,10 @@ class EvalQueue(Duty):
                 self._enqueue(evaluation)
 
     async def _retry_blocked(self) -> None:
-        """Periodically retry the evaluations that lost too many plan races."""
+        """Periodically retry the evaluations that lost too many plan races, or that yielded to work whose claim can lapse."""
         while True:
             await asyncio.sleep(RETRY_BLOCKED_S)
-            for evaluation in self.blocked.unblock_failed():
+            for evaluation in self.blocked.unblock_failed() + self.blocked.unblock_yielded():
                 self._enqueue(evaluation)
             if self.broker.take_overflow():
                 for evaluation in self._core.snapshot().live(EVALS):

@@ -15,7 +15,7 @@ from nomadpy.models.jobs.dependency_wait import SHOWN
 from nomadpy.models.jobs.job import Job, TaskGroup, done_indexes
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.scheduler.reconcile.updates import same_version
-from nomadpy.server.deployments.waits import no_room_text
+from nomadpy.server.deployments.waits import unplaced_text
 from nomadpy.server.health.allocations import WAITING_FOR_PORT, Condition, Inspector
 
 _EVERY_NODE = ("system", "sysbatch")
@@ -168,9 +168,8 @@ def _unplaced(
     job: Job, group: TaskGroup, allocs: Sequence[Allocation], placement: Placement
 ) -> tuple[str, Cause] | None:
     for evaluation in placement.blocked:
-        metrics = (evaluation.failed_tg_allocs or {}).get(group.name)
-        if metrics is not None:
-            text = f"{_displaced(job, allocs)}no node fits: {no_room_text(metrics)}"
+        if group.name in (evaluation.failed_tg_allocs or ()):
+            text = _displaced(job, allocs) + unplaced_text(evaluation, group.name)
             return states.BLOCKED, Cause(placement.stranded or text, evaluation.create_time)
         waits = [wait for wait in evaluation.waits_for or () if wait.group in ("", group.name)]
         if any(wait.condition == "place" for wait in waits):

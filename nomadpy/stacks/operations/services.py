@@ -19,6 +19,7 @@ from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.jobs.job import Job, JobListStub, TaskGroup
 from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY
 from nomadpy.models.nodes.host_volume import index_of
+from nomadpy.models.scheduling.precedence import AWAITS_RUNS
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.printable import one_line
@@ -189,7 +190,7 @@ def _wait_until_ready(client: Client, job: Job) -> str:
         if elapsed_ns > _QUIET_NS:
             health = read_health(client, job.id, job.namespace)
             reason = health.reason if health else "its job was removed"
-            if not allocs and elapsed_ns > _PLACEMENT_NS:
+            if not allocs and elapsed_ns > _PLACEMENT_NS and reason != AWAITS_RUNS:
                 break
             if reason and reason != reported:
                 client.warn(one_line(f"Waiting for the container: {reason}"))

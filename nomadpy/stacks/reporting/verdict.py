@@ -9,6 +9,7 @@ from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.allocations.task_failure import last_failure
 from nomadpy.models.jobs import health as states
 from nomadpy.models.jobs.health import JobHealth
+from nomadpy.models.scheduling.precedence import AWAITS_RUNS, PATIENCE_S
 from nomadpy.runtime.units import SECOND
 
 RECOVERY_S = 90
@@ -37,6 +38,8 @@ class HealthWatch:
             return "wait" if is_on_probation else "works"
         if health.state in (states.SUCCEEDED, states.STOPPED):
             return "works"
+        if AWAITS_RUNS in health.reason and elapsed_s < PATIENCE_S:
+            return "wait"
         if health.state == states.DEGRADED and not health.task:
             return "wait" if is_on_probation else "warn"
         if health.state == states.FAILED or crashes >= _MAX_CRASHES:

@@ -49,7 +49,7 @@ class OrderSpec(NamedTuple):
     """A secondary sort order. Each row must have a unique position in it."""
 
     place: Callable[[Any], Any]
-    """Returns a row's sort key."""
+    """Returns a row's sort key as a tuple, or None to leave the row out of the order."""
     key: Callable[[Any], Any]
     """Returns the row key for a sort key."""
 
@@ -270,7 +270,7 @@ class Table(Generic[K, V]):
     def places(self, order: str) -> SortedKeys[Any]:
         """All sort keys of a secondary order."""
         sort_key = self.spec.orders[order].place
-        return self._orders[order].places(lambda: map(sort_key, self._rows.values()))
+        return self._orders[order].places(lambda: filter(None, map(sort_key, self._rows.values())))
 
     def items(self) -> Iterator[tuple[K, V]]:
         """All keys and rows, unsorted."""
@@ -371,12 +371,13 @@ class TableWriter(Generic[K, V]):
             self._update_multi_indexes(key, before, row)
         for name, order in self.spec.orders.items():
             sort_key = order.place(row)
-            if before is not None:
-                old_key = order.place(before)
-                if old_key == sort_key:
-                    continue
+            old_key = None if before is None else order.place(before)
+            if old_key == sort_key:
+                continue
+            if old_key is not None:
                 _toggle(self._moved[name], old_key, present=False)
-            _toggle(self._moved[name], sort_key, present=True)
+            if sort_key is not None:
+                _toggle(self._moved[name], sort_key, present=True)
         if before is None:
             self._mark(key, present=True)
         if self.spec.sums is not None:
@@ -391,7 +392,7 @@ class TableWriter(Generic[K, V]):
             for key, row in rows.items():
                 self._update_multi_indexes(key, None, row)
         for name, order in self.spec.orders.items():
-            for sort_key in map(order.place, rows.values()):
+            for sort_key in filter(None, map(order.place, rows.values())):
                 _toggle(self._moved[name], sort_key, present=True)
         if self.spec.sums is not None:
             for group, amounts, count in _by_kind(self.spec.sums, rows.values()):
@@ -415,7 +416,8 @@ class TableWriter(Generic[K, V]):
         if self.spec.multi_indexes:
             self._update_multi_indexes(key, before, None)
         for name, order in self.spec.orders.items():
-            _toggle(self._moved[name], order.place(before), present=False)
+            if (sort_key := order.place(before)) is not None:
+                _toggle(self._moved[name], sort_key, present=False)
         self._mark(key, present=False)
         if self.spec.sums is not None:
             self._move_sums(self.spec.sums, before, None)

@@ -219,7 +219,7 @@ async def test_writing_quotas_and_namespaces_requires_permission() -> None:
                 await operator.world.call(method, with_token)
 
 
-async def test_only_jobs_that_fit_the_quota_are_unblocked() -> None:
+async def test_freed_quota_unblocks_only_the_first_few_jobs() -> None:
     async with running() as world:
         node = await world.node()
         await limit(world, cpu=100)
@@ -236,7 +236,8 @@ async def test_only_jobs_that_fit_the_quota_are_unblocked() -> None:
             await node.report(alloc, status="complete")
             await asyncio.sleep(2)
             decided = [e for e in world.state.evals() if e.modify_index > before]
-            assert len(decided) == 1
+            # The one that fits, and the next two in its line.
+            assert len(decided) == 3
 
 
 async def test_unused_quota_passes_to_the_next_blocked_job() -> None:

@@ -1,0 +1,20 @@
+"""The capacity on one node that batch jobs must leave to waiting work. placement/waiting_work.py decides how much."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from nomadpy.models.frameworks.framework import ZERO, Size
+
+
+class KeptRoom(NamedTuple):
+    """The total size and number of the waiting allocations, and whether they need cores or devices."""
+
+    size: Size = ZERO
+    allocs: int = 0
+    has_cores: bool = False
+    has_devices: bool = False
+
+
+KeptRooms = dict[str, KeptRoom]
+"""By node ID."""
