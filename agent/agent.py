@@ -44,6 +44,9 @@ from nomadpy.agent.orphans.volume_guard import wait_for_stale_writers
 from nomadpy.agent.protection.guard import MemoryGuard
 from nomadpy.agent.proxy.listen_addresses import peer_attribute
 from nomadpy.agent.rpc_registry import AfterRestore, UntilStop
+from nomadpy.agent.run_files.hook import RunFilesHook
+from nomadpy.agent.run_files.results import ResultCollector
+from nomadpy.agent.run_files.store import RunFileStore
 from nomadpy.agent.runner.alloc_runner import AllocRunner
 from nomadpy.agent.runner.context import RunnerContext
 from nomadpy.agent.runner.observers import TaskObserver
@@ -169,6 +172,7 @@ class Agent:
             Path(config.data_dir) / "client.db", fsync=not config.destroy_on_exit
         )
         self._directories = overrides.directories or HostDirectories(Path(config.alloc_dir))
+        self._has_disk = isinstance(self._directories, HostDirectories)
         self._identity = NodeIdentity(id="", secret="")
         self._init_node(fingerprint, extensions.servers, extensions.local_addresses)
         self._init_storage(overrides.csi_host)
@@ -190,6 +194,7 @@ class Agent:
         hooks = hooks if extensions.more_hooks is None else hooks.then(extensions.more_hooks)
         self._events = NodeEvents(caller, self.credentials)
         orphans = self._orphan_sweep(hooks)
+        results = ResultCollector(self._run_files, self._state, self._directories.root)
         context = RunnerContext(
             drivers=drivers,
             directories=self._directories,
@@ -209,6 +214,7 @@ class Agent:
             before_removal=extensions.before_removal,
             image_archive=self.images.archive,
             registry_login=self.images.login,
+            results=results if self._has_disk else None,
             watchdogs=overrides.watchdogs or self._host_watchdogs(),
         )
         self._departing = context.departing
@@ -307,6 +313,7 @@ class Agent:
         self.images = NodeImages(
             self._caller, Path(config.data_dir) / "images", self._clock, self.credentials
         )
+        self._run_files = RunFileStore(self._caller, self.images, self._clock, self.credentials)
         self.backup_policy = PolicyTasks(
             self._caller,
             self.credentials,
@@ -380,6 +387,7 @@ class Agent:
             node=lambda: self.registration.node,
             clock=self._clock,
             grants=GrantsHook(self._caller, self.credentials, lambda: self.registration.node),
+            run_files=RunFilesHook(self._run_files) if self._has_disk else None,
             disk_enforced=disk_rule not in ("0", "false", "pressure"),
             disk_evict_percent=self._full_percent if disk_rule == "pressure" else 0.0,
             volumes=self.volumes.meter,
@@ -509,6 +517,7 @@ class Agent:
         """Register this node's RPC handlers."""
         self._endpoints.register(registry)
         self.images.serve(registry)
+        self._run_files.serve(registry)
         ReleaseImages(self.images, self._drivers.get("docker")).serve(registry)
         # Before the agent has restored its state, every volume looks absent and unused.
         restored = AfterRestore(registry, self.sync.restored, RESTORE_WAIT_S)

@@ -143,6 +143,8 @@ class TaskConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The access that the task has beyond the driver's settings; see nomadpy/models/access/grant.py."""
     raw_sockets: bool = False
     """Whether NET_RAW is a default capability inside `network_namespace`."""
+    has_result: bool = False
+    """Whether its stdout is part of a run's result, and so must be exact."""
 
 
 class TaskHandle(msgspec.Struct, frozen=True, kw_only=True):

@@ -9,9 +9,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
+import itertools
 import shutil
 import weakref
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
@@ -33,6 +34,8 @@ RESERVED_BYTES = 512 << 20
 """Disk space that blobs leave free."""
 SPARE_BYTES = (1 << 30, 10 << 30)
 """Copies that nobody is waiting for leave a fifth of the disk free, within these bounds."""
+STAGED_SPARE_BYTES = (1 << 30, 5 << 30)
+"""Run files leave a tenth of the disk free for images, within these bounds."""
 GRACE_S = 120.0
 """How long a blob that no server asked for is kept after its last use, such as during a copy."""
 _PARTIAL = ".part"
@@ -48,6 +51,59 @@ class _Partial(NamedTuple):
     hash: asyncio.Future[hashlib._Hash]
 
 
+class Staging:
+    """Receives files whose digests are not known in advance. None becomes a blob before `publish`.
+
+    Its methods raise ConflictError for disk errors.
+    """
+
+    def __init__(self, prefix: Path, final_path: Callable[[Blob], Path]) -> None:
+        self._prefix = prefix
+        self._final_path = final_path
+        self._blobs: list[Blob] = []
+        self._hash = hashlib.sha256()
+        self._size = 0
+
+    async def write(self, data: bytes) -> None:
+        """Append to the current file."""
+        with _disk_errors():
+            await asyncio.to_thread(self._append, data)
+
+    def end_file(self) -> Blob:
+        """Finish the current file, and start the next."""
+        blob = Blob(digest=f"sha256:{self._hash.hexdigest()}", size=self._size)
+        self._blobs.append(blob)
+        self._hash = hashlib.sha256()
+        self._size = 0
+        return blob
+
+    async def publish(self) -> list[Blob]:
+        """Move the finished files into the store, and return the distinct blobs. An empty file has none."""
+        parts = {blob: self._part(number) for number, blob in enumerate(self._blobs) if blob.size}
+        with _disk_errors():
+            # Syncing can take longer than an unused blob is kept.
+            for part in parts.values():
+                await asyncio.to_thread(sync_path, part)
+            for blob, part in parts.items():
+                await asyncio.to_thread(_publish, part, self._final_path(blob))
+        return list(parts)
+
+    def discard(self) -> None:
+        """Remove what was not published. Blocks."""
+        for number in range(len(self._blobs) + 1):
+            with contextlib.suppress(OSError):  # Garbage collection tries again.
+                self._part(number).unlink()
+
+    def _part(self, number: int) -> Path:
+        return self._prefix.with_suffix(f".{number}{_PARTIAL}")
+
+    def _append(self, data: bytes) -> None:
+        _require_room_for_run_files(self._prefix.parents[1], len(data))
+        _write(self._part(len(self._blobs)), self._size, data, len(data))
+        self._hash.update(data)
+        self._size += len(data)
+
+
 class BlobStore:
     """Creates its directory on the first write."""
 
@@ -58,6 +114,25 @@ class BlobStore:
         self._partials: dict[Path, _Partial] = {}
         self._used_s: dict[Path, float] = {}
         self._locks: weakref.WeakValueDictionary[Path, asyncio.Lock] = weakref.WeakValueDictionary()
+        self._stagings: set[Path] = set()
+        self._staging_numbers = itertools.count()
+
+    @contextlib.asynccontextmanager
+    async def staging(self, namespace: str) -> AsyncIterator[Staging]:
+        """Receive run files. What is not published by the end of the block is removed."""
+        prefix = self._directory(namespace) / f"staged-{next(self._staging_numbers)}"
+        staging = Staging(prefix, lambda blob: self._touch(namespace, blob))
+        self._stagings.add(prefix)
+        try:
+            yield staging
+        finally:
+            self._stagings.discard(prefix)
+            await asyncio.to_thread(staging.discard)
+
+    async def require_room_for_run_files(self, needed_bytes: int) -> None:
+        """Raise ConflictError if they would take the space that is kept for images."""
+        with _disk_errors():
+            await asyncio.to_thread(_require_room_for_run_files, self.root, needed_bytes)
 
     def offset(self, namespace: str, blob: Blob) -> int:
         """Return how many bytes of a blob are stored, and postpone its removal."""
@@ -157,16 +232,21 @@ class BlobStore:
 
     async def collect(self, retained: Mapping[str, Iterable[str]]) -> None:
         """Remove the files that are neither retained nor recently used. Raises OSError."""
-        kept = {self.path(name, digest) for name, digests in retained.items() for digest in digests}
-        for file in await self.files():
+        files = await self.files()
+        # A node can have tens of thousands of run files.
+        kept = await asyncio.to_thread(self._paths, retained)
+        for file in await asyncio.to_thread(lambda: sorted(set(files) - kept)):
             path = file.with_name(file.name.partition(".")[0])
             idle_s = self._clock.monotonic() - self._used_s.get(path, self._started_s)
-            is_wanted = path in kept and (file == path or file in self._partials)
+            is_wanted = path in self._stagings or (path in kept and file in self._partials)
             if not is_wanted and idle_s > GRACE_S:
                 self._partials.pop(file, None)
                 await asyncio.to_thread(file.unlink, missing_ok=True)
         oldest_s = self._clock.monotonic() - GRACE_S
         self._used_s = {path: used_s for path, used_s in self._used_s.items() if used_s >= oldest_s}
+
+    def _paths(self, digests: Mapping[str, Iterable[str]]) -> set[Path]:
+        return {self.path(name, digest) for name in digests for digest in digests[name]}
 
     def _touch(self, namespace: str, blob: Blob) -> Path:
         path = self.path(namespace, blob.digest)
@@ -175,9 +255,33 @@ class BlobStore:
 
     def path(self, namespace: str, digest: str) -> Path:
         """Return where a complete blob is stored. Raises InvalidRequestError."""
-        if not DIGEST.fullmatch(digest) or not namespace.replace("-", "a").isalnum():
+        if not DIGEST.fullmatch(digest):
             raise InvalidRequestError("invalid namespace or digest")
-        return self.root / namespace / digest.removeprefix("sha256:")
+        return self._directory(namespace) / digest.removeprefix("sha256:")
+
+    def _directory(self, namespace: str) -> Path:
+        if not namespace.replace("-", "a").isalnum():
+            raise InvalidRequestError("invalid namespace or digest")
+        return self.root / namespace
+
+
+@contextlib.contextmanager
+def _disk_errors() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        reason = error.strerror or str(error)
+        raise ConflictError(f"failed to store a file: {reason}", status=507) from error
+
+
+def _require_room_for_run_files(root: Path, needed_bytes: int) -> None:
+    disk = shutil.disk_usage(next(path for path in (root, *root.parents) if path.is_dir()))
+    least, most = STAGED_SPARE_BYTES
+    reserved_bytes = min(max(disk.total // 10, least), most)
+    if disk.free - needed_bytes < reserved_bytes:
+        raise OSError(
+            f"the node would have less than {reserved_bytes >> 20} MiB of free disk space"
+        )
 
 
 def _partial_path(path: Path, blob: Blob) -> Path:

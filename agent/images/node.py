@@ -1,4 +1,4 @@
-"""Receive, serve, fetch and collect this node's image blobs.
+"""Receive, serve, fetch and collect this node's blobs, which hold images and run files.
 
 Clients have no RPC port, so a server relays each transfer between two of them over their mutual TLS connections.
 """
@@ -9,7 +9,8 @@ import asyncio
 import json
 import re
 import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -17,7 +18,7 @@ import msgspec
 
 from nomadpy.agent.endpoints import Registry
 from nomadpy.agent.images.archive import load_archive
-from nomadpy.agent.images.blobs import BlobStore
+from nomadpy.agent.images.blobs import BlobStore, Staging
 from nomadpy.models.calls.images import (
     BlobRequest,
     ImageBackupRequest,
@@ -124,39 +125,18 @@ class NodeImages:
 
     async def sync(self, sources: ImageSources) -> SyncResult:
         """Fetch an image's missing blobs from peers, for about SYNC_S. Raises InvalidRequestError for an invalid image."""
-        image, deadline_s = sources.image, self._clock.monotonic() + SYNC_S
-        missing, problem = [], ""
-        now_s = self._clock.monotonic()
-        self._avoided = {peer: end_s for peer, end_s in self._avoided.items() if end_s > now_s}
-        # Listing the absent blobs also protects the others from collection.
-        absent = [blob for blob in dict.fromkeys(image.blobs) if not self._has(image, blob)]
+        image = sources.image
+        absent = self.absent(image.namespace, image.blobs)
         if absent and image.origin and not sources.restore:
             try:
                 await self.blobs.require_spare(sum(blob.size for blob in absent))
             except ConflictError as error:
                 return SyncResult(missing=[blob.digest for blob in absent], problem=error.message)
-        for blob in absent:
-            for peer in sources.peers.get(blob.digest, ()):
-                if (peer, "") in self._avoided or (peer, blob.digest) in self._avoided:
-                    problem = f"a recent transfer from node {peer[:8]} failed"
-                    continue
-                try:
-                    await self._fetch(image, blob, peer, deadline_s)
-                except TimeoutError:
-                    problem = f"node {peer[:8]} stopped sending"
-                    self._avoided[peer, ""] = self._clock.monotonic() + AVOID_STALLED_S
-                except (CorruptionError, InvalidRequestError) as error:
-                    problem = f"node {peer[:8]} has a damaged copy: {error.message}"
-                    self._avoided[peer, blob.digest] = self._clock.monotonic() + AVOID_DAMAGED_S
-                    await self.blobs.discard_partial(image.namespace, blob)
-                except NomadError as error:
-                    problem = f"fetching from node {peer[:8]}: {error.message}"
-                else:
-                    if not self._has(image, blob):
-                        return SyncResult(busy=True)
-                    break
-            else:
-                missing.append(blob.digest)
+        fetched = await self.fetch(image.namespace, absent, sources.peers)
+        if fetched.busy:
+            return fetched
+        missing = fetched.missing
+        problem = fetched.problem
         if missing and sources.restore and (backups := self.backups()) is not None:
             self._written.set()
             restored = await backups.restore(image)
@@ -168,6 +148,49 @@ class NodeImages:
         config = await self._checked_config(image)
         platform = f"{config.os or 'linux'}/{config.architecture}"
         return SyncResult(platform=platform if _PLATFORM.fullmatch(platform) else "")
+
+    def absent(self, namespace: str, blobs: Iterable[Blob]) -> list[Blob]:
+        """Return the blobs that this node lacks, and protect the others from collection."""
+        distinct = dict.fromkeys(blobs)
+        return [blob for blob in distinct if self.blobs.offset(namespace, blob) != blob.size]
+
+    async def fetch(
+        self, namespace: str, blobs: Iterable[Blob], peers: Mapping[str, Sequence[str]]
+    ) -> SyncResult:
+        """Fetch blobs for about SYNC_S. peers: by digest, the nodes to try in order."""
+        now_s = self._clock.monotonic()
+        deadline_s = now_s + SYNC_S
+        self._avoided = {peer: end_s for peer, end_s in self._avoided.items() if end_s > now_s}
+        missing = []
+        problem = ""
+        for blob in blobs:
+            for peer in peers.get(blob.digest, ()):
+                if (peer, "") in self._avoided or (peer, blob.digest) in self._avoided:
+                    problem = f"a recent transfer from node {peer[:8]} failed"
+                    continue
+                try:
+                    await self._fetch(namespace, blob, peer, deadline_s)
+                except TimeoutError:
+                    problem = f"node {peer[:8]} stopped sending"
+                    self._avoided[peer, ""] = self._clock.monotonic() + AVOID_STALLED_S
+                except (CorruptionError, InvalidRequestError) as error:
+                    problem = f"node {peer[:8]} has a damaged copy: {error.message}"
+                    self._avoided[peer, blob.digest] = self._clock.monotonic() + AVOID_DAMAGED_S
+                    await self.blobs.discard_partial(namespace, blob)
+                except NomadError as error:
+                    problem = f"fetching from node {peer[:8]}: {error.message}"
+                else:
+                    if self.absent(namespace, [blob]):
+                        return SyncResult(busy=True)
+                    break
+            else:
+                missing.append(blob.digest)
+        return SyncResult(missing=missing, problem=problem)
+
+    def staging(self, namespace: str) -> AbstractAsyncContextManager[Staging]:
+        """Like `BlobStore.staging`, and start collecting blobs."""
+        self._written.set()
+        return self.blobs.staging(namespace)
 
     async def login(self, alloc_id: str, image: str) -> RegistryLogin:
         """Return the login that an allocation's namespace has for an image's registry. Raises NomadError."""
@@ -226,17 +249,13 @@ class NodeImages:
             node_id=node_id, secret_id=secret_id, alloc_id=alloc_id, reference=reference
         )
 
-    def _has(self, image: Image, blob: Blob) -> bool:
-        return self.blobs.offset(image.namespace, blob) == blob.size
-
     async def append(self, namespace: str, blob: Blob, offset: int, data: bytes) -> int:
         """Like `BlobStore.append`, and start collecting blobs."""
         self._written.set()
         return await self.blobs.append(namespace, blob, offset, data)
 
-    async def _fetch(self, image: Image, blob: Blob, peer: str, deadline_s: float) -> None:
+    async def _fetch(self, namespace: str, blob: Blob, peer: str, deadline_s: float) -> None:
         """Continue a blob until it is complete or the deadline passes. Raises TimeoutError or NomadError."""
-        namespace = image.namespace
         async with self._fetching.setdefault((namespace, blob.digest), asyncio.Lock()):
             offset = self.blobs.offset(namespace, blob)
             if offset == blob.size or self._clock.monotonic() >= deadline_s:

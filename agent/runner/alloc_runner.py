@@ -14,6 +14,7 @@ from nomadpy.agent import task_env
 from nomadpy.agent.fencing.lease import AllocLease, Renew
 from nomadpy.agent.hooks.base import Handover, HookedAlloc, HookState, SetupError
 from nomadpy.agent.hooks.executor import HookWalk
+from nomadpy.agent.run_files.results import Outcome
 from nomadpy.agent.runner import events, lifecycle
 from nomadpy.agent.runner import task_messages as messages
 from nomadpy.agent.runner.alloc_cleanup import AllocCleanup
@@ -28,6 +29,7 @@ from nomadpy.models.allocations.allocation import (
     AllocNetworkStatus,
     TaskEvent,
     TaskState,
+    is_batch,
 )
 from nomadpy.models.jobs.job import TaskGroup
 from nomadpy.models.jobs.task import Task
@@ -93,6 +95,10 @@ class AllocRunner:
         self._broken = ""
         # Why the allocation was stopped as complete.
         self._completed = ""
+        # None until a batch allocation's result is stored.
+        self._outcome: Outcome | None = Outcome()
+        if context.results is not None and is_batch(record.alloc):
+            self._outcome = context.results.saved(record)
         self.still_running: list[str] = []
         self.handover = Handover()
         self.updates = ChangeNotifier()
@@ -165,10 +171,15 @@ class AllocRunner:
         """The status to report to the servers."""
         states = self.states()
         status, description = lifecycle.client_status(states)
+        is_storing = self._outcome is None and self._all_tasks_dead(states)
         if self._broken:
             status, description = "failed", self._broken
+        elif is_storing:
+            status, description = "running", "Storing outputs"
         elif self._completed and status == "complete":
             description = self._completed
+        elif self._outcome and self._outcome.error:
+            status, description = "failed", self._outcome.error
         elif self.handover.disk_loss and status in ("pending", "running"):
             description = self.handover.disk_loss
         network = self._hooks.prepared.network
@@ -183,7 +194,9 @@ class AllocRunner:
             deployment_id=self.alloc.deployment_id,
             client_status=status,
             client_description=description,
-            task_states=states,
+            # If the node is lost now, tasks that are known to have succeeded would not run again.
+            task_states=None if is_storing else states,
+            result=self._outcome.result if self._outcome else None,
             deployment_status=self._health.status or self.alloc.deployment_status,
             network_status=network.status if network else unknown,
         )
@@ -276,6 +289,7 @@ class AllocRunner:
         """
         self._destroying = True
         self.stop(no_delay=True)
+        self._changes.beat()
         await self.finished.wait()
         await self._cleanup.clean_up()
         if not self._cleanup.is_undone:
@@ -299,8 +313,10 @@ class AllocRunner:
             if self._all_tasks_dead(self.states()):
                 self.restored.set()
                 await self._cleanup.clean_up()
+                await self._store_result()
             else:
                 await self._run_lifecycle()
+                await self._store_result()
                 for runner in self.tasks.values():
                     await runner.clean_up()
                 await self._hooks.stop()
@@ -314,6 +330,26 @@ class AllocRunner:
         self.finished.set()
         self._report(self.client_update())
         await self._guarded(self._cleanup.retry(until=lambda: self._destroying))
+
+    async def _store_result(self) -> None:
+        """Store a batch allocation's outputs, and only then report that it has finished."""
+        results = self._context.results
+        if results is None or self._outcome is not None:
+            return
+
+        async def collect() -> None:
+            self._outcome = await results.collect(
+                self.alloc, lambda: self._report(self.client_update())
+            )
+            self._changes.beat()
+
+        async with asyncio.TaskGroup() as group:
+            collecting = group.create_task(collect(), name=f"result {self.alloc.id}")
+            await self._until(lambda: self._outcome is not None or self._destroying)
+            collecting.cancel()
+        if self._outcome is None:
+            self._outcome = Outcome(error="The allocation was removed before its result was stored")
+        self._report(self.client_update())
 
     async def _guarded(self, work: Coroutine[None, None, None]) -> None:
         try:
@@ -412,8 +448,8 @@ class AllocRunner:
 
     def fence(self, reason: str) -> None:
         """Stop all tasks without delays or poststop tasks. Unfinished batch work fails, so that it is rescheduled."""
-        is_batch = self.alloc.job is not None and self.alloc.job.type == "batch"
-        failed = self._stop.failed if self._stop else is_batch
+        is_rescheduled = self.alloc.job is not None and self.alloc.job.type == "batch"
+        failed = self._stop.failed if self._stop else is_rescheduled
         self._completed = reason
         self._stop = messages.Kill(reason=reason, no_delay=True, failed=failed)
         self._changes.beat()
@@ -423,8 +459,10 @@ class AllocRunner:
         while True:
             upcoming = self._changes.upcoming
             states = self.states()
-            self._report(self.client_update())
-            if self._all_tasks_dead(states):
+            are_dead = self._all_tasks_dead(states)
+            if not are_dead or self._outcome is not None:
+                self._report(self.client_update())
+            if are_dead:
                 return
             self._decide_end(states)
             self._start_due_tasks(states)

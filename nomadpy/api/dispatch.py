@@ -21,6 +21,7 @@ from nomadpy.api.listener.request_parser import (
     split_write,
 )
 from nomadpy.api.messages import Reply, Request, to_aiohttp
+from nomadpy.api.multipart import is_form
 from nomadpy.api.request import IDEMPOTENCY
 from nomadpy.api.response import compressed
 from nomadpy.api.routing import Found, Router
@@ -79,7 +80,7 @@ class Entry:
         target, headers = self._target(line), read_headers(fields)
         if target is None or headers is None or "Origin" in headers:
             return None
-        if len(body) > self.api.config.max_body_bytes:
+        if len(body) > self.api.config.max_body_bytes or is_form(headers):
             return None
         url, names, handler = target
         return WholeRequest(_method(line), url, headers, names, body=body, remote=remote), handler

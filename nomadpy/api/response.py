@@ -23,7 +23,7 @@ JSON = "application/json"
 PATIENCE_S = 60.0
 
 _GZIP = re.compile(r"gzip(?![ \t]*;[ \t]*q=0(?:\.0*)?[ \t]*(?:,|$))", re.IGNORECASE)
-_UNTRUSTED = {
+UNTRUSTED_HEADERS = {
     # Task output is served from the agent's origin, so browsers must not sniff or execute it.
     "X-Content-Type-Options": "nosniff",
     "X-XSS-Protection": "1; mode=block",
@@ -132,7 +132,7 @@ async def _begin(
 ) -> web.StreamResponse:
     response = web.StreamResponse(headers={"Vary": "Accept-Encoding"})
     if content_type is None:
-        response.headers.update(_UNTRUSTED)
+        response.headers.update(UNTRUSTED_HEADERS)
         content_type = sniffed(start)
     response.headers["Content-Type"] = content_type
     await response.prepare(request)

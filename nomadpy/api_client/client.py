@@ -262,11 +262,11 @@ class Client:
 
     @contextmanager
     def stream(
-        self, path: str, query: Query | None = None, *, doing: str
+        self, path: str, query: Query | None = None, *, doing: str, timeout_s: float | None = None
     ) -> Iterator[Iterator[bytes]]:
         """Stream the body of a GET over a dedicated connection."""
         self._pin_if_needed(path, query, None)
-        connection = self._open(timeout_s=None)
+        connection = self._open(timeout_s=timeout_s)
         try:
             connection.request("GET", self._target(path, query), headers=self._headers())
             response = connection.getresponse()
@@ -275,6 +275,33 @@ class Client:
                     Response(response.status, _lower(response), response.read()), doing
                 )
             yield iter(lambda: response.read1(65536), b"")
+        except (OSError, http.client.HTTPException) as error:
+            raise self._unreachable(error) from error
+        finally:
+            connection.close()
+
+    def upload(
+        self, path: str, chunks: Iterable[bytes], query: Query, headers: dict[str, str]
+    ) -> Response:
+        """Like `raw`, for a POST whose body is streamed over a dedicated connection."""
+        if self.settings.context:
+            _announce(self.settings.context)
+        self._pin_if_needed(path, query, None)
+        connection = self._open(timeout_s=self._read_timeout_s)
+        try:
+            if self._can_fail_over() and not self.settings.ssh:
+                _detect_dead_host(connection.sock, int(headers["Content-Length"]))
+            try:
+                connection.request(
+                    "POST", self._target(path, query), chunks, self._headers() | headers
+                )
+            except OSError as error:
+                # An agent that rejects a request stops reading it, and its response has the reason.
+                if not _is_lost(error):
+                    raise
+            response = connection.getresponse()
+            self._has_responded = True
+            return Response(response.status, _lower(response), response.read())
         except (OSError, http.client.HTTPException) as error:
             raise self._unreachable(error) from error
         finally:

@@ -117,6 +117,10 @@ class ApiError(CliError):
         return self.code < 500
 
 
+class LocalFileError(CliError):
+    """A file on this machine cannot be read or written, so retrying the request would not help."""
+
+
 class UsageError(CliError):
     """The flags or arguments are invalid."""
 

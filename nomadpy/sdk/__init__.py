@@ -10,6 +10,7 @@ from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.event import Event
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.run import Run
 from nomadpy.models.jobs.task import Task
 from nomadpy.runtime.errors import (
     ConflictError,
@@ -30,12 +31,14 @@ from nomadpy.sdk._errors import (
     JobFailedError,
     LockLostError,
     NomadWarning,
+    RunFailedError,
     WaitTimeoutError,
 )
 from nomadpy.sdk._faults import Fault
 from nomadpy.sdk._job_files import load_job, validate
 from nomadpy.sdk._lock import Lock
 from nomadpy.sdk._results import KeyEdit, LogLine, Output, Plan, StackDeployment, Submission
+from nomadpy.sdk._runs import RunOptions
 
 __all__ = [
     "AllocationListStub",
@@ -62,6 +65,9 @@ __all__ = [
     "PermissionDeniedError",
     "Plan",
     "ProgressEvent",
+    "Run",
+    "RunFailedError",
+    "RunOptions",
     "StackDeployment",
     "Submission",
     "Task",

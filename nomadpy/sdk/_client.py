@@ -5,13 +5,16 @@ from __future__ import annotations
 import contextlib
 import functools
 import os
-from collections.abc import Generator, Iterator, Mapping
+from collections.abc import Generator, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, Literal, Self
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Literal, Self, Unpack
 
+from nomadpy.api_client import run_outputs
 from nomadpy.api_client.client import ANSWER_S, Settings, escaped
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.progress import Listener
+from nomadpy.api_client.progress import Listener, Meter
+from nomadpy.api_client.routes import runs
 from nomadpy.models import replies
 from nomadpy.models.access.variable import Variable, VariableMetadata
 from nomadpy.models.allocations.allocation import AllocationListStub
@@ -19,16 +22,19 @@ from nomadpy.models.event import Event
 from nomadpy.models.faults import ServiceFaultSpec
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import Job, JobListStub
+from nomadpy.models.jobs.run import SUCCEEDED, Run
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.nodes.node import NodeListStub
+from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import ConflictError, NotFoundError, ValidationError
-from nomadpy.sdk import _faults, _lock, _storage, _streams, _task_output, _waiting
+from nomadpy.sdk import _faults, _lock, _runs, _storage, _streams, _task_output, _waiting
 from nomadpy.sdk._cancellation import Deadline
 from nomadpy.sdk._constructors import Strings, nanoseconds, string_list
 from nomadpy.sdk._errors import JobFailedError, warn
 from nomadpy.sdk._job_files import flag_value, validate
 from nomadpy.sdk._results import KeyEdit, LogLine, Output, Plan, StackDeployment, Submission
+from nomadpy.sdk._runs import RunOptions
 from nomadpy.sdk._transport import Transport, decode, discover_settings
 from nomadpy.sdk._waiting import Progress, job_path
 
@@ -191,6 +197,101 @@ class Client(BaseClient):
             )
         return Submission(job_id, response.job_modify_index)
 
+    # -- runs --
+
+    def call(
+        self,
+        job_id: str,
+        *,
+        check: bool = True,
+        timeout: timedelta | None = DEFAULT_TIMEOUT,
+        **options: Unpack[RunOptions],
+    ) -> Run:
+        """Start a run of a parameterized job, and return it once it has finished. Raises like `wait_run`."""
+        job_path(job_id)
+        deadline = Deadline(timeout)
+        run = _runs.submit(self._transport, job_id, options, _runs.block_s(deadline))
+        return _runs.wait(self._transport, run, deadline, check=check)
+
+    def start_run(self, job_id: str, **options: Unpack[RunOptions]) -> Run:
+        """Upload the inputs and start a run, without waiting."""
+        job_path(job_id)
+        return _runs.submit(self._transport, job_id, options)
+
+    def map(
+        self,
+        job_id: str,
+        items: Iterable[RunOptions],
+        *,
+        max_pending: int = 100,
+        check: bool = True,
+        timeout: timedelta | None = None,
+    ) -> Generator[Run, None, None]:
+        """Start a run for each item as you iterate, and yield the finished runs in the same order.
+
+        `timeout` applies to each wait. An error, or closing the iterator, cancels the runs that are still pending.
+        """
+        job_path(job_id)
+        return _runs.map_runs(
+            self._transport, job_id, items, max_pending=max_pending, check=check, timeout=timeout
+        )
+
+    def wait_run(
+        self, run: Run | str, *, check: bool = True, timeout: timedelta | None = DEFAULT_TIMEOUT
+    ) -> Run:
+        """Return a run once it has finished. Raises WaitTimeoutError, and RunFailedError unless `check` is false."""
+        return _runs.wait(self._transport, run, Deadline(timeout), check=check)
+
+    def get_run(self, run: Run | str) -> Run:
+        """Return a run's current state."""
+        return _runs.read(self._transport, _runs.id_of(run))
+
+    def runs(self, job_id: str, *, state: str = "") -> Generator[Run, None, None]:
+        """Iterate over a job's runs, newest first, without their instances."""
+        return self._transport.pages(list[Run], f"{job_path(job_id)}/runs", state=state)
+
+    def cancel_run(self, run: Run | str) -> Run:
+        """Start to stop a run. Raises ConflictError if it has finished in another way."""
+        route = functools.partial(runs.cancel_run, run_id=_runs.id_of(run))
+        return self._transport.call(route, is_write=True)
+
+    def retry_run(self, run: Run | str) -> Run:
+        """Start a new run for the instances that did not succeed, without waiting."""
+        route = functools.partial(
+            runs.retry_run, run_id=_runs.id_of(run), key=SystemEntropy().uuid()
+        )
+        return self._transport.call(route, is_write=True)
+
+    def delete_run(self, run: Run | str) -> None:
+        """Delete a finished run and its files."""
+        route = functools.partial(runs.delete_run, run_id=_runs.id_of(run))
+        self._transport.call(route, is_write=True)
+
+    def download(self, run: Run | str, directory: str | os.PathLike[str]) -> list[Path]:
+        """Save a finished run's outputs, and return their paths. Several instances get a subdirectory each."""
+        run = _runs.read(self._transport, run)
+        with self._transport.converting_errors():
+            return run_outputs.save_outputs(self._transport.call, run, Path(directory), Meter())
+
+    def read_output(
+        self, run: Run | str, name: str, *, index: int | None = None, group: str = ""
+    ) -> bytes:
+        """Return the contents of one of a finished run's outputs."""
+        run = _runs.read(self._transport, run)
+        with self._transport.converting_errors():
+            return run_outputs.read_output(
+                self._transport.call, run, name, index=index, group=group
+            )
+
+    def read_stdout(
+        self, run: Run | str, *, index: int | None = None, group: str = "", task: str = ""
+    ) -> bytes:
+        """Return the stdout of a finished run's task, with a NomadWarning if it may have been cut or altered."""
+        run = _runs.read(self._transport, run)
+        with self._transport.converting_errors():
+            instance, selected = run_outputs.select_task(run, index=index, group=group, task=task)
+        return _runs.stdout_of(self._transport, run, instance, selected)
+
     # -- stacks --
 
     def plan_stack(
@@ -297,19 +398,18 @@ class Client(BaseClient):
 
         Raises JobFailedError, unless `check` is false and the task's exit code shows the failure.
         """
-        job_id, failure = job.job_id if isinstance(job, Submission) else job, None
-        try:
-            self.wait(job, timeout=timeout, progress=progress)
-        except JobFailedError as error:
-            if check:
-                raise
-            failure = error
-        allocs = self.allocations(job_id)
-        if isinstance(job, Submission) and allocs and allocs[-1].create_index < job.index:
-            warn(
-                f'The change to job "{job_id}" started no task, so this is the result of an earlier run. {_RUN_AGAIN}'
-            )
-        output = _task_output.finished_output(self._transport, allocs, task)
+        job_id = job.job_id if isinstance(job, Submission) else job
+        run, failure = self._finished_run(job, Deadline(timeout), progress)
+        if failure and check:
+            raise failure
+        output = _runs.recorded_output(self._transport, run, task) if run else None
+        if run is None or output is None or run.job_id == job_id:
+            allocs = self.allocations(job_id)
+            if isinstance(job, Submission) and allocs and allocs[-1].create_index < job.index:
+                warn(
+                    f'The change to job "{job_id}" started no task, so this is the result of an earlier run. {_RUN_AGAIN}'
+                )
+            output = output or _task_output.finished_output(self._transport, allocs, task)
         if output is None or (failure and not output.exit_code):
             raise failure or NotFoundError(
                 f'Job "{job_id}" has no finished task. If it is a service or was garbage collected, use logs().'
@@ -317,6 +417,26 @@ class Client(BaseClient):
         if check and output.exit_code:
             raise JobFailedError(f'The task of job "{job_id}" exited with code {output.exit_code}.')
         return output
+
+    def _finished_run(
+        self, job: Submission | str, deadline: Deadline, progress: Progress | None
+    ) -> tuple[Run | None, JobFailedError | None]:
+        """Wait for a batch job, and return its record, if the cluster has one, and its failure."""
+        transport = self._transport
+        job_id = job.job_id if isinstance(job, Submission) else job
+        job_path(job_id)
+        # A dispatched job has only one version, so its record is all there is to wait for.
+        is_dispatched = "/dispatch-" in job_id and progress is None
+        if is_dispatched and (run := _runs.find(transport, job_id, _runs.block_s(deadline))):
+            run = _runs.wait(transport, run, deadline, check=False)
+            return run, None if run.state == SUCCEEDED else _runs.failure_of(run)
+        failure = None
+        try:
+            _waiting.wait(transport, job, deadline, progress)
+        except JobFailedError as error:
+            failure = error
+        run = _runs.find(transport, job_id)
+        return run if run and run.finished else None, failure
 
     # -- reading --
 

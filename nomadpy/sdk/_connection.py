@@ -7,7 +7,7 @@ import http.client
 import socket
 
 from nomadpy.api_client.client import Client, Settings
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import ApiError, CliError, LocalFileError, UsageError
 from nomadpy.runtime import errors
 from nomadpy.sdk._cancellation import current_scope
 
@@ -41,6 +41,11 @@ class Connection(Client):
         super().__init__(settings)
         self._socket: socket.socket | None = None
 
+    @property
+    def has_connected(self) -> bool:
+        """Whether it has ever reached an agent."""
+        return self._socket is not None
+
     def set_timeout(self, timeout_s: float) -> None:
         """Set the read timeout of later requests and streams."""
         self._read_timeout_s = timeout_s
@@ -60,6 +65,8 @@ class Connection(Client):
 
     def classify(self, error: CliError) -> errors.NomadError:
         """Convert the error of the latest request."""
+        if isinstance(error, LocalFileError | UsageError):
+            return errors.ValidationError(str(error))
         if not isinstance(error, ApiError):
             return errors.ConnectionLostError(str(error))
         outcome, code = error.outcome, error.error_code

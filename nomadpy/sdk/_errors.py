@@ -7,6 +7,7 @@ import warnings
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
+from nomadpy.models.jobs.run import Run
 from nomadpy.runtime.errors import IndefiniteError, NomadError
 
 
@@ -14,6 +15,13 @@ class JobFailedError(NomadError):
     """The job was accepted, but it or its deployment failed, or it was stopped or replaced."""
 
     code = "job-failed"
+
+
+class RunFailedError(JobFailedError):
+    """A run finished without succeeding. `run` has its result."""
+
+    code = "run-failed"
+    run: Run
 
 
 class WaitTimeoutError(IndefiniteError):

@@ -61,13 +61,16 @@ def finished_output(
     exits = [event for event in events if event.type == "Terminated"]
     if not exits:
         return None
-    query = {"task": task, "origin": "start", "plain": True}
-    stdout, stderr = (
-        transport.get(f"/v1/client/fs/logs/{alloc.id}", {**query, "type": stream}).body
-        for stream in ("stdout", "stderr")
-    )
+    stdout = read_log(transport, alloc.id, task, "stdout")
+    stderr = read_log(transport, alloc.id, task, "stderr")
     last = exits[-1]
     return Output(128 + last.signal if last.signal else last.exit_code, stdout, stderr)
+
+
+def read_log(transport: Transport, alloc_id: str, task: str, stream: str) -> bytes:
+    """Return a task's whole stdout or stderr log from its node."""
+    query = {"task": task, "origin": "start", "plain": True, "type": stream}
+    return transport.get(f"/v1/client/fs/logs/{alloc_id}", query).body
 
 
 def execute(

@@ -110,6 +110,14 @@ class Transport:
                 cleanup.pop_all()
                 self._idle.append(connection)
 
+    @contextlib.contextmanager
+    def converting_errors(self) -> Iterator[None]:
+        """Convert the CliError of a block that needs no connection of its own."""
+        try:
+            yield
+        except CliError as cause:
+            raise Connection(self.settings).classify(cause) from None
+
     def _take_idle(self) -> Connection:
         if self._pid != os.getpid():
             # A forked process would read its parent's responses.
@@ -141,18 +149,25 @@ class Transport:
 
     def retry(
         self,
-        attempt: Callable[[], Response],
+        attempt: Callable[[], T],
         *,
         is_write: bool = False,
         is_idempotent: bool = True,
+        is_long: bool = False,
         within: timedelta = timedelta.max,
-    ) -> Response:
-        """Repeat a request while it fails temporarily. Once a write may have happened, every error is indefinite."""
-        deadline, in_doubt = Deadline(min(self._retry_for, within)), False
+    ) -> T:
+        """Repeat a request while it fails temporarily. Once a write may have happened, every error is indefinite.
+
+        is_long: the time for retries starts at the first failure, because one attempt can take longer.
+        """
+        limit = min(self._retry_for, within)
+        deadline = None if is_long else Deadline(limit)
+        in_doubt = False
         while True:
             try:
                 return attempt()
             except NomadError as error:
+                deadline = deadline or Deadline(limit)
                 in_doubt |= is_write and isinstance(error, IndefiniteError)
                 # An address that has never worked is probably wrong, so waiting would only delay the message.
                 may_retry = is_idempotent if in_doubt else self._has_connected
@@ -166,6 +181,20 @@ class Transport:
                 if isinstance(error, ConnectionLostError):
                     raise UnreachableError(error.message, status=error.status) from None
                 raise
+
+    def call(
+        self, route: Callable[[Connection], T], *, is_write: bool = False, wait_s: float = 0
+    ) -> T:
+        """Call an idempotent function of the API client, with retries. wait_s: how long it may block."""
+
+        def attempt() -> T:
+            with self.connection(RESPONSE_S + wait_s, reuse=True) as connection:
+                try:
+                    return route(connection)
+                finally:
+                    self._has_connected |= connection.has_connected
+
+        return self.retry(attempt, is_write=is_write, is_long=True)
 
     def get(self, path: str, query: Query | None = None) -> Response:
         """Send a GET."""

@@ -16,10 +16,14 @@ from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.runtime.errors import NotFoundError, ValidationError
 from nomadpy.runtime.printable import one_line
+from nomadpy.sdk import _runs
 from nomadpy.sdk._cancellation import Deadline
 from nomadpy.sdk._errors import JobFailedError, WaitTimeoutError
 from nomadpy.sdk._results import Submission
 from nomadpy.sdk._transport import Transport
+
+RECHECK_S = 10.0
+"""How often a wait for a run checks whether its job was replaced."""
 
 Progress = Callable[[str], object]
 _Polls = Iterator[tuple[JobHealth, bool]]
@@ -42,6 +46,7 @@ def wait(
         job = transport.read(Job, job_path(change))
         change = Submission(job.id, job.job_modify_index)
     polls = _poll_stop(transport, change) if change.is_stop else _poll_run(transport, change)
+    may_have_run = progress is None and not change.is_stop
     while True:
         try:
             health, is_done = next(polls)
@@ -57,7 +62,11 @@ def wait(
             return health
         if not deadline.remaining_s:
             raise WaitTimeoutError(f"Timed out after {deadline.timeout} waiting for {status}")
-        deadline.back_off()
+        if may_have_run:
+            run = _runs.find(transport, change.job_id, min(RECHECK_S, deadline.remaining_s))
+            may_have_run = run is not None and not run.finished
+        else:
+            deadline.back_off()
 
 
 def _poll_stop(transport: Transport, change: Submission) -> _Polls:

@@ -127,6 +127,9 @@ from nomadpy.server.peers.upgrade_timer import UpgradeTimer
 from nomadpy.server.previews.expiry import PreviewExpiry
 from nomadpy.server.reads.query import Queries
 from nomadpy.server.regions.federation import Federation
+from nomadpy.server.run_files.endpoints import RunFiles
+from nomadpy.server.run_files.keeper import RunFileKeeper
+from nomadpy.server.run_files.transfers import RunFileTransfers
 from nomadpy.server.runs.reads import RunReads
 from nomadpy.server.runs.writes import RunWrites
 from nomadpy.server.scheduling.explain import Explain
@@ -221,6 +224,8 @@ _ENDPOINTS = (
     SettingsEndpoints,
     GrantEndpoints,
     Images,
+    RunFiles,
+    RunFileTransfers,
     Joining,
     Revocations,
     VolumeOperationEndpoints,
@@ -331,6 +336,7 @@ class Server:
         self.duties.add(VolumeReconciler(self.core, self.router))
         self.duties.add(Attacher(services))
         self.duties.add(LeaseKeeper(services))
+        self.duties.add(RunFileKeeper(services))
         copier = ImageCopier(services)
         ImagePins(services, copier)
         images = ImageKeeper(self.core, self.router, copier.wanted)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -65,6 +66,7 @@ from nomadpy.agent.drivers.docker.files.seeding import Seeder
 from nomadpy.agent.drivers.docker.health import Health, health_of, was_frozen
 from nomadpy.agent.drivers.docker.image.images import Images
 from nomadpy.agent.drivers.docker.image_mounts import add_image_binds, unpack_images
+from nomadpy.agent.drivers.docker.log_fidelity import LogFidelity
 from nomadpy.agent.drivers.docker.logs import LogFollower
 from nomadpy.agent.drivers.docker.named_containers import create_named, remove_named, remove_quietly
 from nomadpy.agent.drivers.docker.network import driver_network, port_map
@@ -79,6 +81,7 @@ from nomadpy.agent.drivers.session import Put, merge
 from nomadpy.agent.drivers.supervised import note_process, notes_of
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.agent.fingerprint.parts import parse_ids
+from nomadpy.agent.run_files.printed import PrintedOutput
 from nomadpy.models.access.grant import GRANTS_ATTRIBUTE
 from nomadpy.models.allocations.attach import ATTACH_COMMAND, COPY_IN, COPY_OUT
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
@@ -139,6 +142,24 @@ class _Task:
                     task=self.config.id,
                 )
                 return
+
+    async def note_stdout_problem(self) -> None:
+        """Tell the run's result if the log may differ from what the container wrote."""
+        problem = "it is missing, because the node does not collect container logs"
+        if self.log is not None and self.log.fidelity is not None:
+            if not self.log.is_complete:
+                self.log.fidelity.note_incomplete()
+            problem = self.log.fidelity.problem
+        if self.config.config.get("tty"):
+            problem = (
+                problem or "the task's terminal mixed it with stderr and changed its line endings"
+            )
+        if problem:
+            printed = PrintedOutput(Path(self.config.paths.alloc).parent, self.config.task)
+            try:
+                await asyncio.to_thread(printed.note_problem, problem)
+            except OSError as error:
+                log.warning("failed to record a log problem", task=self.config.id, error=str(error))
 
 
 class DockerDriver:
@@ -466,6 +487,8 @@ class DockerDriver:
                 return ExitResult(exit_code=1, error=task.attachment.error)
         result = await end_of(self._engine, task)
         await task.log_written()
+        if task.config.has_result and task.attachment is None:
+            await task.note_stdout_problem()
         return msgspec.structs.replace(result, error=result.error or task.hook_error)
 
     async def _stop_abandoned(self, task: _Task) -> None:
@@ -730,6 +753,7 @@ class DockerDriver:
                 max_files=task.log_max_files,
                 max_bytes=task.log_max_file_mb * 1024 * 1024,
                 position_path=_position_path(task),
+                fidelity=LogFidelity(self._engine, container) if task.has_result else None,
             )
             # This task lives as long as the driver, so no call's task group can own it; close() and destroy() cancel it.
             entry.follower = asyncio.get_running_loop().create_task(

@@ -22,6 +22,7 @@ from nomadpy.agent.drivers.docker.engine import (
     EngineUnreachableError,
     LogFrame,
 )
+from nomadpy.agent.drivers.docker.log_fidelity import LogFidelity
 from nomadpy.agent.drivers.supervisor import time_index
 from nomadpy.agent.drivers.supervisor.rotation import RotatingLog, indexes
 from nomadpy.runtime import logs
@@ -92,6 +93,11 @@ class _Stream:
     def newest(self) -> tuple[int, int]:
         """The timestamp of the last message written, and how many messages had that timestamp."""
         return self._last_written
+
+    @property
+    def has_pending(self) -> bool:
+        """Whether a write has failed, and has not succeeded since."""
+        return self._log.has_pending
 
     def rewind(self) -> None:
         """Prepare for messages to be replayed from at or before the last one written."""
@@ -170,7 +176,10 @@ class LogFollower:
         max_files: int,
         max_bytes: int,
         position_path: str,
+        fidelity: LogFidelity | None = None,
     ) -> None:
+        self.fidelity = fidelity
+        self.is_complete = False
         self._engine = engine
         self._clock = clock
         self._container = container
@@ -202,6 +211,9 @@ class LogFollower:
             while True:
                 try:
                     if await self._follow_to_end(streams):
+                        self.is_complete = not any(
+                            stream.has_pending for stream in streams.values()
+                        )
                         return
                 except EngineUnreachableError as error:
                     log.info("waiting for docker to resume container logs", reason=error.message)
@@ -242,9 +254,13 @@ class LogFollower:
 
     async def _follow(self, streams: dict[str, _Stream], overlap_ns: int) -> None:
         newest = max(stream.position.timestamp_ns for stream in streams.values())
+        if self.fidelity is not None:
+            self.fidelity.rewind()
         async for frames in self._engine.logs(
             self._container, since_ns=max(0, newest - overlap_ns), tty=self._tty
         ):
+            if self.fidelity is not None:
+                await self.fidelity.repair(frames)
             write = asyncio.get_running_loop().run_in_executor(
                 None, self._write_frames, streams, frames
             )

@@ -32,7 +32,8 @@ from nomadpy.api.response import read_response, write_response
 from nomadpy.api.routes.exec import action
 from nomadpy.api.routes.job_children import dispatch, dispatch_payload, force
 from nomadpy.api.routes.job_parsing import parse
-from nomadpy.api.routes.runs import list_runs, submit
+from nomadpy.api.routes.run_files import submit
+from nomadpy.api.routes.runs import list_runs
 from nomadpy.api.routing import raw_tail
 from nomadpy.api.rpc_handlers import read
 from nomadpy.models import calls

@@ -67,7 +67,7 @@ def submission(
     api: Api, request: Request, job_id: str, body: RunRequest, inputs: tuple[RunFile, ...] = ()
 ) -> RunSubmit:
     """Return the call for a request. Raises InvalidRequestError for a bad parameter or header."""
-    _check_query(api, request, _PARAMETERS)
+    check_query(api, request, _PARAMETERS)
     return RunSubmit(
         job_id=job_id,
         request=body,
@@ -88,12 +88,12 @@ async def start(
 
 async def list_runs(api: Api, request: Request, job_id: str) -> Reply:
     """GET /v1/job/:id/runs."""
-    _check_query(api, request, _LIST_PARAMETERS)
+    check_query(api, request, _LIST_PARAMETERS)
     return await read(api, request, runs.LIST, job_id, words=("state",))
 
 
 async def _get(api: Api, request: Request) -> Reply:
-    _check_query(api, request, _READ_PARAMETERS)
+    check_query(api, request, _READ_PARAMETERS)
     options = query_options(api, request)
     if options.min_index:
         return await read(api, request, runs.GET, path_name(request))
@@ -158,12 +158,12 @@ async def _json_object(api: Api, request: Request) -> dict[str, Any]:
 
 
 async def _check_action(api: Api, request: Request) -> None:
-    _check_query(api, request, _PARAMETERS)
+    check_query(api, request, _PARAMETERS)
     if await _json_object(api, request):
         raise InvalidRequestError("this request takes no fields; send an empty body")
 
 
-def _check_query(api: Api, request: Request, known: tuple[str, ...]) -> None:
+def check_query(api: Api, request: Request, known: tuple[str, ...]) -> None:
     _reject_unknown("query parameter", request.query, known)
     if query_options(api, request).wait_ns > MAX_WAIT_S * SECOND:
         raise InvalidRequestError("wait must be at most 1h; read the run again to wait longer")

@@ -16,7 +16,7 @@ SECTIONS = {
     "Control access": "acl namespace quota sentinel tls setup",
     "Tune and maintain a cluster": "waste recommendation rebalance operator system",
     "Convert and check files": "import export migrate-from config fmt",
-    "Run batch frameworks": "mapreduce framework",
+    "Run batch work": "runs mapreduce framework",
     "Test changes and failures": "simulate chaos",
 }
 
@@ -46,6 +46,7 @@ GROUPS = {
     "quota": "Manage resource quotas",
     "registry": "Manage logins for image registries",
     "recommendation": "Review and apply resource recommendations",
+    "runs": "Get the results of batch jobs",
     "scaling": "Inspect scaling policies",
     "sentinel": "Manage job admission policies",
     "server": "List, join, and remove servers",

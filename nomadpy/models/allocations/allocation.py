@@ -152,6 +152,11 @@ class Allocation(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """Set only in a client's final update. It is stored separately, because reading an allocation must not reveal logs."""
 
 
+def is_batch(alloc: Allocation) -> bool:
+    """Whether the allocation runs to completion, and so has a result."""
+    return alloc.job is not None and alloc.job.type in ("batch", "sysbatch")
+
+
 def alloc_index(alloc: Allocation) -> int:
     """Return the index in the allocation's name, `<job>.<group>[i]`; -1 when there is none."""
     _, bracket, rest = alloc.name.rpartition("[")

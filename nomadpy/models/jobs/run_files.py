@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from nomadpy.models.base import Wire
 
 RUN_FILES_FORMAT = 14
@@ -78,6 +80,14 @@ def name_problem(name: str) -> str:
     if any(part in ("", ".", "..") for part in name.split("/")):
         return 'it must be a relative path without empty, "." or ".." components'
     return ""
+
+
+def clashes(name: str, others: Iterable[str]) -> bool:
+    """Whether a file cannot exist next to the others, because a name repeats or is also a directory."""
+    return any(
+        name == other or name.startswith(f"{other}/") or other.startswith(f"{name}/")
+        for other in others
+    )
 
 
 def _is_forbidden(character: str) -> bool:

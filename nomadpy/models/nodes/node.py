@@ -395,3 +395,8 @@ def node_variables(node: Node) -> dict[str, str]:
     names.update({f"attr.{key}": value for key, value in (node.attributes or {}).items()})
     names.update({f"meta.{key}": value for key, value in (node.meta or {}).items()})
     return names
+
+
+def supports_run_files(node: Node) -> bool:
+    """Whether the node's version stores the inputs and results of runs."""
+    return RUN_FILES in (node.attributes or {}).get(FEATURES_ATTRIBUTE, "").split(",")

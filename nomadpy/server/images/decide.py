@@ -37,13 +37,7 @@ class NamespaceImages:
         self._reads = reads
         self.namespace = namespace
         self.images = in_namespace(reads, namespace)
-        namespace_row = reads.namespace(namespace)
-        pools = namespace_row.node_pool_configuration if namespace_row is not None else None
-        self.usable = {
-            node.id: node
-            for node in reads.nodes()
-            if _stores_images(node) and (pools is None or allows(pools, node.node_pool))
-        }
+        self.usable = storage_nodes(reads, namespace)
         """Nodes whose copies count. A draining node's copy does not, but it is still a source."""
         self._holders: dict[str, dict[str, None]] = {}
         for image in self.images:
@@ -165,6 +159,17 @@ def due_backups(reads: Reads, now_ns: int, failed: Container[Copy]) -> Iterator[
                     yield ImageBackupRequest(
                         node_id=node, image=image, existing=existing, time=now_ns
                     )
+
+
+def storage_nodes(reads: Reads, namespace: str) -> dict[str, Node]:
+    """Return the nodes that can take a namespace's blobs, by ID."""
+    namespace_row = reads.namespace(namespace)
+    pools = namespace_row.node_pool_configuration if namespace_row is not None else None
+    return {
+        node.id: node
+        for node in reads.nodes()
+        if _stores_images(node) and (pools is None or allows(pools, node.node_pool))
+    }
 
 
 def has_full_disk(node: Node) -> bool:

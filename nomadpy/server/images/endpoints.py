@@ -58,6 +58,7 @@ from nomadpy.server.images.variables import registry_login
 from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import visible_to
+from nomadpy.server.run_files.decide import retained_by
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import IMAGES
@@ -243,7 +244,7 @@ class Images:
         return decide.NamespaceImages(snapshot, image.namespace).sources(image, request.node_id)
 
     async def retained(self, _: CallContext, request: NodeImagesRequest) -> RetainedBlobs:
-        """Return the blobs of the images that a node stores, receives or runs."""
+        """Return the blobs of the images and run files that a node stores, receives or runs."""
         await self._queries.consistent()
         snapshot, node_id = self._core.snapshot(), request.node_id
         known_node(snapshot, node_id, request.secret_id)
@@ -258,6 +259,8 @@ class Images:
             is_assigned = node_id in (*image.nodes, image.upload_node)
             if is_assigned or (image.namespace, image.reference) in running:
                 digests.setdefault(image.namespace, set()).update(b.digest for b in image.blobs)
+        for namespace, digest in retained_by(snapshot, node_id):
+            digests.setdefault(namespace, set()).add(digest)
         return RetainedBlobs(digests={name: sorted(kept) for name, kept in digests.items()})
 
 

@@ -17,7 +17,6 @@ from nomadpy.models.allocations.allocation import (
     DesiredTransition,
 )
 from nomadpy.models.base import ZERO_TIME
-from nomadpy.models.jobs.run_files import RUN_FILES_FORMAT
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.state import schema
 from nomadpy.state.engine import interning
@@ -39,9 +38,8 @@ def update_from_clients(tx: Transaction, reports: Iterable[Allocation]) -> None:
         if existing is None:
             continue
         node_ids[existing.node_id] = None
-        is_final = existing.client_status in CLIENT_TERMINAL
-        if report.result is not None and not is_final and tx.log_format() >= RUN_FILES_FORMAT:
-            run_files.report(tx, existing.id, report.result)
+        if report.client_status in CLIENT_TERMINAL:
+            run_files.report(tx, existing, report)
         tx.put(schema.ALLOCS, existing.id, _reported(tx, existing, report))
     nodes.note_alloc_updates(tx, node_ids)
 

@@ -6,8 +6,18 @@ from collections.abc import Collection, Iterable
 
 from msgspec.structs import replace
 
+from nomadpy.models.allocations.allocation import Allocation, is_batch
 from nomadpy.models.images import Blob
-from nomadpy.models.jobs.run_files import MAX_BLOBS, AllocResult, ReportedResult, RunBlob
+from nomadpy.models.jobs.run_files import (
+    MAX_BLOBS,
+    RUN_FILES_FORMAT,
+    AllocResult,
+    ReportedResult,
+    RunBlob,
+    TaskOutput,
+)
+from nomadpy.models.nodes.node import supports_run_files
+from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.state.engine.table import LAST_CHARACTER, between
 from nomadpy.state.engine.transaction import Transaction
@@ -22,10 +32,21 @@ def result_of(reads: Reads, alloc_id: str) -> AllocResult:
     return (reads.rows(ALLOC_RESULTS).get(alloc_id) or _NOTHING).result
 
 
-def report(tx: Transaction, alloc_id: str, result: AllocResult) -> None:
-    """Record a finished allocation's result."""
-    row = tx.rows(ALLOC_RESULTS).get(alloc_id) or _NOTHING
-    tx.put(ALLOC_RESULTS, alloc_id, replace(row, result=result))
+def report(tx: Transaction, alloc: Allocation, update: Allocation) -> None:
+    """Record the result in the update that ends a batch allocation."""
+    if alloc.client_status in CLIENT_TERMINAL or not is_batch(alloc):
+        return
+    if tx.log_format() < RUN_FILES_FORMAT:
+        return
+    result = update.result
+    node = tx.node(alloc.node_id)
+    if result is None and node is not None and not supports_run_files(node):
+        problem = "it is missing, because the node runs a version that stores no results"
+        tasks = (TaskOutput(task=name, stdout_problem=problem) for name in update.task_states or ())
+        result = AllocResult(tasks=tuple(tasks))
+    if result is not None:
+        row = tx.rows(ALLOC_RESULTS).get(alloc.id) or _NOTHING
+        tx.put(ALLOC_RESULTS, alloc.id, replace(row, result=result))
 
 
 def check_quota(
@@ -39,7 +60,7 @@ def check_quota(
     used = rows.total(namespace)
     divisor = 2 if is_stdout else 1
     limit = "the limit for storing stdout" if is_stdout else "the limit"
-    advice = "delete finished runs with `nomadpy run delete`"
+    advice = "delete finished runs with `nomadpy runs delete`"
     if used.get("blobs", 0) + len(new) > MAX_BLOBS // divisor:
         raise ConflictError(
             f'namespace "{namespace}" would have more than {MAX_BLOBS // divisor} run files, which is {limit}; {advice}',

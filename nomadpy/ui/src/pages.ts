@@ -38,6 +38,7 @@ export const pages: Page[] = [
   { path: "/jobs", title: "Jobs", section: "Workloads", icon: Boxes, tab: "Jobs", keywords: "deployments allocations tasks cron", help: "how-to/job-health.md", load: () => import("./pages/jobs/index.tsx") },
   { path: "/jobs/run", title: "New job", parent: "/jobs", help: "how-to/job-files.md", load: () => import("./pages/run-job/index.tsx") },
   { path: "/jobs/:job/:part?", title: "Job", parent: "/jobs", help: "how-to/updates.md", load: () => import("./pages/job/index.tsx") },
+  { path: "/runs/:id", title: "Run", parent: "/jobs", help: "guide/runs.md", load: () => import("./pages/run/index.tsx") },
   { path: "/allocations/:id/:part?", title: "Allocation", parent: "/jobs", help: "how-to/troubleshooting.md", load: () => import("./pages/allocation/index.tsx") },
   { path: "/scaling", title: "Scaling policies", parent: "/jobs", tab: "Scaling", keywords: "autoscaling autoscaler policy", help: "how-to/scaling.md", load: () => import("./pages/scaling/index.tsx") },
   { path: "/dependencies", title: "Dependencies", parent: "/jobs", tab: "Dependencies", keywords: "graph", help: "how-to/job-files.md#chain-and-queue-jobs", load: () => import("./pages/dependencies/index.tsx") },

@@ -25,6 +25,7 @@ export const jobLink = (job: string, namespace: string): string => to`/jobs/${`$
 export const applicationLink = (name: string, namespace: string): string => to`/applications/${`${name}@${namespace}`}`;
 export const databaseLink = (name: string, namespace: string): string => to`/databases/${`${name}@${namespace}`}`;
 export const allocationLink = (id: string): string => to`/allocations/${id}`;
+export const runLink = (id: string): string => to`/runs/${id}`;
 export const serviceLink = (name: string, namespace: string): string => to`/services/${`${name}@${namespace}`}`;
 export const variableLink = (path: string, namespace: string): string => to`/variables/var/${`${path}@${namespace}`}`;
 export const nodeLink = (id: string): string => to`/clients/${id}`;

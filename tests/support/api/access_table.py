@@ -155,6 +155,8 @@ ROWS = [
     Row("PUT POST", "/v1/job/{job}/runs", "namespace:dispatch-job", 400, 404, body={}),
     Row("GET", "/v1/job/{job}/runs", "namespace:read-job", missing=404),
     Row("GET", "/v1/run/none", "namespace:read-job", 404),
+    Row("GET", "/v1/run/none/output", "namespace:read-fs", 404, query="name=none"),
+    Row("GET", "/v1/run/none/stdout", "namespace:read-logs|namespace:read-fs", 404),
     Row("DELETE", "/v1/run/none", f"{_SUBMIT}|namespace:purge-job", 404),
     Row("PUT POST", "/v1/run/none/cancel", f"{_SUBMIT}|namespace:deregister-job", 404),
     Row("PUT POST", "/v1/run/none/retry", "namespace:dispatch-job", 404),
@@ -719,6 +721,7 @@ UNTESTED_ROUTES = {
     "/v1/acl/oidc/auth-url": "the same",
     "/v1/acl/oidc/complete-auth": "the same",
     "/v1/cluster/join": "who has no join token is refused, whatever else he has; test_joining.py",
+    "/v1/openapi.json": "it shows the same to all; test_run_files.py",
     "/ui": "it shows the same to all",
     "/ui/{rest:.*}": "it shows the same to all",
 }

@@ -34,6 +34,24 @@ _CONTENT = {
     "ndjson": "*/*",
 }
 """Non-JSON responses."""
+_FILE: Schema = {"type": "string", "format": "binary"}
+_RUN_FORM: Schema = {
+    "type": "object",
+    "description": "Each `input` is a file for the task's input directory. Other fields are the job's metadata.",
+    "properties": {
+        **dict.fromkeys(("Count", "Retries", "Priority", "CPU", "MemoryMB"), _TYPES["int"]),
+        "TimeLimit": {"type": "string", "description": "A duration, such as `10m`."},
+        "Payload": {"type": "string", "description": "In Base64."},
+        "input": {"type": "array", "items": _FILE},
+    },
+    "additionalProperties": True,
+}
+_IDEMPOTENCY_KEY: Schema = {
+    "name": "Idempotency-Key",
+    "in": "header",
+    "schema": _TYPES["string"],
+    "description": "Repeating a request with the same key returns the original run.",
+}
 
 READ = {
     "region": ("string", "The region to send the request to."),
@@ -265,6 +283,8 @@ def _operation(method: str, facts: RouteFacts, known: dict[str, type[msgspec.Str
     for parameter in own:
         name, _, kind = parameter.rstrip("!").partition(":")
         parameters.append(_parameter(name, kind or "string", "", required=parameter.endswith("!")))
+    if method == "PUT" and facts.path in ("/v1/job/{job}/runs", "/v1/run/{id}/retry"):
+        parameters.append(_IDEMPOTENCY_KEY)
     operation: Schema = {
         "operationId": _identifier(method, facts.path),
         "summary": facts.what,
@@ -300,6 +320,8 @@ def _responses(method: str, facts: RouteFacts, known: dict[str, type[msgspec.Str
 def _success_response(reply: str, known: dict[str, type[msgspec.Struct]]) -> Schema:
     if reply == "-":
         return {"description": "Done"}
+    if reply == "file":
+        return {"description": "The file", "content": {_CONTENT["bytes"]: {"schema": _FILE}}}
     if reply in _CONTENT:
         return {"description": "The data", "content": {_CONTENT[reply]: {}}}
     return {"description": "The answer", "content": {JSON: {"schema": schema_of(reply, known)}}}
@@ -309,6 +331,8 @@ def _body(body: str, known: dict[str, type[msgspec.Struct]]) -> Schema:
     if body == "bytes":
         return {"required": True, "content": {"application/octet-stream": {}}}
     content = {JSON: {"schema": schema_of(body.rstrip("?"), known)}}
+    if body == "RunRequest?":
+        content["multipart/form-data"] = {"schema": _RUN_FORM}
     return {"required": not body.endswith("?"), "content": content}
 
 

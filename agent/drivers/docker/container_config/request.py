@@ -90,7 +90,7 @@ def container_spec(
     if config.mac_address and publishes:
         # Daemons read it here from API 1.44 on, and from 1.52 on only here.
         endpoint["MacAddress"] = config.mac_address
-    logging = _logging(config, policy)
+    logging = _logging(config, task, policy)
     host: dict[str, Any] = {
         "Binds": container_binds(config, task, policy, resolve),
         "Mounts": container_mounts(config, task, policy, resolve),
@@ -159,11 +159,14 @@ def name_options(config: DockerTaskConfig) -> dict[str, Any]:
     }
 
 
-def _logging(config: DockerTaskConfig, policy: DockerPolicy) -> LoggingConfig:
+def _logging(config: DockerTaskConfig, task: TaskConfig, policy: DockerPolicy) -> LoggingConfig:
     requested = config.logging or policy.logging
     kind = requested.type or requested.driver
     if kind:
         return LoggingConfig(type=kind, config=requested.config)
+    if task.has_result and policy.plugin == "docker" and not (requested.config or config.tty):
+        # json-file replaces invalid UTF-8, including each character that spans a 16 KiB boundary.
+        return LoggingConfig(type="local", config={**_DEFAULT_LOGGING, "compress": "false"})
     return LoggingConfig(type="json-file", config={**_DEFAULT_LOGGING, **requested.config})
 
 

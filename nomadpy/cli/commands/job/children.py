@@ -2,30 +2,57 @@
 
 from __future__ import annotations
 
-import base64
+import os
+import shlex
+from functools import partial
 from typing import Any
 
 from nomadpy.api_client.client import escaped
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import ApiError, CliError, if_interrupted
+from nomadpy.api_client.routes.runs import find_run, submit_run
+from nomadpy.api_client.run_inputs import default_name, find_inputs
 from nomadpy.cli.commands.job.health import wait_for
-from nomadpy.cli.core.command import DETACH, VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, many, number, text
+from nomadpy.cli.commands.runs import OUTPUT, WAIT
+from nomadpy.cli.core.command import DETACH, JSON, VERBOSE, Call, command
+from nomadpy.cli.core.flags import UsageError, many, number, text
 from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.id_lookup import find_job, in_namespace
 from nomadpy.cli.core.open_ui import UI, job_page, open_page
-from nomadpy.cli.core.output import pairs, say
+from nomadpy.cli.core.output import pairs, parse_duration, say
 from nomadpy.cli.progress.follow import Follower
+from nomadpy.cli.progress.runs import RunScreen
 from nomadpy.local.text_input import read_bytes
+from nomadpy.models.jobs.run import RunRequest
+from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.printable import size
 
 MAX_PAYLOAD = 16 * 1024
+_NOT_PLACED = 2
+_RUN_FLAGS = (
+    many(
+        "input",
+        "A file or directory for the task's $NOMAD_INPUT_DIR. Use name=path to rename it. Can be repeated.",
+        "path",
+    ),
+    OUTPUT,
+    number("count", "The number of instances."),
+    text("time-limit", "How long each instance can run, such as 10m.", "duration"),
+    number("retries", "How often to retry a failed instance."),
+    number("cpu", "The task's CPU, in MHz."),
+    number("memory", "The task's memory, in MB."),
+    JSON,
+)
+"""The flags that need the runs API. Without them, the command uses Nomad's route."""
 
 
 @command(
     "job dispatch [options] <job> [<file>]",
     "Dispatch an instance of a parameterized job. "
     "To send a payload, pass a file, or - to read it from stdin.\n\n"
-    "The exit code is 0 if the job was dispatched (and, with -wait, succeeded), 1 on error, and 2 if the "
-    "job could not be placed.",
+    "The job's runs block sets the bounds for -count, -time-limit, -retries, -cpu and -memory.\n\n"
+    "With -wait or -output, the exit code is the task's, 124 if the run timed out, or 1 for any other failure. "
+    "Otherwise it is 0 if the job was dispatched, 1 on error, and 2 if a job without inputs or overrides "
+    "could not be placed yet.",
     flags=(
         many(
             "meta", "Metadata for the dispatched job, as key=value. Can be repeated.", "key=value"
@@ -42,16 +69,82 @@ MAX_PAYLOAD = 16 * 1024
         ),
         number("priority", "Override the job's priority (1 to 100) for this dispatch."),
         UI,
-        Flag("wait", "Wait for the job to finish, and exit with code 1 if any allocation failed."),
+        WAIT,
+        *_RUN_FLAGS,
         DETACH,
         VERBOSE,
     ),
     operands=(1, 2),
-    examples=("nomadpy job dispatch -meta customer=acme report payload.json",),
+    examples=(
+        "nomadpy job dispatch -meta customer=acme report payload.json",
+        "nomadpy job dispatch -wait -input talk.mov -output out/ transcode",
+    ),
 )
 def dispatch(call: Call) -> int:
     """Dispatch a parameterized job."""
-    stub = find_job(call.client, call.operand())
+    try:
+        stub = find_job(call.client, call.operand())
+    except ApiError as error:
+        if error.code != 403:
+            raise
+        # A token for one job's runs cannot list jobs.
+        return _start_run(call, call.operand(), None)
+    if call.wants_data or any(flag.name in call.options.given for flag in _RUN_FLAGS):
+        return _start_run(call, stub["ID"], stub["Namespace"])
+    return _dispatch(call, stub)
+
+
+def _start_run(call: Call, job_id: str, namespace: str | None) -> int:
+    options = call.options
+    if options.text("id-prefix-template"):
+        raise UsageError("-id-prefix-template does not work with files, overrides or -json")
+    request = _run_request(call)
+    inputs = find_inputs(map(_named_input, options.many("input")))
+    key = options.text("idempotency-token") or SystemEntropy().uuid()
+    submit = partial(
+        submit_run, job_id=job_id, request=request, inputs=inputs, key=key, namespace=namespace
+    )
+    with RunScreen(call) as screen:
+        if screen.waits and options.on("detach"):
+            raise UsageError("-detach cannot be combined with -wait or -output")
+        with if_interrupted(
+            f"To try again without starting a second run, add: -idempotency-token {shlex.quote(key)}"
+        ):
+            run = screen.retry(submit)
+        if inputs:
+            screen.finish("inputs", f"stored ({size(sum(file.size for file in inputs))})")
+        screen.say(pairs([("Dispatched Job ID", run.run_job_id), ("Run ID", run.id)]) + "\n")
+        open_page(call, job_page({"ID": run.run_job_id, "Namespace": run.namespace}))
+        return screen.follow(run)
+
+
+def _run_request(call: Call) -> RunRequest:
+    options = call.options
+    time_limit_ns = None
+    if "time-limit" in options.given:
+        time_limit_ns = parse_duration(options.text("time-limit"))
+        if time_limit_ns is None:
+            raise UsageError("-time-limit must be a duration such as 90s or 2h")
+    return RunRequest(
+        meta=_meta(options.many("meta")),
+        payload=_payload(call.operand(1)) if len(call.operands) == 2 else None,
+        count=options.number("count"),
+        time_limit=time_limit_ns,
+        retries=options.number("retries"),
+        priority=options.number("priority"),
+        cpu=options.number("cpu"),
+        memory_mb=options.number("memory"),
+    )
+
+
+def _named_input(argument: str) -> tuple[str, str]:
+    name, sign, path = argument.partition("=")
+    if sign and not os.path.lexists(argument):
+        return name, path
+    return default_name(argument), argument
+
+
+def _dispatch(call: Call, stub: dict[str, Any]) -> int:
     options = call.options
     body: dict[str, Any] = {
         "JobID": stub["ID"],
@@ -70,10 +163,16 @@ def dispatch(call: Call) -> int:
     open_page(call, job_page({"ID": job_id, "Namespace": stub["Namespace"]}))
     if options.on("detach"):
         return 0
+    if options.on("wait"):
+        with RunScreen(call) as screen:
+            if run := screen.retry(partial(find_run, job_id=job_id, namespace=stub["Namespace"])):
+                say()
+                return screen.follow(run)
     if eval_id:
         say()
         status = Follower.of(call).evaluation(eval_id)
-        if status:
+        is_queued = status == _NOT_PLACED and options.on("wait")
+        if status and not is_queued:
             return status
     if not options.on("wait"):
         return 0
@@ -101,16 +200,16 @@ def force(call: Call) -> int:
     return Follower.of(call).evaluation(eval_id)
 
 
-def _payload(path: str) -> str:
+def _payload(path: str) -> bytes:
     try:
         data = read_bytes(path)
     except OSError as cause:
         raise CliError(f"Cannot read {path}: {cause.strerror}") from cause
     if len(data) > MAX_PAYLOAD:
         raise CliError(
-            f"{path} is {len(data)} bytes, which exceeds the payload limit of {MAX_PAYLOAD} bytes"
+            f"{path} is {len(data)} bytes, which exceeds the payload limit of {MAX_PAYLOAD} bytes. Send it with -input instead."
         )
-    return base64.b64encode(data).decode()
+    return data
 
 
 def _meta(arguments: list[str]) -> dict[str, str]:

@@ -74,6 +74,7 @@ export interface Job {
   NodePool: string;
   Datacenters: string[] | null;
   Periodic: { Enabled: boolean; Spec: string; Specs: string[] | null; TimeZone: string } | null;
+  RunPolicy?: Record<`Max${string}`, number | undefined>;
   ParameterizedJob: { Payload: string; MetaRequired: string[] | null; MetaOptional: string[] | null } | null;
   Dispatched: boolean;
   Stop: boolean;

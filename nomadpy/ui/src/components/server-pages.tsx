@@ -13,7 +13,7 @@ interface Pages {
   bar: (nextToken: string) => ComponentChildren;
 }
 
-export function usePages(url: string): Pages {
+export function usePages(url: string, perPage = SERVER_PAGE): Pages {
   const tokens = useSignal<string[]>([]);
   useEffect(() => {
     tokens.value = [];
@@ -31,5 +31,5 @@ export function usePages(url: string): Pages {
         </button>
       </div>
     ) : null;
-  return { url: withQuery(url, { per_page: SERVER_PAGE, next_token: before.at(-1) }), bar };
+  return { url: withQuery(url, { per_page: perPage, next_token: before.at(-1) }), bar };
 }

@@ -5,8 +5,9 @@ import type { Allocation, AllocationStub, Job } from "../../api/types.ts";
 import { Action } from "../../components/dialog.tsx";
 import { where } from "../../filter.ts";
 import { afterRestart, isServing } from "../../restart.ts";
-import { go, jobLink } from "../../router.ts";
+import { go } from "../../router.ts";
 import type { Registration } from "../services/types.ts";
+import { Dispatch } from "./dispatch.tsx";
 
 const RUNNING_AGAIN_MS = 180_000;
 
@@ -127,46 +128,4 @@ async function waitForChecks(alloc: AllocationStub, url: string, expected: numbe
     if (Date.now() > deadline) throw new Error(`${alloc.Name} fails its checks after the restart. The remaining allocations were skipped.`);
     ({ data, index } = await request<Registration[] | null>(withQuery(url, { index, wait: "10s" }), { signal }));
   }
-}
-
-function Dispatch({ job }: { job: Job }) {
-  const required = job.ParameterizedJob?.MetaRequired ?? [];
-  const optional = job.ParameterizedJob?.MetaOptional ?? [];
-  const payloads = job.ParameterizedJob?.Payload ?? "optional";
-  const meta = useSignal<Record<string, string>>({});
-  const payload = useSignal("");
-  const run = async () => {
-    const given = Object.fromEntries(Object.entries(meta.value).filter(([, value]) => value));
-    const bytes = new TextEncoder().encode(payload.value);
-    const body = { Meta: given, Payload: payload.value ? btoa(String.fromCharCode(...bytes)) : undefined };
-    const url = withQuery(path`/v1/job/${job.ID}/dispatch`, { namespace: job.Namespace });
-    const created = await put<{ DispatchedJobID: string }>(url, body);
-    go(jobLink(created.DispatchedJobID, job.Namespace));
-    return "Dispatched";
-  };
-  return (
-    <Action label="Dispatch" primary ask={`Dispatch ${job.Name}`} run={run}>
-      <div class="form">
-        {[...required, ...optional].map((name) => (
-          <label key={name}>
-            <span>
-              {name}
-              {required.includes(name) ? "" : " (optional)"}
-            </span>
-            <input
-              required={required.includes(name)}
-              value={meta.value[name] ?? ""}
-              onInput={(event) => (meta.value = { ...meta.value, [name]: event.currentTarget.value })}
-            />
-          </label>
-        ))}
-        {payloads !== "forbidden" && (
-          <label>
-            <span>Payload{payloads === "required" ? "" : " (optional)"}</span>
-            <textarea required={payloads === "required"} rows={4} value={payload.value} onInput={(event) => (payload.value = event.currentTarget.value)} />
-          </label>
-        )}
-      </div>
-    </Action>
-  );
 }

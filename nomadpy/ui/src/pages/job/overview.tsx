@@ -16,6 +16,7 @@ import { Children } from "./children.tsx";
 import { DeploymentBox } from "./deployment.tsx";
 import { Groups } from "./groups.tsx";
 import { HealthBanner } from "./health-banner.tsx";
+import { Runs } from "./runs.tsx";
 import type { JobPartProps } from "./props.ts";
 import { Services } from "./services.tsx";
 import { Summary } from "./summary.tsx";
@@ -43,7 +44,7 @@ export function Overview({ job, summary, health }: JobPartProps) {
       {health.data && <HealthBanner job={job} health={health.data} deployment={deployment} />}
       {health.error && <p class="stale">The job's health is unavailable: {health.error.message}</p>}
       {deployment && allocs.data && (isActive(deployment) || deployment.Status === "failed") && <DeploymentBox deployment={deployment} allocs={current} />}
-      {isParent && <Children job={job} lastRun={health.data?.LastRun} />}
+      {job.Type.endsWith("batch") && (isParent || !job.ParentID) && <Runs job={job} fallback={isParent && <Children job={job} lastRun={health.data?.LastRun} />} />}
       {/* A run's usage is recorded under its parent. */}
       {!job.ParentID && <UsageCharts query={{ by: "job", namespace, job: id }} markers={markers} />}
       {!isParent && (

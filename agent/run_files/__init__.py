@@ -1,0 +1,1 @@
+"""The inputs, outputs and printed results of batch allocations."""

@@ -1,0 +1,155 @@
+"""The `runs` commands, which list, read, cancel, retry and delete the runs of batch jobs."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import msgspec
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.routes import runs
+from nomadpy.api_client.run_outputs import read_stdout, select_task
+from nomadpy.cli.core import task_output
+from nomadpy.cli.core.command import CONFIRMED, JSON, Call, command
+from nomadpy.cli.core.flags import Flag, number, text
+from nomadpy.cli.core.output import age, duration, pairs, say, stamp, table, warn
+from nomadpy.cli.progress.runs import RunScreen
+from nomadpy.models.jobs.run import CANCELED, STATES, Run
+from nomadpy.runtime.entropy import SystemEntropy
+
+DEFAULT_PAGE = 20
+WAIT = Flag("wait", "Wait for the run to finish, and exit with its exit code.")
+OUTPUT = text("output", "Wait, and save the run's output files in this directory.", "directory")
+_EXAMPLE_ID = "0b9f6c1e-5d0a-4c57-9a53-7e2f1c8d4b36"
+
+
+@command(
+    "runs list [options] <job>",
+    "List the runs of a batch job, newest first. To start one, use `nomadpy job dispatch`.",
+    flags=(
+        text("state", f"List only the runs in one state: {', '.join(STATES)}.", "state"),
+        number("per-page", f"The number of runs to list. Defaults to {DEFAULT_PAGE}."),
+        text("page-token", "Continue an earlier list.", "token"),
+        JSON,
+    ),
+    operands=(1, 1),
+    examples=("nomadpy runs list -state failed transcode",),
+)
+def list_(call: Call) -> int:
+    """List a job's runs."""
+    page, next_token = runs.list_runs(
+        call.client,
+        call.operand(),
+        state=call.options.text("state"),
+        per_page=call.options.number("per-page") or DEFAULT_PAGE,
+        next_token=call.options.text("page-token"),
+    )
+    if not call.formatted(msgspec.to_builtins(page)):
+        say(table("ID|State|Exit Code|Submitted|Duration", map(_row, page)) if page else "No runs")
+    if next_token:
+        warn(f"There are more runs. To list them, add: -page-token {next_token}")
+    return 0
+
+
+def _row(run: Run) -> tuple[object, ...]:
+    state = f"{run.state} ({run.queue_position})" if run.queue_position else run.state
+    elapsed = duration(run.finish_time - run.start_time) if run.finished and run.start_time else ""
+    return run.id, state, run.exit_code, age(run.submit_time), elapsed
+
+
+@command(
+    "runs status [options] <run>",
+    "Show a run and its result. In place of a run ID, the `runs` commands accept the ID of a dispatched or plain batch job.",
+    flags=(WAIT, OUTPUT, JSON),
+    operands=(1, 1),
+    examples=(f"nomadpy runs status -output out {_EXAMPLE_ID}",),
+)
+def status(call: Call) -> int:
+    """Show a run."""
+    with RunScreen(call) as screen:
+        run = runs.read_run(call.client, call.operand())
+        rows = {
+            "Run ID": run.id,
+            "Job": run.run_job_id,
+            "Submitted": stamp(run.submit_time),
+            "Retry Of": run.retry_of,
+            "Meta": ", ".join(f"{key}={value}" for key, value in run.meta.items()),
+            "Inputs": ", ".join(file.name for file in run.inputs),
+        }
+        screen.say(pairs((name, value) for name, value in rows.items() if value) + "\n")
+        return screen.follow(run)
+
+
+@command(
+    "runs stdout [options] <run>",
+    "Print what a finished run's task wrote to stdout. The exit code is 2 if that may have been cut or altered.",
+    flags=(
+        number("index", "The instance, if the run has several."),
+        text("group", "The task group, if the run has several.", "name"),
+        text("task", "The task, if the run has several.", "name"),
+    ),
+    operands=(1, 1),
+    examples=(f"nomadpy runs stdout {_EXAMPLE_ID}",),
+)
+def stdout(call: Call) -> int:
+    """Print a run's stdout."""
+    options = call.options
+    run = runs.read_run(call.client, call.operand())
+    instance, task = select_task(
+        run, index=options.number("index"), group=options.text("group"), task=options.text("task")
+    )
+    with RunScreen(call) as screen:
+        task_output.write([read_stdout(screen.retry, run, instance, task)])
+    if task.stdout_problem:
+        raise CliError(f"Stdout is not exact: {task.stdout_problem}.", status=2)
+    return 0
+
+
+@command(
+    "runs cancel [options] <run>",
+    "Cancel a queued or running run, and wait until its tasks have exited.",
+    operands=(1, 1),
+    examples=(f"nomadpy runs cancel {_EXAMPLE_ID}",),
+)
+def cancel(call: Call) -> int:
+    """Cancel a run."""
+    with RunScreen(call) as screen:
+        run = screen.wait(runs.cancel_run(call.client, call.operand()))
+        if run.state != CANCELED:
+            raise CliError(
+                f'The run finished with the state "{run.state}" before it could be canceled.'
+            )
+        screen.finish("run", "canceled")
+    return 0
+
+
+@command(
+    "runs retry [options] <run>",
+    "Start a new run with the same inputs, for the instances that did not succeed.",
+    flags=(WAIT, OUTPUT, JSON),
+    operands=(1, 1),
+    examples=(f"nomadpy runs retry -wait {_EXAMPLE_ID}",),
+)
+def retry(call: Call) -> int:
+    """Retry a run."""
+    with RunScreen(call) as screen:
+        failed = runs.read_run(call.client, call.operand())
+        run = screen.retry(partial(runs.retry_run, run_id=failed.id, key=SystemEntropy().uuid()))
+        screen.say(pairs([("Run ID", run.id), ("Attempt", run.attempt)]) + "\n")
+        return screen.follow(run)
+
+
+@command(
+    "runs delete [options] <run>...",
+    "Delete finished runs before they expire. Their files stop counting toward the quota within two minutes.",
+    flags=(CONFIRMED,),
+    operands=(1, None),
+    examples=(f"nomadpy runs delete {_EXAMPLE_ID}",),
+)
+def delete(call: Call) -> int:
+    """Delete runs."""
+    call.confirm_on_terminal("Permanently delete the results and output files?")
+    for run_id in call.operands:
+        runs.delete_run(call.client, run_id)
+        say(f"Deleted run {run_id}")
+    return 0

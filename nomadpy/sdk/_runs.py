@@ -1,0 +1,228 @@
+"""Start runs, wait for them with blocking requests, and read their results."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections import deque
+from collections.abc import Generator, Iterable, Mapping, Sequence
+from datetime import timedelta
+from functools import partial
+from typing import TypedDict
+
+from nomadpy.api_client import run_outputs
+from nomadpy.api_client.routes import runs
+from nomadpy.api_client.run_inputs import Input, Source, default_name, find_inputs
+from nomadpy.models.jobs.run import SUCCEEDED, Run, RunInstance, RunRequest, RunTask
+from nomadpy.models.jobs.run_files import INLINE_BYTES, MAX_STDOUT_BYTES
+from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.errors import ConflictError, NomadError, UnreachableError, ValidationError
+from nomadpy.runtime.printable import printable
+from nomadpy.sdk._cancellation import CURRENT, CancelScope, Deadline
+from nomadpy.sdk._constructors import nanoseconds
+from nomadpy.sdk._errors import RunFailedError, WaitTimeoutError, warn
+from nomadpy.sdk._results import Output
+from nomadpy.sdk._task_output import read_log
+from nomadpy.sdk._transport import Transport
+
+BLOCK_S = 50.0
+"""The longest wait of one request. Many proxies give up after a minute."""
+STORE_S = 600.0
+"""How long the cluster can take to sync and copy the largest inputs."""
+_MAX_CHARACTER_BYTES = 4
+
+
+class RunOptions(TypedDict, total=False):
+    """What a run gets. inputs: paths, or a mapping from names to paths or bytes. The job's `runs` block bounds the overrides."""
+
+    meta: Mapping[str, str]
+    inputs: Sequence[str | os.PathLike[str]] | Mapping[str, Source]
+    payload: bytes | str
+    count: int
+    time_limit: timedelta
+    retries: int
+    priority: int
+    cpu: int
+    memory_mb: int
+    idempotency_key: str
+
+
+def id_of(run: Run | str) -> str:
+    """Return a run's ID. Raises ValidationError."""
+    if isinstance(run, Run):
+        return run.id
+    if not isinstance(run, str) or not run:
+        raise ValidationError("Pass a Run, or its ID as a nonempty string.")
+    return run
+
+
+def submit(transport: Transport, job_id: str, options: RunOptions, wait_s: float = 0) -> Run:
+    """Start a run, and wait up to `wait_s` in the same request."""
+    if not isinstance(options, Mapping) or options.keys() - RunOptions.__annotations__.keys():
+        raise ValidationError(f"The options of a run are: {', '.join(RunOptions.__annotations__)}.")
+    payload = options.get("payload")
+    time_limit = options.get("time_limit")
+    request = RunRequest(
+        meta=dict(options.get("meta") or {}),
+        payload=payload.encode() if isinstance(payload, str) else payload,
+        count=options.get("count"),
+        time_limit=None if time_limit is None else nanoseconds(time_limit, "time_limit"),
+        retries=options.get("retries"),
+        priority=options.get("priority"),
+        cpu=options.get("cpu"),
+        memory_mb=options.get("memory_mb"),
+    )
+    with transport.converting_errors():
+        inputs = _inputs(options)
+    key = options.get("idempotency_key") or SystemEntropy().uuid()
+    route = partial(
+        runs.submit_run, job_id=job_id, request=request, inputs=inputs, key=key, wait_s=wait_s
+    )
+    return transport.call(route, is_write=True, wait_s=wait_s + (STORE_S if inputs else 0))
+
+
+def _inputs(options: RunOptions) -> list[Input]:
+    inputs = options.get("inputs", ())
+    if isinstance(inputs, Mapping):
+        return find_inputs(inputs.items())
+    if isinstance(inputs, str | bytes | os.PathLike):
+        raise ValidationError(
+            "inputs must be a list of paths, or a mapping from names to paths or bytes."
+        )
+    return find_inputs((default_name(path), path) for path in inputs)
+
+
+def block_s(deadline: Deadline) -> float:
+    """Return how long the next request can block."""
+    return min(BLOCK_S, deadline.remaining_s)
+
+
+def read(transport: Transport, run: Run | str, wait_s: float = 0) -> Run:
+    """Return a run's current state. A finished run never changes, but those in a list lack their instances."""
+    if isinstance(run, Run) and run.finished and run.instances:
+        return run
+    return transport.call(partial(runs.read_run, run_id=id_of(run), wait_s=wait_s), wait_s=wait_s)
+
+
+def find(transport: Transport, job_id: str, wait_s: float = 0) -> Run | None:
+    """Return a batch job's newest run, if the cluster has a record of it."""
+    return transport.call(partial(runs.find_run, job_id=job_id, wait_s=wait_s), wait_s=wait_s)
+
+
+def wait(transport: Transport, run: Run | str, deadline: Deadline, *, check: bool) -> Run:
+    """Return the finished run. Raises WaitTimeoutError and, with `check`, RunFailedError."""
+    while not (run := read(transport, run, block_s(deadline))).finished:
+        if not deadline.remaining_s:
+            status = f"{run.state}: {run.reason}" if run.reason else run.state
+            raise WaitTimeoutError(
+                f"Timed out after {deadline.timeout} waiting for run {run.id}, which is {status}",
+                run_id=run.id,
+            )
+    if check and run.state != SUCCEEDED:
+        raise failure_of(run)
+    return run
+
+
+def failure_of(run: Run) -> RunFailedError:
+    """Return the error for a run that did not succeed."""
+    outcome = {"timed_out": "timed out", "failed": "failed"}.get(run.state, f"was {run.state}")
+    reason = f": {run.reason}" if run.reason else "."
+    error = RunFailedError(printable(f'Job "{run.run_job_id}" {outcome}{reason}'))
+    error.run = run
+    return error
+
+
+def map_runs(
+    transport: Transport,
+    job_id: str,
+    items: Iterable[RunOptions],
+    *,
+    max_pending: int,
+    check: bool,
+    timeout: timedelta | None,
+) -> Generator[Run, None, None]:
+    """See Client.map."""
+    if max_pending < 1:
+        raise ValidationError("max_pending must be at least 1.")
+    pending: deque[Run] = deque()
+
+    def oldest() -> Run:
+        run = wait(transport, pending[0], Deadline(timeout), check=check)
+        pending.popleft()
+        return run
+
+    try:
+        for options in items:
+            pending.append(_submit_when_room(transport, job_id, options, Deadline(timeout)))
+            if len(pending) == max_pending:
+                yield oldest()
+        while pending:
+            yield oldest()
+    finally:
+        _cancel_all(transport, pending)
+
+
+def _submit_when_room(
+    transport: Transport, job_id: str, options: RunOptions, deadline: Deadline
+) -> Run:
+    while True:
+        try:
+            return submit(transport, job_id, options)
+        except UnreachableError as error:
+            if error.status != 429 or not deadline.back_off():
+                raise
+
+
+def _cancel_all(transport: Transport, pending: deque[Run]) -> None:
+    # This also runs after the operation itself was canceled.
+    token = CURRENT.set(CancelScope())
+    try:
+        while pending:
+            # The newest goes first, or each cancellation would start the next in the queue.
+            with contextlib.suppress(ConflictError):
+                transport.call(partial(runs.cancel_run, run_id=pending[-1].id))
+            pending.pop()
+    except NomadError as error:
+        warn(f"Up to {len(pending)} runs continue, because canceling them failed: {error}")
+    finally:
+        CURRENT.reset(token)
+
+
+def stdout_of(transport: Transport, run: Run, instance: RunInstance, task: RunTask) -> bytes:
+    """Return a task's recorded stdout, with a warning unless it is exact."""
+    if task.stdout_problem:
+        warn(f"The stdout of run {run.id} is not exact: {task.stdout_problem}.")
+    return run_outputs.read_stdout(transport.call, run, instance, task)
+
+
+def recorded_output(transport: Transport, run: Run, name: str) -> Output | None:
+    """Return a task's output, or None unless the record has exactly one such task that exited.
+
+    What does not fit in the record comes from the node, as long as that has the logs.
+    """
+    matches = [
+        (row, task) for row in run.instances for task in row.tasks if name in ("", task.task)
+    ]
+    if len(matches) != 1 or "Stdout" in run.withheld:
+        return None
+    instance, task = matches[0]
+    if task.exit_code is None:
+        return None
+    stdout = None
+    recorded_bytes = task.stdout_file.size if task.stdout_file else len(task.stdout)
+    if task.stdout_problem and recorded_bytes in (0, MAX_STDOUT_BYTES):
+        with contextlib.suppress(NomadError):
+            stdout = read_log(transport, instance.alloc_id, task.task, "stdout")
+            warn(f"The stdout of run {run.id} comes from its node's log, which may be incomplete.")
+    if stdout is None:
+        stdout = stdout_of(transport, run, instance, task)
+    stderr = task.stderr_tail.encode()
+    if (
+        len(stderr) > INLINE_BYTES - _MAX_CHARACTER_BYTES
+        or "\N{REPLACEMENT CHARACTER}" in task.stderr_tail
+    ):
+        try:
+            stderr = read_log(transport, instance.alloc_id, task.task, "stderr")
+        except NomadError:
+            warn(f"Only the end of the stderr of run {run.id} is available.")
+    return Output(128 + task.signal if task.signal else task.exit_code, stdout, stderr)
