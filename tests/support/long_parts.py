@@ -40,6 +40,7 @@ PARTS = {
     "drill-volumes": "drill/test_default_volumes.py",
     "drill-backups": "drill/test_default_backups.py",
     "drill-chaos": "drill/test_default_chaos.py",
+    "drill-runs": "drill/test_default_runs.py",
     "drill-hosts": "drill/test_default_hosts.py drill/test_lost_host.py drill/test_connection_resets.py",
     "drill-postgres": "drill/test_postgres.py drill/test_postgres_maintenance.py",
     "drill-failover": "drill/test_postgres_failover.py drill/test_ui_outages.py",

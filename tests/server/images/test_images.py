@@ -18,6 +18,7 @@ from nomadpy.agent.images import blobs
 from nomadpy.agent.images import node as node_images
 from nomadpy.agent.images.backups import ImageBackups
 from nomadpy.agent.images.node import NodeImages
+from nomadpy.agent.run_files.store import RunFileStore
 from nomadpy.models import calls
 from nomadpy.models.access.namespace import Namespace, Places
 from nomadpy.models.calls.images import ImageChunk, ImageLookupRequest, ImagePushRequest
@@ -70,6 +71,7 @@ class Cluster:
     def __init__(self, world, root) -> None:
         self.world, self.root = world, root
         self.nodes, self.stores, self.links = {}, {}, {}
+        self.run_files = {}
 
     async def call(self, method, request, *, timeout_s=None):
         return await (await self.world.has_leader()).server.call(method, request)
@@ -86,6 +88,8 @@ class Cluster:
             await stack.enter_async_context(contextlib.AsyncExitStack()),
         )
         store.serve(dispatcher)
+        self.run_files[node.id] = RunFileStore(self, store, clock, lambda: (node.id, secret))
+        self.run_files[node.id].serve(dispatcher)
         await self.world.caught_up()
         addresses = [server.address for server in self.world.servers]
         await link.enter_async_context(node.attached(dispatcher, *addresses))
