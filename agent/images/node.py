@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from nomadpy.agent.endpoints import Registry
 from nomadpy.agent.images.archive import load_archive
 from nomadpy.agent.images.blobs import BlobStore, Staging
+from nomadpy.agent.rpc_registry import Registry
 from nomadpy.models.calls.images import (
     BlobRequest,
     ImageBackupRequest,

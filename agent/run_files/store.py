@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
 
 import msgspec
 
+from nomadpy.agent.images.node import NodeImages
+from nomadpy.agent.rpc_registry import Registry
 from nomadpy.models.calls.images import SyncResult
-from nomadpy.models.calls.run_files import END_OF_FILE, AllocBlobs, NodeBlobs
+from nomadpy.models.calls.runs import END_OF_FILE, AllocBlobs, NodeBlobs
 from nomadpy.models.images import Blob
 from nomadpy.rpc.caller import Caller, Stream
 from nomadpy.rpc.dispatch import CallContext
@@ -24,10 +25,6 @@ from nomadpy.runtime.errors import (
     NotFoundError,
     UnsupportedError,
 )
-
-if TYPE_CHECKING:
-    from nomadpy.agent.endpoints import Registry
-    from nomadpy.agent.images.node import NodeImages
 
 log = logs.get(__name__)
 

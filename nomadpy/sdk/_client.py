@@ -10,11 +10,11 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Self, Unpack
 
-from nomadpy.api_client import run_outputs
 from nomadpy.api_client.client import ANSWER_S, Settings, escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.progress import Listener, Meter
 from nomadpy.api_client.routes import runs
+from nomadpy.api_client.run_files import downloads
 from nomadpy.models import replies
 from nomadpy.models.access.variable import Variable, VariableMetadata
 from nomadpy.models.allocations.allocation import AllocationListStub
@@ -271,7 +271,7 @@ class Client(BaseClient):
         """Save a finished run's outputs, and return their paths. Several instances get a subdirectory each."""
         run = _runs.read(self._transport, run)
         with self._transport.converting_errors():
-            return run_outputs.save_outputs(self._transport.call, run, Path(directory), Meter())
+            return downloads.save_outputs(self._transport.call, run, Path(directory), Meter())
 
     def read_output(
         self, run: Run | str, name: str, *, index: int | None = None, group: str = ""
@@ -279,9 +279,7 @@ class Client(BaseClient):
         """Return the contents of one of a finished run's outputs."""
         run = _runs.read(self._transport, run)
         with self._transport.converting_errors():
-            return run_outputs.read_output(
-                self._transport.call, run, name, index=index, group=group
-            )
+            return downloads.read_output(self._transport.call, run, name, index=index, group=group)
 
     def read_stdout(
         self, run: Run | str, *, index: int | None = None, group: str = "", task: str = ""
@@ -289,7 +287,7 @@ class Client(BaseClient):
         """Return the stdout of a finished run's task, with a NomadWarning if it may have been cut or altered."""
         run = _runs.read(self._transport, run)
         with self._transport.converting_errors():
-            instance, selected = run_outputs.select_task(run, index=index, group=group, task=task)
+            instance, selected = downloads.select_task(run, index=index, group=group, task=task)
         return _runs.stdout_of(self._transport, run, instance, selected)
 
     # -- stacks --

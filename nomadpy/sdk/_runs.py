@@ -10,9 +10,9 @@ from datetime import timedelta
 from functools import partial
 from typing import TypedDict
 
-from nomadpy.api_client import run_outputs
 from nomadpy.api_client.routes import runs
-from nomadpy.api_client.run_inputs import Input, Source, default_name, find_inputs
+from nomadpy.api_client.run_files import downloads
+from nomadpy.api_client.run_files.uploads import Input, Source, default_name, find_inputs
 from nomadpy.models.jobs.run import SUCCEEDED, Run, RunInstance, RunRequest, RunTask
 from nomadpy.models.jobs.run_files import INLINE_BYTES, MAX_STDOUT_BYTES
 from nomadpy.runtime.entropy import SystemEntropy
@@ -192,7 +192,7 @@ def stdout_of(transport: Transport, run: Run, instance: RunInstance, task: RunTa
     """Return a task's recorded stdout, with a warning unless it is exact."""
     if task.stdout_problem:
         warn(f"The stdout of run {run.id} is not exact: {task.stdout_problem}.")
-    return run_outputs.read_stdout(transport.call, run, instance, task)
+    return downloads.read_stdout(transport.call, run, instance, task)
 
 
 def recorded_output(transport: Transport, run: Run, name: str) -> Output | None:

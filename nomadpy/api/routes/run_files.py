@@ -18,7 +18,7 @@ from nomadpy.api.request import go_int, query_options, write_options
 from nomadpy.api.response import UNTRUSTED_HEADERS
 from nomadpy.api.routes import runs
 from nomadpy.api.rpc_handlers import path_name
-from nomadpy.models.calls.run_files import END_OF_FILE, DownloadRequest, UploadRequest
+from nomadpy.models.calls.runs import END_OF_FILE, DownloadRequest, UploadRequest
 from nomadpy.models.images import Blob
 from nomadpy.models.jobs.run import RunRequest
 from nomadpy.models.jobs.run_files import MAX_BYTES, RunFile, clashes, name_problem

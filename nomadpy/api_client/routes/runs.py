@@ -11,7 +11,7 @@ import msgspec
 from nomadpy.api_client.client import Client, Response, escaped
 from nomadpy.api_client.errors import ApiError, CliError, UsageError
 from nomadpy.api_client.progress import meter_of
-from nomadpy.api_client.run_inputs import Form, Input
+from nomadpy.api_client.run_files.uploads import Form, Input
 from nomadpy.models.jobs.run import Run, RunRequest
 
 T = TypeVar("T")

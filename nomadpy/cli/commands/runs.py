@@ -8,7 +8,7 @@ import msgspec
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes import runs
-from nomadpy.api_client.run_outputs import read_stdout, select_task
+from nomadpy.api_client.run_files.downloads import read_stdout, select_task
 from nomadpy.cli.core import task_output
 from nomadpy.cli.core.command import CONFIRMED, JSON, Call, command
 from nomadpy.cli.core.flags import Flag, number, text

@@ -10,12 +10,12 @@ from typing import Self, TypeVar
 
 import msgspec
 
-from nomadpy.api_client import run_outputs
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.progress import Meter, ProgressEvent
 from nomadpy.api_client.routes.runs import read_run
+from nomadpy.api_client.run_files import downloads
 from nomadpy.cli.core import task_output
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.hints import format_command
@@ -46,7 +46,7 @@ class RunScreen(Meter):
             if not call.options.text("output"):
                 raise UsageError("-output needs a directory")
             self._directory = Path(call.options.text("output"))
-            run_outputs.check_directory(self._directory)
+            downloads.check_directory(self._directory)
         self.waits = call.options.on("wait") or self._directory is not None
         self._board = None
         if is_terminal(sys.stdout) and not call.wants_data:
@@ -124,7 +124,7 @@ class RunScreen(Meter):
             self._board.close()
 
     def _save(self, run: Run, directory: Path) -> None:
-        paths = run_outputs.save_outputs(self.retry, run, directory, self)
+        paths = downloads.save_outputs(self.retry, run, directory, self)
         if paths:
             self.say("")
             self.finish("outputs", f"saved in {directory}")

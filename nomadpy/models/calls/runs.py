@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from nomadpy.models.calls.base import Call
-from nomadpy.models.envelope import WriteOptions
+from nomadpy.models.envelope import QueryOptions, WriteOptions
+from nomadpy.models.images import Blob
 from nomadpy.models.jobs.run import RunRequest
 from nomadpy.models.jobs.run_files import RunFile
+
+END_OF_FILE = b""
+"""The chunk that follows each file of an upload."""
 
 
 class RunSubmit(Call, frozen=True, kw_only=True, omit_defaults=True):
@@ -34,3 +38,43 @@ class RunRetry(Call, frozen=True, kw_only=True, omit_defaults=True):
     id: str
     idempotency_key: str = ""
     options: WriteOptions = WriteOptions()
+
+
+class UploadRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """node_id: the client that is closest to the caller, or ""."""
+
+    job_id: str
+    node_id: str = ""
+    options: WriteOptions = WriteOptions()
+
+
+class DownloadRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Selects an output by name, or stdout if there is none. The other fields narrow down the task."""
+
+    run_id: str
+    name: str = ""
+    group: str = ""
+    index: int | None = None
+    alloc: str = ""
+    task: str = ""
+    offset: int = 0
+    options: QueryOptions = QueryOptions()
+
+
+class NodeBlobs(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Blobs that the node `node_id` has or needs. peers: by digest, the nodes to fetch them from."""
+
+    node_id: str
+    namespace: str
+    blobs: list[Blob] = []
+    peers: dict[str, list[str]] = {}
+
+
+class AllocBlobs(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """A client's request for one of its allocations."""
+
+    node_id: str
+    secret_id: str
+    alloc_id: str
+    blobs: list[Blob] = []
+    is_stdout: bool = False

@@ -8,7 +8,7 @@ JSON, and then its data.
 from __future__ import annotations
 
 from nomadpy.models.calls.images import SyncResult
-from nomadpy.models.calls.run_files import AllocBlobs, DownloadRequest, NodeBlobs, UploadRequest
+from nomadpy.models.calls.runs import AllocBlobs, DownloadRequest, NodeBlobs, UploadRequest
 from nomadpy.rpc.authorization import by_rows
 from nomadpy.rpc.method import AGENTS, SERVERS, Method, StreamMethod
 

@@ -9,7 +9,7 @@ from nomadpy.fsm.formats import require_format
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.calls.images import SyncResult
-from nomadpy.models.calls.run_files import AllocBlobs, NodeBlobs
+from nomadpy.models.calls.runs import AllocBlobs, NodeBlobs
 from nomadpy.models.images import DIGEST, Blob
 from nomadpy.models.jobs.run_files import MAX_BYTES, MAX_FILES, RUN_FILES_FORMAT
 from nomadpy.rpc.dispatch import CallContext

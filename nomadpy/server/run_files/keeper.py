@@ -7,7 +7,7 @@ from collections import defaultdict
 from functools import partial
 
 from nomadpy.fsm.commands import RunBlobsDelete, RunBlobsMove
-from nomadpy.models.calls.run_files import NodeBlobs
+from nomadpy.models.calls.runs import NodeBlobs
 from nomadpy.models.images import Blob
 from nomadpy.rpc.methods import run_files
 from nomadpy.runtime import logs

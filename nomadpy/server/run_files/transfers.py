@@ -11,7 +11,7 @@ import msgspec
 
 from nomadpy.fsm.formats import require_format
 from nomadpy.models.calls.images import BlobRequest
-from nomadpy.models.calls.run_files import END_OF_FILE, DownloadRequest, NodeBlobs, UploadRequest
+from nomadpy.models.calls.runs import END_OF_FILE, DownloadRequest, NodeBlobs, UploadRequest
 from nomadpy.models.images import Blob
 from nomadpy.models.jobs.run import Run, RunInstance
 from nomadpy.models.jobs.run_files import MAX_BYTES, MAX_FILES, RUN_FILES_FORMAT, RunFile

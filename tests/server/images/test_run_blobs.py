@@ -7,8 +7,7 @@ import pytest
 
 from nomadpy.agent.images import blobs
 from nomadpy.models.calls import Write
-from nomadpy.models.calls.run_files import END_OF_FILE, DownloadRequest, UploadRequest
-from nomadpy.models.calls.runs import RunSubmit
+from nomadpy.models.calls.runs import END_OF_FILE, DownloadRequest, RunSubmit, UploadRequest
 from nomadpy.models.jobs.run import RunRequest
 from nomadpy.models.jobs.run_files import AllocResult, RunFile
 from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE

@@ -10,7 +10,7 @@ from typing import Any
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError, CliError, if_interrupted
 from nomadpy.api_client.routes.runs import find_run, submit_run
-from nomadpy.api_client.run_inputs import default_name, find_inputs
+from nomadpy.api_client.run_files.uploads import default_name, find_inputs
 from nomadpy.cli.commands.job.health import wait_for
 from nomadpy.cli.commands.runs import OUTPUT, WAIT
 from nomadpy.cli.core.command import DETACH, JSON, VERBOSE, Call, command

@@ -43,9 +43,9 @@ function Summary({ run }: { run: Run }) {
   const meta = Object.entries(run.Meta).map(([name, value]) => `${name}=${value}`);
   return (
     <Box title="Summary">
-      {run.Reason && <p class="wrap">{sentence(run.Reason)}</p>}
       <Facts
         facts={[
+          ["Reason", sentence(run.Reason)],
           ["Queue position", run.QueuePosition || ""],
           ["Exit code", run.ExitCode],
           ["Duration", elapsed(run)],

@@ -1,0 +1,1 @@
+"""Send a run's inputs, and receive its outputs."""
