@@ -26,6 +26,7 @@ FORMER = {
         "api_client.monitoring.retrying_reads": "SteadyReader=RetryingReader"
     },
     "api_client.settings": {"api_client.settings": "proposed=format_command"},
+    "importers.compose.extensions": {"importers.compose.runs": "SCHEDULE add_schedule"},
     "cli.alloc": {"cli.commands.alloc.commands": "status stop restart signal stats one_task"},
     "cli.commands.chaos": {
         "faults.chaos.summary": "judged UNWELL NOT_INJECTED",

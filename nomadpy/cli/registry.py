@@ -172,6 +172,7 @@ COMMANDS: dict[str, Entry] = {
     "job stop": Entry("job.commands", "stop", "Stop a job"),
     "job tag apply": Entry("job.versions", "tag", "Tag a job version"),
     "job tag unset": Entry("job.versions", "untag", "Remove a tag from a job version"),
+    "job token": Entry("acl.token", "for_job", "Create a token for one job's runs"),
     "job usage": Entry("usage", "job_usage", "Show a job's usage history"),
     "job validate": Entry("job.plan", "validate", "Validate a job file"),
     "image delete": Entry("image", "delete", "Delete an image from the cluster"),

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 
 from nomadpy.importers.source import Field
+from nomadpy.models.jobs.run import RunPolicy
 from nomadpy.models.network.addresses import destination_of
 from nomadpy.models.network.middleware import REFUSE_ALL, Middleware
 from nomadpy.models.nodes.volume_replica import ReplicationPolicy
@@ -198,6 +199,8 @@ class Container:
     stop_wait_s: float | None = None
     actions: dict[str, list[str]] = field(default_factory=dict)
     meta: dict[str, str] = field(default_factory=dict)
+    has_token: bool = False
+    """Whether NOMAD_TOKEN holds its workload identity."""
 
     def reveal(self, secret: Secret) -> str:
         """Return a placeholder that resolves to the secret when the task starts."""
@@ -432,6 +435,14 @@ class Schedule(NamedTuple):
     enabled: bool = True
 
 
+class Dispatch(NamedTuple):
+    """The parameters of a job that runs on request. Those with a default are optional."""
+
+    required: list[str]
+    defaults: dict[str, str]
+    max_running: int = 0
+
+
 @dataclass
 class Workload:
     """A job. `origin` is the field that errors are reported against."""
@@ -446,3 +457,5 @@ class Workload:
     policy: NetworkPolicy | None = None
     in_cluster_network: bool = False
     """Whether it belongs to a Kubernetes or Swarm stack that uses the cluster network."""
+    dispatch: Dispatch | None = None
+    run_policy: RunPolicy = field(default_factory=RunPolicy)

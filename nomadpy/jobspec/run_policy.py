@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from nomadpy.hcl.durations import format_duration
 from nomadpy.jobspec.children import MAX_QUEUED
 from nomadpy.jobspec.dependencies import BATCH_TYPES
+from nomadpy.models.cluster.alerts import CHANNEL_NAME
 from nomadpy.models.jobs.job import Job, ReschedulePolicy, TaskGroup
 from nomadpy.models.jobs.resources import Resources
 from nomadpy.models.jobs.run import MAX_INSTANCES, RunPolicy, RunRequest
@@ -56,6 +57,8 @@ def run_policy_errors(job: Job, max_priority: int) -> Iterator[str]:
     main_tasks = [task for group in groups for task in group.tasks or () if task.lifecycle is None]
     if policy.max_cpu and any(task.resources and task.resources.cores for task in main_tasks):
         yield "runs max_cpu cannot be set if a main task reserves cores"
+    if policy.notify and not CHANNEL_NAME.fullmatch(policy.notify):
+        yield "runs notify must be a channel's name; add its URL with `nomadpy alerts channel add -type runs`"
     if len(policy.callers or ()) > MAX_CALLERS:
         yield f"runs callers can name at most {MAX_CALLERS} jobs"
 
@@ -123,6 +126,13 @@ def _task(task: Task, request: RunRequest) -> Task:
         resources = replace(resources, memory_mb=request.memory_mb)
         if 0 < resources.memory_max_mb < request.memory_mb:
             resources = replace(resources, memory_max_mb=request.memory_mb)
+        hard_limit = (task.config or {}).get("memory_hard_limit")
+        if (
+            task.config
+            and isinstance(hard_limit, int | float)
+            and 0 < hard_limit < request.memory_mb
+        ):
+            task = replace(task, config=task.config | {"memory_hard_limit": request.memory_mb})
     restart = task.restart_policy
     if request.retries is not None:
         # Restarts would multiply the attempts.

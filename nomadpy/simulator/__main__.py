@@ -40,6 +40,7 @@ class _Scenario(msgspec.Struct, frozen=True, kw_only=True):
     kv: bool
     planners: bool
     replicas: bool
+    runs: bool
     sequences: bool
     subnets: bool
     updates: bool
@@ -78,6 +79,9 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--planners", action="store_true", help="let followers plan")
     parser.add_argument(
         "--claims", action="store_true", help="add tenants that compete for ports and host names"
+    )
+    parser.add_argument(
+        "--runs", action="store_true", help="add runs that must each have exactly one result"
     )
     parser.add_argument(
         "--subnets", action="store_true", help="add hosts that join and leave the cluster network"
@@ -136,9 +140,21 @@ def _check(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None
         )
     if options.updates and (real or options.crowded):
         parser.error("--updates cannot be combined with --crowded or --agents")
+    if options.runs and real:
+        parser.error("--runs needs --agents simulated")
     if options.frameworks and real:
         parser.error("--frameworks needs --agents simulated")
-    others = ("claims", "crowded", "frameworks", "graphs", "kv", "planners", "subnets", "updates")
+    others = (
+        "claims",
+        "crowded",
+        "frameworks",
+        "graphs",
+        "kv",
+        "planners",
+        "runs",
+        "subnets",
+        "updates",
+    )
     if options.csi and any(getattr(options, name) for name in others):
         parser.error("--csi cannot be combined with other workloads")
     if options.fencing and any(getattr(options, name) for name in (*others, "csi")):
@@ -224,6 +240,7 @@ def _replay_flags(options: argparse.Namespace) -> str:
         "graphs",
         "kv",
         "planners",
+        "runs",
         "sequences",
         "subnets",
         "updates",

@@ -39,6 +39,7 @@ from nomadpy.simulator.workloads.preemption import (
     waits_for_nothing,
 )
 from nomadpy.simulator.workloads.quotas import QuotaUser
+from nomadpy.simulator.workloads.runs import RunWorkload
 from nomadpy.simulator.workloads.subnets import SubnetUsers
 from nomadpy.simulator.workloads.updates import UpdateUser
 from nomadpy.simulator.workloads.virtual_addresses import VirtualAddressUsers
@@ -84,6 +85,7 @@ def run_seed(
     claims: bool = False,
     kv: bool = False,
     subnets: bool = False,
+    runs: bool = False,
     wire: Callable[[SimServer], None] | None = None,
 ) -> Verdict:
     """Run one seed and return its result. The same arguments always give the same result.
@@ -101,6 +103,7 @@ def run_seed(
     - claims: add tenants that compete for ports and host names (workloads/port_claims.py).
     - kv: add KV transactions and locks (workloads/kv.py).
     - subnets: add hosts that join and leave the cluster network, and services with virtual addresses.
+    - runs: add a caller that submits, cancels and retries runs (workloads/runs.py).
     """
 
     async def main() -> Verdict:
@@ -119,6 +122,7 @@ def run_seed(
             claims=claims,
             kv=kv,
             subnets=subnets,
+            runs=runs,
             wire=wire,
         )
 
@@ -141,6 +145,7 @@ async def _run(
     claims: bool,
     kv: bool,
     subnets: bool,
+    runs: bool,
     wire: Callable[[SimServer], None] | None,
 ) -> Verdict:
     watches: list[Watch] = []
@@ -152,6 +157,8 @@ async def _run(
             keys.attach(server)
         if virtual is not None:
             virtual.attach(server)
+        if caller is not None:
+            caller.attach(server)
         if wire is not None:
             wire(server)
 
@@ -169,6 +176,7 @@ async def _run(
     watch = Watch(cluster, updates=updates)
     watches.append(watch)
     keys = KVWorkload(cluster, seed, watch.violations) if kv else None
+    caller = RunWorkload(cluster, seed, watch.violations) if runs else None
     agents = AgentWatch(cluster) if real_agents else None
     faults = (AgentFaults if real_agents else Faults)(cluster, SeededEntropy(f"{seed}-faults"))
     make, count = (PreemptionUser, len(JOBS)) if crowded else (TaskUser if real_agents else User, 5)
@@ -218,6 +226,8 @@ async def _run(
                 group.create_task(virtual.run(stop), name="virtual-addresses")
             if keys is not None:
                 group.create_task(keys.run(stop), name="kv")
+            if caller is not None:
+                group.create_task(caller.run(stop), name="runs")
             await asyncio.sleep(fault_s)
             stop.set()
         await faults.heal()
@@ -258,6 +268,11 @@ async def _run(
         if dependents is not None:
             watch.raise_any()
             await until(dependents.unsettled, SETTLE_S, "every job to run that can")
+        if caller is not None:
+            await caller.settle()
+            watch.raise_any()
+            restored_at = max(watch.restores, default=0)
+            await until(lambda: caller.unsettled(restored_at), SETTLE_S, "every run to finish")
         await until(lambda: unsettled(cluster, promises), SETTLE_S, "the cluster to settle")
         verdict.settled_s = asyncio.get_running_loop().time() - healed_s
         await until(

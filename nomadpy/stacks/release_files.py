@@ -19,11 +19,13 @@ import msgspec
 from nomadpy.acl.workload import RELEASE_SUFFIX
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError
+from nomadpy.api_client.routes.jobs import job_stubs
 from nomadpy.api_client.routes.lookups import readable
 from nomadpy.api_client.routes.variables import read_items, read_variable, write_items
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JOB_FILE_KEY, JobText, Stack
 from nomadpy.importers.jobs.tasks import Variables
+from nomadpy.jobspec.children import is_parent
 from nomadpy.models.access.variable import Variable
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.jobs.job import Job, TaskGroup
@@ -203,10 +205,21 @@ def delete_unused_variables(client: Client, job: Job | Row, now_ns: int) -> None
     allocs = views(AllocationListStub, live_allocations(client, job.namespace, job.id))
     if {alloc.job_version for alloc in allocs} - {kept.version for kept in views(Job, versions)}:
         return
+    if is_parent(job) and _has_older_run(client, job, views(Job, versions)):
+        return
     text = json.dumps(versions)
     for variable in old:
         if variable.path not in text:
             write_items(client, variable.path, {}, job.namespace)
+
+
+def _has_older_run(client: Client, job: Job, versions: list[Job]) -> bool:
+    """Whether an unfinished run predates these versions. It still needs the secrets of its own release."""
+    oldest_index = min(version.job_modify_index for version in versions)
+    return any(
+        stub.parent_id == job.id and stub.status != "dead" and stub.create_index < oldest_index
+        for stub in job_stubs(client, job.namespace)
+    )
 
 
 def _choose(client: Client, requested: Variables, new_id: Callable[[], str]) -> Variables:

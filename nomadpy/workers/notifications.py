@@ -109,7 +109,7 @@ def _request(delivery: Delivery) -> str:
         delivery.action,
         delivery.url,
         data=delivery.body.encode(),
-        headers={"Content-Type": "application/json", "User-Agent": "nomadpy"},
+        headers={"Content-Type": "application/json", "User-Agent": "nomadpy", **delivery.headers},
         timeout=TIMEOUT_S,
         allow_redirects=False,
         stream=True,

@@ -1,5 +1,6 @@
 """Docker Compose's everyday commands and a scheduled task, in a project's directory."""
 
+import json
 import os
 import re
 import urllib.request
@@ -43,6 +44,64 @@ def test_everyday_commands_take_service_names(site, tmp_path):
     assert re.search(r"db +1 .* 2/2", app.cli("ps", "db"))
     app.cli("down")
     assert not site.api.get("/v1/jobs", prefix="shop")
+
+
+def test_only_a_named_service_starts_runs_through_the_task_api(site, tmp_path):
+    app = App(site, tmp_path / "media")
+    app.write(".env", "KEY=from-env")
+    resize = service(
+        command="sh -c 'test $$KEY/$$NOMAD_META_width/$$NOMAD_META_format = from-env/640/png'",
+        environment=["KEY"],
+    )
+    resize["x-nomadpy-dispatch"] = {
+        "parameters": {"width": None, "format": "png"},
+        "callers": ["web"],
+        "max_memory": "128m",
+    }
+    hang = service() | {"x-nomadpy-schedule": {"cron": "@yearly", "time_limit": "3s"}}
+    app.define({"web": service(user="1000"), "resize": resize, "hang": hang})
+    app.cli("up")
+    app.cli("job", "periodic", "force", "media-hang")
+
+    # The image has no curl, so the host's connects to the container's socket.
+    script = "test -w /secrets/api.sock && echo $NOMAD_TOKEN $NOMAD_RUNS_RESIZE"
+    token, url = app.sh("web", script).split()
+    inspect = ["docker", "inspect", "-f", "{{.State.Pid}}", f"web-{app.allocations('web')[0]}"]
+    pid = app.run(*inspect, DOCKER_HOST=site.node_docker.endpoint).strip()
+    curl = ["curl", "-s", "--unix-socket", f"/proc/{pid}/root/secrets/api.sock"]
+    curl += ["--noproxy", "*", "-H", f"Authorization: Bearer {token}"]
+    body = json.dumps({"Meta": {"width": "640"}, "MemoryMB": 128})
+    run = json.loads(app.run(*curl, "-d", body, f"{url}&wait=2m"))
+    assert run["State"] == "succeeded"
+    assert app.run(*curl, url.replace("resize", "hang")) == "Permission denied"
+    assert "resize: The last run succeeded" in app.cli("ps")
+    assert "resize: unchanged" in app.cli("up")
+
+    wait(lambda: "exceeded max_run_duration" in app.cli("ps", "hang"))
+    app.cli("scale", "hang=0")
+    status = app.cli("ps", "hang")
+    assert "Paused" in status
+    assert "The next run" not in status
+    app.cli("down")
+
+
+def test_up_waits_for_a_run_to_free_capacity_and_goes_before_the_queue(site, tmp_path):
+    app = App(site, tmp_path / "busy")
+    node = site.api.get(f"/v1/node/{site.api.get('/v1/nodes')[0]['ID']}")
+    half = f"{node['NodeResources']['Memory']['MemoryMB'] // 2 + 1}m"
+    large = service(mem_limit=half, mem_reservation=half)
+    services = {"work": large | {"x-nomadpy-dispatch": True}}
+    app.define(services)
+    app.cli("up")
+    first, second = (site.api.put("/v1/job/busy-work/runs", {}) for _ in range(2))
+    app.define(services | {"web": large})
+    with app.started("up") as process:
+        assert any("running batch work to finish" in line for line in process.stdout)
+        site.api.put(f"/v1/run/{first['ID']}/cancel", {})
+        print(process.stdout.read())
+        assert process.wait() == 0
+    assert site.api.get(f"/v1/run/{second['ID']}")["State"] == "queued"
+    app.cli("down")
 
 
 def test_a_built_site_is_opened_copied_to_and_redeployed_without_docker(site, tmp_path):

@@ -643,6 +643,28 @@ def test_schedules_are_checked_and_previews_do_not_run_them(app):
         assert "a date that exists" in app.cli("up", status=1)
 
 
+def test_dispatch_settings_are_checked_and_reach_the_job(app):
+    for settings, message in (
+        ({"max_runing": 2}, "is not a setting"),
+        ({"callers": ["nobody"]}, "not an active service"),
+        ({"parameters": {"nomadpy_stack": None}}, "environment variable name"),
+        ({"time_limit": "-5s"}, "at least 1s"),
+        ({"max_count": 5000}, "between 1 and 1000"),
+    ):
+        app.define(a={"x-nomadpy-dispatch": settings})
+        assert message in " ".join(app.cli("up", status=1).split())
+    app.define(a={"x-nomadpy-dispatch": {"max_running": 2, "retries": 3, "retention": "2h"}})
+    app.up()
+    (job,) = (
+        app.api.get(f"/v1/job/{row['ID']}")
+        for row in app.api.get("/v1/jobs")
+        if row["ParameterizedJob"]
+    )
+    assert job["ParameterizedJob"]["MaxRunning"] == 2
+    assert job["TaskGroups"][0]["ReschedulePolicy"]["Attempts"] == 3
+    assert job["RunPolicy"] == {"Retention": 7200 * 10**9}
+
+
 def test_a_stored_variable_is_deployed_without_the_checkout(app, monkeypatch):
     a = {
         "environment": {"URL": "db://${PASSWORD}", "MODE": "${MODE:?}"},

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import shlex
 from typing import Any
@@ -14,7 +15,8 @@ from nomadpy.cli.core.flags import Flag, UsageError, text
 from nomadpy.cli.core.hints import target_flags
 from nomadpy.cli.core.output import age, each_line, parse_duration, say, stamp, table, warn
 from nomadpy.local.text_input import read_file
-from nomadpy.models.cluster.alerts import LOST_HOST
+from nomadpy.models.cluster.alerts import LOST_HOST, RUNS_CHANNEL, SECRET_PREFIX
+from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.printable import one_line
 
 Json = dict[str, Any]
@@ -80,15 +82,21 @@ def _alert_lines(alert: Json) -> list[str]:
     flags=(
         text(
             "type",
-            "apprise, webhook, alertmanager, or heartbeat for a dead man's switch. By default, the URL decides between the first two.",
+            "apprise, webhook, alertmanager, heartbeat for a dead man's switch, or runs for signed notices of run results. By default, the URL decides between the first two.",
             "type",
         ),
         text("min-severity", "warning (the default) or critical.", "severity"),
+        text(
+            "secret-file",
+            "A file with the signing secret of a runs channel. By default, a new secret is printed.",
+            "path",
+        ),
     ),
     operands=(2, 2),
     examples=(
         "nomadpy alerts channel add ops @url.txt",
         "nomadpy alerts channel add -type heartbeat watchdog @url.txt",
+        "nomadpy alerts channel add -type runs -namespace default app @url.txt",
     ),
 )
 def add_channel(call: Call) -> int:
@@ -103,9 +111,15 @@ def add_channel(call: Call) -> int:
         "Type": call.options.text("type"),
         "MinSeverity": call.options.text("min-severity", "warning"),
     }
+    if secret_file := call.options.text("secret-file"):
+        body["Secret"] = read_file(secret_file, max_mb=1).strip()
+    elif body["Type"] == RUNS_CHANNEL:
+        body["Secret"] = SECRET_PREFIX + base64.b64encode(SystemEntropy().token_bytes(32)).decode()
     channel = _write(call, "PUT", path, body, "adding the channel")
     namespace = channel["Namespace"]
     say(f'Saved {channel["Type"]} channel "{name}" for {_scope_name(namespace)}')
+    if "Secret" in body and not secret_file:
+        say(f"Signing secret, which is not shown again: {body['Secret']}")
     if channel.get("Restricted"):
         warn(
             "Warning: this channel delivers only to public addresses outside the cluster. "

@@ -115,6 +115,8 @@ def ps(call: Call) -> int:
             rows.append((short(alloc["ID"], call.id_length), *cells, age(alloc["CreateTime"])))
         if not allocs:
             status = "periodic" if job.periodic else "not placed"
+            if job.parameterized_job:
+                status = "on request"
             rows.append(("-", job.id, "-", "-", "-", status, age(job.submit_time)))
     if not call.formatted(all_allocs):
         say(table("ID|Name|Node|Version|Desired|Status|Created", rows))

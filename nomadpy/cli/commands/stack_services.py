@@ -207,7 +207,8 @@ def _chosen(call: Call) -> list[Service]:
     """Return the named services, or without names, those that can be running."""
     deployed = list_services(call.client, named_stack(call))
     named = [match for name in call.operands[1:] for match in matching_services(deployed, name)]
-    return named or [s for s in deployed if s.job["Status"] != "dead" and not s.job["Periodic"]]
+    standing = (s for s in deployed if not (s.job["Periodic"] or s.job["ParameterizedJob"]))
+    return named or [service for service in standing if service.job["Status"] != "dead"]
 
 
 def _by_time(streams: list[Iterator[bytes]]) -> Iterator[bytes]:

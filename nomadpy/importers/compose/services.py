@@ -10,7 +10,7 @@ from nomadpy.importers.compose import preview, semantics
 from nomadpy.importers.compose.checkout import note_lookups, note_service
 from nomadpy.importers.compose.data_protection import backup_commands
 from nomadpy.importers.compose.deploy import add_deployment
-from nomadpy.importers.compose.extensions import SCHEDULE, add_schedule, report_unknown_keys
+from nomadpy.importers.compose.extensions import report_unknown_keys
 from nomadpy.importers.compose.images import add_pin, image_of
 from nomadpy.importers.compose.merging import HOOKS, PLAIN_NAME
 from nomadpy.importers.compose.networks import join_network, stay_outside_network
@@ -24,6 +24,7 @@ from nomadpy.importers.compose.routes import (
     refuse_unconverted,
     report_labels,
 )
+from nomadpy.importers.compose.runs import DISPATCH, SCHEDULE, add_dispatch, add_schedule
 from nomadpy.importers.compose.storage import add_storage, inherit_volumes, size_bytes
 from nomadpy.importers.compose.variables import UNSET
 from nomadpy.importers.docker import (
@@ -102,11 +103,13 @@ def read(inputs: Inputs) -> list[Workload]:
         for service in project.services.values():
             report_labels(service)
     for name, service in project.services.items():
-        if name not in workloads and service[SCHEDULE]:
-            raise service[SCHEDULE].error("needs a service that does not share another's network")
+        if name not in workloads and (field := service[SCHEDULE] or service[DISPATCH]):
+            raise field.error("needs a service that does not share another's network")
     needed = {wait.job for wait in waits}
     for workload in workloads.values():
-        add_schedule(workload, is_needed=workload.id in needed, is_preview=is_preview(inputs.name))
+        context = {"is_needed": workload.id in needed, "is_preview": is_preview(inputs.name)}
+        add_schedule(workload, **context)
+        add_dispatch(workload, list(workloads.values()), **context)
     if project.in_cluster_network:
         join_network(project, workloads)
     else:

@@ -10,7 +10,7 @@ from nomadpy.hcl.diagnostics import HclError, NamedText
 from nomadpy.importers.collisions import check_names
 from nomadpy.importers.jobs.csi_volumes import NeededVolume, csi_volumes
 from nomadpy.importers.jobs.groups import group_block
-from nomadpy.importers.jobs.hcl_text import Block
+from nomadpy.importers.jobs.hcl_text import Block, duration
 from nomadpy.importers.jobs.names import Route, names_for, routes_of
 from nomadpy.importers.jobs.tasks import OPEN_FOLDERS, Variables, scratch_names
 from nomadpy.importers.jobs.volumes import VolumeSet, volume_sets
@@ -22,8 +22,10 @@ from nomadpy.jobspec.parsing.decode import decode
 from nomadpy.jobspec.validation.job import check
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.preview import is_preview
+from nomadpy.models.jobs.run import RunPolicy
 from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY, STACK_KEY
 from nomadpy.runtime.errors import InvalidRequestError, NomadError
+from nomadpy.runtime.units import SECOND
 
 __all__ = [
     "JOB_FILE_KEY",
@@ -165,6 +167,17 @@ def _job_block(workload: Workload, routes: list[Route], stack: Stack) -> Block:
             prohibit_overlap=not schedule.overlap or None,
             enabled=None if schedule.enabled else False,
         )
+    if dispatch := workload.dispatch:
+        block.attributes["meta"] |= dispatch.defaults
+        block.add(
+            "parameterized",
+            payload="forbidden",
+            meta_required=dispatch.required,
+            meta_optional=list(dispatch.defaults),
+            max_running=dispatch.max_running or None,
+        )
+    if workload.run_policy != RunPolicy():
+        block.blocks.append(_runs_block(workload.run_policy))
     if policy := workload.policy:
         rules = block.add(
             "network_policy", isolate=policy.isolate or None, allow_from=sorted(policy.allow_from)
@@ -179,3 +192,19 @@ def _job_block(workload: Workload, routes: list[Route], stack: Stack) -> Block:
             raise InvalidRequestError("its secrets exceed the 64 KiB size limit for a variable")
         stack.variables.append(variables)
     return block
+
+
+def _runs_block(policy: RunPolicy) -> Block:
+    return Block(
+        "runs",
+        max_count=policy.max_count or None,
+        max_time_limit=duration(policy.max_time_limit / SECOND) if policy.max_time_limit else None,
+        max_retries=policy.max_retries or None,
+        max_priority=policy.max_priority or None,
+        max_cpu=policy.max_cpu or None,
+        max_memory=policy.max_memory_mb or None,
+        max_queued=policy.max_queued or None,
+        retention=duration(policy.retention / SECOND) if policy.retention else None,
+        notify=policy.notify,
+        callers=policy.callers,
+    )

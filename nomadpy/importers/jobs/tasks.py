@@ -92,6 +92,8 @@ def task_block(
         meta=container.meta | ({START_AFTER: " ".join(container.after)} if container.after else {}),
         env=container.env,
     )
+    if container.has_token:
+        task.add("identity", env=True)
     if container.stage:
         task.add("lifecycle", hook=container.stage, sidecar=container.sidecar or None)
     task.blocks.append(_docker(container, group, hosts) if container.image else _exec(container))

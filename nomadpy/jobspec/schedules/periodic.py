@@ -5,6 +5,7 @@ from __future__ import annotations
 from nomadpy.jobspec.schedules.cron import next_launch
 from nomadpy.jobspec.schedules.repeating_interval import is_repeat
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.stack_meta import STACK_KEY
 
 REPEATS_FORMAT = 9
 """The first log format that supports ISO 8601 repeating intervals, which an older leader could not launch."""
@@ -27,9 +28,16 @@ def launch_after(job: Job, after_ns: int) -> int | None:
 
 
 def is_launched(job: Job) -> bool:
-    """Whether a job launches on a schedule: it is periodic, and neither stopped nor parameterized."""
+    """Whether a job launches on a schedule: it is periodic, and not stopped, paused or parameterized."""
     template = job.parameterized_job is not None and not job.dispatched
-    return job.periodic is not None and job.periodic.enabled and not job.stop and not template
+    if job.stop or template or is_paused(job):
+        return False
+    return job.periodic is not None and job.periodic.enabled
+
+
+def is_paused(job: Job) -> bool:
+    """Whether a stack's job is scaled to zero. As in Nomad, other jobs keep launching children that run nothing."""
+    return STACK_KEY in (job.meta or ()) and not any(group.count for group in job.task_groups or ())
 
 
 def is_periodic(job: Job) -> bool:

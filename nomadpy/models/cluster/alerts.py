@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Literal
 
 from nomadpy.models.access.variable import Sealed
@@ -61,6 +62,12 @@ MAX_GRACE_S = 3600
 SETTLE_S = 60
 """How long a grace period continues after the host is back, while its tasks start."""
 
+CHANNEL_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
+RUNS_CHANNEL = "runs"
+"""The type of a channel that gets signed notices of run results."""
+SECRET_PREFIX = "whsec_"  # noqa: S105
+WITHOUT_ALERTS = ("heartbeat", RUNS_CHANNEL)
+
 ScopedName = tuple[str, str]
 """A namespace, or "*" for the whole cluster, and a name."""
 NoticeKey = tuple[str, str, str]
@@ -93,12 +100,16 @@ class Alert(Wire, frozen=True, kw_only=True):
 
 
 class AlertChannelSpec(Wire, frozen=True, kw_only=True):
-    """A channel to add. Type is apprise, webhook, alertmanager or heartbeat; the URL decides between the first two by default."""
+    """A channel to add. Type is apprise, webhook, alertmanager, heartbeat or runs; the URL decides between the first two by default.
+
+    Secret signs the notices of a runs channel.
+    """
 
     name: str = ""
     url: str = ""
     type: str = ""
     min_severity: str = "warning"
+    secret: str = ""
 
     def __repr__(self) -> str:
         """Omit the URL."""
@@ -258,6 +269,7 @@ class Delivery(Call, frozen=True, kw_only=True):
     incident: str = ""
     reach: Reach | None = None
     environment: dict[str, str] = always(dict)
+    headers: dict[str, str] = always(dict)
 
     def __repr__(self) -> str:
         """Omit the URL."""

@@ -7,15 +7,19 @@ from collections.abc import Iterable, Iterator
 from urllib.parse import urlsplit
 
 from nomadpy.config.urls import is_web_url
-from nomadpy.models.cluster.alerts import AlertChannelSpec, Reach
+from nomadpy.models.cluster.alerts import (
+    CHANNEL_NAME,
+    RUNS_CHANNEL,
+    AlertChannelSpec,
+    Reach,
+)
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.state.catalog.nodes import host_of
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import JOB_POLICIES
 
 MAX_URL = 4096
-TYPES = ("apprise", "webhook", "alertmanager", "heartbeat")
-_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
+TYPES = ("apprise", "webhook", "alertmanager", "heartbeat", RUNS_CHANNEL)
 _URL = re.compile(r"([a-z][a-z0-9]{1,31})://\S*")
 _APPRISE_HOST = re.compile(
     r"hooks\.slack\.com|discord(app)?\.com|chat\.googleapis\.com"
@@ -32,7 +36,7 @@ _ALL_NETWORKS = ("0.0.0.0/0", "::/0")
 
 def classify(spec: AlertChannelSpec, *, restricted: bool) -> tuple[str, str]:
     """Return a channel's type and URL scheme. Raises InvalidRequestError."""
-    if not _NAME.fullmatch(spec.name):
+    if not CHANNEL_NAME.fullmatch(spec.name):
         raise InvalidRequestError(
             "a channel name must be 1 to 64 letters, digits, dots, dashes or underscores"
         )
@@ -40,6 +44,8 @@ def classify(spec: AlertChannelSpec, *, restricted: bool) -> tuple[str, str]:
         raise InvalidRequestError("the minimum severity must be warning or critical")
     if spec.type not in ("", *TYPES):
         raise InvalidRequestError(f"the type must be one of {', '.join(TYPES)}")
+    if spec.secret and spec.type != RUNS_CHANNEL:
+        raise InvalidRequestError("only a channel of type runs has a secret")
     if (
         len(spec.url) > MAX_URL
         or not spec.url.isprintable()

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from nomadpy.fsm.commands import AlertChannelSet, AlertSilenceSet
-from nomadpy.fsm.formats import needs_finalization
+from nomadpy.fsm.formats import needs_finalization, require_format
 from nomadpy.models import calls
 from nomadpy.models.cluster.alerts import (
     ALERTS_FORMAT,
@@ -16,6 +16,7 @@ from nomadpy.models.cluster.alerts import (
     MAX_GRACE_S,
     OUTAGE,
     RESTART,
+    RUNS_CHANNEL,
     AlertChannel,
     AlertSilence,
     ChannelWrite,
@@ -25,7 +26,8 @@ from nomadpy.models.cluster.alerts import (
     capability_for,
 )
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer
-from nomadpy.rpc.authorization import namespace_of
+from nomadpy.models.jobs.run import RUNS_FORMAT
+from nomadpy.rpc.authorization import namespace_of, require
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import alerts as methods
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
@@ -36,6 +38,7 @@ from nomadpy.server.alerts.notifier import Notifier
 from nomadpy.server.alerts.problems import HOUR, MAX_TEXT, by_urgency, digest
 from nomadpy.server.endpoint_base import Services, commit, done, written
 from nomadpy.server.reads.query import Found
+from nomadpy.server.runs.notices import target_of
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import TableSpec, values
 from nomadpy.state.schema import ALERT_CHANNELS, ALERT_SILENCES, ALERTS
@@ -87,6 +90,15 @@ class AlertEndpoints:
         self._require_format()
         spec, namespace, permissions = request.spec, namespace_of(request), context.principal.rights
         channel_type, scheme = classify(spec, restricted=not permissions.management)
+        target = spec.url
+        if channel_type == RUNS_CHANNEL:
+            require_format("a runs channel", RUNS_FORMAT, self._core.log_format())
+            if namespace == ALL_NAMESPACES:
+                raise InvalidRequestError(
+                    "a runs channel belongs to its jobs' namespace; specify it, as in -namespace default"
+                )
+            require(("namespace:read-job",), permissions, namespace)
+            target = target_of(spec)
         channel = StoredChannel(
             namespace=namespace,
             name=spec.name,
@@ -94,7 +106,7 @@ class AlertEndpoints:
             scheme=scheme,
             min_severity=spec.min_severity,
             restricted=not permissions.management,
-            sealed=self._notifier.encrypt((namespace, spec.name), spec.url),
+            sealed=self._notifier.encrypt((namespace, spec.name), target),
             hidden_kinds=tuple(
                 kind
                 for kind, needed in KINDS.items()

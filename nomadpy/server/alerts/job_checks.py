@@ -22,6 +22,7 @@ from nomadpy.server.alerts.problems import (
 )
 from nomadpy.state import schema
 from nomadpy.state.engine.table import select, values
+from nomadpy.state.tables import run_notices
 
 UNHEALTHY_S = 60
 MIN_ERROR_RATIO = 0.05
@@ -201,6 +202,19 @@ def channels(facts: Facts) -> Results:
                 "warning",
                 f"Delivery failed: {channel.error}",
                 f"Fix the receiver or replace the channel, then run `{test}`.",
+                wait_s=300,
+            )
+
+
+def missing_channels(facts: Facts) -> Results:
+    """Report the run results that wait for a channel that does not exist."""
+    for key in sorted(facts.state.tables[schema.RUN_NOTICES.name].index_keys("channel")):
+        if run_notices.channel_of(facts.state, key) is None:
+            namespace, name = key
+            yield Condition("channel-failing", f"channel/{name}", namespace).problem(
+                "warning",
+                "Run results are waiting for this channel, but no channel of type runs has its name",
+                "Add it with `nomadpy alerts channel add -type runs`.",
                 wait_s=300,
             )
 

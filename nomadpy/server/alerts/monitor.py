@@ -62,6 +62,7 @@ CHECKS: dict[Check, TableSpec[Any, Any] | None] = {
     job_checks.periodic_runs: schema.PERIODIC_LAUNCHES,
     job_checks.certificates: schema.WEB_CERTIFICATES,
     job_checks.ingress_errors: None,
+    job_checks.missing_channels: schema.RUN_NOTICES,
     job_checks.channels: schema.ALERT_CHANNELS,
 }
 """A check that scans a table runs when that table has changed, and every RECHECK_S. The others run in every round."""

@@ -9,7 +9,14 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
-from nomadpy.models.cluster.alerts import LOST_HOST, Alert, Notice, NoticeKey, StoredChannel
+from nomadpy.models.cluster.alerts import (
+    LOST_HOST,
+    WITHOUT_ALERTS,
+    Alert,
+    Notice,
+    NoticeKey,
+    StoredChannel,
+)
 from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.server.alerts.problems import HOUR, by_urgency
 from nomadpy.state.engine.snapshot import Snapshot
@@ -32,7 +39,7 @@ def notice_changes(state: Snapshot, now_ns: int) -> Changes:
         for scope in (ALL_NAMESPACES, alert.namespace):
             by_scope.setdefault(scope, []).append(alert)
     for channel in values(state.rows(ALERT_CHANNELS)):
-        if channel.type != "heartbeat":
+        if channel.type not in WITHOUT_ALERTS:
             notices = select(state.rows(ALERT_NOTICES), "channel", channel.key)
             yield from _channel_notices(
                 channel, by_scope.get(channel.namespace, ()), notices, now_ns

@@ -4,15 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
+import itertools
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import AlertChannelSet, AlertDelivery
+from nomadpy.fsm.commands import AlertChannelSet, AlertDelivery, RunNoticesSent
 from nomadpy.models.access.variable import Sealed
-from nomadpy.models.cluster.alerts import Delivery, Notice, ScopedName, StoredChannel
+from nomadpy.models.cluster.alerts import (
+    RUNS_CHANNEL,
+    Delivery,
+    Notice,
+    ScopedName,
+    StoredChannel,
+)
 from nomadpy.models.cluster.settings import StoredSetting
+from nomadpy.models.jobs.run import Run
 from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import doubled
 from nomadpy.runtime.errors import NomadError
@@ -22,10 +31,11 @@ from nomadpy.server.cluster_settings.store import SettingsStore
 from nomadpy.server.endpoint_base import Services
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
+from nomadpy.server.runs.notices import result_notice, sample_notice
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.table import select, values
-from nomadpy.state.schema import ALERT_CHANNELS, ALERT_NOTICES, ALERTS
-from nomadpy.state.tables import restore_mode
+from nomadpy.state.schema import ALERT_CHANNELS, ALERT_NOTICES, ALERTS, RUNS
+from nomadpy.state.tables import restore_mode, run_notices
 
 log = logs.get(__name__)
 
@@ -33,6 +43,8 @@ PAUSE_S = 1.0
 """Between messages, because chat services allow about one per second."""
 FIRST_RETRY_S = 5.0
 MAX_RETRY_S = 120.0
+RESULTS_AT_ONCE = 50
+"""The number of run results sent per log entry, which is also the most that a leader change repeats."""
 REPEAT_S = 60.0
 """The interval of heartbeats, and of repeating alerts to Alertmanager."""
 
@@ -121,22 +133,13 @@ class Notifier(Duty):
         await core.raft.read_index()
         metadata = core.snapshot().cluster_metadata()
         cluster = f"{core.settings.region}/{metadata.cluster_id[:8] if metadata else ''}"
-        try:
-            url = self._url(channel)
-        except NomadError:
-            error = "its URL cannot be decrypted; add the channel again"
-        else:
-            error = await self.send(
-                channel, delivery_for(channel.type, url, notices, cluster, core.clock.now_ns())
-            )
-        core.metrics.count(f"nomad.nomad.alerts.{'delivery_failures' if error else 'deliveries'}")
-        if error:
-            log.warning(
-                "failed to notify alert channel",
-                namespace=channel.namespace,
-                channel=channel.name,
-                error=error,
-            )
+
+        def build(url: str) -> Delivery:
+            if channel.type == RUNS_CHANNEL:
+                return sample_notice(url, core.clock.now_ns())
+            return delivery_for(channel.type, url, notices, cluster, core.clock.now_ns())
+
+        error = await self._attempt(channel, build)
         revisions = {
             notice.incident: notice.revision
             for notice in notices
@@ -146,9 +149,68 @@ class Notifier(Duty):
             await core.propose(AlertDelivery(channel=channel.key, revisions=revisions, error=error))
         return error
 
+    async def _attempt(self, channel: StoredChannel, build: Callable[[str], Delivery]) -> str:
+        """Send the request that `build` returns for the channel's URL. Returns an error or ""."""
+        try:
+            url = self._url(channel)
+        except NomadError:
+            error = "its URL cannot be decrypted; add the channel again"
+        else:
+            error = await self.send(channel, build(url))
+        self._core.metrics.count(
+            f"nomad.nomad.alerts.{'delivery_failures' if error else 'deliveries'}"
+        )
+        if error:
+            log.warning(
+                "failed to notify alert channel",
+                namespace=channel.namespace,
+                channel=channel.name,
+                error=error,
+            )
+        return error
+
+    @counted
+    async def _deliver_results(self, channel: StoredChannel, runs: list[Run]) -> RunNoticesSent:
+        """Send results until one fails, and record the outcome. Raises NomadError without a quorum."""
+        core = self._core
+        await core.raft.read_index()
+        outcome = RunNoticesSent(channel=channel.key)
+        for run in runs:
+            build = functools.partial(result_notice, run=run, now_ns=core.clock.now_ns())
+            if error := await self._attempt(channel, build):
+                outcome = replace(outcome, failed=run.id, error=error)
+                break
+            outcome.delivered.append(run.id)
+        await core.propose(outcome)
+        return outcome
+
+    async def _serve_results(self, key: ScopedName) -> None:
+        failures = 0
+        while channel := run_notices.channel_of(self._core.snapshot(), key):
+            await self._rekey(channel)
+            if not (runs := self._next_results(key)):
+                await asyncio.sleep(PAUSE_S)
+                continue
+            try:
+                outcome = await self._deliver_results(channel, runs)
+                failures = 0 if outcome.delivered else failures + 1
+            except NomadError as error:
+                log.warning("failed to record the delivery of run results", error=error.message)
+                failures += 1
+            if failures:
+                await asyncio.sleep(doubled(FIRST_RETRY_S, MAX_RETRY_S, failures - 1))
+
+    def _next_results(self, key: ScopedName) -> list[Run]:
+        state = self._core.snapshot()
+        notices = itertools.islice(run_notices.pending(state, key), RESULTS_AT_ONCE)
+        return [row.run for notice in notices if (row := state.rows(RUNS).get(notice.run_id))]
+
     async def _serve(self, key: ScopedName) -> None:
         clock, failures, repeat_s = self._core.clock, 0, float("-inf")
         while channel := self._core.snapshot().rows(ALERT_CHANNELS).get(key):
+            if channel.type == RUNS_CHANNEL:
+                await self._serve_results(key)
+                return
             await self._rekey(channel)
             repeats = (
                 channel.type in ("heartbeat", "alertmanager")

@@ -11,7 +11,11 @@ from collections.abc import Iterable, Sequence
 from msgspec.structs import replace
 
 from nomadpy.hcl.durations import format_duration
-from nomadpy.models.cluster.alerts import OUTAGE, Notice
+from nomadpy.models.cluster.alerts import (
+    OUTAGE,
+    WITHOUT_ALERTS,
+    Notice,
+)
 from nomadpy.models.cluster.hosts import LeaderGap
 from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.runtime.units import SECOND
@@ -74,7 +78,7 @@ def outage_notices(facts: Facts, outage: LeaderGap) -> Changes:
     if silenced_until(alert, values(state.rows(ALERT_SILENCES)), now_ns):
         return
     for channel in select(state.rows(ALERT_CHANNELS), "namespace", ALL_NAMESPACES):
-        if channel.type != "heartbeat":
+        if channel.type not in WITHOUT_ALERTS:
             notice = Notice(
                 channel=channel.key,
                 incident=alert.id,

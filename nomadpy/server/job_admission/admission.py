@@ -68,7 +68,7 @@ from nomadpy.server.job_admission.unsupported import refused, without_effect
 from nomadpy.server.settings import ServerSettings
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import CLUSTER_SETTINGS
-from nomadpy.state.tables import port_claims, proxies, restore_mode
+from nomadpy.state.tables import port_claims, proxies, restore_mode, run_notices
 from nomadpy.state.tables.host_name_quota import host_name_quota_errors
 from nomadpy.state.tables.node_subnets import cluster_network
 
@@ -199,6 +199,7 @@ def admit(
         *network_warnings,
         *isolation_warnings(job, snapshot, strict=strict, may_name_jobs=may_read(job.namespace)),
         *unclaimed,
+        *_missing_channel(snapshot, job),
         *route_warnings(snapshot, job, settings.ingress_tags),
         *(traefik_warnings(job, has_acme=has_acme) if "traefik" in settings.ingress_tags else ()),
         *policy_notes(job, settings.autoscaler),
@@ -229,6 +230,14 @@ def region_errors(block: Multiregion, job_type: str, settings: ServerSettings) -
         for name in block.names
         if name not in known
     ]
+
+
+def _missing_channel(snapshot: Snapshot, job: Job) -> list[str]:
+    name = job.run_policy.notify if job.run_policy else ""
+    if not name or run_notices.channel_of(snapshot, (job.namespace, name)):
+        return []
+    advice = "results wait until you add it with `nomadpy alerts channel add -type runs`"
+    return [f"this namespace has no runs channel named {go_quote(name)}; {advice}"]
 
 
 def _too_new(job: Job, snapshot: Snapshot, *, federated: bool) -> list[str]:

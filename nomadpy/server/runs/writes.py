@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 from collections.abc import Sequence
 
@@ -18,7 +19,7 @@ from nomadpy.models.calls import Write
 from nomadpy.models.calls.runs import RunRetry, RunSubmit
 from nomadpy.models.envelope import Answer, WriteOptions
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.jobs.run import CANCELED, RUNS_FORMAT, Run, RunRequest, StoredRun
+from nomadpy.models.jobs.run import CANCELED, QUEUED, RUNS_FORMAT, Run, RunRequest, StoredRun
 from nomadpy.models.jobs.run_files import RunFile
 from nomadpy.rpc.authorization import Needs
 from nomadpy.rpc.dispatch import CallContext
@@ -30,17 +31,19 @@ from nomadpy.runtime.errors import (
     TooLargeError,
     ValidationError,
 )
-from nomadpy.server.endpoint_base import Services, commit, written
+from nomadpy.server.endpoint_base import Services, appears, commit, written
 from nomadpy.server.jobs.children import check_launch
 from nomadpy.server.jobs.writes import single
 from nomadpy.server.runs import access
 from nomadpy.server.runs.views import view_of
 from nomadpy.server.scheduling import new_evaluations
+from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import RUNS
 from nomadpy.state.tables import run_limits, runs
 
 MAX_META_BYTES = 16 << 10
 MAX_KEY_LENGTH = 255
+_CANCEL_WAIT_S = 1.0
 _QUEUED_RUN_BYTES = 20_000
 """The memory of a queued run's evaluations, summary, health and indexes."""
 
@@ -130,6 +133,14 @@ class RunWrites:
             )
             command = commands.RunCancel(run_id=run.id, evaluation=evaluation)
             await core.propose(command, request_id=call.options.request_id)
+            # A queued run only has to wait for that evaluation, so its caller gets the final state.
+            with contextlib.suppress(TimeoutError):
+                await appears(
+                    core,
+                    RUNS.name,
+                    lambda state: _has_left_queue(state, run.id),
+                    timeout_s=_CANCEL_WAIT_S,
+                )
         return self._answer(context, run.id)
 
     async def delete(self, context: CallContext, call: Write) -> Answer:
@@ -199,6 +210,11 @@ class RunWrites:
         if row is None:
             raise NotFoundError(f"run {run_id} has finished, and its result has been deleted")
         return written(view_of(snapshot, row, context.principal.rights), row.run.modify_index)
+
+
+def _has_left_queue(snapshot: Snapshot, run_id: str) -> bool:
+    row = snapshot.rows(RUNS).get(run_id)
+    return row is None or row.run.state != QUEUED
 
 
 def _check_key(key: str) -> None:

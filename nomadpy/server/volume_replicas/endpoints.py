@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from nomadpy.fsm.formats import require_format
 from nomadpy.models import calls
 from nomadpy.models.calls.volume_replicas import ReplicationWrite
+from nomadpy.models.cluster.alerts import RUNS_CHANNEL
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_replica import REPLICA_FORMAT, ReplicationStatus
@@ -60,7 +61,11 @@ class ReplicationEndpoints:
 
     def _status(self, volume: HostVolume) -> ReplicationStatus:
         snapshot = self._core.snapshot()
-        scopes = {channel.namespace for channel in values(snapshot.rows(ALERT_CHANNELS))}
+        scopes = {
+            channel.namespace
+            for channel in values(snapshot.rows(ALERT_CHANNELS))
+            if channel.type != RUNS_CHANNEL
+        }
         return replace(
             status_of(snapshot, VolumeSets(snapshot).of(volume), self._core.clock.now_ns()),
             has_alert_channel=bool(scopes & {volume.namespace, ALL_NAMESPACES}),

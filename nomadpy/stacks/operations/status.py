@@ -12,7 +12,9 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.model import slug
+from nomadpy.jobspec.children import is_parent
 from nomadpy.jobspec.schedules.cron import next_launch
+from nomadpy.jobspec.schedules.periodic import is_launched, is_paused
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.base import Wire
 from nomadpy.models.gotime import from_ns
@@ -72,13 +74,11 @@ def service_statuses(client: Client, name: str) -> list[ServiceStatus]:
         details += unsaved_data(
             views(AllocationListStub, live_allocations(client, state.namespace, job.id))
         )
-        if job.periodic and (last := health.last_run):
-            details.append(f"The last run {last.state} at {from_ns(last.finish_time)[:19]}Z")
-        if next_ns := next_run_ns(view(Job, state.jobs[job.id])):
-            details.append(f"The next run starts at {from_ns(next_ns)[:19]}Z")
+        service = job.id.removeprefix(f"{state.name}-")
+        details += _run_details(service, view(Job, state.jobs[job.id]), health)
         rows.append(
             ServiceStatus(
-                service=job.id.removeprefix(f"{state.name}-"),
+                service=service,
                 job_id=job.id,
                 release=release,
                 health=health.state,
@@ -87,6 +87,21 @@ def service_statuses(client: Client, name: str) -> list[ServiceStatus]:
             )
         )
     return rows
+
+
+def _run_details(service: str, job: Job, health: JobHealth) -> Iterator[str]:
+    """Describe a service that runs on a schedule or on request."""
+    if not is_parent(job):
+        return
+    if is_paused(job):
+        yield f"Paused. To resume it, run: nomadpy scale {service}=1"
+    if health.desired:
+        yield f"Unfinished runs: {health.running} running, {health.desired - health.running} queued"
+    if last := health.last_run:
+        noun = "last finished run" if health.desired else "last run"
+        yield f"The {noun} {last.state} at {from_ns(last.finish_time)[:19]}Z"
+    if next_ns := next_run_ns(job):
+        yield f"The next run starts at {from_ns(next_ns)[:19]}Z"
 
 
 def instance_status(alloc: Row) -> str:
@@ -107,7 +122,7 @@ def instance_status(alloc: Row) -> str:
 
 def next_run_ns(job: Job) -> int:
     """Return when a scheduled service next starts, or 0."""
-    if job.stop or not ((periodic := job.periodic) and periodic.enabled):
+    if (periodic := job.periodic) is None or not is_launched(job):
         return 0
     specs = periodic.specs or [periodic.spec]
     times = (next_launch(spec, SystemClock.now_ns(), periodic.time_zone) for spec in specs)
@@ -206,8 +221,11 @@ def running_releases(
 
 
 def stack_health(jobs: list[JobListStub]) -> str:
-    """Return the worst health among the jobs. A job that is scaled to zero has a reason, and is not a problem."""
-    healths = [job.health or JobHealth(state="unknown") for job in jobs]
+    """Return the worst health among the jobs. A job that is scaled to zero has a reason, and is not a problem.
+
+    A parent speaks for its runs.
+    """
+    healths = [job.health or JobHealth(state="unknown") for job in jobs if not job.parent_id]
     states = {
         health.state for health in healths if not (health.state == "stopped" and health.reason)
     }

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from nomadpy.jobspec.children import is_parent, run_owner
 from nomadpy.jobspec.dependencies import BATCH_TYPES
 from nomadpy.jobspec.run_results import Evidence, with_result
-from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.frameworks.framework import launched_by
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.run import (
@@ -30,7 +30,7 @@ from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundE
 from nomadpy.state.engine.table import select
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import ALLOCS, EVALS, JOBS, RUNS, JobKey
+from nomadpy.state.schema import EVALS, JOBS, RUNS, JobKey
 from nomadpy.state.tables import child_queue, run_files, run_limits, run_notices
 
 
@@ -158,20 +158,17 @@ def _in_progress(tx: Transaction, row: StoredRun, job: Job) -> StoredRun:
 
 
 def _has_ended(tx: Transaction, job: Job) -> bool:
-    # A stopped job stays pending while it has a delayed evaluation, which will place nothing.
-    if job.status != "dead" and not job.stop:
-        return False
+    """Whether none of the job's tasks is running or can still start."""
     key = (job.namespace, job.id)
-    if tx.rows(ALLOCS).count("live_job", key):
+    if job.status == "running" or (job.status == "pending" and not job.stop):
         return False
-    return not any(map(_is_exiting, tx.allocs_by_job(*key)))
-
-
-def _is_exiting(alloc: Allocation) -> bool:
-    """Whether a stopped allocation's client has yet to report how its tasks ended."""
-    if alloc.client_status == "pending":
-        return any(state.state != "pending" for state in (alloc.task_states or {}).values())
-    return alloc.client_status == "running"
+    # Until a stop has been evaluated, an earlier plan can still place the job. A delayed evaluation will place nothing.
+    for evaluation in select(tx.rows(EVALS), "live_job", key):
+        if evaluation.status == "pending" and evaluation.wait_until == ZERO_TIME:
+            return False
+    return all(
+        alloc.client_status not in ("pending", "running") for alloc in tx.allocs_by_job(*key)
+    )
 
 
 def _finished(tx: Transaction, row: StoredRun, job: Job) -> StoredRun:

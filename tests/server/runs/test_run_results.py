@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from nomadpy.models.calls import JobDeregister, JobDispatch, JobEvaluate
+from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.rpc.methods import jobs, runs
 from nomadpy.runtime.errors import DefiniteError, NotFoundError
 from nomadpy.state.schema import RUNS
@@ -124,6 +125,15 @@ async def test_a_launch_that_runs_nothing_is_not_a_success():
         assert (await world.get(jobs.HEALTH, "dump"))["State"] == "stopped"
         await world.register(batch("dump", Periodic=YEARLY))
         assert (await world.get(jobs.HEALTH, "dump"))["State"] == "healthy"
+
+
+async def test_a_stacks_schedule_launches_nothing_while_it_is_scaled_to_zero():
+    fields = {"Periodic": {"Specs": ["* * * * *"]}, "Meta": {STACK_KEY: "shop"}}
+    async with running() as world:
+        for count in (0, 1):
+            await world.register(batch("dump", count=count, **fields))
+            await asyncio.sleep(60)
+            assert len(await world.get(runs.LIST, "dump")) == count
 
 
 async def test_a_schedule_whose_run_hangs_stops_reporting_the_earlier_success():

@@ -1,4 +1,4 @@
-"""The `acl bootstrap` and `acl token` commands. Secrets are printed only when a specific token is requested."""
+"""The `acl bootstrap`, `acl token` and `job token` commands. Secrets are printed only when a specific token is requested."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError
+from nomadpy.api_client.run_tokens import create_run_token
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, Options, UsageError, many, text
 from nomadpy.cli.core.id_lookup import exact_id, find_by_prefix, rows_named
@@ -15,6 +16,11 @@ from nomadpy.local.text_input import read_file
 _FULL_ID_LENGTH = 36
 _NAME = text("name", "A human-readable name for the token.", "name")
 _TYPE = text("type", "The token type: client (the default) or management (full access).", "type")
+_TTL = text(
+    "ttl",
+    "The token's lifetime, such as 8h. By default, the token never expires.",
+    "duration",
+)
 _POLICY = many("policy", "A policy to attach to the token. Can be repeated.", "name")
 _ROLE_ID = many("role-id", "The ID of a role to attach to the token.", "id")
 _ROLE_NAME = many("role-name", "The name of a role to attach to the token.", "name")
@@ -53,11 +59,7 @@ def bootstrap(call: Call) -> int:
         _ROLE_ID,
         _ROLE_NAME,
         Flag("global", "Make the token valid in all regions."),
-        text(
-            "ttl",
-            "The token's lifetime, such as 8h. By default, the token never expires.",
-            "duration",
-        ),
+        _TTL,
         text("accessor", "The accessor ID of the token to recreate.", "id"),
         JSON,
     ),
@@ -83,6 +85,26 @@ def create(call: Call) -> int:
     _warn_of_missing(call.client, options.many("policy"))
     if not call.formatted(created):
         show(created, secret=True)
+    return 0
+
+
+@command(
+    "job token [options] <job>",
+    "Create a token that can only start, read, retry and cancel one job's runs, and print its secret. "
+    "This requires a management token.",
+    flags=(_NAME, _TTL, JSON),
+    operands=(1, 1),
+    examples=("nomadpy job token transcode",),
+)
+def for_job(call: Call) -> int:
+    """Create a token for one job's runs."""
+    ttl_ns = _ttl(call.options.text("ttl"))
+    token = create_run_token(
+        call.client, call.operand(), name=call.options.text("name"), ttl_ns=ttl_ns
+    )
+    if not call.formatted(token):
+        say(token["SecretID"])
+        warn(f"To revoke this token, run: nomadpy acl token delete {token['AccessorID']}")
     return 0
 
 

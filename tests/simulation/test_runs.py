@@ -1,0 +1,31 @@
+"""Every run has exactly one result, under faults. Replay a seed with `./run sim --runs --seeds SEED`."""
+
+import pytest
+
+from nomadpy.jobspec import run_results
+from nomadpy.simulator.scenario import run_seed
+from nomadpy.state.tables import runs
+from tests.support import selection
+
+FAILED = ()
+SEEDS = selection.seeds(40 if selection.LONG else 1, failed=FAILED)
+
+
+@pytest.mark.slow
+@pytest.mark.seeded
+def test_every_run_has_exactly_one_result():
+    verdicts = [run_seed(seed, runs=True, trouble_s=20.0) for seed in SEEDS]
+    assert {verdict.seed: verdict.violation for verdict in verdicts if verdict.violation} == {}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("module", "name", "broken", "expected"),
+    [
+        (runs, "with_key", lambda *_: None, "two runs"),
+        (run_results, "has_succeeded", lambda _: True, "should have failed"),
+    ],
+)
+def test_control_a_broken_build_is_caught(monkeypatch, module, name, broken, expected):
+    monkeypatch.setattr(module, name, broken)
+    assert expected in run_seed(1, runs=True, trouble_s=3.0).violation
