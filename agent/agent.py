@@ -279,6 +279,7 @@ class Agent:
             node_id=lambda: self._identity.id,
             static=config.host_volumes,
             changed=self._changed,
+            clock=self._clock,
             users=self._users_of_volume,
             namespace_of=lambda alloc_id: self.sync.runners[alloc_id].alloc.namespace,
             enforce_sizes=self._enforce_sizes,

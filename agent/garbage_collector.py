@@ -16,8 +16,10 @@ import msgspec
 from nomadpy.agent.alloc_dir.task_dir import DirectoryError, TaskDirectories
 from nomadpy.agent.alloc_sync import AllocSync
 from nomadpy.agent.orphans.sweep import OrphanSweep
+from nomadpy.models.allocations.handover import UNPLACED_RETENTION_NS
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.clock_jumps import steady_s
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.units import SECOND
 
@@ -118,8 +120,10 @@ class GarbageCollector:
 
     async def _remove_unless_awaited(self, alloc_id: str) -> None:
         runner = self._sync.runners.get(alloc_id)
+        # A jump of the clock must not end the wait for a replacement.
+        is_steady = steady_s(self._clock) * SECOND >= UNPLACED_RETENTION_NS
         if runner and not await self._sync.chains.is_disk_awaited(
-            runner.alloc, self._clock.now_ns()
+            runner.alloc, self._clock.now_ns() if is_steady else 0
         ):
             log.info("allocation garbage collected", alloc_id=alloc_id)
             await self._sync.remove(alloc_id)

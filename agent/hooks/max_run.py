@@ -25,10 +25,13 @@ class MaxRunHook(AllocHook):
 
     async def run(self, subject: HookedAlloc, state: HookState) -> None:  # noqa: ARG002
         """See Hook."""
+        # The wall clock is read once, so that a jump neither ends nor extends the run.
+        age_s = max(self._clock.now_ns() - subject.since_ns, 0) / 1_000_000_000
+        started_s = self._clock.monotonic() - age_s
         while True:
             upcoming = subject.updates.upcoming
             limit_ns = group_of(subject.alloc).max_run_duration or 0
-            left_s = (subject.since_ns + limit_ns - self._clock.now_ns()) / 1_000_000_000
+            left_s = round(started_s + limit_ns / 1_000_000_000 - self._clock.monotonic(), 6)
             if limit_ns and left_s <= 0:
                 subject.complete(REASON)
                 return

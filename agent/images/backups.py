@@ -77,6 +77,7 @@ class ImageBackups:
         image, directory = request.image, staging / "blobs"
         repository = self._repository(image.namespace)
         earlier = await repository.ensure()
+        misdated = repository.misdated()
         await asyncio.to_thread(directory.mkdir)
         for blob in dict.fromkeys(image.blobs):
             # Reading verifies the blob, so a damaged one never replaces a good backup.
@@ -91,6 +92,8 @@ class ImageBackups:
             if backup.volume_id == image.digest
             or (
                 backup.volume_id not in request.existing
+                and not request.is_time_doubtful
+                and backup.id not in misdated
                 and backup.time < request.time - _RETENTION_NS
             )
         ]

@@ -350,7 +350,7 @@ class Overlay:
         now_ns, kept = self._clock.now_ns(), stored
         if stored and stored[-1].public == announced:
             kept = stored[-1:]
-        is_old = len(kept) == 1 and now_ns - kept[0].created_ns >= self._settings.key_rotation
+        is_old = len(kept) == 1 and abs(now_ns - kept[0].created_ns) >= self._settings.key_rotation
         if not kept or (is_old and self._is_current):
             kept = [*kept, keys.generate(self._entropy, now_ns)]
         if kept != stored:

@@ -57,7 +57,7 @@ def decide(
         return Verdict(action=FAIL, history=history, reason="Policy allows no restarts")
     if not recoverable:
         return Verdict(action=FAIL, history=history, reason="Error was unrecoverable")
-    if now_ns - history.window_start_ns > policy.interval:
+    if abs(now_ns - history.window_start_ns) > policy.interval:
         history = RestartHistory(window_start_ns=now_ns)
     history = RestartHistory(window_start_ns=history.window_start_ns, count=history.count + 1)
     if history.count <= policy.attempts:

@@ -36,6 +36,7 @@ from nomadpy.rpc.methods import allocs
 from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.clock_jumps import is_future, sleep_unless_jump
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import (
     DefiniteError,
@@ -291,6 +292,8 @@ class ServerCredentials:
             return 0.0
         begin = certificate.not_valid_before_utc.timestamp()
         end = certificate.not_valid_after_utc.timestamp()
+        if is_future(round(begin * SECOND), self._clock.now_ns()):
+            return 0.0
         return begin + (end - begin) * 2 / 3 - self._clock.now_ns() / SECOND
 
     async def _issue(self, alloc: Allocation, task: Task) -> None:
@@ -324,8 +327,7 @@ class ServerCredentials:
             due = await self._due_in_s(alloc, task)
             if due > 0:
                 backoff.reset()
-                # Sleep for at most an hour, so that a clock jump cannot delay renewal for long.
-                await asyncio.sleep(min(due, 3600.0))
+                await sleep_unless_jump(self._clock, min(due, 3600.0))
                 continue
             try:
                 await self._issue(alloc, task)
@@ -338,6 +340,8 @@ class ServerCredentials:
                     task=task.name,
                     error=cause.message,
                 )
+            # A new certificate is due at once while this clock and the server's disagree.
+            if await self._due_in_s(alloc, task) <= 0:
                 await asyncio.sleep(backoff.next_s())
 
     async def _certificate_variables(self, alloc: Allocation, task: Task) -> dict[str, str]:

@@ -22,6 +22,8 @@ log = logs.get(__name__)
 RETRY_S = 10.0
 FIRST_RETRY_S = 0.5
 """A node can register with a new cluster before the identity signing key exists."""
+_MAX_WAIT_S = 12 * 3600.0
+"""In case the server's clock is ahead."""
 _CALL_TIMEOUT_S = 15.0
 
 
@@ -74,4 +76,4 @@ class NodeIdentityToken:
             wait_s, self._retry_s = self._retry_s, doubled(self._retry_s, RETRY_S)
             return wait_s
         self._token, self._retry_s = reply.jwt, FIRST_RETRY_S
-        return max(RETRY_S, (reply.expires_ns - self._clock.now_ns()) / 2e9)
+        return min(max(RETRY_S, (reply.expires_ns - self._clock.now_ns()) / 2e9), _MAX_WAIT_S)

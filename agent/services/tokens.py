@@ -20,6 +20,7 @@ from nomadpy.models.jobs.task_blocks import WorkloadIdentity
 from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.clock_jumps import is_future, sleep_unless_jump
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.units import SECOND
@@ -85,10 +86,11 @@ class TaskTokens:
         lives.due = {**lives.due, **unknown}
         while expiring:
             now_ns = self._clock.now_ns()
+            postdated = [i.name for i in expiring if is_future(lives.due[i.name] - i.ttl, now_ns)]
+            lives.due = {**lives.due, **dict.fromkeys(postdated, now_ns)}
             left_ns = min(lives.due[identity.name] for identity in expiring) - now_ns
             if left_ns > 0:
-                # Sleep for at most an hour, so that a clock jump cannot delay renewal for long.
-                await asyncio.sleep(min(left_ns / SECOND, _MAX_SLEEP_S))
+                await sleep_unless_jump(self._clock, min(left_ns / SECOND, _MAX_SLEEP_S))
                 continue
             due = [identity for identity in expiring if lives.due[identity.name] <= now_ns]
             try:
@@ -129,6 +131,8 @@ class TaskTokens:
                     user=task.user,
                 )
             lifetime_ns = token.expires_ns - now_ns if token.expires_ns else identity.ttl
+            if not 0 < lifetime_ns <= identity.ttl:
+                lifetime_ns = identity.ttl  # This clock and the server's disagree.
             if identity.ttl > 0:
                 due[identity.name] = self._due_ns(now_ns, lifetime_ns)
         try:

@@ -19,6 +19,8 @@ from nomadpy.config.task_logs import Retention
 from nomadpy.models.calls.job_logs import LogPosition
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.clock_jumps import is_future, steady_s
+from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)
 
@@ -64,6 +66,8 @@ class LogStore:
         self._retained: dict[str, Retained] = {}
         self._without_output: deque[Source] = deque(maxlen=_EMPTY_LOGS_REMEMBERED)
         self._newest_ns = 0
+        self._newest_at: deque[tuple[float, int]] = deque()
+        """Values of `_newest_ns` that were in the future, with their monotonic times."""
         self._changing = asyncio.Lock()
 
     async def run(self) -> None:
@@ -119,7 +123,7 @@ class LogStore:
         async with self._changing:
             if not self._retained:
                 return
-            expired_ns = self._clock.now_ns() - self._retention.max_age
+            expired_ns = self._expired_ns()
             deleted = await asyncio.to_thread(self._evict, self.retained(), expired_ns)
             for entry, ends in deleted:
                 del self._retained[entry.source.key]
@@ -127,6 +131,17 @@ class LogStore:
             if early := sum(entry.retained_ns >= expired_ns for entry, _ in deleted):
                 self.evicted += early
                 log.info("retained task logs deleted early to free space", allocations=early)
+
+    def _expired_ns(self) -> int:
+        """Return the `retained_ns` before which archives are too old, even if the clock is or was wrong."""
+        clock, max_age = self._clock, self._retention.max_age
+        is_noted = self._newest_at and self._newest_at[-1][1] == self._newest_ns
+        if is_future(self._newest_ns, clock.now_ns()) and not is_noted:
+            self._newest_at.append((clock.monotonic(), self._newest_ns))
+        expired_ns = clock.now_ns() - max_age if steady_s(clock) * SECOND >= max_age else 0
+        while self._newest_at and self._newest_at[0][0] < clock.monotonic() - max_age / SECOND:
+            expired_ns = max(expired_ns, self._newest_at.popleft()[1] + 1)
+        return expired_ns
 
     def _discarded(self, source: Source, ends: FileEnds, retained_ns: int) -> None:
         for listener in self.on_discard:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.agent.vault.client import Response
-from nomadpy.runtime.units import SECOND
+from nomadpy.runtime.units import CLOCK_TOLERANCE, SECOND
 
 NEVER = (1 << 63) - 1
 MIN_MARGIN_S = 30.0
@@ -52,6 +52,18 @@ def postponed(term: Term, now_ns: int, backoff_s: float) -> Term:
     delay_ns = min(round(backoff_s * SECOND), max((term.expires_ns - now_ns) // 3, SECOND))
     retry_ns = now_ns + delay_ns
     return msgspec.structs.replace(term, renew_ns=retry_ns if retry_ns < term.expires_ns else NEVER)
+
+
+def rewound(term: Term, now_ns: int, poll_s: float) -> Term:
+    """Return the same term, or one that is due now if it was scheduled while the clock was ahead."""
+    latest_ns = now_ns + round((term.duration_s or poll_s) * SECOND)
+    if not latest_ns + CLOCK_TOLERANCE < min(term.renew_ns, term.replace_ns) < NEVER:
+        return term
+    if term.renew_ns == NEVER:
+        return msgspec.structs.replace(term, replace_ns=now_ns)
+    return msgspec.structs.replace(
+        term, renew_ns=now_ns, replace_ns=latest_ns, expires_ns=latest_ns
+    )
 
 
 def ended(now_ns: int) -> Term:

@@ -217,6 +217,7 @@ class VaultSession:
     async def maintain(self) -> None:
         """Renew the token and the leases, and replace the token when it cannot be renewed. Runs until canceled."""
         while True:
+            self._follow_clock()
             upcoming = self.changes.upcoming
             renew_ns, replace_ns = self._term.renew_ns, self._term.replace_ns
             if self._may_expire:
@@ -238,6 +239,14 @@ class VaultSession:
                 await self._renew_secret(dependency)
             else:
                 await self._sleep_until(min(renew_ns, replace_ns, lease_ns), upcoming)
+
+    def _follow_clock(self) -> None:
+        now_ns = self._now_ns()
+        self._term = leases.rewound(self._term, now_ns, self._parts.poll_s)
+        for dependency, held in self._secrets.items():
+            if (term := leases.rewound(held.term, now_ns, self._parts.poll_s)) is not held.term:
+                self._secrets[dependency] = msgspec.structs.replace(held, term=term)
+                self.changes.beat()
 
     async def _renew_secret(self, dependency: Input) -> None:
         held = self._secrets[dependency]

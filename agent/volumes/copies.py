@@ -21,7 +21,8 @@ from nomadpy.agent.state.local_state import LocalState, VolumeRecord
 from nomadpy.agent.volumes.host_volume_plugins import MKDIR
 from nomadpy.models.nodes.volume_backup import COPY_ATTRIBUTE, VolumeCopy
 from nomadpy.runtime import logs
-from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.clock import Clock, SystemClock
+from nomadpy.runtime.clock_jumps import has_expired
 from nomadpy.runtime.descriptors import open_fd
 from nomadpy.runtime.units import SECOND
 
@@ -36,8 +37,11 @@ _MAX_DELETED = 100
 class VolumeCopies:
     """The copies on one node. The caller serializes changes by volume name. Methods raise OSError."""
 
-    def __init__(self, state: LocalState) -> None:
+    def __init__(self, state: LocalState, clock: Clock | None = None) -> None:
         self._state = state
+        self._clock = clock or SystemClock()
+        self._started_s = self._clock.monotonic()
+        self._added_s: dict[str, float] = {}
         self.records: dict[str, VolumeRecord] = {}
         """By copy ID. A record keeps the volume's ID until its directory is renamed."""
 
@@ -94,12 +98,17 @@ class VolumeCopies:
                 KEEP_DELETED_S if disk.free > _FULL_DISK_FREE * disk.total else _KEEP_ON_FULL_DISK_S
             )
             counts[copy.namespace] += 1
-            if (
-                counts[copy.namespace] > _MAX_DELETED
-                or SystemClock.now_ns() > copy.time + keep_s * SECOND
-            ):
+            if counts[copy.namespace] > _MAX_DELETED or self._is_older(copy, keep_s):
                 expired.append(copy.id)
         return expired
+
+    def _is_older(self, copy: VolumeCopy, age_s: int) -> bool:
+        """The copy's date counts only if this process has not seen all of its life."""
+        if self._clock.monotonic() - self._added_s.get(copy.id, self._started_s) > age_s:
+            return True
+        return copy.id not in self._added_s and has_expired(
+            self._clock, copy.time, copy.time + age_s * SECOND
+        )
 
     async def move_into(self, copy_id: str, volume: VolumeRecord) -> VolumeRecord:
         """Replace a volume's directory with a copy, and return its new record. The kernel rejects this unless it is empty."""
@@ -132,6 +141,8 @@ class VolumeCopies:
         record = replace(record, copy=copy)
         await self._state.put_volume(record)
         self.records[copy.id] = record
+        self._added_s = {key: at_s for key, at_s in self._added_s.items() if key in self.records}
+        self._added_s[copy.id] = self._clock.monotonic()
         log.warning("host volume set aside", name=record.name, copy_id=copy.id, reason=reason)
 
     async def vacate(self, volume_id: str) -> None:

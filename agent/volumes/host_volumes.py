@@ -47,6 +47,7 @@ from nomadpy.models.nodes.volume_backup import UNAVAILABLE_ATTRIBUTE, VolumeCopy
 from nomadpy.models.nodes.volume_names import can_share_name, volume_keys
 from nomadpy.rpc.methods import client
 from nomadpy.runtime import logs
+from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import DefiniteError, InvalidRequestError, NomadError, NotFoundError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 
@@ -95,6 +96,7 @@ class HostVolumes:
         users: Callable[[str], list[str]],
         enforce_sizes: bool = False,
         namespace_of: Callable[[str], str] | None = None,
+        clock: Clock | None = None,
     ) -> None:
         """volumes_dir: "" disables volume creation. static: the configured volumes, by name.
 
@@ -112,7 +114,7 @@ class HostVolumes:
         self._users = users
         self._namespace_of = namespace_of
         self._records: dict[str, VolumeRecord] = {}
-        self._copies = VolumeCopies(state)
+        self._copies = VolumeCopies(state, clock)
         self._ready: set[str] = set()
         self._plugins: dict[str, VolumePlugin] = {}
         self._locks: dict[str, asyncio.Lock] = {}

@@ -22,6 +22,7 @@ from typing import IO, Any, NamedTuple
 
 from nomadpy.config.blocks import AwsStorage
 from nomadpy.pki.pem import plain_path
+from nomadpy.runtime.clock_jumps import is_future
 from nomadpy.runtime.errors import NomadError
 
 CONNECT_TIMEOUT_S = 10.0
@@ -106,8 +107,8 @@ class Bucket:
             pages = client.get_paginator("list_objects_v2").paginate(
                 Bucket=self._settings.s3_bucket, Prefix=directory, Delimiter="/"
             )
-            keys = [entry["Key"] for page in pages for entry in page.get("Contents", [])]
-        return sorted(filter(None, map(_parse, keys)))
+            entries = [entry for page in pages for entry in page.get("Contents", [])]
+        return sorted(filter(None, map(_dated, entries)))
 
     def keys(self, prefix: str) -> list[str]:
         """Return every key that starts with `prefix`. Raises StorageError."""
@@ -271,6 +272,17 @@ def _model_loader() -> Any:
     import botocore.loaders
 
     return botocore.loaders.create_loader()
+
+
+def _dated(entry: dict[str, Any]) -> StoredBackup | None:
+    """A name that is later than the upload comes from a clock that was ahead, and would pass for the newest."""
+    backup = _parse(entry["Key"])
+    if backup is None or "LastModified" not in entry:
+        return backup
+    uploaded_ms = round(entry["LastModified"].timestamp() * 1000)
+    if is_future(backup.saved_ms * 1_000_000, uploaded_ms * 1_000_000):
+        return backup._replace(saved_ms=uploaded_ms)
+    return backup
 
 
 def _parse(key: str) -> StoredBackup | None:

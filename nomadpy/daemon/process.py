@@ -31,6 +31,7 @@ from nomadpy.config.validation import check_tls
 from nomadpy.daemon import settings
 from nomadpy.daemon.certificates.agent_tls import AgentTls
 from nomadpy.daemon.certificates.expiry_report import report_expiry
+from nomadpy.daemon.clock_record import load_reading, save_readings
 from nomadpy.daemon.diagnostics.alerts import HostChecks, WorkerSender
 from nomadpy.daemon.diagnostics.debug_endpoints import Inspection
 from nomadpy.daemon.diagnostics.doctor_endpoint import DoctorEndpoint, agent_checks
@@ -103,6 +104,7 @@ class Node:
         self._spans = span_exporter(config)
         self._make_data_dir()
         self._lock = lock_data_dir(Path(config.data_dir))
+        load_reading(self._clock, Path(config.data_dir))
         self._tls = AgentTls(config, self._clock)
         self._https: ssl.SSLContext | None = None
         self.metrics = Registry(self._clock, _metric_labels(config))
@@ -429,6 +431,9 @@ class Node:
                     tasks.create_task(self._usage.run(), name="usage-history")
                 if self._spans is not None:
                     tasks.create_task(self._spans.run(), name="trace-export")
+                tasks.create_task(
+                    save_readings(self._clock, Path(self.config.data_dir)), name="clock-record"
+                )
                 self._maintain_tls(tasks)
         finally:
             watchdog.stop()

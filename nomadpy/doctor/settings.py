@@ -186,6 +186,11 @@ def _check_expiry(subject: str, path: str, fix: str, now_s: float) -> Finding:
     expiry = certificate.not_valid_after_utc
     left_s = expiry.timestamp() - now_s
     lifetime_s = (expiry - certificate.not_valid_before_utc).total_seconds()
+    if left_s > lifetime_s:
+        message = (
+            f"{subject} is not valid before {certificate.not_valid_before_utc:%Y-%m-%d %H:%M} UTC"
+        )
+        return Finding("certificates", "fail", message, f"Check this host's clock. {fix}")
     if left_s <= 0:
         return Finding("certificates", "fail", f"{subject} expired on {expiry:%Y-%m-%d}", fix)
     message = f"{subject} expires on {expiry:%Y-%m-%d}, in {left_s // _DAY_S:.0f} days"

@@ -113,6 +113,11 @@ class StateMachine:
             self.store.advance(index)
             return known.result()
         result = self._run(index, entry)
+        if (
+            self._requests.is_ahead_of(entry.now_ns)
+            and self.store.snapshot().log_format() >= dedup.REWIND_FORMAT
+        ):
+            self._requests.rewind(entry.now_ns)
         self._requests.remember(
             entry.request_id, index, entry.now_ns, result, most=self._deduplication_limit()
         )

@@ -21,6 +21,8 @@ EARLY_FORMAT_MAX_REQUESTS = 16_384
 MAX_REQUESTS = 131_072
 MAX_REQUESTS_FORMAT = 4
 MAX_AGE_NS = 15 * 60 * 1_000_000_000
+REWIND_FORMAT = 14
+_MAX_SETBACK_NS = MAX_AGE_NS // 2
 
 _PIECE = 512
 
@@ -90,6 +92,16 @@ class Requests:
             if not aged and len(self._by_id) <= most:
                 return
             del self._by_id[oldest.request_id]
+
+    def is_ahead_of(self, now_ns: int) -> bool:
+        """Whether an earlier entry is dated so much later that new requests would be forgotten too soon."""
+        return self._latest_ns - now_ns > _MAX_SETBACK_NS
+
+    def rewind(self, now_ns: int) -> None:
+        """Continue from an earlier time, keeping every request."""
+        self._latest_ns = now_ns
+        for key, request in list(self._by_id.items()):
+            self._by_id[key] = msgspec.structs.replace(request, now_ns=min(request.now_ns, now_ns))
 
     def capture(self) -> tuple[int, list[Request]]:
         """Return a point-in-time copy of the table."""

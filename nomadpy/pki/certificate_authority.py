@@ -59,11 +59,12 @@ def create_ca(
     uri: str | None = None,
     subject: Mapping[str, str] | None = None,
     domains: Sequence[str] = (),
+    begins: datetime | None = None,
 ) -> tuple[bytes, bytes]:
     """Return the PEM (certificate, private key) of a new self-signed CA.
 
     `uri` is a workload CA's trust domain (`spiffe://global.nomad`). `subject` adds the fields
-    in SUBJECT_PARTS. `domains` restricts the names that it can sign for.
+    in SUBJECT_PARTS. `domains` restricts the names that it can sign for. `begins` defaults to a little before now.
     """
     if not 0 < days <= MAX_DAYS:
         raise ConfigError(f"CA validity must be between 1 and {MAX_DAYS:,} days, not {days}")
@@ -78,7 +79,7 @@ def create_ca(
         raise ConfigError(f"invalid CA name: {cause}") from cause
     builder = (
         certificate_builder(
-            subject_name, subject_name, key.public_key(), now_ns, timedelta(days=days)
+            subject_name, subject_name, key.public_key(), now_ns, timedelta(days=days), begins
         )
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         .add_extension(key_usage(authority=True), critical=True)
@@ -123,18 +124,19 @@ def certificate_builder(
     public: PublicKey,
     now_ns: int,
     lifetime: timedelta,
+    begins: datetime | None = None,
 ) -> x509.CertificateBuilder:
     """Return a builder with the common fields: names, key, random serial number, validity and key identifier."""
     now = moment(now_ns)
     # An expired certificate (negative lifetime) still begins before it ends.
-    begins = min(now, now + lifetime) - min(BACKDATE, abs(lifetime) / 4)
+    backdated = min(now, now + lifetime) - min(BACKDATE, abs(lifetime) / 4)
     return (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(issuer)
         .public_key(public)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(begins)
+        .not_valid_before(min(backdated, begins or backdated))
         .not_valid_after(now + lifetime)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
     )

@@ -224,7 +224,11 @@ def verify_identity(
             options={"verify_exp": False, "verify_nbf": False, "verify_iat": False},
         )
         now = now_ns // SECOND
-        if now > int(claims.get("exp", now)) + LEEWAY_S or now < int(claims["nbf"]) - LEEWAY_S:
+        # An identity without an expiry is never renewed, so it must work even if its signer's clock was ahead.
+        if (
+            "exp" in claims
+            and not int(claims["nbf"]) - LEEWAY_S <= now <= int(claims["exp"]) + LEEWAY_S
+        ):
             raise PermissionDeniedError()
     except (jwt.PyJWTError, StopIteration, ValueError, TypeError, KeyError) as cause:
         raise PermissionDeniedError() from cause

@@ -48,11 +48,15 @@ class CaChanges(NamedTuple):
 def create_successor(ca_cert: bytes, ca_key: bytes, *, label: str, now_ns: int) -> Successor:
     """label: makes the name unique, because verifiers look up issuers by name. Raises ConfigError."""
     old, signer = load_ca(ca_cert, ca_key)
-    certificate, key = create_ca(f"{CA_NAME} {label}", CA_DAYS, now_ns=now_ns)
+    # If the clock is ahead, a CA that begins now would lock everyone out once it is right.
+    begins = old.not_valid_before_utc
+    certificate, key = create_ca(f"{CA_NAME} {label}", CA_DAYS, now_ns=now_ns, begins=begins)
     new, new_key = load_ca(certificate, key)
     lifetime = min(old.not_valid_after_utc, new.not_valid_after_utc) - moment(now_ns)
     link = (
-        certificate_builder(new.subject, old.subject, new_key.public_key(), now_ns, lifetime)
+        certificate_builder(
+            new.subject, old.subject, new_key.public_key(), now_ns, lifetime, begins
+        )
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         .add_extension(key_usage(authority=True), critical=True)
         .add_extension(authority_identifier(old), critical=False)

@@ -79,8 +79,13 @@ def create_workload_ca(
     """Return the PEM (certificate, private key) of a workload CA for a trust domain such as
     `global.nomad`.
     """
+    # A leader whose clock is ahead rotates its keys, and their CA must work once the clock is right.
     return create_ca(
-        f"Nomad workload CA {domain}"[:64], days, now_ns=now_ns, uri=f"spiffe://{domain}"
+        f"Nomad workload CA {domain}"[:64],
+        days,
+        now_ns=now_ns,
+        uri=f"spiffe://{domain}",
+        begins=moment(0),
     )
 
 

@@ -1,6 +1,8 @@
 """Units of time. As in Nomad's API, timestamps and durations are integers in nanoseconds."""
 
 SECOND = 1_000_000_000
+CLOCK_TOLERANCE = 60 * SECOND
+"""A smaller difference between two readings is ordinary skew, and not a jump of the clock."""
 
 
 def duration_in_words(duration_ns: int) -> str:

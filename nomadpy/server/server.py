@@ -7,6 +7,7 @@ the simulator. This module adds the router, endpoints, membership and leader dut
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
@@ -28,6 +29,7 @@ from nomadpy.rpc.revocation_gate import PeerGate
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.metrics import Registry
 from nomadpy.server.access_control.identify import Access
 from nomadpy.server.access_control.policies import Policies
@@ -96,6 +98,7 @@ from nomadpy.server.keyring.endpoints import RootKeys
 from nomadpy.server.kv.reads import KVReads
 from nomadpy.server.kv.sessions import KVSessions
 from nomadpy.server.kv.writes import KVWrites
+from nomadpy.server.leader.clock_watch import ClockWatch
 from nomadpy.server.leader.duties import LeaderDuties
 from nomadpy.server.liveness.detector import FailureDetector
 from nomadpy.server.login.auth_methods import AuthMethods, BindingRules
@@ -382,6 +385,7 @@ class Server:
         self._following = asyncio.Event()
         self._following.set()
         self._replaced = asyncio.Event()
+        self.duties.add(ClockWatch(self.core, self._replaced.set))
         raft.on_leadership(self._leadership)
         store.subscribe(self._restart_after_restore, tables=(CLUSTER_SETTINGS.name,))
         store.subscribe(lambda changes: self.events.note(changes, store.snapshot()))
@@ -433,9 +437,19 @@ class Server:
                 duties = leadership.create_task(self.duties.run(), name="leader-duties")
                 await self._wait_for_term_end()
                 duties.cancel()
+            await self._apply_pending_entries()
+
+    async def _apply_pending_entries(self) -> None:
+        """Duties that restart within a term must see what they proposed before, or a plan could overcommit a node."""
+        while self._leading.is_set():
+            with contextlib.suppress(NomadError, TimeoutError):
+                await self.raft.read_index()
+                await self.raft.wait_applied(self.raft.last_index, timeout_s=5.0)
+                return
+            await asyncio.sleep(0.1)
 
     async def _wait_for_term_end(self) -> None:
-        """Wait until this server loses leadership or its state is replaced. The duties then
+        """Wait until this server loses leadership, its state is replaced or its clock jumps. The duties then
         restart.
         """
         self._replaced.clear()

@@ -16,6 +16,7 @@ import msgspec
 
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import SystemClock
+from nomadpy.simulator.clock_jumps import run_clock_seed
 from nomadpy.simulator.csi.fencing import run_fencing_seed
 from nomadpy.simulator.csi.scenario import run_csi_seed
 from nomadpy.simulator.loop import START_NS
@@ -32,6 +33,7 @@ class _Scenario(msgspec.Struct, frozen=True, kw_only=True):
     trouble_s: float | None = msgspec.field(name="seconds")
     real_agents: bool
     claims: bool
+    clocks: bool
     crowded: bool
     csi: bool
     fencing: bool
@@ -48,6 +50,10 @@ class _Scenario(msgspec.Struct, frozen=True, kw_only=True):
     def run(self, seed: int) -> Verdict:
         if self.sequences:
             return run_sequence_seed(seed)
+        if self.clocks:
+            return run_clock_seed(
+                seed, servers=self.servers, clients=self.clients, trouble_s=self.trouble_s
+            )
         if self.csi or self.fencing or self.replicas:
             run = (
                 run_csi_seed if self.csi else run_fencing_seed if self.fencing else run_replica_seed
@@ -55,6 +61,7 @@ class _Scenario(msgspec.Struct, frozen=True, kw_only=True):
             return run(seed, servers=self.servers, clients=self.clients, trouble_s=self.trouble_s)
         options = msgspec.structs.asdict(self)
         del options["csi"], options["fencing"], options["replicas"], options["sequences"]
+        del options["clocks"]
         return run_seed(seed, **options)
 
 
@@ -103,6 +110,11 @@ def _parser() -> argparse.ArgumentParser:
         "--sequences",
         action="store_true",
         help="run only a sequence of operations on one job, and check what its tasks experience",
+    )
+    parser.add_argument(
+        "--clocks",
+        action="store_true",
+        help="run only jumps of the servers' clocks, by hours or years",
     )
     parser.add_argument("--kv", action="store_true", help="add KV transactions, sessions and locks")
     parser.add_argument(
@@ -159,6 +171,9 @@ def _check(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None
         parser.error("--csi cannot be combined with other workloads")
     if options.fencing and any(getattr(options, name) for name in (*others, "csi")):
         parser.error("--fencing cannot be combined with other workloads")
+    scenarios = ("csi", "fencing", "replicas", "sequences")
+    if options.clocks and (real or any(getattr(options, name) for name in (*others, *scenarios))):
+        parser.error("--clocks cannot be combined with other workloads")
     fixed = (*others, "csi", "fencing", "clients", "seconds")
     if options.sequences and (
         options.servers != 3 or any(getattr(options, name) for name in fixed)
@@ -233,6 +248,7 @@ def _replay_flags(options: argparse.Namespace) -> str:
     flags += " --agents real" if options.agents == "real" else ""
     for name in (
         "claims",
+        "clocks",
         "crowded",
         "csi",
         "fencing",

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from nomadpy.postgres.image.member import archive, backups, repository, unarchived
+from nomadpy.postgres.image.member import archive, backups, misdated, repository, unarchived
 from nomadpy.postgres.image.member.local import MemberError
 
 # Timeline 2 begins inside segment 5.
@@ -123,3 +123,30 @@ def test_unarchived_wal_outlives_the_data_directory_unless_it_was_recycled(tmp_p
     unarchived.compress()
     (file,) = kept.iterdir()
     assert (file.stem, gzip.decompress(file.read_bytes())) == (name(1, 3), content(3))
+
+
+@pytest.mark.parametrize(("segments", "is_deleted"), [(range(2, 7), True), ((2, 5, 6), False)])
+def test_a_backup_from_the_future_is_deleted_only_if_an_earlier_one_replaces_it(
+    monkeypatch, segments, is_deleted
+):
+    rows = [backup(1, 2), backup(1, 5) | {"label": "2099F", "timestamp": {"stop": 4e9}}]
+    contents = repository.Contents(rows, {name(1, number) for number in segments}, {})
+    commands = []
+    monkeypatch.setattr(misdated, "run", lambda *_: "")
+    monkeypatch.setattr(repository, "pgbackrest", lambda _, *words: commands.append(words))
+    with (
+        contextlib.nullcontext()
+        if is_deleted
+        else pytest.raises(MemberError, match="no earlier one")
+    ):
+        misdated.delete_postdated("db", contents, 2e9)
+    assert commands == ([("--set=2099F", "expire")] if is_deleted else [])
+
+
+@pytest.mark.parametrize(
+    ("days", "waits"), [((0, 1, 2), False), ((0, 30, 30.5), True), ((0, 30, 31), False)]
+)
+def test_expiry_waits_for_a_day_after_a_gap_between_backups(days, waits):
+    assert (
+        misdated.may_have_jumped([{"timestamp": {"stop": day * 86_400}} for day in days]) == waits
+    )

@@ -35,9 +35,13 @@ class WallClock(SystemClock):
 
     def __init__(self):
         self.ns = NOON
+        self.skew_ns = 0
 
     def now_ns(self):
-        return self.ns
+        return self.ns + self.skew_ns
+
+    def monotonic(self):
+        return SystemClock.monotonic() + (self.ns - NOON) / SECOND
 
 
 class LogNode:

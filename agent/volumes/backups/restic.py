@@ -39,6 +39,7 @@ from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.models.nodes.volume_backup import VolumeBackup
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.clock_jumps import is_future
 from nomadpy.runtime.units import SECOND
 
 if TYPE_CHECKING:
@@ -80,6 +81,10 @@ Lock = Callable[[str], contextlib.AbstractAsyncContextManager[object]]
 """Excludes everyone else from creating or repairing the repository with this name."""
 
 _failed_pids = deque[int](maxlen=100)
+
+
+_ORDER = "order="
+"""Tags a backup that was taken after one with a later date, with the time by which it sorts."""
 
 
 class _Snapshot(msgspec.Struct):
@@ -214,6 +219,8 @@ class Repository:
             tags += ["--tag", f"set={set_id}"]
         if contents:
             tags += ["--tag", f"contents={contents}"]
+        if is_future(latest_ns := max(map(_order_ns, self._listed), default=0), time_ns):
+            tags += ["--tag", f"{_ORDER}{latest_ns + 1}"]
         stamp = ["--time", _restic_time(time_ns)]
 
         async def created() -> list[str]:
@@ -334,8 +341,23 @@ class Repository:
             raise
         except msgspec.DecodeError as error:
             raise BackupError(f"cannot parse restic's list of snapshots: {error}") from error
-        self._listed = snapshots or []
-        return sorted(map(_backup_of, self._listed), key=lambda backup: backup.time)
+        self._listed = sorted(snapshots or [], key=_order_ns)
+        backups, misdated = list(map(_backup_of, self._listed)), self.misdated()
+        for position in reversed(range(len(backups) - 1)):
+            if backups[position].id in misdated:
+                # A restore must not take it for the newest.
+                backups[position] = msgspec.structs.replace(
+                    backups[position], time=backups[position + 1].time - 1
+                )
+        return backups
+
+    def misdated(self) -> set[str]:
+        """Return the IDs in the last listing that are dated after its newest backup, and so were given an earlier time.
+
+        Either clock may have been the wrong one, so these must not expire by that time.
+        """
+        backups = list(map(_backup_of, self._listed))
+        return {backup.id for backup in backups if backup.time > backups[-1].time}
 
     async def _restic(self, *words: str, confine: str = "", wait_s: float = LOCK_WAIT_S) -> bytes:
         """Run a command, and repeat it after a repair if the repository has conflicting keys."""
@@ -449,6 +471,11 @@ def _restic_time(time_ns: int) -> str:
     """restic documents whole seconds, but Go's parser also accepts a fraction, which keeps backups in order."""
     seconds, fraction_ns = divmod(time_ns, SECOND)
     return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%d %H:%M:%S}.{fraction_ns // 1000:06}"
+
+
+def _order_ns(snapshot: _Snapshot) -> int:
+    orders = (tag.removeprefix(_ORDER) for tag in snapshot.tags or () if tag.startswith(_ORDER))
+    return next(map(int, filter(str.isdecimal, orders)), 0) or _backup_of(snapshot).time
 
 
 def _backup_of(snapshot: _Snapshot) -> VolumeBackup:

@@ -31,6 +31,8 @@ async def expire(
             for backup in await repository.backups()
             if (backup.volume_id, backup.reason) == (volume_id, "scheduled")
         ]
+        misdated = repository.misdated()
+        backups = [backup for backup in backups if backup.id not in misdated]
         backup_ids = expired(backups, retention, just_saved)
         if len({backup.time // DAY for backup in backups[-2:]}) == 1:
             await repository.forget(backup_ids)

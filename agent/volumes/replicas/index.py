@@ -78,7 +78,7 @@ def worth_keeping(kept: Sequence[Generation], now_ns: int) -> list[Generation]:
     chosen = []
     for age_ns in (HOUR_NS, 24 * HOUR_NS):
         chosen += [each for each in kept if now_ns - each.time >= age_ns][-1:]
-        chosen += [each for each in kept if now_ns - each.time < age_ns][:1]
+        chosen += [each for each in kept if 0 <= now_ns - each.time < age_ns][:1]
     return [each for each in kept if each in chosen]
 
 

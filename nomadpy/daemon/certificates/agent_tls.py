@@ -13,6 +13,7 @@ from nomadpy.agent.servers.server_list import ServerList
 from nomadpy.config.interfaces import HostNetwork
 from nomadpy.config.model import Config
 from nomadpy.daemon.certificates.renewal import CertificateRenewal
+from nomadpy.daemon.certificates.spares import use_spare
 from nomadpy.daemon.certificates.trust_file import load_gate
 from nomadpy.daemon.certificates.trust_sync import TlsControl, TrustSync, ca_changes
 from nomadpy.pki.rotation import CaChanges
@@ -41,9 +42,10 @@ class AgentTls:
                 Path(tls.ca_file),
                 Path(tls.cert_file),
                 Path(tls.key_file),
-                now_ns=None if signs else clock.now_ns(),
                 ca_changes=self._ca_changes(),
             )
+            if (tls.auto_renew and use_spare(self.material, clock.now_ns())) or not signs:
+                self.material = self.read_again()
 
     def read_again(self) -> TLSMaterial:
         """Return the files as they are now, with the cluster's current CAs. Raises ConfigError."""

@@ -13,9 +13,11 @@ import os
 from collections.abc import Callable
 
 import msgspec
+from cryptography import x509
 
 from nomadpy.config.addresses import split_host_port
 from nomadpy.config.interfaces import SERVICES, HostNetwork
+from nomadpy.daemon.certificates.spares import keep_spare, use_spare
 from nomadpy.models.cluster.joining import Renewal
 from nomadpy.pki.issuing import read_pem
 from nomadpy.pki.requests import Names, names_of_certificate, signing_request
@@ -26,8 +28,9 @@ from nomadpy.rpc.methods import joining
 from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.clock_jumps import sleep_unless_jump
 from nomadpy.runtime.errors import NomadError
-from nomadpy.runtime.units import SECOND
+from nomadpy.runtime.units import CLOCK_TOLERANCE, SECOND
 
 log = logs.get(__name__)
 
@@ -42,6 +45,14 @@ ANSWER_S = 15.0
 def due_in_s(begins_ns: int, ends_ns: int, now_ns: int) -> float:
     """Return the seconds until renewal, which is due after two thirds of the certificate's lifetime."""
     return (begins_ns + (ends_ns - begins_ns) * 2 // 3 - now_ns) / SECOND
+
+
+def _is_postdated(material: TLSMaterial, now_ns: int) -> bool:
+    """Whether the certificate is from the future. If its CA is too, the clock is wrong now, and no renewal would help."""
+    return now_ns < material.not_before_ns and any(
+        ca.not_valid_before_utc.timestamp() * SECOND <= now_ns
+        for ca in x509.load_pem_x509_certificates(material.ca_pem.encode())
+    )
 
 
 class CertificateRenewal:
@@ -70,12 +81,16 @@ class CertificateRenewal:
         await self._follow_address()
         while True:
             material = self._material()
-            wait_s = due_in_s(material.not_before_ns, material.not_after_ns, self._clock.now_ns())
-            if wait_s > 0:
-                await asyncio.sleep(min(wait_s, LOOK_S))
+            now_ns = self._clock.now_ns()
+            wait_s = due_in_s(material.not_before_ns, material.not_after_ns, now_ns)
+            if wait_s > 0 and not _is_postdated(material, now_ns):
+                await sleep_unless_jump(self._clock, min(wait_s, LOOK_S))
                 continue
             try:
-                await self.renew()
+                if use_spare(material, now_ns):
+                    self._reload()
+                else:
+                    await self.renew()
             except (NomadError, OSError) as error:
                 left_s = (material.not_after_ns - self._clock.now_ns()) / SECOND
                 log.warning(
@@ -132,7 +147,9 @@ class CertificateRenewal:
             temp_path.chmod(0o644)
             # A server that lags behind may have signed with a CA that this agent does not trust.
             candidate = msgspec.structs.replace(self._material(), certificate_file=temp_path)
-            candidate.read_again(now_ns=self._clock.now_ns())
+            renewed = candidate.read_again(now_ns=self._clock.now_ns())
+            if abs(renewed.not_before_ns - material.not_before_ns) > CLOCK_TOLERANCE:
+                keep_spare(material, self._clock.now_ns())
             temp_path.replace(target)
             # After a CA rotation, a power failure must not bring back the old certificate.
             RealFiles().sync_directory(str(target.parent))

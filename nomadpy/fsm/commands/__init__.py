@@ -157,6 +157,7 @@ Command = (
     | VolumeReplicasWrite
     | BackupRecordsUpdate
     | ServiceFaultSet
+    | ClockRewind
     | RunStart
     | RunCancel
     | RunsDelete

@@ -102,3 +102,9 @@ class ServiceFaultSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     """Add or update a fault on a service. Adding one deletes the namespace's old faults."""
 
     row: StoredFault
+
+
+class ClockRewind(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=128):
+    """Move the times in these tables that are later than this entry's back to it."""
+
+    tables: list[str]

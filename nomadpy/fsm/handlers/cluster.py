@@ -5,7 +5,15 @@ from __future__ import annotations
 from nomadpy.fsm import commands
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.schema import BACKUP_RECORDS
-from nomadpy.state.tables import alerts, joining, operator, regions, service_faults, trust
+from nomadpy.state.tables import (
+    alerts,
+    future_times,
+    joining,
+    operator,
+    regions,
+    service_faults,
+    trust,
+)
 
 
 def apply_scheduler_config_set(tx: Transaction, c: commands.SchedulerConfigSet) -> object:
@@ -26,6 +34,10 @@ def apply_root_key_delete(tx: Transaction, c: commands.RootKeyDelete) -> None:
 
 def apply_cluster_metadata_set(tx: Transaction, c: commands.ClusterMetadataSet) -> object:
     return operator.set_cluster_metadata(tx, c.cluster_id, log_format=c.log_format).cluster_id
+
+
+def apply_clock_rewind(tx: Transaction, c: commands.ClockRewind) -> None:
+    future_times.rewind(tx, c.tables)
 
 
 def apply_log_format_set(tx: Transaction, c: commands.LogFormatSet) -> None:

@@ -73,6 +73,8 @@ class ImageBackupRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
     image: Image
     existing: list[str]
     time: int
+    is_time_doubtful: bool = False
+    """The leader's clock has jumped recently, so no backup expires."""
 
 
 class SyncResult(Call, frozen=True, kw_only=True, omit_defaults=True):

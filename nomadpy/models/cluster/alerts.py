@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from typing import Literal
 
+import msgspec
+
 from nomadpy.models.access.variable import Sealed
 from nomadpy.models.base import Duration, Wire, always
 from nomadpy.models.calls.base import Call
@@ -158,6 +160,7 @@ class AlertSilence(Wire, frozen=True, kw_only=True):
     subject: str
     kind: str = ""
     comment: str = ""
+    start_time: int | msgspec.UnsetType = msgspec.UNSET
     end_time: int = 0
 
 

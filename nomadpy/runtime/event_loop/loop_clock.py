@@ -31,6 +31,11 @@ class LoopClock:
         self._expected_s = math.inf
         self._stalled_s = 0.0
 
+    @property
+    def source(self) -> Clock:
+        """The clock that this one wraps."""
+        return self._clock
+
     def now_ns(self) -> int:
         """Wall clock, nanoseconds since 1970 UTC; stalls count."""
         return self._clock.now_ns()

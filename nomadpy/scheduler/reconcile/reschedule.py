@@ -18,6 +18,7 @@ from nomadpy.models.allocations.allocation import (
 from nomadpy.models.jobs.job import Job, ReschedulePolicy, TaskGroup
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.plan import AllocStop
+from nomadpy.runtime.units import CLOCK_TOLERANCE
 
 # A replacement that is due within this window is placed now instead of by another evaluation.
 _IMMEDIATE_WINDOW_NS = 1_000_000_000
@@ -99,7 +100,11 @@ def next_reschedule(alloc: Allocation, policy: ReschedulePolicy | None) -> Resch
 def fail_time(alloc: Allocation) -> int:
     """Return when the allocation's last task finished, in nanoseconds, falling back to its modify time."""
     finish_times = [_finished_ns(state) for state in (alloc.task_states or {}).values()]
-    return max(finish_times, default=0) or alloc.modify_time
+    finished_ns = max(finish_times, default=0)
+    # A node whose clock is ahead must not postpone the replacement.
+    if 0 < alloc.modify_time < finished_ns - CLOCK_TOLERANCE:
+        return alloc.modify_time
+    return finished_ns or alloc.modify_time
 
 
 def extended_tracker(

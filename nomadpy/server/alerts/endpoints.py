@@ -6,6 +6,8 @@ import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
+import msgspec
+
 from nomadpy.fsm.commands import AlertChannelSet, AlertSilenceSet
 from nomadpy.fsm.formats import needs_finalization, require_format
 from nomadpy.models import calls
@@ -37,6 +39,7 @@ from nomadpy.server.alerts.messages import sample_notice
 from nomadpy.server.alerts.notifier import Notifier
 from nomadpy.server.alerts.problems import HOUR, MAX_TEXT, by_urgency, digest
 from nomadpy.server.endpoint_base import Services, commit, done, written
+from nomadpy.server.leader.clock_watch import can_rewind
 from nomadpy.server.reads.query import Found
 from nomadpy.server.runs.notices import target_of
 from nomadpy.state.engine.snapshot import Snapshot
@@ -184,13 +187,15 @@ class AlertEndpoints:
             raise InvalidRequestError(
                 f"the subject and the comment are limited to {MAX_TEXT} characters"
             )
+        now_ns = self._core.clock.now_ns()
         silence = AlertSilence(
             id=digest(namespace, spec.kind, spec.subject)[:8],
             namespace=namespace,
             subject=spec.subject,
             kind=spec.kind,
             comment=spec.comment,
-            end_time=self._core.clock.now_ns() + spec.duration,
+            start_time=now_ns if can_rewind(self._core) else msgspec.UNSET,
+            end_time=now_ns + spec.duration,
         )
         response = await commit(
             self._core,

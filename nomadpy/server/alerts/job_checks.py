@@ -134,7 +134,9 @@ def periodic_runs(facts: Facts) -> Results:
         if job.periodic is None or not is_launched(job):
             continue
         key = (job.namespace, job.id)
-        last_ns, reason = max(facts.state.last_launch(*key) or 0, job.submit_time), ""
+        submitted_ns = job.submit_time if job.submit_time <= facts.now_ns else 0
+        last_ns = max(facts.state.last_launch(*key) or 0, submitted_ns) or facts.now_ns
+        reason = ""
         runs_wait = job.periodic.prohibit_overlap or facts.state.count_queued_children(*key)
         unfinished = select(jobs, "live_parent", key) if runs_wait else []
         if launches := list(filter(None, map(launch_of, unfinished))):

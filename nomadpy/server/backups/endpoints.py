@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from nomadpy.backups import layout
 from nomadpy.backups.access import check_storage
 from nomadpy.config.integrations.cluster_settings import REPOSITORY
-from nomadpy.fsm.commands import ClusterSettingsWrite
+from nomadpy.fsm.commands import ClockRewind, ClusterSettingsWrite
 from nomadpy.models import calls
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.cluster.backup_calls import BackupWrite, RelayGrant, RelayRequest
@@ -33,6 +33,7 @@ from nomadpy.server.backups.secrets import NOT_ENABLED, load_secrets
 from nomadpy.server.cluster_settings.store import SettingsStore
 from nomadpy.server.endpoint_base import Services, commit
 from nomadpy.server.jobs.reads import truth
+from nomadpy.server.leader.clock_watch import BACKUP_TABLES, can_rewind, tables_ahead
 from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.server.operator_api.cluster_status import configured_backups
 from nomadpy.server.reads.query import Found
@@ -176,12 +177,24 @@ class BackupEndpoints:
     async def run(self, _: CallContext, request: calls.Write) -> Answer:
         """Request a backup of everything."""
         self._require_active()
+        await self._rewind()
         return await self._update(request, run_time=self._core.clock.now_ns())
 
     async def test(self, _: CallContext, request: calls.Write) -> Answer:
         """Begin a new test period, with a full budget."""
         self._require_active()
+        await self._rewind()
         return await self._update(request, test_time=self._core.clock.now_ns())
+
+    async def _rewind(self) -> None:
+        """A backup or test that is dated after the request would count as its result."""
+        if tables := await tables_ahead(self._core, BACKUP_TABLES, 0):
+            if not can_rewind(self._core):
+                raise InvalidRequestError(
+                    "the last backup is dated in the future. Check the servers' clocks; if they are right, "
+                    "run `nomadpy cluster finalize`, which lets the cluster repair that date"
+                )
+            await self._core.propose(ClockRewind(tables=tables))
 
     def _require_active(self) -> None:
         if not policy_of(self._core.snapshot()).enabled:

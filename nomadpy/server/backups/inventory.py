@@ -22,7 +22,7 @@ from nomadpy.models.images import Image, ImageKey
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.pki.keyring import Keyring
 from nomadpy.runtime.printable import one_line
-from nomadpy.runtime.units import SECOND
+from nomadpy.runtime.units import CLOCK_TOLERANCE, SECOND
 from nomadpy.server.alerts.problems import Condition
 from nomadpy.server.backups import restore_tests
 from nomadpy.server.backups.policy import (
@@ -270,6 +270,11 @@ class Inventory:
 
     def _assessed(self, item: BackupItem) -> BackupItem:
         test = record_of(self.state, item).test
+        if item.backup_time > self.now_ns + CLOCK_TOLERANCE and not item.error:
+            item = replace(
+                item,
+                error="The last backup is dated in the future. Check the clocks, and run `nomadpy backup run`",
+            )
         # After a change of destination, the earlier backups are elsewhere.
         is_testable = (
             self.policy.enabled

@@ -17,6 +17,7 @@ from nomadpy.models.cluster.backup_calls import TaskResult
 from nomadpy.models.cluster.backups import BackupItem, ClusterBackupPolicy
 from nomadpy.models.images import ImageKey
 from nomadpy.runtime import logs
+from nomadpy.runtime.clock_jumps import is_future
 from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
@@ -203,7 +204,9 @@ class BackupKeeper(Duty):
             return
         problems = map(member.problems.get, ("backups", "archiving", "checksums"))
         error = next(filter(None, problems), "")
-        backup_ns = max(item.backup_time, min(member.last_backup_s * SECOND, clock.now_ns()))
+        backup_ns = item.backup_time
+        if not is_future(member.last_backup_s * SECOND, clock.now_ns()):
+            backup_ns = max(backup_ns, min(member.last_backup_s * SECOND, clock.now_ns()))
         if item.backup_pending and (error or backup_ns < policy.run_time):
             error = (await self._nodes.run(replace(task, kind="database-backup"))).error
             backup_ns = backup_ns if error else clock.now_ns()

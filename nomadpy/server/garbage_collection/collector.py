@@ -26,13 +26,13 @@ from nomadpy.fsm.commands import (
 )
 from nomadpy.jobspec.dependencies import targets
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.allocations.handover import is_awaited, is_unreplaced
+from nomadpy.models.allocations.handover import UNPLACED_RETENTION_NS, is_awaited, is_unreplaced
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import CLIENT_TERMINAL, DESIRED_TERMINAL, EVAL_TERMINAL
-from nomadpy.runtime import logs
+from nomadpy.runtime import clock_jumps, logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.task_pacing import in_steps
 from nomadpy.server.allocations.unreplaced import abandon_unreplaced
@@ -81,14 +81,24 @@ def _is_scaled_to_zero(job: Job) -> bool:
 
 
 def collect(
-    snapshot: Snapshot, settings: ServerSettings, *, now_ns: int, force: bool = False
+    snapshot: Snapshot,
+    settings: ServerSettings,
+    *,
+    now_ns: int,
+    force: bool = False,
+    steady_s: float = float("inf"),
 ) -> Collected:
     """Return the objects that have been terminal for longer than their threshold, or all terminal
     ones with `force`.
+
+    steady_s: the time since the clock jumped. A jump alone deletes history, but no job that a user submitted, node or token.
     """
 
     def old(time_ns: int, threshold_s: float) -> bool:
         return force or time_ns <= now_ns - int(threshold_s * 1e9)
+
+    def is_confirmed(age_s: float) -> bool:
+        return force or age_s <= steady_s
 
     needed = _needed(snapshot)
     jobs = [
@@ -98,7 +108,11 @@ def collect(
         and (job.namespace, job.id) not in needed
         and job.status_description != restore_mode.STOPPED_BY_RESTORE
         and (job.stop or (job.type in ("batch", "sysbatch") and not _is_scaled_to_zero(job)))
-        and old(job.submit_time, settings.job_gc_s)
+        and (job.parent_id or is_confirmed(settings.job_gc_s))
+        and (
+            old(job.submit_time, settings.job_gc_s)
+            or clock_jumps.is_future(job.submit_time, now_ns)
+        )
         and all(
             _has_finished(a) and old(a.modify_time, settings.job_gc_s)
             for a in snapshot.allocs_by_job(job.namespace, job.id)
@@ -109,6 +123,7 @@ def collect(
         )
     ]
     deleted_jobs = set(jobs)
+    handover_ns = now_ns if is_confirmed(UNPLACED_RETENTION_NS / 1e9) else 0
     evals: list[str] = []
     allocs: list[str] = []
     for evaluation in snapshot.evals():
@@ -135,7 +150,7 @@ def collect(
             if _has_finished(a)
             and not keep
             and _unneeded(snapshot, a)
-            and (key in deleted_jobs or not _is_handing_over(snapshot, a, now_ns))
+            and (key in deleted_jobs or not _is_handing_over(snapshot, a, handover_ns))
         ]
         if len(removable) == len(eval_allocs):
             evals.append(evaluation.id)
@@ -163,12 +178,15 @@ def collect(
         for n in snapshot.nodes()
         if n.status in ("down", "disconnected")
         and old(n.status_updated_at * 1_000_000_000, settings.node_gc_s)
+        and is_confirmed(settings.node_gc_s)
         and all(_has_finished(a) or is_unreplaced(a) for a in snapshot.allocs_by_node(n.id))
     ]
     tokens = [
         token.accessor_id
         for token in snapshot.acl_tokens_that_expire()
-        if token.expires_ns <= now_ns and old(token.expires_ns, settings.acl_token_gc_s)
+        if token.expires_ns <= now_ns
+        and old(token.expires_ns, settings.acl_token_gc_s)
+        and is_confirmed((token.expires_ns - token.create_time) / 1e9)
     ]
     return Collected(
         evals=evals,
@@ -370,7 +388,12 @@ class Garbage(Duty):
         core = self._core
         seen_at = core.snapshot().index
         scan = functools.partial(
-            collect, core.snapshot(), core.settings, now_ns=core.clock.now_ns(), force=force
+            collect,
+            core.snapshot(),
+            core.settings,
+            now_ns=core.clock.now_ns(),
+            force=force,
+            steady_s=clock_jumps.steady_s(core.clock),
         )
         # This scans every object. Terminal objects stay terminal, so the result remains valid as the state
         # advances.

@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Container
 
-from nomadpy.fsm.commands import ImageUpdate
+from msgspec.structs import replace
+
+from nomadpy.fsm.commands import ImageDelete, ImageUpdate
 from nomadpy.models.calls.images import ImageBackupRequest, ImageSources
 from nomadpy.models.images import ImageKey
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import images
 from nomadpy.runtime import logs
+from nomadpy.runtime.clock_jumps import steady_s
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
+from nomadpy.runtime.units import SECOND
 from nomadpy.server.core import Core
-from nomadpy.server.images.decide import Copy, decide, due_backups
+from nomadpy.server.images.decide import UNUSED_NS, Copy, decide, due_backups
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.state.engine.changes import ChangeSet
@@ -98,6 +103,8 @@ class ImageKeeper(Duty):
             failed=self._failed,
             wanted=self._wanted(),
         ):
+            if isinstance(step, ImageDelete) and steady_s(core.clock) * SECOND < UNUSED_NS:
+                continue
             if not isinstance(step, ImageSources):
                 await core.propose(step)
                 continue
@@ -119,6 +126,7 @@ class ImageKeeper(Duty):
 
     async def _back_up(self, request: ImageBackupRequest) -> None:
         core, image = self._core, request.image
+        request = replace(request, is_time_doubtful=steady_s(core.clock) < math.inf)
         try:
             while (
                 result := await self._caller.call(images.BACK_UP, request, timeout_s=SYNC_TIMEOUT_S)

@@ -15,7 +15,9 @@ from nomadpy.models.jobs.preview import EXPIRES, MARKER_PREFIX, is_preview
 from nomadpy.pki.roles import Identity
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.runtime import logs
+from nomadpy.runtime.clock_jumps import has_expired
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NomadError
+from nomadpy.runtime.units import SECOND
 from nomadpy.server.endpoint_base import Services
 from nomadpy.server.host_volumes.endpoints import HostVolumes
 from nomadpy.server.jobs.writes import JobWrites
@@ -73,7 +75,7 @@ class PreviewExpiry(Duty):
             raise InvalidRequestError(
                 f'"{EXPIRES}" in {marker.path} must be a time such as 2030-01-31T12:00:00Z'
             ) from None
-        return expiry.timestamp() <= self._core.clock.now_ns() / 1e9
+        return has_expired(self._core.clock, marker.modify_time, int(expiry.timestamp()) * SECOND)
 
     async def _delete(self, name: str, marker: StoredVariable) -> None:
         log.info("deleting expired preview", namespace=marker.namespace, stack=name)

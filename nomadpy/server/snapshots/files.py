@@ -96,9 +96,9 @@ class SnapshotFolder:
     def keep(self, count: int, just_saved: str = "") -> list[str]:
         """Delete all but the newest `count` snapshots, and unverified leftovers. Return their names. Raises OSError.
 
-        just_saved: the name of a snapshot that counts as the newest, even if the clock was set back.
+        just_saved: the name of a snapshot that counts as the newest, even if the clock was set back. Later names then go first.
         """
-        names = sorted(self._names(), key=lambda name: name == just_saved)
+        names = sorted(self._names(), key=lambda name: name <= just_saved)
         expired = names[: max(0, len(names) - count)] + self._names(unverified=True)
         for name in expired:
             (self._path / name).unlink(missing_ok=True)

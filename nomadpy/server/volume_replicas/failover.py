@@ -70,6 +70,8 @@ def plan_failover(
     except NomadError as error:
         return error.message
     age = now_ns - min(generation.time for generation in plan.generations.values())
+    if -age > max_age_of(members):
+        return "the replica is dated in the future, so its age is unknown"
     if age > max_age_of(members):
         return f"the replica is {duration_in_words(age)} old, which exceeds the limit"
     # Discarding writes is pointless unless the service can run afterward.

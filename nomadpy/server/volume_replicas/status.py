@@ -58,7 +58,7 @@ def status_of(snapshot: Snapshot, members: Sequence[HostVolume], now_ns: int) ->
     if newest := usable_replica(snapshot, volume):
         # A pause that failed to capture anything is no excuse for an old replica.
         expected = schedule.interval_of(replicated, 0 if newest.error else newest.pause)
-        is_late = now_ns - newest.time > 2 * expected + _LATE
+        is_late = abs(now_ns - newest.time) > 2 * expected + _LATE
         status = replace(status, state="behind" if is_late else "current")
     return _with_newest(snapshot, volume, status)
 

@@ -13,7 +13,7 @@ from nomadpy.models.network.certificates import (
     StoredCertificate,
     WantedCertificate,
 )
-from nomadpy.runtime.units import SECOND
+from nomadpy.runtime.units import CLOCK_TOLERANCE, SECOND
 
 BACKOFF_S = (120, 600, 1800, 3600, 7200, 14_400, 28_800, 86_400)
 """The delay after each failed order. It allows four in the first hour; Let's Encrypt allows five."""
@@ -79,6 +79,12 @@ def plan(
         elif row.error and not row.attempts:
             # No order has failed, so the error was about a setting that has been fixed.
             row = msgspec.structs.replace(row, error="")
+        elif (
+            row.kind == "cluster"
+            and not row.attempts
+            and row.not_before_ns > now_ns + CLOCK_TOLERANCE
+        ):
+            due.append(row)  # The clock that issued it was ahead.
         elif (due_ns := max(renew_ns, row.retry_ns)) <= now_ns:
             due.append(row)
         else:

@@ -149,3 +149,14 @@ async def test_corrupt_and_unfinished_archives_do_not_hide_the_others(tmp_path):
     assert reading.messages() == ["whole"]
     assert "the archive is corrupt" in reading.warnings[0]
     assert not intact.with_suffix(".zip.new").exists()
+
+
+async def test_a_clock_that_was_ahead_neither_erases_logs_nor_keeps_them_for_good(tmp_path):
+    node = LogNode(tmp_path)
+    for skew_ns in (0, 365 * DAY, 0):
+        node.clock.skew_ns = skew_ns
+        await run_task(node, b"line\n")
+    assert len(archives(node)) == 3
+    node.clock.ns += 8 * DAY
+    await node.store.prune()
+    assert not archives(node)

@@ -296,6 +296,7 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (sample_command(c.RunsDelete), ""),
     (sample_command(c.RunNoticesSent), ""),
     (sample_command(c.ServiceFaultSet), ""),
+    (sample_command(c.ClockRewind), ""),
     (sample_command(c.BackupRecordsUpdate), ""),
     (sample_command(c.AlertsUpdate), "AlertUpdated: Alert/a1"),
     (sample_command(c.AlertChannelSet), ""),

@@ -436,6 +436,9 @@ class Snapshots:
 
     ensure = backups
 
+    def misdated(self):
+        return set()
+
     async def back_up(self, path, digest, reason):
         backup = VolumeBackup(id=digest, time=0, volume_id=digest, reason=reason)
         self.files[backup] = {name: Path(path, name).read_bytes() for name in os.listdir(path)}

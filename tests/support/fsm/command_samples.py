@@ -750,6 +750,7 @@ COMMANDS: list[c.Command] = [
             node_ids=("n1",),
         )
     ),
+    c.ClockRewind(tables=["evals"]),
     c.RunStart(
         job=job("etl/dispatch-1", type="batch", parent_id="etl", dispatched=True),
         evaluation=evaluation("e9", job_id="etl/dispatch-1"),

@@ -513,7 +513,9 @@ class Images:
     def _due_in_s(self) -> float | None:
         """Return the seconds until the next image can be removed, or None if all are in use."""
         assert self._pulled is not None
-        for image in self._pulled:
+        for image, pulled in self._pulled.items():
+            if pulled.unused_since_ns > self._clock.now_ns():
+                self._note(image, unused=False)  # The clock was ahead, so the delay starts over.
             # The recorded state may have changed while no agent was running.
             self._note(image, unused=image not in self._uses)
         since_ns = [p.unused_since_ns for p in self._pulled.values() if p.unused_since_ns]

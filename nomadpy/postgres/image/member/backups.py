@@ -9,7 +9,7 @@ import re
 import time
 from pathlib import Path
 
-from . import configuration, repository, unarchived
+from . import configuration, misdated, repository, unarchived
 from .local import (
     DATA,
     Json,
@@ -64,6 +64,8 @@ def back_up(settings: Settings, kind: str = "") -> None:
         current = sql("SELECT pg_walfile_name(pg_current_wal_lsn())")
         if unarchived.fill_gaps(stanza, contents, current):
             contents = repository.read(stanza)
+        if misdated.delete_postdated(stanza, contents, time.time()):
+            kind = "full"
         kind = kind or due(contents.backups, int(current[:8], 16), time.time())
         if not kind:
             try:
@@ -72,8 +74,9 @@ def back_up(settings: Settings, kind: str = "") -> None:
             except MemberError as error:
                 log(str(error))
         output = repository.pgbackrest(stanza, f"--type={kind or 'diff'}", "backup")
+        listed = repository.list_backups(stanza)
         # The last clean backup and the WAL since then are the only way to get a damaged page back.
-        if not repository.list_backups(stanza)[-1].get("error"):
+        if not (listed[-1].get("error") or misdated.may_have_jumped(listed)):
             output += "\n" + repository.pgbackrest(stanza, "expire")
         warnings = re.findall(r"WARN: (.*)", output)
         for warning in warnings:
