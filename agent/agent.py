@@ -77,6 +77,7 @@ from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import NodeReply
+from nomadpy.models.cluster.machines import MACHINE_ATTRIBUTE
 from nomadpy.models.cluster.settings import APPLIED_ATTRIBUTE, LOCAL
 from nomadpy.models.jobs.job import find_group
 from nomadpy.models.network.overlay import NAT_ATTRIBUTE
@@ -92,7 +93,7 @@ from nomadpy.models.nodes.node import (
 )
 from nomadpy.models.nodes.stats import HostStats
 from nomadpy.rpc.caller import Caller
-from nomadpy.rpc.methods import csi
+from nomadpy.rpc.methods import csi, machines
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
@@ -167,6 +168,8 @@ class Agent:
         self._is_stopping = False
         self.loaded = asyncio.Event()
         self._attributes_by_source: dict[str, dict[str, str]] = {}
+        if config.machine:
+            self._attributes_by_source["machine"] = {MACHINE_ATTRIBUTE: config.machine}
         # A development agent's state is thrown away with it.
         self._state = overrides.state or SQLiteState(
             Path(config.data_dir) / "client.db", fsync=not config.destroy_on_exit
@@ -517,6 +520,7 @@ class Agent:
     def register_endpoints(self, registry: Registry) -> None:
         """Register this node's RPC handlers."""
         self._endpoints.register(registry)
+        registry.register(machines.NODE_MACHINE, self.registration.report_machine)
         self.images.serve(registry)
         self._run_files.serve(registry)
         ReleaseImages(self.images, self._drivers.get("docker")).serve(registry)

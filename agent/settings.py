@@ -43,6 +43,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True):
     meta: dict[str, str] = {}
     servers: list[str] = []
     http_addr: str = ""
+    machine: str = ""
+    """See nomadpy/models/cluster/machines.py."""
     tls_enabled: bool = False
     reserved: NodeReservedResources = NodeReservedResources()
     host_volumes: dict[str, HostVolumeInfo] = {}

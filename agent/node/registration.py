@@ -12,6 +12,7 @@ from nomadpy.agent.servers.server_list import ServerList
 from nomadpy.agent.state.local_state import LocalState, NodeIdentity
 from nomadpy.models.calls import NodeHeartbeat, NodeRegister, NodeReply
 from nomadpy.models.cluster.joining import REJECTED
+from nomadpy.models.cluster.machines import MachineReply, MachineRequest, machine_of
 from nomadpy.models.nodes.node import DriverInfo, Node
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import nodes
@@ -158,6 +159,10 @@ class Registration:
         """Send the next heartbeat now."""
         self._wake.set()
 
+    async def report_machine(self, _context: object, _request: MachineRequest) -> MachineReply:
+        """Client.Machine, which proves that this machine is alive when another one claims its identity."""
+        return MachineReply(machine=machine_of(self._node))
+
     async def run(self) -> None:
         """Register, then send heartbeats forever."""
         async with asyncio.TaskGroup() as group:
@@ -207,7 +212,12 @@ class Registration:
         self._status = READY
         reply = await self._caller.call(
             nodes.HEARTBEAT,
-            NodeHeartbeat(node_id=self._identity.id, secret_id=self._identity.secret, status=READY),
+            NodeHeartbeat(
+                node_id=self._identity.id,
+                secret_id=self._identity.secret,
+                status=READY,
+                machine=machine_of(self._node),
+            ),
             timeout_s=_CALL_TIMEOUT_S,
         )
         await self._on_server_reply(reply)

@@ -75,12 +75,14 @@ class Attachments:
         servers: ServerList,
         credentials: Callable[[], tuple[str, str]],
         heartbeat_ttl_s: Callable[[], float] = float,
+        machine: str = "",
     ) -> None:
         """credentials: returns the node's ID and secret, or ("", "") until they are known."""
         self._pool = pool
         self._servers = servers
         self._credentials = credentials
         self._heartbeat_ttl_s = heartbeat_ttl_s
+        self._machine = machine
         self._attached: dict[str, Connection] = {}
 
     async def run(self) -> None:
@@ -118,7 +120,7 @@ class Attachments:
         if held is not None and not held.closed:
             return
         self._attached.pop(address, None)
-        request = NodeAttach(node_id=node_id, secret_id=secret_id)
+        request = NodeAttach(node_id=node_id, secret_id=secret_id, machine=self._machine)
         try:
             connection = await self._pool.get(address, "server")
             await connection.call(nodes.ATTACH, request, timeout_s=ATTACH_TIMEOUT_S)

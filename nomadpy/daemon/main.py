@@ -19,6 +19,7 @@ from nomadpy.daemon import systemd
 from nomadpy.daemon.address_watch import wait_for_change
 from nomadpy.daemon.announcer import Announcer
 from nomadpy.daemon.diagnostics.log_file import open_log_file
+from nomadpy.daemon.identity.guard import IdentityGuard
 from nomadpy.daemon.process import Node, describe, discard_temporary, import_roles, serve
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import SystemClock
@@ -61,9 +62,10 @@ def main(flags: Mapping[str, Any], build: Callable[[Config], Node] = Node) -> in
         import_roles(server=config.server.enabled, client=config.client.enabled)
         use_growing_buffers()
         repair_timeouts()
+        guard = IdentityGuard(config)
         while True:
             with asyncio.Runner(loop_factory=new_loop) as runner:
-                if (status := runner.run(_run(config, build, notifier))) is not None:
+                if (status := runner.run(_run(config, build, notifier, guard))) is not None:
                     return status
     finally:
         discard_temporary(config)
@@ -84,10 +86,16 @@ def _warn_of_missing_safeguards(config: Config) -> None:
 
 
 async def _run(
-    config: Config, build: Callable[[Config], Node], notifier: systemd.Notifier
+    config: Config,
+    build: Callable[[Config], Node],
+    notifier: systemd.Notifier,
+    guard: IdentityGuard,
 ) -> int | None:
-    """Return the exit code, or None if the agent must start again because the host's address changed."""
+    """Return the exit code, or None if the agent must start again because the host's address or identity changed."""
     try:
+        if not config.dev_mode and await guard.is_copy():
+            await _stay_quarantined(guard, notifier)
+            return 0
         network = host_network(config)
         node = build(config)
     except OSError as cause:
@@ -129,10 +137,16 @@ async def _run(
         moved.set()
         serving.cancel()
 
+    async def follow_identity() -> None:
+        await guard.until_displaced(node)
+        moved.set()
+        serving.cancel()
+
     helpers = [loop.create_task(notifier.keep_alive(), name="sd-watchdog")]
     # A dev agent stops its tasks when it stops.
     if not config.dev_mode:
         helpers.append(loop.create_task(follow_address(), name="address-watch"))
+        helpers.append(loop.create_task(follow_identity(), name="identity-watch"))
     if node.server is not None and config.tls.auto_renew:
         announcer = Announcer(config, node.server, SystemClock())
         helpers.append(loop.create_task(announcer.run(), name="announcer"))
@@ -157,6 +171,14 @@ async def _run(
             helper.cancel()
         if not restarting:
             notifier.send("STOPPING=1")
+
+
+async def _stay_quarantined(guard: IdentityGuard, notifier: systemd.Notifier) -> None:
+    watchdog = asyncio.get_running_loop().create_task(notifier.keep_alive(), name="sd-watchdog")
+    try:
+        await guard.quarantine(notifier.send)
+    finally:
+        watchdog.cancel()
 
 
 def _rows(node: Node) -> int:

@@ -48,6 +48,7 @@ from nomadpy.daemon.gauges.collect import (
 from nomadpy.daemon.gauges.jobs import JobSummaryGauges
 from nomadpy.daemon.gauges.proxy import ProxyGauges
 from nomadpy.daemon.gauges.tasks import TaskGauges
+from nomadpy.daemon.identity.machine import this_machine
 from nomadpy.daemon.leader_contact import track_leader_contact
 from nomadpy.daemon.local_node import LocalNode
 from nomadpy.daemon.port_reports import PortReports
@@ -122,6 +123,7 @@ class Node:
             require_ipv6_for(self._listen["rpc"][:1])
         self._rpc = host.advertise("rpc")
         self._http = host.advertise("http")
+        self._machine = str(this_machine(host))
         host.record()
         self.server = self._build_server() if config.server.enabled else None
         # An API call handled by this agent's own client is counted at the API.
@@ -203,6 +205,7 @@ class Node:
             clock=self._clock,
             entropy=self._entropy,
             gate=self._tls.gate,
+            machine=self._machine,
         )
         if self._spans is not None:
             from nomadpy.server.scheduling.tracer import Tracer
@@ -223,6 +226,7 @@ class Node:
             consul_listeners=lambda: None if self._consul is None else self._consul.tasks,
             vault_listeners=lambda: self._vault_listeners(client),
             spans=self._spans,
+            machine=self._machine,
             clock=self._clock,
             entropy=self._entropy,
         )
@@ -277,7 +281,7 @@ class Node:
         faults = SelfFaults(
             config,
             lambda: {} if agent is None else agent.sync.runners,
-            self._server_addresses,
+            self.server_addresses,
             self._clock,
             self._entropy,
             self._api_caller(),
@@ -291,9 +295,12 @@ class Node:
                 config.data_dir, lambda: agent.sync.runners, self._agent_calls
             )
 
-    def _server_addresses(self) -> list[str]:
+    def server_addresses(self) -> list[str]:
+        """Return the RPC addresses of the known servers, including this one."""
         if self.server is not None:
-            return [member.hello.rpc for member in self.server.server.members.all()]
+            members = [member.hello.rpc for member in self.server.server.members.all()]
+            peers = [peer.rpc for peer in self.server.configuration()]
+            return list(dict.fromkeys([*members, *peers]))
         return [] if self.servers is None else self.servers.ordered()
 
     def _bind_source(self, connection: socket.socket, peer_host: str) -> None:

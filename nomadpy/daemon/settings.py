@@ -43,7 +43,9 @@ def rpc_address(address: str, ports: Ports) -> str:
     return join_host_port(host, ports.rpc if port in (0, ports.serf) else port)
 
 
-def server_settings(config: Config, server_id: str, rpc: str, http: str) -> ServerSettings:
+def server_settings(
+    config: Config, server_id: str, rpc: str, http: str, machine: str = ""
+) -> ServerSettings:
     """Build the server settings."""
     server = config.server
     preemption = server.default_scheduler_config.preemption_config
@@ -61,6 +63,7 @@ def server_settings(config: Config, server_id: str, rpc: str, http: str) -> Serv
         replication_token=config.acl.replication_token,
         datacenter=config.datacenter,
         version=NOMAD_COMPATIBLE,
+        machine=machine,
         rpc_address=rpc,
         http_address=http,
         bootstrap_expect=server.bootstrap_expect,

@@ -29,6 +29,7 @@ class RaftConfig(msgspec.Struct, kw_only=True, frozen=True):
     - segment_bytes: the size of a log file, which stays on disk until every snapshot covers all of its entries.
     - fsync: turn it off only for tests and dev servers, because a power loss then drops acknowledged writes.
     - formats: the lowest and highest log formats that the state machine reads.
+    - machine: tells this server from a copy of its disk; see models/cluster/machines.py.
     """
 
     server_id: str
@@ -37,6 +38,7 @@ class RaftConfig(msgspec.Struct, kw_only=True, frozen=True):
     data_dir: str
     region: str = "global"
     formats: tuple[int, int] = (1, 1)
+    machine: str = ""
     election_min_s: float = 1.0
     election_max_s: float = 2.0
     heartbeat_s: float = 0.1

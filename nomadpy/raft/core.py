@@ -11,6 +11,7 @@ Other modules refer to these rules by number:
  M6 Truncating the log at or below the commit index stops the server.
  M7 A snapshot is installed only if it advances the state, and never over a log that has its last entry.
  M8 Membership changes run one at a time. A learner receives the log, but does not count until it is promoted.
+ M9 Until a server whose disk went back has caught up, it votes only for a log that is as complete as every other voter's.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from typing import Any
 from nomadpy.raft import membership_history as conf
 from nomadpy.raft import messages as wire
 from nomadpy.raft.config import PeerSpec, RaftConfig, StateMachine
+from nomadpy.raft.disk_rollback import RollbackGuard, furthest
 from nomadpy.raft.pysyncobj_seam import LEADER, MEMBERSHIP, NO_OP, REGULAR
 from nomadpy.raft.replica import Completion, Replica
 from nomadpy.raft.replication import Head, Outbox, Progress, ReadQueue, Waiter
@@ -64,6 +66,8 @@ class RaftCore(Replica):
         self.holding_proposals = False
         self.role_changes: list[tuple[bool, int]] = []
         self._proposals: deque[tuple[bytes, Completion | None]] = deque()
+        self.rollback = RollbackGuard()
+        self._remembered: dict[str, wire.Durable] = {}
         self._announced_term = 0
         self._echo_round = 0
         self._spread_at: float | None = None
@@ -145,6 +149,49 @@ class RaftCore(Replica):
         if connected and progress is not None:
             progress.reconnected()
             self._heartbeat_due = True
+        if not connected:
+            self.rollback.standings.pop(peer.id, None)
+
+    # ---- disk rollbacks (M9)
+
+    def durable(self) -> tuple[int, int]:
+        """Return a term and an index that this server will always have, for its peers to remember."""
+        return self.durable_term, min(self.commit_index(), self.durable_index)
+
+    def remember(self, server_id: str, durable: tuple[int, int]) -> None:
+        """Note another server's result of `durable`."""
+        earlier = self._remembered.get(server_id, wire.Durable())
+        self._remembered[server_id] = furthest(earlier, wire.Durable(*durable))
+
+    def standing_for(self, server_id: str) -> wire.Standing:
+        """Return this server's part of a handshake."""
+        remembered = self._remembered.get(server_id, wire.Durable())
+        journal = self.journal
+        return wire.Standing(self.term(), journal.last_term, journal.last_index, remembered)
+
+    def note_standing(self, peer: PeerSpec, standing: wire.Standing) -> None:
+        """Handle a peer's part of a handshake."""
+        self.enter()
+        self.rollback.standings[peer.id] = standing
+        if self.rollback.detect(standing, self.term(), self.journal.last_index):
+            log.warning(
+                "this server's disk went back in time; until it has caught up, it votes only if all servers are up",
+                last_index=self.journal.last_index,
+                acknowledged_index=standing.remembered.index,
+                told_by=peer.name,
+            )
+        if self.rollback.is_recovering:
+            self.adopt_term(max(known.term for known in self.rollback.standings.values()))
+
+    def _may_vote(self, term: int, last_term: int, last_index: int) -> bool:
+        voter_ids = [peer.id for peer in self.members()]
+        return self.rollback.allows(term, last_term, last_index, voter_ids)
+
+    def _end_recovery(self, commit: int) -> None:
+        """Only a commit index from the leader's own term covers everything that earlier leaders committed."""
+        if commit <= self.commit_index() and self.journal.term_at(commit) == self.term():
+            self.rollback.caught_up(self.term())
+            log.info("caught up after a disk rollback", index=commit)
 
     # ---- snapshots
 
@@ -199,7 +246,10 @@ class RaftCore(Replica):
         """Whether to campaign after an election timeout, which requires a transfer or a successful pre-vote (M5)."""
         self._voters = set()
         self._campaign_by_transfer = False
-        if self.is_voter():
+        journal = self.journal
+        if self.is_voter() and self._may_vote(
+            self.term() + 1, journal.last_term, journal.last_index
+        ):
             if not self.members():
                 return True
             if self.transfer_requested():
@@ -249,6 +299,7 @@ class RaftCore(Replica):
         self.more_to_do = commit > self.applied_index()
         if self.is_ready_leader() and self._announced_term != self.term():
             self._announced_term = self.term()
+            self.rollback.caught_up(self.term())
             self.role_changes.append((True, self._announced_term))
         self._finish_reads()
 
@@ -426,6 +477,8 @@ class RaftCore(Replica):
             if changed:
                 self._refresh_members()
         self._commit_to(min(message.commit, last))
+        if self.rollback.is_recovering:
+            self._end_recovery(message.commit)
         self._accept_append(peer, last)
 
     def _accept_append(self, peer: PeerSpec, index: int) -> None:
@@ -444,8 +497,8 @@ class RaftCore(Replica):
             progress.refused(message.index, self.journal.last_index)
         elif message.index <= self.journal.last_index:
             progress.agreed(message.index)
-            if self._votes(peer):
-                self.note_match(peer, progress.match)
+        if self._votes(peer):
+            self.note_match(peer, progress.match)
         self._finish_reads()
 
     def _check_reply(self, peer: PeerSpec, term: int, reply_round: int) -> Progress | None:
@@ -503,6 +556,8 @@ class RaftCore(Replica):
     def _on_vote_request(self, peer: PeerSpec, message: wire.VoteRequest) -> None:
         if not message.transfer and self._leader_is_fresh():
             return
+        if not self._may_vote(message.term, message.last_term, message.last_index):
+            return
         self.handle_vote_request(peer, message.term, message.last_index, message.last_term)
 
     def _on_vote_reply(self, peer: PeerSpec, message: wire.VoteReply) -> None:
@@ -517,6 +572,7 @@ class RaftCore(Replica):
             message.term > self.term()
             and (message.last_term, message.last_index) >= local_position
             and not self._leader_is_fresh()
+            and self._may_vote(message.term, message.last_term, message.last_index)
         )
         self.outbox.send(peer.id, wire.PreVoteReply(self.term(), granted, message.attempt))
 

@@ -18,7 +18,7 @@ from nomadpy.raft import membership_history as conf
 from nomadpy.raft.config import PeerSpec, PreparesRestore, RaftConfig, StateMachine
 from nomadpy.raft.core import RaftCore
 from nomadpy.raft.disk_thread import DiskThread
-from nomadpy.raft.messages import Message
+from nomadpy.raft.messages import Message, Standing
 from nomadpy.raft.proposal_deadlines import ProposalDeadlines
 from nomadpy.raft.recovery import recovered
 from nomadpy.raft.replica import LocalFailureError
@@ -95,6 +95,9 @@ class RoundLoop:
             deliver=self._deliver,
             on_link=self._on_link,
             formats=config.formats,
+            machine=config.machine,
+            standing_for=self._standing_for,
+            on_standing=self._on_standing,
         )
         self.core = self.make_core(
             config=config,
@@ -333,6 +336,12 @@ class RoundLoop:
 
     def _on_link(self, peer: PeerSpec, connected: bool) -> None:
         self._post(lambda: self.core.link_changed(peer, connected))
+
+    def _standing_for(self, server_id: str) -> Standing:
+        return self.core.standing_for(server_id)
+
+    def _on_standing(self, peer: PeerSpec, standing: Standing) -> None:
+        self._post(lambda: self.core.note_standing(peer, standing))
 
     def _on_applied(self, index: int) -> None:
         waiters = self._applied_waiters

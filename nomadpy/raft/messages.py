@@ -14,10 +14,27 @@ MAX_FRAME_BYTES = 16 << 20
 _LENGTH_BYTES = 4
 
 
+class Durable(msgspec.Struct, frozen=True, array_like=True):
+    """A term and a committed index that a server has synced. Unless its disk goes back, it never has less again."""
+
+    term: int = 0
+    index: int = 0
+
+
+class Standing(msgspec.Struct, frozen=True, array_like=True):
+    """The sender's term and last entry at a handshake, and what it remembers of the receiver. See disk_rollback.py."""
+
+    term: int
+    last_term: int
+    last_index: int
+    remembered: Durable
+
+
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """The first frame on a dialed stream, which identifies the caller and its intended peer. `cluster` is "" before bootstrap.
 
-    `reads_format` is the highest log format that the caller reads, and defaults to the first.
+    `reads_format` is the highest log format that the caller reads, and defaults to the first. `machine` tells a server from
+    a copy of its disk.
     """
 
     version: int
@@ -28,6 +45,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
     cluster: str
     to: str
     reads_format: int = 1
+    machine: str = ""
+    standing: Standing | None = None
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -39,6 +58,8 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=2):
     refusal: str
     reads_format: int = 1
     needs_format: int = 1
+    machine: str = ""
+    standing: Standing | None = None
 
 
 class Ping(msgspec.Struct, frozen=True, array_like=True, tag=3):

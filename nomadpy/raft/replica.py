@@ -1,6 +1,6 @@
 """One server's replica: the log, its configuration, snapshots and the applied state.
 
-Elections and messages are in core.py, whose docstring defines the rules M1 to M8.
+Elections and messages are in core.py, whose docstring defines the rules M1 to M9.
 """
 
 from __future__ import annotations
@@ -52,6 +52,7 @@ class Replica(Consensus):
         self.replicator = Replicator(config, journal, snapshots, outbox)
         self.progress = self.replicator.progress
         self.durable_index = journal.last_index
+        self.durable_term = 0
         self.on_applied: Callable[[int], None] = lambda _index: None
         self._waiting: dict[int, list[tuple[int, Completion]]] = {}
         self._commit_before = 1
@@ -119,6 +120,7 @@ class Replica(Consensus):
     def note_durable(self) -> None:
         """Record that the entire log is on disk."""
         self.durable_index = self.journal.last_index
+        self.durable_term = self.journal.term
 
     def _append(self, command: bytes, term: int) -> int:
         index = self.journal.last_index + 1

@@ -225,6 +225,8 @@ class Progress:
 
     def refused(self, wanted: int, last_index: int) -> None:
         """Handle a follower's rejection of an append. It asks for the entry `wanted` instead."""
+        # A follower whose disk went back no longer has everything that it acknowledged.
+        self.match = min(self.match, wanted - 1)
         self.restart(max(2, min(wanted, last_index + 1)))
 
     def reconnected(self) -> None:

@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from nomadpy.models.cluster.machines import are_different
 from nomadpy.raft.config import PeerSpec
 from nomadpy.raft.messages import (
     ANSWERS,
@@ -23,6 +24,7 @@ from nomadpy.raft.messages import (
     Ping,
     Pong,
     SnapshotChunk,
+    Standing,
     Welcome,
     encode_frame,
 )
@@ -47,12 +49,13 @@ log = logs.get(__name__)
 class Link:
     """A stream to or from a peer. `current` becomes False when a newer stream replaces it, and its messages are then stale."""
 
-    __slots__ = ("current", "decoder", "heard_at", "peer", "reads_format", "stream")
+    __slots__ = ("current", "decoder", "heard_at", "machine", "peer", "reads_format", "stream")
 
     def __init__(self, stream: ByteStream, peer: PeerSpec, now: float) -> None:
         self.stream = stream
         self.peer = peer
         self.reads_format = 1
+        self.machine = ""
         self.current = True
         self.heard_at = now
         self.decoder = FrameDecoder()
@@ -63,10 +66,11 @@ class UnreadableLogError(ValueError):
 
 
 class _Dialer:
-    __slots__ = ("link", "peer", "task")
+    __slots__ = ("has_failed", "link", "peer", "task")
 
     def __init__(self, peer: PeerSpec) -> None:
         self.peer = peer
+        self.has_failed = False
         self.link: Link | None = None
         self.task: asyncio.Task[None] | None = None
 
@@ -85,9 +89,15 @@ class RaftTransport:
         deliver: Callable[[Link, int, Message], None],
         on_link: Callable[[PeerSpec, bool], None],
         formats: tuple[int, int] = (1, 1),
+        machine: str = "",
+        standing_for: Callable[[str], Standing | None] = lambda _server_id: None,
+        on_standing: Callable[[PeerSpec, Standing], None] = lambda _peer, _standing: None,
     ) -> None:
-        """formats: the log formats that this server reads."""
+        """formats: the log formats that this server reads. standing_for, on_standing: called in each handshake."""
         self._me = me
+        self._machine = machine
+        self._standing_for = standing_for
+        self._on_standing = on_standing
         self._formats = formats
         self._needs_format = formats[0]
         self._region = region
@@ -259,6 +269,8 @@ class RaftTransport:
                 reason,
                 self._formats[1],
                 self._needs_format,
+                self._machine,
+                None if reason else self._standing_for(hello.id),
             )
             stream.write(encode_frame(welcome))
             if reason:
@@ -271,6 +283,8 @@ class RaftTransport:
             peer = PeerSpec(hello.id, hello.name, hello.address)
             link = Link(stream, peer, loop.time())
             link.reads_format = hello.reads_format
+            if hello.standing is not None:
+                self._on_standing(peer, hello.standing)
             older = self._accepted.get(peer.id)
             if older is not None:
                 older.current = False
@@ -295,6 +309,8 @@ class RaftTransport:
             return f"region {hello.region!r} is not {self._region!r}"
         if hello.to != self._me.id:
             return f"server {hello.to} is not here, this is {self._me.id}"
+        if self._may_be_copy(hello):
+            return f"server {hello.id} may still be running on its previous machine"
         if hello.id == self._me.id:
             return f"two servers have the ID {hello.id}"
         if local_cluster and hello.cluster and local_cluster != hello.cluster:
@@ -303,6 +319,15 @@ class RaftTransport:
                 "that should join, stop the agent, rename the raft directory to keep it, and restart"
             )
         return self._cannot_read(hello.name, hello.reads_format)
+
+    def _may_be_copy(self, hello: Hello) -> bool:
+        """After a real move, the stream to the old machine times out, and the caller's next attempt succeeds."""
+        dialer = self._dialers.get(hello.id)
+        if dialer is None:
+            return False
+        if dialer.link is None:
+            return hello.address != dialer.peer.address and not dialer.has_failed
+        return are_different(dialer.link.machine, hello.machine)
 
     # ---- the dialing side
 
@@ -339,6 +364,7 @@ class RaftTransport:
             try:
                 link = await self._connect(dialer.peer, address)
             except (OSError, TimeoutError, ValueError, NomadError) as cause:
+                dialer.has_failed = True
                 # Fall back to the configured address until the server is seen again.
                 self._seen_addresses.pop(dialer.peer.id, None)
                 reason = str(cause) or type(cause).__name__
@@ -353,6 +379,7 @@ class RaftTransport:
                     )
             else:
                 backoff.reset()
+                dialer.has_failed = False
                 logged_reason = ""
                 dialer.link = link
                 self._on_link(dialer.peer, True)
@@ -387,6 +414,8 @@ class RaftTransport:
                     cluster=self._cluster(),
                     to=peer.id,
                     reads_format=self._formats[1],
+                    machine=self._machine,
+                    standing=self._standing_for(peer.id),
                 )
                 stream.write(FIRST_BYTE + encode_frame(hello))
                 welcome = await _next_message(stream, link.decoder)
@@ -404,6 +433,9 @@ class RaftTransport:
                 too_old = self._cannot_read(peer.name, welcome.reads_format)
                 if too_old:
                     raise UnreadableLogError(too_old)
+                link.machine = welcome.machine
+                if welcome.standing is not None:
+                    self._on_standing(peer, welcome.standing)
             except BaseException:
                 stream.abort()
                 raise

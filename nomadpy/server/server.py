@@ -115,6 +115,7 @@ from nomadpy.server.network.perimeters import Perimeters
 from nomadpy.server.network.policy import NetworkPolicies
 from nomadpy.server.network.subnets import NodeSubnets
 from nomadpy.server.nodes.endpoints import NodeReads, NodeWrites
+from nomadpy.server.nodes.identity_claims import IdentityClaims
 from nomadpy.server.nodes.node_agents import NodeAgents
 from nomadpy.server.nodes.pools import Pools
 from nomadpy.server.operator_api.cluster_status import ClusterStatuses
@@ -343,7 +344,8 @@ class Server:
         copier = ImageCopier(services)
         ImagePins(services, copier)
         images = ImageKeeper(self.core, self.router, copier.wanted)
-        self.alerts = AlertMonitor(services, images.backup_errors, run_blocking)
+        self.claims = IdentityClaims(services)
+        self.alerts = AlertMonitor(services, images.backup_errors, run_blocking, self.claims.copies)
         self.notifier = Notifier(services, self.alerts.is_working)
         self.backups = BackupKeeper(services, images.backup_errors, copier.problems)
         BackupEndpoints(services, self.backups)

@@ -120,6 +120,8 @@ class ServerSettings(ServerOptions, msgspec.Struct, frozen=True, kw_only=True):
     log_formats: Formats = OWN
     auto_finalize_after_s: float = _BLOCK.auto_finalize_after / 1e9
     """How long all servers must have run a new version before the leader finalizes the upgrade; 0 is never."""
+    machine: str = ""
+    """See models/cluster/machines.py."""
     rpc_address: str
     http_address: str = ""
     bootstrap_expect: int = 1

@@ -19,10 +19,19 @@ from nomadpy.runtime.clock import SystemClock
 from nomadpy.simulator.clock_jumps import run_clock_seed
 from nomadpy.simulator.csi.fencing import run_fencing_seed
 from nomadpy.simulator.csi.scenario import run_csi_seed
+from nomadpy.simulator.disk_copies import run_disk_seed
 from nomadpy.simulator.loop import START_NS
 from nomadpy.simulator.replicas.scenario import run_replica_seed
 from nomadpy.simulator.scenario import Verdict, run_seed
 from nomadpy.simulator.sequences.simulated import run_sequence_seed
+
+_STANDALONE = {
+    "csi": run_csi_seed,
+    "disks": run_disk_seed,
+    "fencing": run_fencing_seed,
+    "replicas": run_replica_seed,
+}
+"""The scenarios that have their own workload and faults, by their option."""
 
 
 class _Scenario(msgspec.Struct, frozen=True, kw_only=True):
@@ -36,6 +45,7 @@ class _Scenario(msgspec.Struct, frozen=True, kw_only=True):
     clocks: bool
     crowded: bool
     csi: bool
+    disks: bool
     fencing: bool
     frameworks: bool
     graphs: bool
@@ -62,6 +72,13 @@ class _Scenario(msgspec.Struct, frozen=True, kw_only=True):
         options = msgspec.structs.asdict(self)
         del options["csi"], options["fencing"], options["replicas"], options["sequences"]
         del options["clocks"]
+        options = msgspec.structs.asdict(self)
+        del options["sequences"]
+        for name, run in _STANDALONE.items():
+            if options.pop(name):
+                return run(
+                    seed, servers=self.servers, clients=self.clients, trouble_s=self.trouble_s
+                )
         return run_seed(seed, **options)
 
 
@@ -95,6 +112,9 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--csi", action="store_true", help="run only databases on CSI volumes, with real agents"
+    )
+    parser.add_argument(
+        "--disks", action="store_true", help="only roll back, clone and migrate the hosts' disks"
     )
     parser.add_argument(
         "--fencing",
@@ -175,6 +195,11 @@ def _check(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None
     if options.clocks and (real or any(getattr(options, name) for name in (*others, *scenarios))):
         parser.error("--clocks cannot be combined with other workloads")
     fixed = (*others, "csi", "fencing", "clients", "seconds")
+    if options.disks and any(
+        getattr(options, name) for name in (*others, "csi", "fencing", "replicas")
+    ):
+        parser.error("--disks cannot be combined with other workloads")
+    fixed = (*others, "csi", "disks", "fencing", "clients", "seconds")
     if options.sequences and (
         options.servers != 3 or any(getattr(options, name) for name in fixed)
     ):
@@ -251,6 +276,7 @@ def _replay_flags(options: argparse.Namespace) -> str:
         "clocks",
         "crowded",
         "csi",
+        "disks",
         "fencing",
         "frameworks",
         "graphs",

@@ -12,6 +12,7 @@ from nomadpy import __version__
 from nomadpy.daemon.setup.server_process import ServerProcess
 from nomadpy.fsm.formats import OWN, Formats
 from nomadpy.models.access.root_key import RootKey
+from nomadpy.models.cluster.machines import Machine
 from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.models.nodes.node import (
     FEATURES,
@@ -45,6 +46,11 @@ from nomadpy.simulator.network import SimNetwork
 from nomadpy.simulator.node_volumes import NodeVolumes
 
 RPC_PORT = 4647
+
+
+def machine_named(host: str) -> str:
+    """Return the machine of a simulated host."""
+    return str(Machine(f"{host}:4646", hardware=host))
 
 
 class SimServer:
@@ -96,6 +102,7 @@ class SimServer:
         settings = ServerSettings(
             id=self.id,
             name=self.name,
+            machine=machine_named(self.name),
             rpc_address=self.address,
             bootstrap_expect=cluster.server_count,
             retry_join=[f"{cluster.prefix}s{i}:{RPC_PORT}" for i in range(cluster.server_count)],

@@ -40,13 +40,14 @@ from nomadpy.models.nodes.node import (
 from nomadpy.runtime.errors import ConfigError
 
 
-def agent_config(config: Config, http: str, servers: list[str]) -> AgentConfig:
+def agent_config(config: Config, http: str, servers: list[str], machine: str = "") -> AgentConfig:
     """Build the client settings."""
     client = config.client
     reserved = client.reserved
     private = private_paths(config)
     return AgentConfig(
         name=config.name,
+        machine=machine,
         region=config.region,
         datacenter=config.datacenter,
         data_dir=client.state_dir,

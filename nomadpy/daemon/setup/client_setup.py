@@ -115,6 +115,7 @@ class ClientParts:
         task_sockets: TaskSockets,
         clock: Clock,
         entropy: Entropy,
+        machine: str = "",
         spans: SpanExporter | None = None,
         consul_listeners: Callable[[], ConsulListeners | None] = lambda: None,
         vault_listeners: Callable[[], VaultListeners] | None = None,
@@ -132,6 +133,7 @@ class ClientParts:
         self._spans = spans
         self._consul_listeners = consul_listeners
         self._vault_listeners = vault_listeners
+        self._machine = machine
         self.servers: ServerList | None = None
         self.pool: Pool | None = None
         self.attachments: Attachments | None = None
@@ -157,7 +159,7 @@ class ClientParts:
         config = self._config
         client_options.check_options(config.client.options, config.origin("client.options"))
         caller, addresses = self._server_caller()
-        settings = agent_config(config, self._http, addresses)
+        settings = agent_config(config, self._http, addresses, self._machine)
         create_traversable(Path(settings.alloc_dir))
         Path(settings.data_dir).mkdir(mode=0o711, parents=True, exist_ok=True)
         let_through(Path(config.data_dir), Path(settings.alloc_dir))
@@ -364,6 +366,7 @@ class ClientParts:
                 self.servers,
                 agent.credentials,
                 lambda: agent.registration.heartbeat_ttl_s,
+                self._machine,
             )
         return agent
 

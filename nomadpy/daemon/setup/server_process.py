@@ -75,7 +75,9 @@ class ServerProcess:
         codec = EntryCodec()
         self.state_machine = StateMachine(self.store, codec, reads=settings.log_formats)
         self.raft = RaftNode(
-            msgspec.structs.replace(raft_config, formats=settings.log_formats),
+            msgspec.structs.replace(
+                raft_config, formats=settings.log_formats, machine=settings.machine
+            ),
             MeasuredStateMachine(self.state_machine, metrics),
             network=network,
             files=files,
@@ -109,6 +111,8 @@ class ServerProcess:
             gate=self.gate,
         )
         self.server.members.found = self.raft.transport.found_at
+        self.server.members.durable = self.raft.core.durable
+        self.server.members.remember = self.raft.core.remember
         self.state_machine.on_checkpoint = self.server.state_check.checkpoint
         self._follow_format()
         self.store.subscribe(lambda _changes: self._follow_format(), [CLUSTER.name])

@@ -51,6 +51,7 @@ def build_server(
     clock: Clock,
     entropy: Entropy,
     gate: PeerGate | None = None,
+    machine: str = "",
 ) -> ServerProcess:
     """rpc, http: the advertised addresses. Nothing is started. Raises ConfigError and CorruptionError."""
     _check_node_scripts(config)
@@ -61,7 +62,7 @@ def build_server(
     server_id = _persistent_id(home / SERVER_ID_FILE, entropy.uuid)
     reserve_mb = 0 if config.dev_mode else config.server.raft_reserve_mb
     process = ServerProcess(
-        with_authorities(server_settings(config, server_id, rpc, http)),
+        with_authorities(server_settings(config, server_id, rpc, http, machine)),
         raft_config(config, server_id, rpc),
         network=network,
         listen=listen,

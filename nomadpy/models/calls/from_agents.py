@@ -29,6 +29,7 @@ class NodeHeartbeat(Call, frozen=True, kw_only=True, omit_defaults=True):
     node_id: str
     secret_id: str
     status: str
+    machine: str = ""
 
 
 class ServerAddress(Call, frozen=True, kw_only=True, omit_defaults=True):
@@ -44,6 +45,7 @@ class NodeAttach(Call, frozen=True, kw_only=True, omit_defaults=True):
 
     node_id: str
     secret_id: str
+    machine: str = ""
 
 
 class NodeEventReport(Call, frozen=True, kw_only=True, omit_defaults=True):

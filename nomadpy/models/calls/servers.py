@@ -36,6 +36,8 @@ class ServerHello(Call, frozen=True, kw_only=True, omit_defaults=True):
     - has_acme_block: whether its files override the cluster-wide ACME settings.
     - leader_gap: see server/alerts/outages.py.
     - auto_advertise: whether Consul's catalog lists it as the service `nomad`.
+    - machine: see models/cluster/machines.py.
+    - durable: a Raft term and index that it has synced; see raft/disk_rollback.py.
     """
 
     id: str
@@ -63,6 +65,8 @@ class ServerHello(Call, frozen=True, kw_only=True, omit_defaults=True):
     has_acme_block: bool = False
     auto_advertise: bool = True
     leader_gap: LeaderGap | None = None
+    machine: str = ""
+    durable: tuple[int, int] = (0, 0)
 
 
 class RestoreStep(Call, frozen=True, kw_only=True, omit_defaults=True):

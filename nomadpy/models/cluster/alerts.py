@@ -21,6 +21,7 @@ KINDS = {
     "node-lost": "node:read",
     "server-lost": "operator:read",
     "no-failure-tolerance": "operator:read",
+    "host-cloned": "node:read",
     "disk-full": "node:read",
     "clock-skew": "node:read",
     "tunnel-broken": "node:read",

@@ -48,6 +48,18 @@ def lost_nodes(facts: Facts) -> Results:
         yield problem._replace(affects=frozenset(alloc.namespace for alloc in allocs))
 
 
+def copies(facts: Facts) -> Results:
+    """Report each machine that has started from a copy of a host's disk."""
+    for name, holder, copy in facts.host_copies:
+        add = command("cluster add -node NEW_NAME", "default", f"root@{copy.host}")
+        yield Condition("host-cloned", f"host/{name}", object_id=copy.address).problem(
+            "warning",
+            f"The machine at {copy.host} has the same identity as {name} at {holder.host}, "
+            "because one's disk is a copy of the other's. It runs nothing",
+            f"Power it off, or turn it into a new host with {add}.",
+        )
+
+
 def lost_servers(facts: Facts) -> Results:
     """A cluster with a single server never had any failure tolerance, so it gets no alert for that."""
     for server in facts.servers:

@@ -9,6 +9,7 @@ from typing import Any
 
 from nomadpy.fsm.commands import AlertNoticesUpdate, AlertsUpdate
 from nomadpy.models.cluster.alerts import ALERTS_FORMAT, SETTLE_S, Alert
+from nomadpy.models.cluster.machines import HostCopy
 from nomadpy.models.images import ImageKey
 from nomadpy.models.nodes.volume_usage import used_bytes
 from nomadpy.runtime import logs
@@ -47,6 +48,7 @@ Check = Callable[[Facts], Results]
 CHECKS: dict[Check, TableSpec[Any, Any] | None] = {
     host_checks.lost_nodes: schema.NODES,
     host_checks.lost_servers: None,
+    host_checks.copies: None,
     host_checks.hosts: schema.NODES,
     host_checks.tunnels: schema.NODES,
     job_checks.memory: schema.NODES,
@@ -76,7 +78,11 @@ class AlertMonitor(Duty):
     tables = (schema.ALERT_SILENCES.name,)
 
     def __init__(
-        self, services: Services, image_errors: Mapping[ImageKey, str], run_blocking: RunBlocking
+        self,
+        services: Services,
+        image_errors: Mapping[ImageKey, str],
+        run_blocking: RunBlocking,
+        host_copies: Callable[[], list[HostCopy]] = list,
     ) -> None:
         self.polls_hosts = False
         self._core = services.core
@@ -84,6 +90,7 @@ class AlertMonitor(Duty):
         self._members = services.members
         self._traffic = services.duties.traffic
         self._image_errors = image_errors
+        self._host_copies = host_copies
         self._run_blocking = run_blocking
         self.poller = HostPoller(services)
         self.contact = LeaderContact()
@@ -235,6 +242,7 @@ class AlertMonitor(Duty):
             failing_traffic=self._traffic.with_errors(now_s=now_s),
             image_errors=dict(self._image_errors),
             database_of=functools.partial(database_of, self._keyring),
+            host_copies=self._host_copies(),
         )
 
     def _usage(self) -> dict[tuple[str, str], int]:

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from nomadpy.models.calls.services import ServiceTraffic
 from nomadpy.models.cluster.alerts import KINDS, Alert, HostReport, Severity
 from nomadpy.models.cluster.cluster_status import BackupStatus
+from nomadpy.models.cluster.machines import HostCopy
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.images import ImageKey
 from nomadpy.models.nodes.host_volume import HostVolume
@@ -58,6 +59,7 @@ class Facts(NamedTuple):
     failing_traffic: Sequence[ServiceTraffic]
     image_errors: Mapping[ImageKey, str]
     database_of: Callable[[Snapshot, HostVolume], Database | None]
+    host_copies: Sequence[HostCopy] = ()
 
 
 class Problem(NamedTuple):

@@ -10,12 +10,18 @@ import msgspec
 from nomadpy.fsm import commands
 from nomadpy.models import calls
 from nomadpy.models.allocations.allocation import DesiredTransition
+from nomadpy.models.cluster.machines import are_different, machine_of
 from nomadpy.models.csi.plugin import plugin_health
 from nomadpy.models.nodes.node import PRESSURE_ATTRIBUTE, Node, pressure_of
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import allocs, nodes
-from nomadpy.runtime.errors import ConflictError, InvalidRequestError, PermissionDeniedError
+from nomadpy.runtime.errors import (
+    ConflictError,
+    InvalidRequestError,
+    NotFoundError,
+    PermissionDeniedError,
+)
 from nomadpy.runtime.event_loop.task_pacing import Turns
 from nomadpy.server.allocations.moved_ports import stranded_allocs
 from nomadpy.server.allocations.reports import AllocReports
@@ -24,6 +30,7 @@ from nomadpy.server.fencing.rules import is_withheld
 from nomadpy.server.identity.introductions import Introductions, check_home
 from nomadpy.server.identity.token_readiness import require_ready_node
 from nomadpy.server.nodes.endpoints import known_node, node_event
+from nomadpy.server.nodes.identity_claims import check_takeover
 from nomadpy.server.nodes.pools import check_implicit_pool
 from nomadpy.server.reads.query import Found
 from nomadpy.server.scheduling import new_evaluations
@@ -54,6 +61,7 @@ class NodeAgents:
         self._members = services.members
         self._queries = services.queries
         self._nodes = services.nodes
+        self._router = services.router
         self._introductions = Introductions(services.core, services.keyring)
         register = services.router.register
         register(nodes.REGISTER, self.register)
@@ -66,6 +74,9 @@ class NodeAgents:
 
     async def register(self, _: CallContext, request: calls.NodeRegister) -> calls.NodeReply:
         """Register a node or update its registration."""
+        known = self._core.snapshot().node(request.node.id)
+        if known is not None and hmac.compare_digest(known.secret_id, request.node.secret_id):
+            await check_takeover(self._router, known, machine_of(request.node))
         async with self._writing:
             return await self._register(request)
 
@@ -183,6 +194,7 @@ class NodeAgents:
         """Renew the node's TTL, and record and act on any status change."""
         core = self._core
         node = known_node(core.snapshot(), request.node_id, request.secret_id)
+        _check_machine(node, request.machine)
         if request.status not in AGENT_STATUSES:
             raise InvalidRequestError(f'invalid node status "{request.status}"')
         if node.status == request.status:
@@ -240,7 +252,8 @@ class NodeAgents:
 
     async def attach(self, context: CallContext, request: calls.NodeAttach) -> calls.IndexReply:
         """Bind the connection to the node, so that calls for it go over it."""
-        known_node(self._core.snapshot(), request.node_id, request.secret_id)
+        node = known_node(self._core.snapshot(), request.node_id, request.secret_id)
+        _check_machine(node, request.machine)
         if context.connection is not None:
             self._nodes.attach(request.node_id, context.connection)
         return calls.IndexReply(index=self._core.raft.applied_index)
@@ -310,3 +323,9 @@ class NodeAgents:
             if node_updates
             else snapshot.index
         )
+
+
+def _check_machine(node: Node, machine: str) -> None:
+    """This error makes the client register again, which decides between the two machines."""
+    if are_different(machine_of(node), machine):
+        raise NotFoundError(f"node {node.name} was last registered by another machine")

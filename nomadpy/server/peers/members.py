@@ -22,6 +22,7 @@ import msgspec
 from nomadpy.models.calls import ServerAddress, ServerHello, ServerHelloReply, StateSums
 from nomadpy.models.cluster.cluster_status import BackupStatus, CertificateExpiry
 from nomadpy.models.cluster.hosts import LeaderGap
+from nomadpy.models.cluster.machines import are_different
 from nomadpy.rpc.method import Method, Q, R
 from nomadpy.rpc.methods import servers
 from nomadpy.runtime import logs
@@ -98,6 +99,9 @@ class Members:
         self.checked: StateSums | None = None  # sent with each hello, set by state_check.py
         self.found: Callable[[str, str], None] = lambda _id, _address: None
         """Told at which address a server has answered."""
+        self.durable: Callable[[], tuple[int, int]] = lambda: (0, 0)
+        self.remember: Callable[[str, tuple[int, int]], None] = lambda _id, _durable: None
+        """These two exchange what Raft needs to detect a disk that went back in time."""
         self.too_old: Callable[[ServerHello], str] = lambda _hello: ""  # set by log_format.py
         self.upgraded_since_ns: Callable[[], int] = lambda: 0  # set by log_format.py
         self.leader_gap: Callable[[], LeaderGap | None] = lambda: None  # set by alerts/monitor.py
@@ -139,6 +143,8 @@ class Members:
             backups=self.backups(),
             auto_advertise=settings.auto_advertise,
             has_acme_block=settings.acme is not None,
+            machine=settings.machine,
+            durable=self.durable(),
         )
 
     def leave(self) -> None:
@@ -276,6 +282,34 @@ class Members:
                 # Known only secondhand. It counts once it responds, but its address is worth trying.
                 self._members[hello.id] = Member(hello, self._clock.monotonic())
 
+    async def responding_machine(self, server_id: str) -> str:
+        """Return the machine that responds as a member at its known address, or ""."""
+        address = self._members[server_id].hello.rpc
+        try:
+            reply = await self._outgoing.call(
+                address, servers.HELLO, self.me(), timeout_s=HELLO_TIMEOUT_S
+            )
+        except NomadError:
+            return ""
+        return reply.me.machine if reply.me.id == server_id else ""
+
+    def _may_be_copy(self, hello: ServerHello, found_at: str) -> bool:
+        """A server stays on its machine until that is silent, or another one responds at its address."""
+        known = self._members.get(hello.id)
+        if known is None:
+            # This server has just started, so the configured address gets the first chance.
+            configured = {server.id: server.rpc for server in self.configuration}
+            address = configured.get(hello.id, hello.rpc)
+            is_vacated = address in self._silent or self._claims.found_at(address)
+            return not is_vacated and address not in (
+                hello.rpc,
+                found_at,
+                self._settings.rpc_address,
+            )
+        is_alive = self._clock.monotonic() - known.seen <= FAILED_AFTER_S
+        is_replaced = found_at == known.hello.rpc
+        return is_alive and not is_replaced and are_different(known.hello.machine, hello.machine)
+
     def _note(self, hello: ServerHello, *, found_at: str = "") -> str:
         """Record a hello, and return why its sender is rejected, or "". found_at: the address that was dialed."""
         if hello.id == self._settings.id:
@@ -285,7 +319,10 @@ class Members:
                 "received a hello from another region", name=hello.name, region=hello.region
             )
             return ""
+        if self._may_be_copy(hello, found_at):
+            return ""  # A real copy finds out through Hosts.Claim.
         known = self._members.get(hello.id)
+        self.remember(hello.id, hello.durable)
         if hello.rpc == found_at:
             self._claims.answered(hello)
             self.found(hello.id, hello.rpc)

@@ -22,7 +22,7 @@ from nomadpy.models.nodes.stats import HostStats, StreamFrame
 from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.pool import Pool
 from nomadpy.runtime.entropy import SeededEntropy
-from nomadpy.simulator.cluster import SimClient, SimCluster
+from nomadpy.simulator.cluster import SimClient, SimCluster, machine_named
 from nomadpy.simulator.loop import process_of
 from nomadpy.simulator.real_agents.scripted_tasks import Script, ScriptedDriver
 from nomadpy.simulator.real_agents.side_effects import AllocEffects, SideEffects, TaskEffects
@@ -62,6 +62,7 @@ class RealClient(SimClient):
         self.config = AgentConfig(
             name=self.name,
             http_addr=self.node.http_addr,
+            machine=machine_named(self.name),
             fingerprint_interval_s=20.0,
             garbage=GARBAGE,
         )
@@ -150,9 +151,8 @@ class RealClient(SimClient):
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(agent.run(), name="agent")
-                group.create_task(
-                    Attachments(pool, servers, agent.credentials).run(), name="attachments"
-                )
+                links = Attachments(pool, servers, agent.credentials, machine=self.config.machine)
+                group.create_task(links.run(), name="attachments")
         except Exception as error:
             self._cluster.broken.append(f"the agent of {self.name} exited unexpectedly: {error!r}")
             raise

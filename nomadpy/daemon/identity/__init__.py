@@ -1,0 +1,1 @@
+"""Keep a copy of a host's disk from acting as that host."""
