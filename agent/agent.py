@@ -69,6 +69,8 @@ from nomadpy.agent.vault.task_vaults import Connect, TaskVaults
 from nomadpy.agent.volumes.backups.cluster_settings import BackupSettings
 from nomadpy.agent.volumes.backups.repository_lock import RepositoryLock
 from nomadpy.agent.volumes.backups.tasks import BackupTasks
+from nomadpy.agent.volumes.conflicts.guard import VolumeGuard
+from nomadpy.agent.volumes.conflicts.hook import VolumeConflictHook
 from nomadpy.agent.volumes.host_volumes import HostVolumes
 from nomadpy.agent.volumes.replication import Replication
 from nomadpy.agent.volumes.volume_mounts import uses
@@ -93,7 +95,7 @@ from nomadpy.models.nodes.node import (
 )
 from nomadpy.models.nodes.stats import HostStats
 from nomadpy.rpc.caller import Caller
-from nomadpy.rpc.methods import csi, machines
+from nomadpy.rpc.methods import client, csi, machines
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
@@ -287,8 +289,22 @@ class Agent:
             namespace_of=lambda alloc_id: self.sync.runners[alloc_id].alloc.namespace,
             enforce_sizes=self._enforce_sizes,
         )
+        self._volume_guard: VolumeGuard = VolumeGuard(
+            config,
+            self.volumes,
+            self._caller,
+            self._clock,
+            credentials=self.credentials,
+            list_backups=lambda volume: self._backups.of(volume),
+            publish=partial(self.publish_attributes, "volume conflicts"),
+        )
         self._replication = Replication(
-            config, self._caller, self.volumes, self._runners_using, self.publish_attributes
+            config,
+            self._caller,
+            self.volumes,
+            self._runners_using,
+            self.publish_attributes,
+            self._volume_guard,
         )
         publish = functools.partial(self.publish_attributes, "volume backups")
         self._backup_settings = BackupSettings(self._caller, self.credentials, publish)
@@ -300,6 +316,7 @@ class Agent:
             publish=publish if config.volume_backups else self._backup_settings.on_attributes,
             lock=RepositoryLock(self._caller, self.credentials, self._entropy).hold,
             captures=lambda: self._replication.captures,
+            guard=self._volume_guard,
         )
         if config.volume_backups:
             self._attributes_by_source["cluster settings"] = {APPLIED_ATTRIBUTE: LOCAL}
@@ -392,6 +409,7 @@ class Agent:
             clock=self._clock,
             grants=GrantsHook(self._caller, self.credentials, lambda: self.registration.node),
             run_files=RunFilesHook(self._run_files) if self._has_disk else None,
+            volume_conflicts=VolumeConflictHook(self._volume_guard),
             disk_enforced=disk_rule not in ("0", "false", "pressure"),
             disk_evict_percent=self._full_percent if disk_rule == "pressure" else 0.0,
             volumes=self.volumes.meter,
@@ -527,6 +545,7 @@ class Agent:
         # Before the agent has restored its state, every volume looks absent and unused.
         restored = AfterRestore(registry, self.sync.restored, RESTORE_WAIT_S)
         self.volumes.serve(restored)
+        restored.register(client.ACCEPT_VOLUME, self._volume_guard.accept)
         running = UntilStop(restored, lambda: self._is_stopping)
         self._backups.serve(running)
         self._replication.serve(running)
@@ -569,6 +588,7 @@ class Agent:
                 # Do not register until the node's allocations and resources are known.
                 await self.sync.restored.wait()
                 await self.volumes.until_restored()
+                group.create_task(self._volume_guard.run(), name="volume-conflicts")
                 await self.devices.ready()
                 if self._pressure is not None:
                     await self._pressure.look()

@@ -122,7 +122,7 @@ class HostVolumes:
         self._leftovers: list[Path] = []
         self._enforce_sizes = enforce_sizes
         self._has_project_quota: set[str] = set()
-        self.meter = VolumeMeter(self._ready_records, changed)
+        self.meter = VolumeMeter(self.ready, changed)
         self.restored = asyncio.Event()
         self.before_delete: Callable[[str], Awaitable[None]] | None = None
         self.on_release: list[Callable[[str], Awaitable[None]]] = []
@@ -135,8 +135,12 @@ class HostVolumes:
         keys = volume_keys([(record.namespace, record.name) for record in self._records.values()])
         return {
             keys[r.namespace, r.name]: HostVolumeInfo(name=r.name, path=r.path, id=r.id)
-            for r in self._ready_records()
+            for r in self.ready()
         }
+
+    def ready(self) -> list[VolumeRecord]:
+        """Return the volumes that are available."""
+        return [self._records[volume_id] for volume_id in sorted(self._ready)]
 
     def has(self, volume_id: str) -> bool:
         """Whether the volume is on this node and is not being deleted, even if it is unavailable."""
@@ -170,7 +174,7 @@ class HostVolumes:
             f"plugins.host_volume.{name}.version": plugin.version
             for name, plugin in sorted(self._plugins.items())
         }
-        for record in self._ready_records():
+        for record in self.ready():
             if used_mb := self.meter.reported.get(record.id):
                 attributes[volume_usage.USED_MB_ATTRIBUTE.format(record.id)] = str(used_mb)
             if self._enforce_sizes and declared_size(record):
@@ -528,9 +532,6 @@ class HostVolumes:
     async def _release(self, volume_id: str) -> None:
         for stop in filter(None, (self.before_delete, *self.on_release)):
             await stop(volume_id)
-
-    def _ready_records(self) -> list[VolumeRecord]:
-        return [self._records[volume_id] for volume_id in sorted(self._ready)]
 
     async def _set_limit(
         self, record: VolumeRecord, limit_bytes: int, *, is_new: bool = False

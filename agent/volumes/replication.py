@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from nomadpy.agent.rpc_registry import Registry
 from nomadpy.agent.runner.alloc_runner import AllocRunner
 from nomadpy.agent.settings import AgentConfig
+from nomadpy.agent.volumes.conflicts.guard import VolumeGuard
 from nomadpy.agent.volumes.host_volumes import HostVolumes
 from nomadpy.config import client_options
 from nomadpy.models.calls import Empty
@@ -43,7 +44,9 @@ class Replication:
         volumes: HostVolumes,
         users: Callable[[str], list[AllocRunner]],
         publish: Callable[[str, dict[str, str]], None],
+        guard: VolumeGuard | None = None,
     ) -> None:
+        self._guard = guard
         self._config = config
         self._caller = caller
         self._volumes = volumes
@@ -97,7 +100,9 @@ class Replication:
 
         rate = client_options.REPLICA_RATE.read(self._config.options)
         index = Index(self._store)
-        return Source(self._group, self._caller, self._volumes, self.captures, index, rate)
+        return Source(
+            self._group, self._caller, self._volumes, self.captures, index, rate, self._guard
+        )
 
     @cached_property
     def _target(self) -> Target:

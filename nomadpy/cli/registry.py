@@ -471,6 +471,7 @@ COMMANDS: dict[str, Entry] = {
     "volume replica restore": Entry(
         "volume_replica", "restore", "Go back to an earlier generation"
     ),
+    "volume resolve": Entry("volume_resolve", "resolve", "Choose the data of an outdated volume"),
     "volume snapshot create": Entry("csi_snapshot", "snapshot_create", "Snapshot a CSI volume"),
     "volume snapshot delete": Entry("csi_snapshot", "snapshot_delete", "Delete a CSI snapshot"),
     "volume snapshot list": Entry("csi_snapshot", "snapshot_list", "List CSI snapshots"),

@@ -38,6 +38,7 @@ from nomadpy.agent.policy.kernel import PolicyKernel
 from nomadpy.agent.proxy.controller.client import ProxyClient, ProxyError
 from nomadpy.agent.proxy.messages import Request
 from nomadpy.agent.state.orphaned_tasks import stop_orphan
+from nomadpy.agent.volumes.conflicts.directories import Directories
 from nomadpy.config.model import Config
 from nomadpy.daemon import systemd
 from nomadpy.daemon.setup.client_settings import network_settings
@@ -72,6 +73,8 @@ def clean_up(config: Config, report: Report, *, force: bool) -> None:
                 )
             report(f"Stopped tasks: {shutdown.stop_tasks(alloc_dir)}")
         allocs = asyncio.run(_remove_workloads(config, report))
+        for path in Directories(config.client.state_dir).note_all_stopped():
+            report(f"Warning: {path} is not the directory that its tasks wrote to")
         if os.geteuid() == 0:
             _remove_networks(network_settings(config), client_state, allocs, report)
             if remove_exceptions(client_state):

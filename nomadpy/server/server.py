@@ -154,6 +154,7 @@ from nomadpy.server.trust.revocation import Revocations
 from nomadpy.server.trust.rotation import CaRotation
 from nomadpy.server.usage.endpoints import Usage
 from nomadpy.server.variables.endpoints import Variables
+from nomadpy.server.volume_operations.conflicts import VolumeConflictEndpoints
 from nomadpy.server.volume_operations.copies import VolumeCopyEndpoints, VolumeReconciler
 from nomadpy.server.volume_operations.endpoints import VolumeOperationEndpoints
 from nomadpy.server.volume_operations.repository_locks import RepositoryLocks
@@ -233,6 +234,7 @@ _ENDPOINTS = (
     Joining,
     Revocations,
     VolumeOperationEndpoints,
+    VolumeConflictEndpoints,
     VolumeCopyEndpoints,
     ReplicationEndpoints,
     Policies,

@@ -19,6 +19,7 @@ from nomadpy.agent.volumes.backups import replace_files
 from nomadpy.agent.volumes.backups.errors import BackupError
 from nomadpy.agent.volumes.backups.restic import Lock, Repository, restic_version
 from nomadpy.agent.volumes.backups.retention import expire
+from nomadpy.agent.volumes.conflicts.guard import VolumeGuard
 from nomadpy.agent.volumes.host_volumes import HostVolumes, VolumeInUseError, VolumeUnavailableError
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.models.calls.volume_backups import (
@@ -62,6 +63,7 @@ class BackupTasks:
         publish: Callable[[dict[str, str]], None],
         lock: Lock = contextlib.nullcontext,
         captures: Callable[[], Captures] | None = None,
+        guard: VolumeGuard | None = None,
     ) -> None:
         """users: the allocations that use a volume, by its name. publish: called with the node's attributes."""
         self._block = block
@@ -70,6 +72,7 @@ class BackupTasks:
         self._users = users
         self._lock = lock
         self._captures = captures
+        self._guard = guard
         self._shared: dict[str, SharedCapture] = {}
         self._running: dict[str, SharedCapture] = {}
         self._publish = publish
@@ -155,6 +158,11 @@ class BackupTasks:
         return VolumeBackupsReply(
             backups=[backup for backup in backups if backup.id != request.delete]
         )
+
+    async def of(self, record: VolumeRecord) -> list[VolumeBackup]:
+        """Return the backups of all volumes with this one's name. Raises BackupError."""
+        request = VolumeBackupsRequest(node_id="", volume_id=record.id)
+        return (await self.backups(None, request)).backups
 
     def open_repository(self, cache_dir: Path, namespace: str, name: str) -> Repository:
         """Return a repository with a cache of its own. Raises BackupError."""
@@ -242,22 +250,26 @@ class BackupTasks:
     ) -> VolumeTaskReply:
         path = await asyncio.to_thread(_checked_path, record.path)
         repository = self._repository(record)
+        stored = await repository.ensure()
         earlier = [
             backup
-            for backup in await repository.ensure()
+            for backup in stored
             if (backup.volume_id, backup.reason) == (record.id, request.reason)
         ]
         if request.reason == "manual" and len(earlier) >= MAX_MANUAL:
             raise BackupError(f"the volume has {MAX_MANUAL} manual backups; delete one first")
         inconsistent = ""
-        if request.unused:
-            backup_id = await repository.back_up(
-                str(path), record.id, request.reason, consistent=True
-            )
-        else:
-            backup_id, inconsistent = await capture.back_up(
-                repository, record.id, request.reason, request.set_id
-            )
+        async with contextlib.AsyncExitStack() as stack:
+            if self._guard is not None:
+                await stack.enter_async_context(self._guard.copying(record, backups=stored))
+            if request.unused:
+                backup_id = await repository.back_up(
+                    str(path), record.id, request.reason, consistent=True
+                )
+            else:
+                backup_id, inconsistent = await capture.back_up(
+                    repository, record.id, request.reason, request.set_id
+                )
         if inconsistent:
             log.warning(
                 "backup is not a point-in-time copy", volume_id=record.id, cause=inconsistent
@@ -282,6 +294,8 @@ class BackupTasks:
             await _finish(replace_files.replace_files, path)
         finally:
             await _finish(replace_files.clear_staging, path)
+        if self._guard is not None:
+            await self._guard.forget(record.id)
         log.info("host volume restored", volume_id=record.id, backup_id=backup_id)
 
 

@@ -13,6 +13,7 @@ from nomadpy.agent.state.local_state import VolumeRecord
 from nomadpy.agent.volumes.capture.errors import CopyError
 from nomadpy.agent.volumes.capture.node import Captures, checked_path
 from nomadpy.agent.volumes.capture.process import start_worker
+from nomadpy.agent.volumes.conflicts.guard import VolumeGuard
 from nomadpy.agent.volumes.host_volumes import HostVolumes, VolumeInUseError
 from nomadpy.agent.volumes.replicas import sender
 from nomadpy.agent.volumes.replicas.index import Index, Volume
@@ -22,6 +23,7 @@ from nomadpy.models.calls.volume_replicas import (
     ReplicaTransfer,
     ReplicaTransferReply,
 )
+from nomadpy.models.nodes.volume_conflict import StoredCopy
 from nomadpy.models.nodes.volume_replica import Problem, ReplicaGeneration
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import client
@@ -47,7 +49,9 @@ class Source:
         captures: Captures,
         index: Index,
         bytes_per_s: int,
+        guard: VolumeGuard | None = None,
     ) -> None:
+        self._guard = guard
         self._group = group
         self._caller = caller
         self._volumes = volumes
@@ -115,7 +119,7 @@ class Source:
                     await stack.enter_async_context(self._shares[records[0].namespace])
                     await stack.enter_async_context(self._slots.slot(records[0].namespace))
                 with contextlib.closing(Link()) as link:
-                    result = await self._transfer(request, records, link)
+                    result = await self._guarded_transfer(request, records, link)
             self._check_unused(request, records)
         except (CopyError, NomadError, OSError) as error:
             # "space" is about the target, so a full disk here is another kind of problem.
@@ -138,6 +142,22 @@ class Source:
         return ReplicaTransferReply(
             done=True, generations=generations, sent_bytes=link.sent_bytes, pause_s=result.pause_s
         )
+
+    async def _guarded_transfer(
+        self, request: ReplicaTransfer, records: list[VolumeRecord], link: Link
+    ) -> sender.Result:
+        """Never replace a replica that has writes which the volume lacks."""
+        if self._guard is None:
+            return await self._transfer(request, records, link)
+        async with contextlib.AsyncExitStack() as stack:
+            copies = {}
+            for record in records:
+                guarded = self._guard.copying(record, target_node_id=request.target_node_id)
+                copies[record.id] = await stack.enter_async_context(guarded)
+            result = await self._transfer(request, records, link)
+            for volume_id, made in result.generations.items():
+                copies[volume_id].append(StoredCopy(kind="replica", id=made.id, time=made.time))
+        return result
 
     async def _transfer(
         self, request: ReplicaTransfer, records: list[VolumeRecord], link: Link

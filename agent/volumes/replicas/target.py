@@ -263,6 +263,8 @@ class Target:
 
     async def _set_aside(self, job: actions.Job, node_id: str) -> None:
         replica = await asyncio.to_thread(self._index.get, job.volume.id)
+        # The servers send no name for a volume that they do not know.
+        reason = "replaced" if job.volume.name else "unregistered"
         volume = replica.volume
         job = replace(job, volume=volume, may_link=True)
         if generations := replica.generations():
@@ -275,7 +277,7 @@ class Target:
                 name=volume.name,
                 namespace=volume.namespace,
                 plugin_id=MKDIR,
-                reason="unregistered",
+                reason=reason,
                 time=newest.time,
                 host_path=path,
             )

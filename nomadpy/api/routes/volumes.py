@@ -62,7 +62,9 @@ def _operation(method: Method[calls.Write, Answer], *switches: str) -> Handler:
             id=request.match_info["id"],
             options=write_options(api, request),
             flags=flags(
-                request, switches=switches, words=(*_QUERY_PARAMETERS, "with", "deleted", "name")
+                request,
+                switches=switches,
+                words=(*_QUERY_PARAMETERS, "with", "deleted", "name", "keep"),
             ),
         )
         response = await api.caller.call(method, call, timeout_s=NODE_WAIT_S)
@@ -132,6 +134,8 @@ ROUTES = [
         reader(host_volumes.PLAN_RECOVERY, words=_QUERY_PARAMETERS),
     ),
     Route("PUT POST", "/v1/volume/host/{id}/recover", _operation(host_volumes.RECOVER, "force")),
+    Route("GET", "/v1/volume/host/{id}/conflicts", reader(host_volumes.LIST_CONFLICTS)),
+    Route("PUT POST", "/v1/volume/host/{id}/conflicts", _operation(host_volumes.RESOLVE)),
     Route(
         "GET", "/v1/volume/host/{id}/restore", reader(host_volumes.PLAN_RESTORE, words=("replica",))
     ),

@@ -10,6 +10,7 @@ from nomadpy.api_client.client import Client, Query
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.volume_operations import read_volume
 from nomadpy.api_client.views import view
+from nomadpy.api_client.volume_conflicts import conflicts_of
 from nomadpy.api_client.volume_replicas import replication_status
 from nomadpy.api_client.volumes import wait_until_offered
 from nomadpy.cli.commands import csi_volume
@@ -135,6 +136,10 @@ def status(call: Call) -> int:
         if not call.formatted(volume):
             replica = replication_status(call.client, view(HostVolumeStub, volume))
             _show(volume, call.id_length, allocations=not call.options.on("short"), replica=replica)
+            for outdated in conflicts_of(call.client, view(HostVolumeStub, volume)):
+                warn(
+                    f'Warning: volume "{outdated.name}" {outdated.conflict.describe()}. Run `nomadpy volume resolve`.'
+                )
         return 0
     kind, query = call.options.text("type"), _list_query(call)
     if kind == "csi":

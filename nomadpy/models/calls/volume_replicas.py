@@ -86,7 +86,7 @@ class ReplicaRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
     withdraw: undo a promotion with this epoch, if there was one, so that deleting the unused volume loses no generation.
     demote: keep the files of the unused volume, which has moved away, as `generation`. The leader deletes the volume next.
     delete: delete every generation, unless the node has seen a higher epoch.
-    set-aside: turn the newest generation into a VolumeCopy, because the servers do not know the volume. Only its ID is set.
+    set-aside: turn the newest generation into a VolumeCopy. If the servers do not know the volume, only its ID is set.
     """
 
     node_id: str

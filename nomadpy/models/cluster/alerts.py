@@ -27,6 +27,8 @@ KINDS = {
     "tunnel-broken": "node:read",
     "agent-certificate": "node:read",
     "snapshot-failed": "operator:read",
+    "volume-outdated": "namespace:host-volume-read",
+    "volume-missing": "namespace:host-volume-read",
     "volume-failed-over": "namespace:host-volume-read",
     "volume-replica-behind": "namespace:host-volume-read",
     "volume-backup-inconsistent": "namespace:host-volume-read",

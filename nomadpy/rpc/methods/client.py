@@ -6,6 +6,7 @@ from nomadpy.models import calls
 from nomadpy.models.calls import volume_backups as backups
 from nomadpy.models.calls import volume_replicas as replicas
 from nomadpy.models.calls.to_agents import PortForwardStart
+from nomadpy.models.nodes.volume_conflict import AcceptRequest
 from nomadpy.rpc.authorization import exec_in_alloc, exec_in_every_task, on_alloc
 from nomadpy.rpc.method import AGENTS, SERVERS, Method, StreamMethod, on_node, stream_on_node
 
@@ -104,6 +105,13 @@ VOLUME_BACKUPS = Method(
 VOLUME_COPY = Method(
     name="ClientHostVolume.Copy",
     request=backups.VolumeCopyRequest,
+    reply=calls.Empty,
+    where="node",
+    roles=SERVERS,
+)
+ACCEPT_VOLUME = Method(
+    name="ClientHostVolume.Accept",
+    request=AcceptRequest,
     reply=calls.Empty,
     where="node",
     roles=SERVERS,

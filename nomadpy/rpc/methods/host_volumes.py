@@ -7,6 +7,7 @@ from typing import Final
 from nomadpy.models import calls
 from nomadpy.models.calls.volume_backups import RepositoryLockReply, RepositoryLockRequest
 from nomadpy.models.calls.volume_replicas import ReplicationWrite
+from nomadpy.models.nodes.volume_conflict import CopiesReply, CopiesRequest
 from nomadpy.rpc.authorization import in_listed_namespaces, of_volume_claim
 from nomadpy.rpc.method import AGENTS, Method, read, write
 
@@ -46,6 +47,16 @@ CHANGE_REPLICATION: Final = "namespace:host-volume-delete"
 GET_REPLICATION = read("HostVolume.Replication", "namespace:host-volume-read")
 SET_REPLICATION = write("HostVolume.SetReplication", ReplicationWrite, CHANGE_REPLICATION)
 PLAN_RESTORE = read("HostVolume.PlanRestore", "namespace:host-volume-delete")
+
+NEWEST_COPIES = Method(
+    name="HostVolume.NewestCopies",
+    request=CopiesRequest,
+    reply=CopiesReply,
+    where="leader",
+    roles=AGENTS,
+)
+LIST_CONFLICTS = read("HostVolume.Conflicts", "namespace:host-volume-read")
+RESOLVE = write("HostVolume.Resolve", calls.Write, "namespace:host-volume-delete", slow=True)
 
 # A copy can outlive its namespace, so it belongs to its node.
 LIST_COPIES = read("HostVolume.Copies", "node:read")

@@ -1,8 +1,10 @@
-"""Find the volumes whose replica is too old, whose backup is not a point in time, or that have failed over. Pure."""
+"""Find the volumes that disagree with their copies, or that have failed over to one. Pure."""
 
 from __future__ import annotations
 
 from nomadpy.models.nodes.host_volume import HostVolume
+from nomadpy.models.nodes.volume_backup import UNAVAILABLE_ATTRIBUTE
+from nomadpy.models.nodes.volume_conflict import conflict_of
 from nomadpy.models.nodes.volume_replica import ONLY_NODE
 from nomadpy.server.alerts.problems import HOUR, Condition, Facts, Results, command, timestamp
 from nomadpy.server.host_volumes.sets import VolumeSets
@@ -18,7 +20,8 @@ def replicas(facts: Facts) -> Results:
     sets = VolumeSets(facts.state)
     for volume, *_ in sets.replicated():
         condition = _condition("volume-replica-behind", volume)
-        if is_node_lost(facts.state, volume):
+        has_conflict = conflict_of(facts.state.node(volume.node_id), volume.id)
+        if has_conflict or is_node_lost(facts.state, volume):
             yield condition.unknown()
             continue
         status = status_of(facts.state, sets.of(volume), facts.now_ns)
@@ -38,6 +41,34 @@ def replicas(facts: Facts) -> Results:
             wait_s=60 if status.state == "behind" else _NO_REPLICA_S,
             group=condition.kind,
         )
+
+
+def directories(facts: Facts) -> Results:
+    """Report the volumes whose directory is outdated or missing."""
+    for volume in facts.state.host_volumes():
+        node = facts.state.node(volume.node_id)
+        if node is None or volume.deleting:
+            continue
+        target = (volume.namespace, volume.id[:8])
+        if conflict := conflict_of(node, volume.id):
+            keep_newer = "put the original directory back or mount its disk"
+            if conflict.newer is not None:
+                keep_newer = f"run {command('volume resolve -keep newer', *target)}"
+            yield _condition("volume-outdated", volume).problem(
+                "critical",
+                f"The volume on {node.name} {conflict.describe()}. No task starts on it, and it is not copied",
+                f"To keep the later writes, {keep_newer}. "
+                f"To continue without them, run {command('volume resolve -keep current', *target)}.",
+                group=f"outdated/{node.id}",
+            )
+        elif volume.id in (node.attributes or {}).get(UNAVAILABLE_ATTRIBUTE, ""):
+            yield _condition("volume-missing", volume).problem(
+                "critical",
+                f"The volume's directory is missing on {node.name}, so no task starts on it, and it is not copied",
+                f"Mount its disk, or put the directory back. If it is lost, run {command('volume recover', *target)}.",
+                wait_s=30,
+                group=f"missing/{node.id}",
+            )
 
 
 def volume_events(facts: Facts) -> Results:

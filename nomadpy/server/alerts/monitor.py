@@ -54,6 +54,7 @@ CHECKS: dict[Check, TableSpec[Any, Any] | None] = {
     job_checks.memory: schema.NODES,
     data_checks.snapshots: None,
     data_checks.volumes: schema.HOST_VOLUMES,
+    copy_checks.directories: schema.NODES,
     copy_checks.replicas: schema.HOST_VOLUMES,
     copy_checks.volume_events: schema.HOST_VOLUMES,
     data_checks.restore_tests: schema.BACKUP_RECORDS,

@@ -20,6 +20,7 @@ from nomadpy.models.cluster.backups import (
 )
 from nomadpy.models.images import Image, ImageKey
 from nomadpy.models.nodes.host_volume import HostVolume
+from nomadpy.models.nodes.volume_conflict import conflict_of
 from nomadpy.pki.keyring import Keyring
 from nomadpy.runtime.printable import one_line
 from nomadpy.runtime.units import CLOCK_TOLERANCE, SECOND
@@ -172,6 +173,8 @@ class Inventory:
                 item, "Run `nomadpy volume backup schedule`" if self.policy.enabled else _ENABLE
             )
         due_ns, obstacle = schedule.due_ns(state, volume), self._node_problem(volume.node_id)
+        if conflict := conflict_of(state.node(volume.node_id), volume.id):
+            obstacle = f"The volume {conflict.describe()}. Run `nomadpy volume resolve`"
         if operation and operation.step == "backup" and operation.waiting:
             obstacle = obstacle or f"The backup is waiting: {operation.waiting}"
         is_running = volume.is_busy and operation is not None and operation.scheduled

@@ -121,7 +121,7 @@ def failed(volume: HostVolume, error: str, *, incomplete: bool) -> HostVolumeOpe
         )
     has_target = operation.node_id and operation.step not in ("backup", "cleanup")
     after = replace(operation, step="cleanup" if has_target else "", waiting="", error=error)
-    if incomplete and operation.kind == "restore" and not operation.node_id:
+    if incomplete and operation.step == "restore" and not operation.node_id:
         return replace(change(volume, after), restore_incomplete=True)
     return change(volume, after)
 

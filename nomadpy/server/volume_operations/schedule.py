@@ -6,6 +6,7 @@ from nomadpy.jobspec.schedules.cron import next_launch
 from nomadpy.models.cluster.backups import Retention
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import DEFAULT_KEEP, MAX_KEEP
+from nomadpy.models.nodes.volume_conflict import conflict_of
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.backups.policy import covers, has_current_settings, next_multiple, policy_of
 from nomadpy.server.host_volumes.rules import backup_problem
@@ -100,6 +101,8 @@ def retried_with(state: Snapshot, volume: HostVolume, now_ns: int) -> list[HostV
 def can_start(state: Reads, volume: HostVolume) -> bool:
     """The policy starts no backup that would only wait, because that would block the volume's other operations."""
     node, policy = state.node(volume.node_id), policy_of(state)
+    if conflict_of(node, volume.id):
+        return False
     if node is None or node.status != "ready" or backup_problem(node):
         return volume.backup is not None
     return not policy.enabled or has_current_settings(policy, node)

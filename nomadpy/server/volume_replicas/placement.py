@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from nomadpy.models.nodes.host_volume import PLUGIN_ATTRIBUTE, HostVolume
 from nomadpy.models.nodes.node import Node, is_drained, is_rebooting
+from nomadpy.models.nodes.volume_conflict import conflict_of
 from nomadpy.models.nodes.volume_replica import VolumeReplica
 from nomadpy.models.nodes.volume_usage import used_bytes
 from nomadpy.runtime.units import SECOND
@@ -95,6 +96,7 @@ def is_intact(snapshot: Snapshot, volume: HostVolume) -> bool:
         and node.status == "ready"
         and is_reachable(node, volume)
         and not (volume.is_withheld or volume.is_being_replaced)
+        and conflict_of(node, volume.id) is None
     )
 
 

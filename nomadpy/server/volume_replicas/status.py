@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import Node
+from nomadpy.models.nodes.volume_conflict import conflict_of
 from nomadpy.models.nodes.volume_replica import ONLY_NODE, ReplicationStatus, VolumeReplica
 from nomadpy.runtime.units import SECOND, duration_in_words
 from nomadpy.server.host_volumes.rules import replica_problem
@@ -60,6 +61,9 @@ def status_of(snapshot: Snapshot, members: Sequence[HostVolume], now_ns: int) ->
         expected = schedule.interval_of(replicated, 0 if newest.error else newest.pause)
         is_late = abs(now_ns - newest.time) > 2 * expected + _LATE
         status = replace(status, state="behind" if is_late else "current")
+        is_late = now_ns - newest.time > 2 * expected + _LATE
+        is_paused = conflict_of(snapshot.node(volume.node_id), volume.id) is not None
+        status = replace(status, state="behind" if is_late or is_paused else "current")
     return _with_newest(snapshot, volume, status)
 
 
@@ -87,6 +91,12 @@ def _node_problem(
             "The volume's node is down",
             "If it will not return, run `nomadpy cluster replace` or `nomadpy volume recover`.",
         )
+    for member in members:
+        if conflict := conflict_of(source, member.id):
+            return (
+                f'Volume "{member.name}" {conflict.describe()}',
+                "Copies resume after `nomadpy volume resolve`.",
+            )
     if target is None:
         reasons = placement.why_no_node(snapshot, members)
         if not reasons:

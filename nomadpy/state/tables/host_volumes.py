@@ -119,6 +119,7 @@ def with_operation(
         if (
             after.needs_volume_unused
             and not after.is_recovering
+            and after.step != "stop"
             and (users := users_of(tx, volume))
         ):
             raise in_use(volume, users)

@@ -618,6 +618,8 @@ ROWS = [
     Row(
         "PUT POST", "/v1/volume/host/none/replication", "namespace:host-volume-delete", 404, body={}
     ),
+    Row("GET", "/v1/volume/host/none/conflicts", "namespace:host-volume-read", 404),
+    Row("PUT POST", "/v1/volume/host/none/conflicts", "namespace:host-volume-delete", 404),
     Row("GET", "/v1/volume/host/none/recover", "namespace:host-volume-delete", 404),
     Row("PUT POST", "/v1/volume/host/none/recover", "namespace:host-volume-delete", 404),
     Row("GET", "/v1/volumes/copies", "node:read", 200),

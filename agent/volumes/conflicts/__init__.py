@@ -1,0 +1,1 @@
+"""Notice when a volume's directory lacks writes that exist elsewhere."""
