@@ -99,6 +99,9 @@ COMMANDS: dict[str, Entry] = {
     "cluster init": Entry("cluster.commands", "init", "Create a cluster, here or over SSH"),
     "cluster add": Entry("cluster.remote.commands", "add", "Add hosts over SSH"),
     "cluster address": Entry("cluster.commands", "address", "Change a host's addresses"),
+    "cluster move-data": Entry(
+        "cluster.remote.commands", "move_data", "Move a host's data to another disk"
+    ),
     "cluster remove": Entry("cluster.remote.commands", "remove", "Drain and uninstall a host"),
     "cluster reboot": Entry("cluster.remote.commands", "reboot", "Reboot hosts one at a time"),
     "cluster repair": Entry(

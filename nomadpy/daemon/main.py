@@ -8,6 +8,7 @@ import functools
 import os
 import sys
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Any
 
 from nomadpy import __version__
@@ -18,6 +19,7 @@ from nomadpy.config.model import Config
 from nomadpy.daemon import systemd
 from nomadpy.daemon.address_watch import wait_for_change
 from nomadpy.daemon.announcer import Announcer
+from nomadpy.daemon.data_mount import require_data_mount, require_link_target
 from nomadpy.daemon.diagnostics.log_file import open_log_file
 from nomadpy.daemon.identity.guard import IdentityGuard
 from nomadpy.daemon.process import Node, describe, discard_temporary, import_roles, serve
@@ -50,6 +52,9 @@ def main(flags: Mapping[str, Any], build: Callable[[Config], Node] = Node) -> in
         "error" if config.log_level.upper() == "OFF" else config.log_level, as_json=config.log_json
     )
     try:
+        require_link_target(Path(config.data_dir))
+        if service := systemd.own_service():
+            require_data_mount(Path(config.data_dir), service)
         open_log_file(config, SystemClock())
         for setting in unused_settings(config):
             log.warning("this setting has no effect", setting=setting)

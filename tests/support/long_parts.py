@@ -39,6 +39,7 @@ PARTS = {
     "drill-default": "drill/test_default.py",
     "drill-volumes": "drill/test_default_volumes.py",
     "drill-backups": "drill/test_default_backups.py",
+    "drill-disks": "drill/test_default_disks.py",
     "drill-chaos": "drill/test_default_chaos.py",
     "drill-runs": "drill/test_default_runs.py",
     "drill-hosts": "drill/test_default_hosts.py drill/test_lost_host.py drill/test_connection_resets.py",

@@ -166,6 +166,19 @@ class Host:
                 finished.set()
                 watcher.result()
 
+    def save_disk(self, image: Path) -> None:
+        """Take a snapshot of the disk, as a provider does. The host must be off."""
+        self._copy_image(self._disk, image)
+
+    def restore_disk(self, image: Path) -> None:
+        """Replace the disk with a snapshot of this host or another. The host must be off."""
+        self._copy_image(image, self._disk)
+
+    def _copy_image(self, source: Path, target: Path) -> None:
+        if self.is_on:
+            raise RuntimeError(f"{self.name} is running; power it off first")
+        subprocess.run(["cp", "--sparse=always", source, target], check=True)
+
     def limit_memory(self, memory_mb: int) -> None:
         """Make the host this small. Its /proc/meminfo is then a fixed file, with half of the memory available."""
         self._cgroup.limit_memory(memory_mb)

@@ -14,6 +14,7 @@ MODULES = (
     "survey",
     "probes",
     "agent",
+    "data_move",
     "switch",
     "power",
     "restore",

@@ -17,6 +17,8 @@ UNIT = Path("/etc/systemd/system/nomadpy.service")
 EXEC_START = re.compile(r"^ExecStart=(\S.*?) agent\b((?:.*\\\n)*.*)$", re.MULTILINE)
 _REMOVAL = Path("/var/lib/nomadpy-removal.json")
 """Describes the agent while it is being uninstalled, when its own files no longer can."""
+_DATA_MOUNT = Path("/var/lib/nomadpy-data-mount")
+"""See daemon/data_mount.py."""
 
 # Arguments arrive on stdin, because they can include a token. So can stdout, which is discarded.
 # The variable stops `cluster init` from creating a join token that nobody would see. Unlike a flag, older versions accept it.
@@ -135,18 +137,35 @@ def admin_token(_report: Report) -> Any:
 
 def uninstall(report: Report, agent: dict[str, Any]) -> None:
     """Stop the agent and remove the software. No configuration or data is deleted."""
-    files.write(_REMOVAL, json.dumps(agent))
-    if UNIT.exists():
-        unit = service()
-        run("systemctl", "disable", "--now", "nomadpy", doing="stopping the agent")
-        flags = [f"-config={path}" for path in unit.config_paths]
-        cleanup = (str(unit.environment / "bin/nomadpy"), "node", "cleanup", "-force", *flags)
-        stream(*cleanup, doing="cleaning up", report=report)
-        files.remove(UNIT)
-    _retire_identity(report, agent, Path(agent["config_dir"]))
+    _retire(report, agent)
     versions.uninstall(report)
     run("systemctl", "daemon-reload", doing="reloading systemd")
     files.remove(_REMOVAL)
+
+
+def retire_copy(report: Report, agent: dict[str, Any]) -> None:
+    """Set aside the identity and the data that this machine has copied from a member."""
+    _retire(report, agent)
+    run("systemctl", "daemon-reload", doing="reloading systemd")
+    files.remove(_REMOVAL)
+
+
+def clean_up(report: Report) -> None:
+    """Stop and remove the tasks of the stopped agent."""
+    unit = service()
+    flags = [f"-config={path}" for path in unit.config_paths]
+    cleanup = (str(unit.environment / "bin/nomadpy"), "node", "cleanup", "-force", *flags)
+    stream(*cleanup, doing="cleaning up", report=report)
+
+
+def _retire(report: Report, agent: dict[str, Any]) -> None:
+    files.write(_REMOVAL, json.dumps(agent))
+    if UNIT.exists():
+        run("systemctl", "disable", "--now", "nomadpy", doing="stopping the agent")
+        clean_up(report)
+        files.remove(UNIT)
+    files.remove(_DATA_MOUNT)
+    _retire_identity(report, agent, Path(agent["config_dir"]))
 
 
 def _retire_identity(report: Report, agent: dict[str, Any], config_dir: Path) -> None:
@@ -170,4 +189,5 @@ def _retire_identity(report: Report, agent: dict[str, Any], config_dir: Path) ->
             files.rename(path, Path(f"{path}{suffix}"))
         except OSError as error:
             report(f"Warning: move {path} aside before you add this host again ({error.strerror})")
-    report(f"Renamed the revoked identity's files to *{suffix}")
+    kind = "copied" if agent.get("copy_of") else "revoked"
+    report(f"Renamed the {kind} identity's files to *{suffix}")

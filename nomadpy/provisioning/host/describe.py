@@ -32,6 +32,11 @@ def describe(paths: list[str]) -> dict[str, Any]:
         host = "::1" if ":" in host else "127.0.0.1"
     raft, state = Path(config.server.data_dir, "raft"), Path(config.client.state_dir)
     has_server = config.server.enabled and (raft / "server-id").exists()
+    marker = (raft if config.server.enabled else state) / "copy-of"
+    copy_of = marker.read_text().partition("/")[0].rpartition(":")[0] if marker.exists() else ""
+    identity_paths = [str(raft), str(state), tls.cert_file, tls.key_file]
+    if copy_of:
+        identity_paths += [config.client.alloc_dir, config.client.host_volumes_dir]
     return {
         "name": config.name,
         "region": config.region,
@@ -42,7 +47,9 @@ def describe(paths: list[str]) -> dict[str, Any]:
         "local_url": f"{'https' if tls.http else 'http'}://{join_host_port(host, port)}",
         "ca_file": tls.ca_file,
         "certificate": [tls.cert_file, tls.key_file] if tls.verify_https_client else [],
-        "identity_paths": [str(raft), str(state), tls.cert_file, tls.key_file],
+        "identity_paths": identity_paths,
+        "state_dir": str(state),
+        "copy_of": copy_of,
     }
 
 

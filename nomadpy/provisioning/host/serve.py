@@ -18,6 +18,7 @@ from typing import Any
 
 from nomadpy.provisioning.host import (
     agent,
+    data_move,
     packages,
     power,
     probes,
@@ -40,6 +41,8 @@ _READS: dict[str, Callable[..., object]] = {
     "probe_send": probes.send,
     "probe_collect": probes.collect,
     "check_boot": power.check_boot,
+    "check_data_move": data_move.check,
+    "data_leftovers": data_move.leftovers,
     "restore_status": restore.status,
     "restore_certificate": restore.certificate,
     "restore_probe": restore.responding,
@@ -61,6 +64,9 @@ _OPERATIONS: dict[str, Callable[..., object]] = {
     "restore_journal": restore.save_journal,
     "restore_server": restore.start_server,
     "uninstall": agent.uninstall,
+    "retire_copy": agent.retire_copy,
+    "copy_data": data_move.copy,
+    "switch_data": data_move.switch,
     "validate": switch.validate,
     "activate": switch.activate,
     "rebuild": switch.rebuild,

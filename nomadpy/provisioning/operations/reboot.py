@@ -7,7 +7,8 @@ import shlex
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
+from functools import partial
+from typing import NamedTuple, TypeVar
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.nodes import list_nodes, read_node
@@ -126,47 +127,13 @@ def _check(options: RebootOptions, reboot: HostReboot) -> None:
         )
 
 
-class Reboot(ClusterOperation[RebootOptions]):
-    """See `Operation`."""
+RestartOptionsT = TypeVar("RestartOptionsT", bound=RebootOptions)
 
-    def plan(self) -> RebootPlan:
-        """Take the lock, and inspect the hosts. The plan is empty if none needs a reboot."""
-        self.take_lock()
-        client, survey, names = self.client, maintenance.survey(self.client), self.options.hosts
-        if self.options.if_needed:
-            if unchecked := ", ".join(survey.unchecked):
-                client.warn(f"Warning: cannot tell whether these hosts need a reboot: {unchecked}")
-            if not (names := list(survey.need_reboot)):
-                return RebootPlan([])
-        online = {agent.name for agent in survey.agents if agent.online}
-        if down := ", ".join(sorted({agent.name for agent in survey.agents} - online)):
-            client.warn(
-                f"Warning: these hosts are down: {down}. If one will not return, use `nomadpy cluster replace`."
-            )
-        reboots = list(self._inspect(self.hosts.open_all(names, inventory.members(client))))
-        health = maintenance.service_health(client)
-        return make_plan(
-            self.options,
-            reboots,
-            server_health(client),
-            has_sites=serves_sites(client),
-            unhealthy_jobs=[
-                maintenance.job_name(job) for job in health if health[job].state in UNHEALTHY
-            ],
-        )
 
-    def apply(self, plan: RebootPlan) -> None:
-        """Reboot the hosts."""
-        names = [row.host.agent.name for row in plan.reboots]
-        for done, row in enumerate(plan.reboots):
-            try:
-                self._reboot(self.hosts.of(row.host))
-            except (CliError, KeyboardInterrupt):
-                self.progress.warn(
-                    f"Stopped after {done} of {len(names)} hosts. To continue, rerun this command for: {shlex.join(names[done:])}"
-                )
-                raise
-        self.progress.report(f"Rebooted {', '.join(names)}.")
+class HostRestart(ClusterOperation[RestartOptionsT]):
+    """An operation that stops a host's agent and tasks for a while. not_done: follows the host's name in errors."""
+
+    not_done = "was not rebooted"
 
     def _inspect(self, hosts: Sequence[Host]) -> Iterator[HostReboot]:
         client = self.client
@@ -184,12 +151,13 @@ class Reboot(ClusterOperation[RebootOptions]):
                 )
             yield reboot
 
-    def _reboot(self, host: Host) -> None:
+    def _cycle(self, host: Host, restart: Callable[[], None]) -> None:
+        """Take a host out of service, restart it, and wait until the cluster has recovered."""
         client, name = self.client, host.agent.name
         self.lock.confirm()
         host.remember()
-        self._wait(host, "was not rebooted", lambda: self._obstacle(host), can_force=True)
-        node, boot = self._node(host), host.call("check_boot")
+        self._wait(host, self.not_done, lambda: self._obstacle(host), can_force=True)
+        node = self._node(host)
         healthy = {
             key
             for key, health in maintenance.service_health(client).items()
@@ -204,11 +172,11 @@ class Reboot(ClusterOperation[RebootOptions]):
                     maintenance.announce_restart(client, name, MAX_GRACE_S)
                     host.call("upgrade_packages")
                 # Another host may have failed in the meantime.
-                self._wait(host, "was not rebooted", lambda: self._obstacle(host), can_force=True)
+                self._wait(host, self.not_done, lambda: self._obstacle(host), can_force=True)
                 self.lock.confirm()
                 maintenance.announce_restart(client, name, self.options.timeout_s)
                 step_down(client, host)
-                self._restart(host, boot)
+                restart()
                 self._wait(
                     host, "did not rejoin", lambda: self._absence(host, node, is_voter=is_voter)
                 )
@@ -222,7 +190,7 @@ class Reboot(ClusterOperation[RebootOptions]):
         # Batch work can fail at any time, for its own reasons, so this does not stop the command.
         if failed := maintenance.failed_jobs(client, healthy):
             client.warn(
-                one_line(f"Warning: jobs failed while {name} rebooted: {', '.join(failed)}")
+                one_line(f"Warning: jobs failed while {name} was down: {', '.join(failed)}")
             )
         else:
             host.report("Healthy")
@@ -251,7 +219,7 @@ class Reboot(ClusterOperation[RebootOptions]):
             out_of_service.enter_context(maintenance.drained(client, node))
             self._wait(
                 host,
-                "was not rebooted",
+                self.not_done,
                 lambda: maintenance.drain_problem(client, node.id),
                 can_force=True,
             )
@@ -274,33 +242,13 @@ class Reboot(ClusterOperation[RebootOptions]):
                 host.report(one_line(f"{error} Trying again once the database is healthy"))
                 self._wait(
                     host,
-                    "was not rebooted",
+                    self.not_done,
                     replicated.problem,
                     can_force=True,
                     stable_polls=_STABLE_POLLS,
                 )
             else:
                 return
-
-    def _restart(self, host: Host, boot: str) -> None:
-        def boot_problem() -> str:
-            try:
-                current = host.probe("reboot", boot=boot)
-            except CliError as error:  # A logged-in user can inhibit the reboot for a while.
-                host.report(str(error))
-                current = boot
-            if current not in (None, boot):
-                return ""
-            time.sleep(_PROBE_PAUSE_S)  # noqa: TID251
-            return "it has not shut down" if current else "it does not accept SSH connections"
-
-        host.report("Rebooting")
-        self.client.close()  # The connection may lead to this host.
-        if problem := lasting_problem(boot_problem, self.options.timeout_s):
-            raise CliError(
-                f"{host.agent.name} did not finish its reboot: {problem}. Check its console. "
-                "If it will not return, use `nomadpy cluster replace`."
-            )
 
     def _absence(self, host: Host, node: Node | None, *, is_voter: bool) -> str:
         if host.agent.server_id and not any(
@@ -342,6 +290,70 @@ class Reboot(ClusterOperation[RebootOptions]):
 
         if problem := lasting_problem(poll, self.options.timeout_s):
             if not (can_force and self.options.force):
-                advice = " To reboot it anyway after -timeout, pass -force." if can_force else ""
+                advice = " To continue anyway after -timeout, pass -force." if can_force else ""
                 raise CliError(f"{host.agent.name} {failure}: {problem}.{advice}")
             self.progress.warn(f"Warning: continuing with {host.agent.name}, although {problem}.")
+
+
+class Reboot(HostRestart[RebootOptions]):
+    """See `Operation`."""
+
+    def plan(self) -> RebootPlan:
+        """Take the lock, and inspect the hosts. The plan is empty if none needs a reboot."""
+        self.take_lock()
+        client, survey, names = self.client, maintenance.survey(self.client), self.options.hosts
+        if self.options.if_needed:
+            if unchecked := ", ".join(survey.unchecked):
+                client.warn(f"Warning: cannot tell whether these hosts need a reboot: {unchecked}")
+            if not (names := list(survey.need_reboot)):
+                return RebootPlan([])
+        online = {agent.name for agent in survey.agents if agent.online}
+        if down := ", ".join(sorted({agent.name for agent in survey.agents} - online)):
+            client.warn(
+                f"Warning: these hosts are down: {down}. If one will not return, use `nomadpy cluster replace`."
+            )
+        reboots = list(self._inspect(self.hosts.open_all(names, inventory.members(client))))
+        health = maintenance.service_health(client)
+        return make_plan(
+            self.options,
+            reboots,
+            server_health(client),
+            has_sites=serves_sites(client),
+            unhealthy_jobs=[
+                maintenance.job_name(job) for job in health if health[job].state in UNHEALTHY
+            ],
+        )
+
+    def apply(self, plan: RebootPlan) -> None:
+        """Reboot the hosts."""
+        names = [row.host.agent.name for row in plan.reboots]
+        for done, row in enumerate(plan.reboots):
+            try:
+                host = self.hosts.of(row.host)
+                self._cycle(host, partial(self._restart, host, host.call("check_boot")))
+            except (CliError, KeyboardInterrupt):
+                self.progress.warn(
+                    f"Stopped after {done} of {len(names)} hosts. To continue, rerun this command for: {shlex.join(names[done:])}"
+                )
+                raise
+        self.progress.report(f"Rebooted {', '.join(names)}.")
+
+    def _restart(self, host: Host, boot: str) -> None:
+        def boot_problem() -> str:
+            try:
+                current = host.probe("reboot", boot=boot)
+            except CliError as error:  # A logged-in user can inhibit the reboot for a while.
+                host.report(str(error))
+                current = boot
+            if current not in (None, boot):
+                return ""
+            time.sleep(_PROBE_PAUSE_S)  # noqa: TID251
+            return "it has not shut down" if current else "it does not accept SSH connections"
+
+        host.report("Rebooting")
+        self.client.close()  # The connection may lead to this host.
+        if problem := lasting_problem(boot_problem, self.options.timeout_s):
+            raise CliError(
+                f"{host.agent.name} did not finish its reboot: {problem}. Check its console. "
+                "If it will not return, use `nomadpy cluster replace`."
+            )

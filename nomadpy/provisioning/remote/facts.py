@@ -22,6 +22,9 @@ class AgentFacts(msgspec.Struct, frozen=True, kw_only=True):
     ca_file: str = ""
     certificate: tuple[str, ...] = ()
     identity_paths: tuple[str, ...] = ()
+    state_dir: str = ""
+    copy_of: str = ""
+    """The address of the machine that has this agent's identity, if this one is quarantined."""
 
     def __bool__(self) -> bool:
         return bool(self.name)
@@ -44,6 +47,8 @@ class HostFacts(msgspec.Struct, frozen=True, kw_only=True):
     is_partly_removed: bool = False
     has_lost_python: bool = False
     agent: AgentFacts = AgentFacts()
+    copied_agent: AgentFacts = AgentFacts()
+    """Replaces `agent` on a copy of a member's disk."""
 
     @property
     def ids(self) -> list[str]:

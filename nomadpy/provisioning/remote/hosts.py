@@ -55,12 +55,24 @@ class Host(Session):
     def _prompt(self) -> str:
         return self._progress.sudo_password(self.destination)
 
-    def inspect(self, *, may_be_down: bool = False, may_be_broken: bool = False) -> None:
+    def inspect(
+        self, *, may_be_down: bool = False, may_be_broken: bool = False, may_be_copy: bool = False
+    ) -> None:
         """Update the facts. may_be_down: leave them empty if the host is unreachable."""
         send = self.probe if may_be_down else self.call
         facts = send("inspect", script=host_source("describe")) or {}
         facts |= {"destination": self.destination, "agent": facts.get("agent") or {}}
         self.facts = msgspec.convert(facts, HostFacts)
+        if self.agent.copy_of:
+            # Its IDs would make an operation drain or revoke the original.
+            if not may_be_copy:
+                raise CliError(
+                    f"{self.destination} is a copy of {self.agent.name}, which runs at {self.agent.copy_of}.\n"
+                    f"To turn it into a new host, run: nomadpy cluster add -node NEW_NAME {shlex.quote(self.destination)}"
+                )
+            self.facts = msgspec.structs.replace(
+                self.facts, agent=AgentFacts(), copied_agent=self.agent, is_partly_removed=False
+            )
         if self.facts.has_lost_python and not may_be_broken:
             raise CliError(
                 f"nomadpy cannot run on {self.destination}, because the Python that it was installed for was replaced, "
@@ -131,7 +143,8 @@ class Connections(ExitStack):
     def open_new(self, destinations: Sequence[str], members: Sequence[Member]) -> list[Host]:
         """Connect to hosts with the SSH options that reach the existing ones."""
         options = next((login.options for login in map(self.login, members) if login.options), ())
-        return self.open_many([Login(destination, options) for destination in destinations])
+        logins = [Login(destination, options) for destination in destinations]
+        return self.open_many(logins, may_be_copy=True)
 
     def _new_host(self, login: Login) -> Host:
         self.is_unused = False
@@ -143,10 +156,14 @@ class Connections(ExitStack):
         host.inspect()
         return host
 
-    def open_many(self, logins: Sequence[Login], *, may_be_broken: bool = False) -> list[Host]:
+    def open_many(
+        self, logins: Sequence[Login], *, may_be_broken: bool = False, may_be_copy: bool = False
+    ) -> list[Host]:
         """Like `open`. Only the logins run one at a time, because each may prompt."""
         hosts = [self._log_in(login) for login in logins]
-        in_parallel(lambda host: host.inspect(may_be_broken=may_be_broken), hosts)
+        in_parallel(
+            lambda host: host.inspect(may_be_broken=may_be_broken, may_be_copy=may_be_copy), hosts
+        )
         return hosts
 
     def open_saved(self, members: Sequence[Member], limit: int) -> list[Host]:

@@ -7,6 +7,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
+import msgspec
+
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.provisioning.bundle import Bundle
@@ -42,6 +44,10 @@ class HostSetup(NamedTuple):
         """Return its lines of a plan."""
         host = self.host
         steps = [packages.plan(self.packages, supported=host.has_apt)] if self.packages else []
+        if copied := host.copied_agent:
+            steps.append(
+                f"Set aside the identity and volumes that it has copied from {copied.name}"
+            )
         if self.gains_server:
             steps.append("Restart its agent with the server role added. Its tasks keep running")
         elif host.agent:
@@ -77,6 +83,8 @@ def prepare_hosts(
     missing = {connections.of(setup.host): setup.packages for setup in setups}
 
     def prepare(host: Host) -> str:
+        if host.facts.copied_agent:
+            host.call("retire_copy", agent=msgspec.to_builtins(host.facts.copied_agent))
         if not host.agent:
             return host.install(bundle, missing[host])
         host.install_packages(missing[host])

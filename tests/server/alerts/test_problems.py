@@ -435,6 +435,8 @@ def test_every_kind_has_a_scenario_here_or_in_the_drill():
     # tests/host/small_host.py raises these.
     memory = {"out-of-memory", "memory-pressure", "process-limit", "disk-saturated"}
     copies.add("file-not-saved")  # tests/e2e/test_written_files.py raises it.
+    # tests/e2e/test_disk_copies.py raises these.
+    copies |= {"host-cloned", "volume-outdated", "volume-missing"}
     assert KINDS.keys() - {kind for _, kind, _, _ in CASES} == {"disk-full", *copies, *memory}
 
 

@@ -180,6 +180,34 @@ def reboot(call: Call) -> int:
 
 
 @command(
+    "cluster move-data [options] <host> <directory>",
+    """Move a host's data directory, with its volumes, to a new or empty directory on another disk, over SSH.
+
+Most of the data is copied while tasks run. The host then hands over its work as for a reboot, and stops until every file
+has been compared. The data directory becomes a symlink, and the original is kept. If the command is interrupted, run it
+again. Docker's images stay where they are. Requires a management token.""",
+    examples=("nomadpy cluster move-data web-1 /mnt/disk/nomadpy",),
+    flags=(
+        text(
+            "timeout", "How long to wait for the cluster in each step. Defaults to 10m.", "duration"
+        ),
+        Flag("force", "After the timeout, stop the host even if the cluster cannot spare it."),
+        _IGNORE_LOCK,
+        _DRY_RUN,
+        _USER,
+        *_SSH,
+    ),
+    operands=(2, 2),
+)
+def move_data(call: Call) -> int:
+    """Move a host's data."""
+    from nomadpy.cli.commands.cluster.remote.run import move_host_data
+
+    move_host_data(call)
+    return 0
+
+
+@command(
     "cluster replace [options] <old> <user@new>",
     """Replace a dead host, given by name, address or ID, with a new one over SSH. The old host must stay powered off.
 

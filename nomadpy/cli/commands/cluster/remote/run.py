@@ -21,6 +21,7 @@ from nomadpy.cli.core.output import say
 from nomadpy.provisioning.operations.add import Add, AddOptions
 from nomadpy.provisioning.operations.address import AddressChange, AddressOptions
 from nomadpy.provisioning.operations.init import Init, InitOptions
+from nomadpy.provisioning.operations.move_data import MoveData, MoveDataOptions
 from nomadpy.provisioning.operations.reboot import Reboot, RebootOptions
 from nomadpy.provisioning.operations.remove import Remove, RemoveOptions
 from nomadpy.provisioning.operations.repair import Repair, RepairOptions
@@ -137,6 +138,22 @@ def reboot_hosts(call: Call) -> None:
             say("No host reports that it needs a reboot.")
         elif confirm(call, plan.describe(), required=True):
             reboot.apply(plan)
+
+
+def move_host_data(call: Call) -> None:
+    """Move a host's data directory."""
+    flags = call.options
+    options = MoveDataOptions(
+        **host_options(flags),
+        hosts=[call.operand()],
+        target=call.operand(1),
+        force=flags.on("force"),
+        timeout_s=timeout_of(call, "10m"),
+    )
+    with MoveData(call.client.settings, options, Terminal(flags)) as move:
+        plan = move.plan()
+        if confirm(call, plan.describe(), required=True):
+            move.apply(plan)
 
 
 def remove_host(call: Call) -> None:
