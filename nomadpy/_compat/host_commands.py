@@ -129,8 +129,8 @@ class Host(hosts.Host):
         terminal.step = lambda *step: (self.progress or _PRINTED).step(*step)
         super().__init__(Login(destination, tuple(options)), terminal)
 
-    def inspect(self, *, may_be_down: bool = False, may_be_broken: bool = False) -> None:
-        super().inspect(may_be_down=may_be_down, may_be_broken=may_be_broken)
+    def inspect(self, **tolerated: bool) -> None:
+        super().inspect(**tolerated)
         document = msgspec.json.decode(msgspec.json.encode(self.facts))
         self.facts = _Facts(document, agent=document["agent"] if self.facts.agent else None)
 

@@ -36,6 +36,7 @@ NOT_RUN = {
     "docs/guide/upgrade.md": 1,
     "docs/how-to/cloud-networks.md": 1,
     "docs/how-to/data-jobs.md": 3,
+    "docs/how-to/host-disks.md": 1,
     "docs/how-to/repair.md": 3,
     "docs/how-to/troubleshooting.md": 1,
     "docs/how-to/ui.md": 1,

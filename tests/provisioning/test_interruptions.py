@@ -8,6 +8,7 @@ from nomadpy.api_client.settings import resolve_settings
 from nomadpy.provisioning.operations.add import Add, AddOptions
 from nomadpy.provisioning.operations.address import AddressChange, AddressOptions
 from nomadpy.provisioning.operations.init import Init, InitOptions
+from nomadpy.provisioning.operations.move_data import MoveData, MoveDataOptions
 from nomadpy.provisioning.operations.reboot import Reboot, RebootOptions
 from nomadpy.provisioning.operations.remove import Remove, RemoveOptions
 from nomadpy.provisioning.operations.replace import Replace, ReplaceOptions
@@ -42,6 +43,13 @@ CASES = {
         {"servers": THREE, "clients": [*THREE, "h4"]},
     ),
     "add": ("both fresh fresh", Add, ADD, {"servers": THREE, "clients": THREE}),
+    "add a copy": ("both fresh fresh", Add, ADD, {"servers": THREE, "clients": THREE}),
+    "move data": (
+        "both both both",
+        MoveData,
+        MoveDataOptions(hosts=["h1"], target="/mnt/disk", takes_lock=False),
+        {"moved": ["h1"], "clients": THREE},
+    ),
     "promote": ("both client client", Add, ADD, {"servers": THREE, "clients": THREE}),
     "address": (
         "both both both",
@@ -90,6 +98,9 @@ def hosts_for(name, monkeypatch, directory):
     hosts = ScriptedHosts(
         monkeypatch, directory, *CASES[name][0].split(), version="1" if name == "upgrade" else "2"
     )
+    if name == "add a copy":
+        copied = {"name": "h1", "node_id": hosts.hosts["h1"].node_id, "copy_of": "192.0.2.1"}
+        hosts.hosts["h2"].files["copied_agent"] = copied
     if name == "remove":
         hosts.add_volume("db", "h1")
     if name == "replace":

@@ -45,7 +45,7 @@ RECOVERY = RecoveryFile(
     keys=EncryptionKeys(**dict.fromkeys(EncryptionKeys.__struct_fields__, "")),
 )
 _READS = frozenset(
-    "inspect check_boot survey has_command credentials restore_status restore_certificate restore_probe".split()
+    "inspect check_boot survey has_command credentials restore_status restore_certificate restore_probe check_data_move data_leftovers".split()
 )
 
 
@@ -124,6 +124,7 @@ class ScriptedHosts:
             "versions": {host.version + host.fallback for host in self.members},
             "installed": [host.name for host in self.hosts.values() if host.version and host.is_on],
             "rebooted": [host.name for host in self.members if host.boots],
+            "moved": [host.name for host in self.members if "data" in host.files],
             "addresses": [host.address for host in self.members],
             "volumes": {name: names.get(row["NodeID"]) for name, row in self.volumes.items()},
             "contexts": [context.address for context in contexts.list_contexts()],
@@ -214,6 +215,7 @@ class ScriptedHosts:
             "advertised": f"{host.address}:4646",
             "local_url": "https://127.0.0.1:4646",
         }
+        agent = agent or host.files.get("copied_agent")
         return {
             "inspect": {
                 "hostname": host.name,
@@ -225,6 +227,8 @@ class ScriptedHosts:
             # Without addresses, the network probes are skipped.
             "survey": {"time_s": time.time(), **host.files.get("survey", {})},
             "has_command": True,
+            "check_data_move": {"is_switched": "data" in host.files},
+            "data_leftovers": [],
             "credentials": {"token": "token", "ca_pem": ""},
             "restore_status": {"has_agent": bool(agent), **host.files},
             "restore_certificate": "",
@@ -257,6 +261,14 @@ class ScriptedHosts:
                     assert all(other.drain is None for other in self.members if other is not host)
                     host.boots += 1
                 return str(host.boots)
+            case "copy_data":
+                host.files["copy"] = arguments["target"]
+            case "switch_data":
+                if "data" not in host.files:
+                    self._stop(host)
+                    host.files["data"] = host.files.pop("copy")
+            case "retire_copy":
+                del host.files["copied_agent"]
             case "uninstall":
                 assert host not in self.members
                 self.hosts[host.name] = Machine(host.name, host.address)
@@ -267,6 +279,7 @@ class ScriptedHosts:
         return []
 
     def _enroll(self, host, version, verb, *words):
+        assert "copied_agent" not in host.files
         flags = dict(word[1:].partition("=")[::2] for word in words if word.startswith("-"))
         if verb == "address":
             self._stop(host)

@@ -40,6 +40,7 @@ QUICK = (
 EXTENDED = {
     "e2e/test_stack_commands.py": "agent/drivers/docker/test_attachment.py",
     "e2e/test_lost_first_host.py": "api_client/test_failover.py",
+    "e2e/test_disk_copies.py": "agent/volumes/test_conflict_rules.py",
     "e2e/test_images.py": "server/images/test_images.py",
     "agent/test_agent_survival.py": "e2e/test_agent_restart.py",
     "agent/consul/test_external_consul.py": "agent/consul/test_definitions.py",
@@ -95,6 +96,7 @@ SUBJECTS = {
     "e2e/test_csi.py": "csi",
     "e2e/test_dependencies.py": "dependenc job_waits child",
     "e2e/test_devices.py": "device",
+    "e2e/test_disk_copies.py": "conflict daemon/identity",
     "e2e/test_frameworks.py": "framework mesos",
     "e2e/test_health_webhook.py": "health/",
     "e2e/test_host_volumes.py": "volume",

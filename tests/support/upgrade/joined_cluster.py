@@ -105,11 +105,14 @@ class VersionedHost:
         self.start()
 
     def start(self) -> None:
+        self.launch()
+        self.stats()
+
+    def launch(self) -> None:
         launch = self._launch("agent", "-config", self.config_dir)
         launch["args"] = ["setsid", "-f", *launch["args"]]
         with (self.data_dir / "agent.log").open("ab") as log:
             subprocess.run(**launch, stdout=log, stderr=log, check=True)
-        self.stats()
 
 
 @contextlib.contextmanager
