@@ -185,7 +185,9 @@ class Target:
         generations = msgspec.convert(
             replica.generations(), list[ReplicaGeneration], from_attributes=True
         )
-        return ReplicaReply(done=True, error=error, generations=generations)
+        return ReplicaReply(
+            done=True, error=error, generations=generations, epoch=replica.volume.epoch
+        )
 
     async def _start(self, request: ReplicaRequest) -> asyncio.Task[str] | None:
         action = request.action

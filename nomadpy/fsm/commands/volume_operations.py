@@ -53,3 +53,5 @@ class VolumeReplicasWrite(msgspec.Struct, frozen=True, kw_only=True, omit_defaul
     added: list[VolumeReplica] = []
     updated: list[VolumeReplica] = []
     deleted: list[VolumeReplica] = []
+    epochs: list[tuple[str, str, int]] = []
+    """A namespace, a volume ID, and an epoch that a node has seen. This needs log format 14."""

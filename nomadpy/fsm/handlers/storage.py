@@ -94,6 +94,8 @@ def apply_volume_replication_set(tx: Transaction, c: commands.VolumeReplicationS
 
 def apply_volume_replicas_write(tx: Transaction, c: commands.VolumeReplicasWrite) -> None:
     volume_replicas.write(tx, added=c.added, updated=c.updated, deleted=c.deleted)
+    for namespace, volume_id, epoch in c.epochs:
+        volume_replicas.pass_epoch(tx, namespace, volume_id, epoch)
 
 
 def apply_volume_claim_delete(tx: Transaction, c: commands.VolumeClaimDelete) -> None:

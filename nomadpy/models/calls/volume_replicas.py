@@ -96,8 +96,9 @@ class ReplicaRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ReplicaReply(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """The generations that the node has after the action, oldest first."""
+    """The generations that the node has after the action, oldest first, and the highest epoch that it has seen."""
 
     done: bool = False
     error: str = ""
     generations: list[ReplicaGeneration] = []
+    epoch: int = 0

@@ -63,15 +63,16 @@ class Host(Session):
         facts = send("inspect", script=host_source("describe")) or {}
         facts |= {"destination": self.destination, "agent": facts.get("agent") or {}}
         self.facts = msgspec.convert(facts, HostFacts)
-        if self.agent.copy_of:
+        agent = self.facts.agent
+        if agent.copy_of:
             # Its IDs would make an operation drain or revoke the original.
             if not may_be_copy:
                 raise CliError(
-                    f"{self.destination} is a copy of {self.agent.name}, which runs at {self.agent.copy_of}.\n"
+                    f"{self.destination} is a copy of {agent.name}, which runs at {agent.copy_of}.\n"
                     f"To turn it into a new host, run: nomadpy cluster add -node NEW_NAME {shlex.quote(self.destination)}"
                 )
             self.facts = msgspec.structs.replace(
-                self.facts, agent=AgentFacts(), copied_agent=self.agent, is_partly_removed=False
+                self.facts, agent=AgentFacts(), copied_agent=agent, is_partly_removed=False
             )
         if self.facts.has_lost_python and not may_be_broken:
             raise CliError(

@@ -36,6 +36,7 @@ from nomadpy.server.volume_operations import progress
 from nomadpy.server.volume_operations.lookup import VolumeLookup
 from nomadpy.server.volume_operations.planner import Planner
 from nomadpy.server.volume_operations.replica_calls import act_on_replica, identity_of
+from nomadpy.server.volume_replicas.epochs import catch_up_epochs
 from nomadpy.state.tables import restore_mode
 from nomadpy.state.tables.volume_replicas import replicas_of, usable_replica
 
@@ -146,6 +147,7 @@ class VolumeConflictEndpoints:
         new_id = self._core.entropy.uuid
         if replicated := [volume for volume, copy in copies if copy.kind == "replica"]:
             plan = await self._planner.restore(replace(request, id=replicated[0].id, flags={}))
+            await catch_up_epochs(self._core, self._router, plan.members, plan.summary.node_id)
             operation = VolumeOperation(id=new_id(), kind="restore", step="create")
             changes = plan.start(operation).changes
         else:

@@ -85,6 +85,7 @@ def started_with(
             and node
             and node.status == "ready"
             and not other.restore_incomplete
+            and not conflict_of(node, other.id)
         ):
             # Whoever follows a requested operation must see its result first.
             is_seen = last is None or last.scheduled or last.end_time + RESULT_NS <= now_ns

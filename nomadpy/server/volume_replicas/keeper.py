@@ -39,6 +39,7 @@ from nomadpy.server.volume_operations.replica_calls import (
     run_transfer,
 )
 from nomadpy.server.volume_replicas import failover, placement, schedule
+from nomadpy.server.volume_replicas.epochs import catch_up_epochs
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
@@ -230,6 +231,9 @@ class ReplicaKeeper(Duty):
         if reply.error:
             log.warning("failed to replicate volume", volume_id=members[0].id, error=reply.error)
             core.metrics.count("nomad.nomad.host_volume.replication_failed")
+        if reply.problem == "other":
+            for node_id in (transfer.source_node_id, transfer.target_node_id):
+                await catch_up_epochs(core, self._router, members, node_id)
 
     async def _delete(self, row: VolumeReplica) -> None:
         """Delete a retired replica, unless the copies that made it surplus have become unavailable since then."""

@@ -59,6 +59,14 @@ def with_next_epoch(tx: Transaction, volume: HostVolume) -> HostVolume:
     return replace(volume, epoch=max(volume.epoch + 1, tx.index), modify_index=tx.index)
 
 
+def pass_epoch(tx: Transaction, namespace: str, volume_id: str, epoch: int) -> None:
+    """Raise a volume's epoch above a higher one. Raises NotFoundError and ConflictError."""
+    volume = _settled_volume(tx, namespace, volume_id)
+    if volume.epoch < epoch:
+        raised = with_next_epoch(tx, replace(volume, epoch=epoch))
+        tx.put(HOST_VOLUMES, (namespace, volume_id), raised)
+
+
 def keeping_replication(volume: HostVolume, existing: HostVolume) -> HostVolume:
     """Return an updated volume with the fields that only this module and operations change."""
     return replace(
