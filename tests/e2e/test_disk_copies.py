@@ -73,7 +73,10 @@ def copy_tree(source, target):
 
 
 def wait_until_held(host):
-    wait(lambda: "Not starting" in str(host.api.get("/v1/job/db/allocations")), "the task to wait")
+    wait(
+        lambda: "went back in time" in host.api.get("/v1/jobs")[0]["Health"]["Reason"],
+        "the task to wait",
+    )
 
 
 def roll_back_past(host, *copy_command):

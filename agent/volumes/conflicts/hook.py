@@ -7,7 +7,8 @@ import contextlib
 
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook
 from nomadpy.agent.task_env import group_of
-from nomadpy.agent.volumes.conflicts.guard import VolumeGuard
+from nomadpy.agent.volumes.conflicts.guard import VolumeConflictError, VolumeGuard
+from nomadpy.models.allocations.task_failure import VOLUME_CONFLICT_DETAIL
 from nomadpy.runtime.errors import NomadError
 
 RETRY_S = 2.0
@@ -26,12 +27,7 @@ class VolumeConflictHook(TaskHook):
         if not group_of(subject.alloc).volumes:
             return Prepared()
         self._guard.tasks.discard(subject)
-        reported = ""
-        while obstacle := await self._obstacle(subject):
-            if obstacle != reported:
-                subject.say(f"Not starting: {obstacle}")
-                reported = obstacle
-            await asyncio.sleep(RETRY_S)
+        await self._wait_for_volumes(subject)
         self._guard.tasks.add(subject)
         await self._record_writers(subject)
         return Prepared()
@@ -48,17 +44,28 @@ class VolumeConflictHook(TaskHook):
             self._guard.tasks.discard(subject)
             await self._record_writers(subject)
 
-    async def _obstacle(self, subject: HookedTask) -> str:
-        for volume in self._guard.volumes_of(subject):
+    async def _wait_for_volumes(self, subject: HookedTask) -> None:
+        reported = ""
+        while True:
+            details = {}
             try:
-                await self._guard.check(volume)
-            except NomadError as error:
-                if error.code == "volume-conflict":
-                    return error.message
-                return f'the servers have not confirmed that volume "{volume.name}" is current'
+                for volume in self._guard.volumes_of(subject):
+                    await self._guard.check(volume)
+            except VolumeConflictError as error:
+                message = f"Not starting: {error.message}"
+                details[VOLUME_CONFLICT_DETAIL] = error.message
+            except NomadError:
+                message = "Waiting for the servers to confirm that its volumes are current"
             except OSError as error:
-                raise SetupError(f"volume {volume.name!r}: {error}", recoverable=True) from error
-        return ""
+                raise SetupError(f"cannot check its volumes: {error}", recoverable=True) from error
+            else:
+                break
+            if message != reported:
+                subject.say(message, details=details)
+                reported = message
+            await asyncio.sleep(RETRY_S)
+        if reported:
+            subject.say("Its volumes are current")
 
     async def _record_writers(self, subject: HookedTask) -> None:
         for volume in self._guard.volumes_of(subject):

@@ -22,6 +22,7 @@ _START_ERRORS = frozenset(
 _CAUSED_BY_OTHERS = frozenset(("Sibling Task Failed", "Leader Task Dead", "Main Tasks Dead"))
 _NOT_A_FAILURE = ("", "Interrupted by the host")
 """Restart reasons that do not count against the restart policy."""
+VOLUME_CONFLICT_DETAIL = "volume_conflict"
 _MISSING_INPUT = re.compile(r"Templates are waiting for |Missing: ")
 _CHECK_RESTART = re.compile(r'healthcheck: check "(?P<name>.*)" unhealthy', re.DOTALL)
 _CHECK = re.compile(
@@ -81,6 +82,8 @@ def missing_input(state: TaskState) -> Failure | None:
     newest = state.events[-1]
     if failure := _missing_grant(newest):
         return failure
+    if conflict := (newest.details or {}).get(VOLUME_CONFLICT_DETAIL):
+        return Failure(f"cannot start: {conflict}", newest.time, ran=False)
     match = _MISSING_INPUT.match(newest.display_message)
     if match is None:
         return None
