@@ -26,6 +26,7 @@ from nomadpy.simulator.scenario import Verdict, run_seed
 from nomadpy.simulator.sequences.simulated import run_sequence_seed
 
 _STANDALONE = {
+    "clocks": run_clock_seed,
     "csi": run_csi_seed,
     "disks": run_disk_seed,
     "fencing": run_fencing_seed,
@@ -60,18 +61,6 @@ class _Scenario(msgspec.Struct, frozen=True, kw_only=True):
     def run(self, seed: int) -> Verdict:
         if self.sequences:
             return run_sequence_seed(seed)
-        if self.clocks:
-            return run_clock_seed(
-                seed, servers=self.servers, clients=self.clients, trouble_s=self.trouble_s
-            )
-        if self.csi or self.fencing or self.replicas:
-            run = (
-                run_csi_seed if self.csi else run_fencing_seed if self.fencing else run_replica_seed
-            )
-            return run(seed, servers=self.servers, clients=self.clients, trouble_s=self.trouble_s)
-        options = msgspec.structs.asdict(self)
-        del options["csi"], options["fencing"], options["replicas"], options["sequences"]
-        del options["clocks"]
         options = msgspec.structs.asdict(self)
         del options["sequences"]
         for name, run in _STANDALONE.items():
@@ -191,10 +180,9 @@ def _check(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None
         parser.error("--csi cannot be combined with other workloads")
     if options.fencing and any(getattr(options, name) for name in (*others, "csi")):
         parser.error("--fencing cannot be combined with other workloads")
-    scenarios = ("csi", "fencing", "replicas", "sequences")
+    scenarios = ("csi", "disks", "fencing", "replicas", "sequences")
     if options.clocks and (real or any(getattr(options, name) for name in (*others, *scenarios))):
         parser.error("--clocks cannot be combined with other workloads")
-    fixed = (*others, "csi", "fencing", "clients", "seconds")
     if options.disks and any(
         getattr(options, name) for name in (*others, "csi", "fencing", "replicas")
     ):

@@ -30,6 +30,7 @@ REVIEWED = {
     ("stacks/operations/removal.py", "job stop"),
     ("stacks/seeding.py", "volume delete"),
     ("daemon/main.py", "node cleanup"),
+    ("provisioning/host/data_move.py", "node cleanup"),
     ("doctor/disks.py", "system gc"),
     ("scheduler/explain/obstacles.py", "volume claim delete"),
     ("server/cluster_settings/store.py", "cluster set"),

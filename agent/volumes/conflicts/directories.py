@@ -74,15 +74,10 @@ class Directories:
     """The records of one node, by volume ID. The caller serializes changes."""
 
     def __init__(self, state_dir: str, hardware: str = "") -> None:
-        self._file = Path(state_dir, FILE)
+        """state_dir: "" keeps the records in memory."""
+        self._file = Path(state_dir, FILE) if state_dir else None
         self._hardware = hardware
-        self._stored: dict[str, Usage] = {}
-        try:
-            self._stored = msgspec.json.decode(self._file.read_bytes(), type=dict[str, Usage])
-        except FileNotFoundError:
-            log.debug("no volume directory has been recorded yet")
-        except msgspec.DecodeError as error:
-            log.warning("ignoring damaged records", path=str(self._file), error=str(error))
+        self._stored = _read(self._file) if self._file else {}
         self._usages = dict(self._stored)
         self.kept_running = {
             volume_id
@@ -132,7 +127,7 @@ class Directories:
         return replace(current, hardware=self._hardware) if _has_stable_inodes(path) else current
 
     def _save(self) -> None:
-        if self._usages == self._stored:
+        if self._file is None or self._usages == self._stored:
             return
         try:
             replace_file(self._file, msgspec.json.encode(self._usages), 0o600)
@@ -141,6 +136,16 @@ class Directories:
             log.warning("failed to store volume directories", error=str(error))
         else:
             self._stored = dict(self._usages)
+
+
+def _read(file: Path) -> dict[str, Usage]:
+    try:
+        return msgspec.json.decode(file.read_bytes(), type=dict[str, Usage])
+    except FileNotFoundError:
+        return {}
+    except msgspec.DecodeError as error:
+        log.warning("ignoring damaged records", path=str(file), error=str(error))
+        return {}
 
 
 def _has_stable_inodes(path: str) -> bool:

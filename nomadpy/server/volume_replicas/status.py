@@ -60,8 +60,6 @@ def status_of(snapshot: Snapshot, members: Sequence[HostVolume], now_ns: int) ->
         # A pause that failed to capture anything is no excuse for an old replica.
         expected = schedule.interval_of(replicated, 0 if newest.error else newest.pause)
         is_late = abs(now_ns - newest.time) > 2 * expected + _LATE
-        status = replace(status, state="behind" if is_late else "current")
-        is_late = now_ns - newest.time > 2 * expected + _LATE
         is_paused = conflict_of(snapshot.node(volume.node_id), volume.id) is not None
         status = replace(status, state="behind" if is_late or is_paused else "current")
     return _with_newest(snapshot, volume, status)

@@ -36,8 +36,9 @@ from nomadpy.models.jobs.task import Task
 from nomadpy.models.jobs.task_blocks import RestartPolicy
 from nomadpy.models.nodes.node import Node, NodeResources
 from nomadpy.models.nodes.stats import HostStats, StreamFrame
+from nomadpy.models.nodes.volume_conflict import CopiesReply
 from nomadpy.rpc.method import Method, StreamMethod
-from nomadpy.rpc.methods import allocs, nodes, service_registrations, variables
+from nomadpy.rpc.methods import allocs, host_volumes, nodes, service_registrations, variables
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import NoLeaderError, NotFoundError, UnreachableError
 from nomadpy.simulator.real_agents.scripted_tasks import ScriptedDriver
@@ -205,6 +206,8 @@ class FakeServers:
                 return calls.NodeIdentityReply(jwt=self.node_jwt, expires_ns=self.node_jwt_expiry)
             case allocs.SIGN_IDENTITIES:
                 return calls.SignIdentitiesReply(identities=self.identities)
+            case host_volumes.NEWEST_COPIES:
+                return CopiesReply(is_tracked=True)
             case variables.GET:
                 self.read.append(request)
                 return Answer(body=self.variable)
