@@ -122,7 +122,9 @@ class VolumeGuard:
             has_writers = any(
                 may_write(task.alloc, task.task, volume.name) for task in self._users(volume)
             )
-            conflict = await asyncio.to_thread(self._find_conflict, volume, has_writers=has_writers)
+            conflict = await asyncio.to_thread(
+                self._find_conflict, volume, self._clock.now_ns(), has_writers=has_writers
+            )
             self._report(volume.id, conflict)
 
     @contextlib.asynccontextmanager
@@ -234,18 +236,18 @@ class VolumeGuard:
     async def _compare(
         self, volume: VolumeRecord, kind: CopyKind, copies: Sequence[StoredCopy]
     ) -> None:
-        def compare() -> None:
+        def compare(now_ns: int) -> None:
             history = self._marks.read(volume)
             if newer := history.newer_copy(copies):
                 change_time = last_change_ns(volume.path, newer.time)
                 history.conflict = VolumeConflict(change_time=change_time, newer=newer)
                 self._marks.write(volume, history)
             elif kind not in history.marks:
-                history.marks[kind] = Mark.covering(copies, self._clock.now_ns())
+                history.marks[kind] = Mark.covering(copies, now_ns)
                 self._marks.write(volume, history)
 
         async with self._disk:
-            await asyncio.to_thread(compare)
+            await asyncio.to_thread(compare, self._clock.now_ns())
 
     async def _set_mark(self, volume: VolumeRecord, kind: CopyKind, mark: Mark) -> None:
         async with self._disk:
@@ -269,7 +271,9 @@ class VolumeGuard:
         except UnsupportedError:
             return CopiesReply()
 
-    def _find_conflict(self, volume: VolumeRecord, *, has_writers: bool) -> VolumeConflict | None:
+    def _find_conflict(
+        self, volume: VolumeRecord, now_ns: int, *, has_writers: bool
+    ) -> VolumeConflict | None:
         is_plain = volume.plugin_id in ("", MKDIR)
         if not self._directories.is_displaced(
             volume.id, volume.path, has_writers=has_writers, is_plain=is_plain
@@ -278,7 +282,7 @@ class VolumeGuard:
         known = self._conflicts.get(volume.id)
         if known is not None and known.newer is None:
             return known
-        return VolumeConflict(change_time=last_change_ns(volume.path, self._clock.now_ns()))
+        return VolumeConflict(change_time=last_change_ns(volume.path, now_ns))
 
     def _users(self, volume: VolumeRecord) -> list[HookedTask]:
         return [task for task in self.tasks if _uses(task, volume)]
