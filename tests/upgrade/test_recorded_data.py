@@ -82,6 +82,9 @@ def missing(before: Any, now: Any, at: str = "") -> list[str]:
         if before.get("JobID", before.get("ID")) == "yearly":
             # The periodic job runs again if a year has begun since the recording.
             kept -= {"Children", "Health"}
+        if before.get("ID") == "wiki-dump":
+            # 0.3.0 reported this schedule as healthy, although it is scaled to zero.
+            kept -= {"Health"}
         if at.startswith("/v1/framework-roles"):
             # These count that run too.
             kept -= {"Used", "Share"}

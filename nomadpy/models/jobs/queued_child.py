@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from nomadpy.models.base import always
+
 DEFAULT_PRIORITY = 50
 
 
@@ -19,6 +21,6 @@ class QueuedChild(msgspec.Struct, frozen=True, kw_only=True, gc=False, omit_defa
     key: str
     number: int
     most: int
-    running: bool = False
+    running: bool = always(lambda: False)
     # Since log format 14.
     priority: int = DEFAULT_PRIORITY
