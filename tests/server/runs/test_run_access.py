@@ -1,5 +1,7 @@
 """Access to one job's runs reveals nothing else."""
 
+import hashlib
+
 import pytest
 
 from nomadpy.acl.compiled import compile_rights
@@ -7,11 +9,12 @@ from nomadpy.acl.policy import parse_rules
 from nomadpy.acl.workload import Workload, WorkloadRights
 from nomadpy.models.calls import JobWrite
 from nomadpy.models.calls.runs import RunSubmit
+from nomadpy.models.jobs.run_files import AllocResult, RunFile, TaskOutput
 from nomadpy.rpc.methods import jobs, runs
 from nomadpy.runtime.errors import NotFoundError, PermissionDeniedError
 from nomadpy.server.runs.access import START, has_access
 from tests.support.server.acl_world import Operator, managed
-from tests.support.server.run_world import batch, work
+from tests.support.server.run_world import batch, finish, work
 from tests.support.server.server_world import running
 
 
@@ -78,3 +81,27 @@ async def test_only_the_named_callers_can_start_runs(namespace, job_id, rules, a
         task = Workload(namespace, job_id, "group", "task")
         rights = WorkloadRights(task, compile_rights([parse_rules(rules)]))
         assert has_access(world.state, rights, "default", "work", START) is allowed
+
+
+@pytest.mark.parametrize(
+    ("rules", "visible"),
+    [
+        ('capabilities = ["read-job"]', []),
+        ('capabilities = ["read-job", "read-logs"]', ["printed", "warned"]),
+        ('runs "work" { policy = "read" }', ["printed", "warned", "report.csv"]),
+    ],
+)
+async def test_task_output_needs_more_than_read_job(rules, visible):
+    result = AllocResult(
+        outputs=(
+            RunFile(name="report.csv", size=0, digest=f"sha256:{hashlib.sha256().hexdigest()}"),
+        ),
+        tasks=(TaskOutput(task="task", stdout="printed", stderr_tail="warned"),),
+    )
+    async with managed() as admin:
+        caller = await caller_with(admin, rules)
+        run = await admin.write(runs.SUBMIT, RunSubmit(job_id="work"))
+        seen = await finish(await admin.world.node(), run, token=caller.secret, result=result)
+        assert [
+            text for text in ("printed", "warned", "report.csv") if text in str(seen)
+        ] == visible
