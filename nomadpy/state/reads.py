@@ -241,7 +241,7 @@ class Reads:
             row
             for row in select(self.rows(schema.RUNS), "run_job", (job.namespace, job.id))
             if row.job_create_index == job.create_index
-            and (row.job_version < job.version if job.stop else row.job_version == job.version)
+            and (row.job_version <= job.version if job.stop else row.job_version == job.version)
         )
         return max(rows, key=lambda row: row.run.create_index, default=None)
 

@@ -88,7 +88,7 @@ def test_a_wait_outlasts_the_leader_and_a_retry_repeats_only_the_failure(cluster
             send, "/v1/job/parts/runs?wait=2m", "-d", '{"Count": 3, "Retries": 0}'
         )
         wait(lambda: waiting.done() or (tmp_path / "starts").exists())
-        cluster.leader().kill()
+        cluster.wait_leader().kill()
         (tmp_path / "go").touch()
         first = waiting.result()
         assert (first["ExitCode"], first["FailedIndexes"]) == (7, {"group": [1]})

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.frameworks.framework import ZERO, Size
-from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.job import Job, TaskGroup, find_group
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.precedence import PATIENCE_S, SERVICES, rank_of, waiting_place
@@ -29,6 +29,7 @@ from nomadpy.scheduler.outcome import Outcome
 from nomadpy.scheduler.placement.cluster import Cluster, NodeState
 from nomadpy.scheduler.placement.group_placer import GroupPlacer
 from nomadpy.scheduler.placement.node_table import NodeTable
+from nomadpy.scheduler.placement.remaining_quota import QuotaRoom
 from nomadpy.scheduler.reconcile.updates import same_version
 from nomadpy.scheduler.settings import effective_config
 from nomadpy.scheduler.snapshot import Snapshot
@@ -83,6 +84,7 @@ class _Claims:
         self._table = table
         self._now_ns = now_ns
         self._failed_ids: set[str] = set()
+        self._quotas: dict[str, QuotaRoom] = {}
         # Trial placements pick ports, which must not use up the real pass's random numbers.
         self._entropy = SeededEntropy("trial")
 
@@ -93,7 +95,7 @@ class _Claims:
             return False
         allocs = list(self._snapshot.allocs_by_job(job.namespace, job.id))
         if evaluation.status == "pending":
-            self._keep_for_failed(allocs)
+            self._keep_for_failed(job, allocs)
             return True
         live = [alloc for alloc in allocs if not terminal(alloc)]
         for alloc in planned:
@@ -113,14 +115,33 @@ class _Claims:
             self.rooms = before
         return is_complete
 
-    def _keep_for_failed(self, allocs: list[Allocation]) -> None:
+    def _keep_for_failed(self, job: Job, allocs: list[Allocation]) -> None:
         """A failed service keeps its room during its reschedule delay."""
         for alloc in allocs:
             has_failed = alloc.client_status == "failed" and alloc.desired_status == "run"
-            if has_failed and not alloc.next_allocation and alloc.id not in self._failed_ids:
-                self._failed_ids.add(alloc.id)
+            if not has_failed or alloc.next_allocation or alloc.id in self._failed_ids:
+                continue
+            self._failed_ids.add(alloc.id)
+            if self._take_quota(job, alloc):
                 amount = usage(alloc)
                 self._keep(alloc.node_id, size_of(amount), amount)
+
+    def _take_quota(self, job: Job, alloc: Allocation) -> bool:
+        """Count a claim against the job's quota, so that a team cannot hold more room than it can use."""
+        spec = self._snapshot.quota_of(job.namespace)
+        if spec is None:
+            return True
+        if spec.name not in self._quotas:
+            oversubscribe = effective_config(self._snapshot, job).memory_oversubscription_enabled
+            self._quotas[spec.name] = QuotaRoom(
+                spec, self._snapshot, self._table, oversubscribe=oversubscribe
+            )
+        quota = self._quotas[spec.name]
+        group = find_group(job, alloc.task_group)
+        if group is None or quota.lacks(group):
+            return False
+        quota.come(alloc)
+        return True
 
     def _claim(
         self, evaluation: Evaluation, job: Job, group: TaskGroup, live: list[Allocation], limit: int
@@ -152,8 +173,17 @@ class _Claims:
                 choice = placer.try_node(state)
                 if choice is None or (is_per_node and state.groups.get(group.name)):
                     break
+                trial = Allocation(
+                    id=str(claimed),
+                    namespace=job.namespace,
+                    job=job,
+                    task_group=group.name,
+                    allocated_resources=choice.grant.allocated,
+                )
+                # The scheduler has already checked that a replacement fits the quota in place of its predecessor.
+                if reused == ZERO and not self._take_quota(job, trial):
+                    return claimed
                 claimed += 1
-                trial = Allocation(id=str(claimed), task_group=group.name, job=job)
                 cluster.place(state, trial, choice.grant.amount)
                 self._keep(node_id, size.less(reused), choice.grant.amount)
                 reused = ZERO

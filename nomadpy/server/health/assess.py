@@ -387,6 +387,8 @@ def _assess_parent(
         return result(states.SUCCEEDED, Cause("", last.finish_time), recheck_ns)
     if last.reason == SCALED_TO_ZERO:
         return result(states.HEALTHY, Cause("no runs since it was scaled up"), recheck_ns)
+    if last.state == states.STOPPED and job.periodic is None:
+        return result(states.HEALTHY, Cause("the last run was canceled"), recheck_ns)
     cause = Cause(f"last run: {last.reason}", last.finish_time, last.alloc_id, last.task)
     return result(states.FAILED, cause, recheck_ns)
 

@@ -4,6 +4,8 @@ import asyncio
 
 import pytest
 
+from nomadpy.fsm.commands import NamespaceUpsert
+from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.calls import JobDeregister
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.scheduling.precedence import AWAITS_RUNS
@@ -158,3 +160,16 @@ async def test_a_stacks_health_tells_a_wait_for_runs_from_a_lack_of_capacity(cou
         await world.register(job("web", cpu=900, count=count, Meta={STACK_KEY: "shop"}))
         await world.settled()
         assert (await world.get(jobs.HEALTH, "web"))["Reason"].startswith(reason)
+
+
+@pytest.mark.parametrize("priority", [50, 90])
+async def test_one_namespaces_backlog_does_not_starve_another(priority):
+    async with running() as world:
+        node = await world.node()
+        await queue(world, 40, Priority=priority)
+        await world.leader.server.core.propose(NamespaceUpsert(namespaces=[Namespace(name="team")]))
+        await world.register(work(cpu=500), namespace="team")
+        for _ in range(20):
+            await submit(world, namespace="team")
+        await finish_runs(node, 12)
+        assert 3 <= sum(alloc.namespace == "team" for alloc in node.allocs()) <= 9

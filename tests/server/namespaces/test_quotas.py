@@ -270,3 +270,19 @@ async def test_new_leader_unblocks_the_same_evaluations() -> None:
         queue.restore(world.state)
         assert queue.broker.has_ready(["service"])
         assert live(node) == []
+
+
+async def test_failed_services_keep_no_more_room_from_batch_jobs_than_their_quota() -> None:
+    policy = {"Unlimited": True, "Delay": 3600 * 10**9, "DelayFunction": "constant"}
+    async with running() as world:
+        node = await world.node()
+        await limit(world, cpu=500)
+        for name in "abc":
+            await world.register(
+                job(name, cpu=500, group={"ReschedulePolicy": policy}), namespace="team"
+            )
+            await world.settled()
+            await node.report(*world.state.allocs_by_job("team", name), status="failed")
+        await world.register(job("work", Type="batch", Update=None, cpu=500, count=4))
+        await world.settled()
+        assert len(world.state.allocs_by_job("default", "work")) == 3

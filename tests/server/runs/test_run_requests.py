@@ -125,6 +125,7 @@ async def test_a_running_run_is_canceled_once_its_tasks_have_exited():
         assert (await world.get(runs.GET, run["ID"], wait_ns=5 * SECOND))["State"] == "running"
         await node.obey()
         assert (await world.write(runs.CANCEL, run["ID"]))["State"] == "canceled"
+        assert (await world.get(jobs.HEALTH, "work"))["State"] == "healthy"
         await world.write(runs.DELETE, run["ID"])
         assert await world.get(runs.LIST, "work") == []
 
