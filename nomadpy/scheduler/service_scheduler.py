@@ -40,7 +40,6 @@ from nomadpy.scheduler.placement.node_table import NodeTable
 from nomadpy.scheduler.placement.preemption import Preemptor
 from nomadpy.scheduler.placement.remaining_quota import quota_room
 from nomadpy.scheduler.placement.resource_request import Grant
-from nomadpy.scheduler.placement.waiting_work import awaits_only_runs, kept_rooms
 from nomadpy.scheduler.planned_allocs import new_allocation, updated_in_place
 from nomadpy.scheduler.reconcile.descriptions import UPDATING
 from nomadpy.scheduler.reconcile.groups import GroupReconciler
@@ -51,6 +50,7 @@ from nomadpy.scheduler.reconcile.unreplaced import keep_unreplaced
 from nomadpy.scheduler.settings import effective_config, may_preempt
 from nomadpy.scheduler.snapshot import Snapshot
 from nomadpy.scheduler.waiting_groups import holds, withhold
+from nomadpy.scheduler.waiting_work import awaits_only_runs, kept_rooms
 
 
 def schedule_groups(

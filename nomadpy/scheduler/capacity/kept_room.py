@@ -1,4 +1,4 @@
-"""The capacity on one node that batch jobs must leave to waiting work. placement/waiting_work.py decides how much."""
+"""The capacity on one node that batch jobs must leave to waiting work. scheduler/waiting_work.py decides how much."""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ from nomadpy.models.calls import JobDeregister
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.scheduling.precedence import AWAITS_RUNS
 from nomadpy.rpc.methods import jobs, runs
-from nomadpy.scheduler.placement import waiting_work
+from nomadpy.scheduler import waiting_work
 from tests.support.server.run_world import batch, exit_with, live, placed, submit, work
 from tests.support.server.server_world import SECOND, job, running
 
