@@ -22,6 +22,12 @@ CACHED = 2048
 """The size of each cache. Every change rebuilds the configuration of all routes, and most of them are as before."""
 _HEALTH = "check inter 5m fastinter 1s downinter 1s rise 1 observe layer4 error-limit 2 on-error mark-down"
 """The servers run the real health checks. These only skip an unreachable instance until it accepts connections again."""
+_POOL = "pool-max-conn -1 pool-purge-delay 100ms"
+"""HAProxy 2.6 gives a server that is added at runtime no connection pool by default.
+
+Half of the idle connections close after each delay, so they are gone before an instance's own timeout can race with a
+request. That is 2 seconds in gunicorn, and 5 in Node.js.
+"""
 
 
 class Server(NamedTuple):
@@ -77,7 +83,7 @@ def servers_of(route: Route) -> Servers:
     stable, canary = weights(route.canary_percent, len(usable) - canaries, canaries)
     backend, servers = route_backend(route), {}
     for instance, address in usable:
-        options = f"{address} {_HEALTH}{protocol_options(route)}"
+        options = f"{address} {_HEALTH} {_POOL}{protocol_options(route)}"
         name = _server_name(instance.alloc_id, "canary" if instance.canary else "stable", options)
         servers[backend, name] = Server(options, canary if instance.canary else stable)
     return servers
