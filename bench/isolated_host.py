@@ -7,18 +7,20 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
 _INSIDE = "NOMADPY_BENCH_HOST"
-_BOOT = """
+ADDRESS = "192.168.77.2"
+_BOOT = f"""
 mount -t tmpfs tmpfs /run
 mkdir -p /var/lib/cni
 mount -t tmpfs tmpfs /var/lib/cni
 ip link add eth0 type veth peer name peer0
-ip address add 192.168.77.2/24 dev eth0
+ip address add {ADDRESS}/24 dev eth0
 for link in lo eth0 peer0; do ip link set $link up; done
 ip route add default dev eth0
 "$0" -m "$@"
@@ -39,6 +41,13 @@ def rerun_inside(module: str) -> None:
         env = _environment() | {"TMPDIR": directory, _INSIDE: "1", "PYTHONUNBUFFERED": "1"}
         command = _command(module, *sys.argv[1:])
         raise SystemExit(subprocess.call(command, env=env, cwd=Path(__file__).parents[1]))
+
+
+def init_cluster(data_dir: Path, nomadpy: str = f"{sys.prefix}/bin/nomadpy") -> None:
+    """Run `cluster init` on the isolated host, and point this process's environment at it."""
+    run([nomadpy, "cluster", "init", "-no-service", f"-data-dir={data_dir}"])
+    words = shlex.split((data_dir / "config/admin.env").read_text(), comments=True)
+    os.environ.update(dict(word.split("=", 1) for word in words if "=" in word))
 
 
 def _command(module: str, *arguments: str) -> list[str]:

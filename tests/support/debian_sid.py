@@ -72,7 +72,7 @@ def current_docker(current_programs):
         docker.remove()
 
 
-def _mirror() -> str:
+def debian_mirror() -> str:
     query = ["apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian"]
     mirrors = os.environ.get("NOMADPY_DEBIAN_MIRROR") or subprocess.check_output(query, text=True)
     assert mirrors, "apt has no Debian mirror: run `apt-get update`, or set NOMADPY_DEBIAN_MIRROR"
@@ -85,7 +85,7 @@ def _download(scratch: Path, packages) -> list[Path]:
     for directory in ("lists/partial", "archives/partial", "empty"):
         (scratch / directory).mkdir(parents=True)
     (scratch / "status").touch()
-    (scratch / "sid.list").write_text(f"deb [signed-by={KEYRING}] {_mirror()} sid main\n")
+    (scratch / "sid.list").write_text(f"deb [signed-by={KEYRING}] {debian_mirror()} sid main\n")
     paths = {
         "Etc::SourceList": "sid.list",
         "Etc::SourceParts": "empty",
