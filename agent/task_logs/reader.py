@@ -18,7 +18,7 @@ from nomadpy.runtime.descriptors import open_fd
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 
 FRAME_BYTES = 64 * 1024
-POLL_S = 0.2
+POLL_S = 0.1
 HEARTBEAT_S = 1.0
 FILE_DELETED = "file deleted"
 FILE_TRUNCATED = "file truncated"

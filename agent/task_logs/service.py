@@ -34,7 +34,7 @@ log = logs.get(__name__)
 
 DIRECTORY = "task-logs"
 """In the client's state directory."""
-POLL_S = 0.25
+POLL_S = 0.1
 MAX_SEARCHES_PER_NAMESPACE = 64
 _METRICS = "nomad.client.task_logs"
 

@@ -23,9 +23,11 @@ import msgspec
 
 from nomadpy.agent.drivers.base import DriverError
 from nomadpy.agent.drivers.docker.connection import Connection
+from nomadpy.agent.drivers.docker.log_pacing import LogPacer
 from nomadpy.agent.drivers.docker.policy import TLSPolicy
 from nomadpy.pki.pem import client_context, load_certificate
 from nomadpy.runtime import logs
+from nomadpy.runtime.clock import SystemClock
 
 log = logs.get(__name__)
 
@@ -359,12 +361,16 @@ class DockerEngine:
         if since_ns:
             params["since"] = f"{since_ns // 10**9}.{since_ns % 10**9:09d}"
         parser = _TerminalLog() if tty else _FramedLog()
+        pacer = LogPacer()
         async with self._request(
             "GET", f"/containers/{container}/logs", params, timeout_s=None
         ) as response:
             async for chunk in response.content.iter_any():
                 if frames := parser.feed(chunk):
+                    pause_s = pacer.pause_s(frames[-1].timestamp_ns, SystemClock.now_ns())
                     yield frames
+                    if pause_s:
+                        await _pause_reading(response, pause_s)
         if frames := parser.end():
             yield frames
 
@@ -611,6 +617,18 @@ def parse_timestamp(text: str) -> int:
     date_time, fraction, zone = match.groups()
     parsed = datetime.fromisoformat(date_time + zone.replace("Z", "+00:00"))
     return int(parsed.timestamp()) * 10**9 + int((fraction or "0").ljust(9, "0")[:9])
+
+
+async def _pause_reading(response: aiohttp.ClientResponse, pause_s: float) -> None:
+    """Sleeping alone would still wake the event loop for each chunk."""
+    transport = response.connection.transport if response.connection else None
+    if transport is None or not transport.is_reading():
+        return
+    transport.pause_reading()
+    try:
+        await asyncio.sleep(pause_s)
+    finally:
+        transport.resume_reading()
 
 
 class _FramedLog:

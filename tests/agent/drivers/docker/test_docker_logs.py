@@ -13,6 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nomadpy.agent.drivers.docker.engine import LogFrame, _FramedLog, _TerminalLog, parse_timestamp
+from nomadpy.agent.drivers.docker.log_pacing import LogPacer
 from nomadpy.agent.drivers.docker.logs import LogFollower
 from nomadpy.agent.drivers.supervisor.rotation import indexes
 from nomadpy.runtime.clock import SystemClock
@@ -303,3 +304,19 @@ def test_a_canceled_follower_closes_its_files_after_the_write_in_progress(tmp_pa
 
     assert not asyncio.run(cancel())
     assert text(tmp_path, "stdout") == "0\n"
+
+
+@pytest.mark.parametrize(
+    ("batches", "gap_ms", "lag_ms", "pauses"),
+    [
+        (50, 1, 1, True),
+        (50, 60, 1, True),
+        (3, 1, 1, False),
+        (50, 1000, 1, False),
+        (50, 1, 500, False),
+    ],
+)
+def test_only_a_steady_stream_without_a_backlog_is_paused(batches, gap_ms, lag_ms, pauses):
+    pacer = LogPacer()
+    times = [BASE_NS + number * gap_ms * 10**6 for number in range(batches)]
+    assert any(pacer.pause_s(now_ns - lag_ms * 10**6, now_ns) for now_ns in times) == pauses
