@@ -175,6 +175,21 @@ def test_a_downgrade_restarts_the_waiting_period(downgraded: int) -> None:
     run_scenario(scenario, old=True)
 
 
+@pytest.mark.parametrize("jump_days", [30, -30])
+def test_a_clock_jump_neither_ends_the_waiting_period_nor_prolongs_it_for_days(jump_days):
+    async def scenario(cluster):
+        cluster.settings["auto_finalize_after_s"] = 60.0
+        await install(cluster, OWN)
+        for server in cluster.servers:
+            server.process.server.core.clock.source.skew_ns += jump_days * 86400 * 10**9
+        await asyncio.sleep(20)
+        assert log_formats(cluster) == {1}
+        await asyncio.sleep(50)
+        assert log_formats(cluster) == {HIGHEST}
+
+    run_scenario(scenario, old=True)
+
+
 def test_a_waiting_period_of_zero_never_finalizes() -> None:
     async def scenario(cluster: SimCluster) -> None:
         cluster.settings["auto_finalize_after_s"] = 0.0

@@ -16,6 +16,7 @@ from nomadpy.models.cluster.cluster_status import UpgradeStatus
 from nomadpy.models.gotime import from_ns
 from nomadpy.raft.config import PeerSpec
 from nomadpy.runtime import logs
+from nomadpy.runtime.clock_jumps import has_expired, is_future
 from nomadpy.runtime.errors import ConflictError, NomadError
 from nomadpy.runtime.event_loop.ticks import next_tick
 from nomadpy.server.core import Core
@@ -111,7 +112,7 @@ class LogFormats:
             return False
         # A cluster that was created before every server had reported has no version to go back to.
         is_new = self._created_without_peer and status.log_format == 1
-        if not is_new and not 0 < self._deadline_ns() <= core.clock.now_ns():
+        if not is_new and not self._has_waited():
             return False
         try:
             await self.finalize()
@@ -179,7 +180,9 @@ class LogFormats:
         if core.snapshot().cluster_metadata() is None:
             return
         current = core.snapshot().log_format()
-        if current >= core.settings.log_formats[1]:
+        if current >= core.settings.log_formats[1] or is_future(
+            timer.since_ns, core.clock.now_ns()
+        ):
             timer.reset()
             return
         hellos = [hello for _peer, hello in self._peers()]
@@ -187,6 +190,12 @@ class LogFormats:
             timer.reset()
         elif None not in hellos:
             timer.start(core.clock.now_ns(), core.raft.term)
+
+    def _has_waited(self) -> bool:
+        """Finalization cannot be undone, so a jump of the clock must not end the waiting period."""
+        end_ns = self._deadline_ns()
+        start_ns = end_ns - int(self._core.settings.auto_finalize_after_s * 1e9)
+        return bool(end_ns) and has_expired(self._core.clock, start_ns, end_ns)
 
     def _deadline_ns(self) -> int:
         """Return when the waiting period ends, or 0. The latest start counts: a server may have missed a downgrade."""
