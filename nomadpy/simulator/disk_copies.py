@@ -90,14 +90,19 @@ class _Scenario:
     # -- faults --
 
     async def _roll_back(self) -> None:
-        """Roll back any number of servers but one, at the same time."""
+        """Roll back any number of servers but one at the same time, once or twice."""
         servers = list(self._cluster.servers)
         self._rng.shuffle(servers)
         victims = servers[: self._rng.choice(range(1, len(servers)))]
         images = await self._images(victims)
+        for _ in range(self._rng.choice((1, 2))):
+            await self._boot_from(victims, copy.deepcopy(images))
+            await self._settle()
+
+    async def _boot_from(self, victims: list[SimServer], images: list[MemoryFiles]) -> None:
         for victim in victims:
             await victim.crash(power=True)
-        if len(victims) > len(servers) // 2:
+        if len(victims) > self._cluster.server_count // 2:
             # Their last write may not have reached any other disk.
             self._acknowledged.pop()
         await asyncio.sleep(self._rng.uniform(0.0, 20.0))
@@ -166,11 +171,20 @@ class _Scenario:
         await clone.crash(power=True)
 
     async def _migrate_client(self) -> None:
+        """Boot several machines from the image of a host that is gone, as an autoscaling group does."""
         original = self._rng.choice(self._clients())
         await original.crash(power=True)
-        moved = self._client_from(original)
+        machines = [self._client_from(original) for _ in range(3)]
+        for machine in machines:
+            machine.start()
+        await self._until(lambda: any(machine.running for machine in machines), "a successor")
+        await asyncio.sleep(_COPY_LIFETIME_S)
+        moved, *others = sorted(machines, key=lambda machine: not machine.running)
+        for other in others:
+            if other.running:
+                raise ViolationError(f"two copies of {original.name} took over its node")
+            await other.crash(power=True)
         self._cluster.clients[self._cluster.clients.index(original)] = moved
-        moved.start()
 
     # -- hosts --
 

@@ -32,6 +32,8 @@ FORGET_COPY_S = 45.0
 """A copy keeps reporting itself, so one that is silent for this long is off or has become a new host."""
 MAX_COPIES = 100
 _MAX_MACHINE_LENGTH = 300
+_CONNECT_S = 15.0
+"""A machine cannot answer a probe until it has connected, and others may boot from the same image at the same time."""
 
 
 class IdentityClaims:
@@ -97,16 +99,33 @@ class IdentityClaims:
             self._last_seen_s[copy] = self._core.clock.monotonic()
 
 
-async def check_takeover(router: Router, registered: Node, machine: str) -> None:
-    """Raise ConflictError if another machine has registered the node, and still responds."""
-    holder = machine_of(registered)
-    if not are_different(holder, machine):
-        return
-    if await _responding_machine(router, registered.id) == holder:
-        raise ConflictError(
-            f"node {registered.name} is running at {Machine.parse(holder).host}, "
-            "and this machine has a copy of its disk"
-        )
+class Takeovers:
+    """Lets one machine at a time register a node that another machine has registered."""
+
+    def __init__(self, services: Services) -> None:
+        self._clock = services.core.clock
+        self._router = services.router
+        self._recent: dict[str, tuple[Machine, float]] = {}
+
+    async def check(self, registered: Node, machine: str) -> None:
+        """Raise ConflictError if another machine still responds as the node, or has just taken it over."""
+        holder = machine_of(registered)
+        if not are_different(holder, machine):
+            return
+        if await _responding_machine(self._router, registered.id) == holder:
+            raise _in_use(registered, Machine.parse(holder))
+        now_s = self._clock.monotonic()
+        self._recent = {key: entry for key, entry in self._recent.items() if entry[1] > now_s}
+        claimant = Machine.parse(machine)
+        first, _ = self._recent.setdefault(registered.id, (claimant, now_s + _CONNECT_S))
+        if first.hardware != claimant.hardware:
+            raise _in_use(registered, first)
+
+
+def _in_use(node: Node, holder: Machine) -> ConflictError:
+    return ConflictError(
+        f"node {node.name} is running at {holder.host}, and this machine has a copy of its disk"
+    )
 
 
 async def _responding_machine(router: Router, node_id: str) -> str:

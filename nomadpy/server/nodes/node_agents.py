@@ -30,7 +30,7 @@ from nomadpy.server.fencing.rules import is_withheld
 from nomadpy.server.identity.introductions import Introductions, check_home
 from nomadpy.server.identity.token_readiness import require_ready_node
 from nomadpy.server.nodes.endpoints import known_node, node_event
-from nomadpy.server.nodes.identity_claims import check_takeover
+from nomadpy.server.nodes.identity_claims import Takeovers
 from nomadpy.server.nodes.pools import check_implicit_pool
 from nomadpy.server.reads.query import Found
 from nomadpy.server.scheduling import new_evaluations
@@ -61,7 +61,7 @@ class NodeAgents:
         self._members = services.members
         self._queries = services.queries
         self._nodes = services.nodes
-        self._router = services.router
+        self._takeovers = Takeovers(services)
         self._introductions = Introductions(services.core, services.keyring)
         register = services.router.register
         register(nodes.REGISTER, self.register)
@@ -76,7 +76,7 @@ class NodeAgents:
         """Register a node or update its registration."""
         known = self._core.snapshot().node(request.node.id)
         if known is not None and hmac.compare_digest(known.secret_id, request.node.secret_id):
-            await check_takeover(self._router, known, machine_of(request.node))
+            await self._takeovers.check(known, machine_of(request.node))
         async with self._writing:
             return await self._register(request)
 
