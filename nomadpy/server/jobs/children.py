@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from nomadpy.fsm import commands
+from nomadpy.jobspec.caller_templates import check_untrusted_caller
 from nomadpy.jobspec.children import MAX_QUEUED, SECOND_NS, check_launchable, dispatched
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models import calls
@@ -34,13 +35,15 @@ class JobChildren:
         register(jobs.DISPATCH, self.dispatch)
         register(jobs.PERIODIC_FORCE, self.force)
 
-    async def dispatch(self, _: CallContext, request: calls.JobDispatch) -> Answer:
+    async def dispatch(self, context: CallContext, request: calls.JobDispatch) -> Answer:
         """Run a parameterized job with a payload and metadata."""
         core = self._core
         snapshot = core.snapshot()
         parent = snapshot.job(single(request.options), request.job_id)
         if parent is None:
             raise ValidationError("parameterized job not found")
+        if not context.principal.rights.allows("namespace:submit-job", parent.namespace):
+            check_untrusted_caller(parent)
         token = request.idempotency_token
         before = _dispatched_by(snapshot, parent, token)
         if before is not None:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from nomadpy.fsm import commands
 from nomadpy.fsm.formats import require_format
+from nomadpy.jobspec.caller_templates import check_untrusted_caller
 from nomadpy.jobspec.canonical.implicit_constraints import INPUT_FILES
 from nomadpy.jobspec.children import dispatched, relaunched
 from nomadpy.jobspec.run_policy import with_overrides
@@ -167,6 +168,8 @@ class RunWrites:
 
     async def _child(self, context: CallContext, parent: Job, request: RunRequest | None) -> Job:
         """Return the job for a run. request: None to repeat a periodic launch."""
+        if not context.principal.rights.allows("namespace:submit-job", parent.namespace):
+            check_untrusted_caller(parent)
         core = self._core
         now_ns = core.clock.now_ns()
         random = core.entropy.uuid()[:8]

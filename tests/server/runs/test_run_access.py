@@ -7,7 +7,7 @@ import pytest
 from nomadpy.acl.compiled import compile_rights
 from nomadpy.acl.policy import parse_rules
 from nomadpy.acl.workload import Workload, WorkloadRights
-from nomadpy.models.calls import JobWrite
+from nomadpy.models.calls import JobDispatch, JobWrite
 from nomadpy.models.calls.runs import RunSubmit
 from nomadpy.models.jobs.run_files import AllocResult, RunFile, TaskOutput
 from nomadpy.rpc.methods import jobs, runs
@@ -23,6 +23,31 @@ async def caller_with(admin, rules):
     for name in ("work", "other"):
         await admin.write(jobs.REGISTER, JobWrite(job=work(name)))
     return Operator(admin.world, (await admin.token("caller"))["SecretID"])
+
+
+@pytest.mark.parametrize(
+    "source", ["local/in", "${NOMAD_INPUT_DIR}/page", "../alloc/run-inputs/page"]
+)
+async def test_only_a_trusted_caller_can_supply_a_template(source):
+    job = work("work")
+    job["TaskGroups"][0]["Tasks"][0] |= {
+        "DispatchPayload": {"File": "in"},
+        "Templates": [{"SourcePath": source, "DestPath": "local/out"}],
+    }
+    starts = [(runs.SUBMIT, RunSubmit(job_id="work")), (jobs.DISPATCH, JobDispatch(job_id="work"))]
+    async with managed() as admin:
+        caller = await caller_with(admin, 'capabilities = ["dispatch-job"]')
+        await admin.write(jobs.REGISTER, JobWrite(job=job))
+        for start in starts:
+            await admin.write(*start)
+            with pytest.raises(PermissionDeniedError, match="nomadpy_trust_callers"):
+                await caller.write(*start)
+        await admin.write(
+            jobs.REGISTER, JobWrite(job=job | {"Meta": {"nomadpy_trust_callers": "true"}})
+        )
+        for start in starts:
+            await caller.write(*start)
+        assert len(await admin.get(runs.LIST, "work")) == 4
 
 
 async def test_a_runs_rule_covers_only_its_jobs_runs():
