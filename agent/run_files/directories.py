@@ -47,6 +47,11 @@ def is_marked(root: Path, marker: str) -> bool:
     return (root / marker).exists() and (root / marker).read_bytes() == boot_id().encode()
 
 
+def predates_boot(root: Path) -> bool:
+    """Whether the host has restarted since the allocation's last task started. Raises OSError."""
+    return (root / STARTED).exists() and not is_marked(root, STARTED)
+
+
 def remove(root: Path, directory: str) -> None:
     """Remove INPUTS or OUTPUTS while no task is running. Raises OSError."""
     path = root / directory

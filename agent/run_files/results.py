@@ -58,7 +58,7 @@ class ResultCollector:
         error = ""
         try:
             if sizes := await asyncio.to_thread(directories.list_outputs, root):
-                if not await asyncio.to_thread(directories.is_marked, root, directories.STARTED):
+                if await asyncio.to_thread(directories.predates_boot, root):
                     raise OSError("the host restarted before they were synced to disk")
                 on_transfer()
                 outputs = await self._store_outputs(alloc, root, sizes)
@@ -136,6 +136,8 @@ def _inline_output(root: Path, task: str) -> tuple[TaskOutput, list[Section]]:
     """Return what fits in the result itself, and the sections of a stdout that needs a file. Blocks."""
     printed = PrintedOutput(root, task)
     sections, problem = printed.stdout()
+    if directories.predates_boot(root):
+        problem = "it may be incomplete, because the host restarted before it was stored"
     output = TaskOutput(task=task, stdout_problem=problem, stderr_tail=printed.stderr_tail())
     if sum(section.size for section in sections) <= INLINE_BYTES:
         data = printed.read(sections)

@@ -106,6 +106,7 @@ class TaskRunner:
             self._spec(), record or TaskMachine.fresh(now_ns), context.entropy
         )
         self._setup.network = self.machine.record.network
+        self._setup.started_at = self.state.started_at
         self.restored = asyncio.Event()
         self._unsaved = False
         self._removing = asyncio.Lock()

@@ -54,6 +54,10 @@ def test_the_docker_driver_passes_its_tests_on_docker_28(current_docker):
     run_tests("tests/agent/drivers/docker", DOCKER_HOST=current_docker.endpoint)
 
 
+def test_stdout_is_exact_on_docker_28(current_docker):
+    run_tests("tests/e2e/test_run_files.py", "-k", "stdout", DOCKER_HOST=current_docker.endpoint)
+
+
 def test_stack_data_is_uploaded_and_seeded_on_docker_28(current_programs):
     run_tests("tests/e2e/test_stack_data.py", "-k", "an_update_and_its_rollback or registry")
 

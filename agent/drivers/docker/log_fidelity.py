@@ -61,7 +61,11 @@ class LogFidelity:
                 self._stored_bytes += len(data) + _MESSAGE_OVERHEAD_BYTES
             is_guess = False
             if len(data) == MESSAGE_BYTES and not data.endswith(b"\n"):
-                await self._identify()
+                driver = await self._identify()
+                if frame.stream == "stdout" and driver not in ("json-file", "k8s-file", "local"):
+                    self._damage = (
+                        f"the {driver} log driver may have changed the ends of lines over 16 KiB"
+                    )
                 self._split_streams.add(frame.stream)
             elif frame.stream in self._split_streams:
                 self._split_streams.remove(frame.stream)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import inspect
+import json
 import pkgutil
 import re
 from typing import Any
@@ -141,6 +142,9 @@ def components(facts: list[RouteFacts]) -> dict[str, Schema]:
     for schema in schemas.values():
         if "description" in schema:  # Python 3.13 dedents docstrings, and older versions do not.
             schema["description"] = inspect.cleandoc(schema["description"])
+    # In a generated TypeScript client, this name would hide the type of uploads and downloads.
+    schemas["ImageBlob"] = schemas.pop("Blob")
+    schemas = json.loads(json.dumps(schemas).replace('/schemas/Blob"', '/schemas/ImageBlob"'))
     return {name: _short(schemas[name]) for name in sorted(schemas)}
 
 
@@ -238,6 +242,16 @@ def openapi() -> dict[str, Any]:
     known, paths = structs(), {}
     for method, facts in documented():
         paths.setdefault(facts.path, {})[method.lower()] = _operation(method, facts, known)
+    # Many generators use only one media type of an operation, so the form gets the other method.
+    runs = paths["/v1/job/{job}/runs"]
+    runs["post"] = runs["put"] | {
+        "operationId": "post_job_by_job_runs",
+        "summary": "Start a run with input files, and optionally wait for its result",
+        "requestBody": {
+            "required": True,
+            "content": {"multipart/form-data": {"schema": _RUN_FORM}},
+        },
+    }
     shared = {f"read_{name}": _parameter(name, *field) for name, field in READ.items()} | {
         f"write_{name}": _parameter(name, *field) for name, field in WRITE.items()
     }
@@ -331,8 +345,6 @@ def _body(body: str, known: dict[str, type[msgspec.Struct]]) -> Schema:
     if body == "bytes":
         return {"required": True, "content": {"application/octet-stream": {}}}
     content = {JSON: {"schema": schema_of(body.rstrip("?"), known)}}
-    if body == "RunRequest?":
-        content["multipart/form-data"] = {"schema": _RUN_FORM}
     return {"required": not body.endswith("?"), "content": content}
 
 
