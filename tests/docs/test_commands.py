@@ -42,6 +42,7 @@ NOT_RUN = {
     "docs/how-to/ui.md": 1,
     "docs/how-to/volume-replicas.md": 2,
     "docs/reference/installation.md": 6,
+    "docs/reference/runs.md": 1,
 }
 
 CONCURRENCY = 3
