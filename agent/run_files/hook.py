@@ -11,7 +11,7 @@ from nomadpy.agent.run_files import directories
 from nomadpy.agent.run_files.printed import PrintedOutput
 from nomadpy.agent.run_files.store import RunFileStore
 from nomadpy.agent.task_env import group_of
-from nomadpy.models.allocations.allocation import is_batch
+from nomadpy.models.allocations.allocation import is_of_run
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.images import Blob
 from nomadpy.models.jobs.run_files import RunFile
@@ -30,7 +30,7 @@ class RunFilesHook(TaskHook):
     async def prepare(self, subject: HookedTask, state: HookState) -> Prepared:
         """See Hook."""
         alloc = subject.alloc
-        if alloc.job is None or not is_batch(alloc):
+        if alloc.job is None or not is_of_run(alloc):
             return Prepared()
         root = Path(subject.paths.alloc).parent
         try:
@@ -50,7 +50,7 @@ class RunFilesHook(TaskHook):
 
     async def restore(self, subject: HookedTask, state: HookState) -> Prepared:  # noqa: ARG002
         """See Hook."""
-        if not is_batch(subject.alloc):
+        if not is_of_run(subject.alloc):
             return Prepared()
         root = Path(subject.paths.alloc).parent
         return Prepared(

@@ -29,7 +29,7 @@ from nomadpy.models.allocations.allocation import (
     AllocNetworkStatus,
     TaskEvent,
     TaskState,
-    is_batch,
+    is_of_run,
 )
 from nomadpy.models.jobs.job import TaskGroup
 from nomadpy.models.jobs.task import Task
@@ -97,7 +97,7 @@ class AllocRunner:
         self._completed = ""
         # None until a batch allocation's result is stored.
         self._outcome: Outcome | None = Outcome()
-        if context.results is not None and is_batch(record.alloc):
+        if context.results is not None and is_of_run(record.alloc):
             self._outcome = context.results.saved(record)
         self.still_running: list[str] = []
         self.handover = Handover()

@@ -39,7 +39,7 @@ from nomadpy.agent.runner.context import RunnerContext
 from nomadpy.agent.runner.pause import TaskPause
 from nomadpy.agent.task_env import TaskEnvironment
 from nomadpy.agent.variable_access import explain_denial
-from nomadpy.models.allocations.allocation import Allocation, is_batch
+from nomadpy.models.allocations.allocation import Allocation, is_of_run
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.calls import Read
 from nomadpy.models.calls.images import RegistryLogin
@@ -313,7 +313,7 @@ class TaskSetup:
             name_server=prepared.name_server,
             raw_sockets=prepared.raw_sockets,
             hostname=prepared.network.hostname if prepared.network else "",
-            has_result=is_batch(alloc),
+            has_result=is_of_run(alloc),
             log_max_files=log_config.max_files if log_config else 10,
             log_max_file_mb=log_config.max_file_size_mb if log_config else 10,
             log_disabled=log_config.disabled if log_config else False,

@@ -59,7 +59,7 @@ def _row(run: Run) -> tuple[object, ...]:
 
 @command(
     "runs status [options] <run>",
-    "Show a run and its result. In place of a run ID, the `runs` commands accept the ID of a dispatched or plain batch job.",
+    "Show a run and its result. In place of a run's full ID, the `runs` commands accept the ID of a dispatched or plain batch job.",
     flags=(WAIT, OUTPUT, JSON),
     operands=(1, 1),
     examples=(f"nomadpy runs status -output out {_EXAMPLE_ID}",),

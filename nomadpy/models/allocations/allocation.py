@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.models.base import ZERO_TIME, Duration, Time, Wire, always
+from nomadpy.models.frameworks.framework import launched_by
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.resources import AllocatedResources, DNSConfig, Resources
 from nomadpy.models.jobs.run_files import AllocResult
@@ -152,9 +153,10 @@ class Allocation(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """Set only in a client's final update. It is stored separately, because reading an allocation must not reveal logs."""
 
 
-def is_batch(alloc: Allocation) -> bool:
-    """Whether the allocation runs to completion, and so has a result."""
-    return alloc.job is not None and alloc.job.type in ("batch", "sysbatch")
+def is_of_run(alloc: Allocation) -> bool:
+    """Whether the allocation belongs to a run, and so has a result. A framework's tasks do not."""
+    job = alloc.job
+    return job is not None and job.type in ("batch", "sysbatch") and not launched_by(job)
 
 
 def alloc_index(alloc: Allocation) -> int:

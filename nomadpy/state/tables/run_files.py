@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable
 
 from msgspec.structs import replace
 
-from nomadpy.models.allocations.allocation import Allocation, is_batch
+from nomadpy.models.allocations.allocation import Allocation, is_of_run
 from nomadpy.models.images import Blob
 from nomadpy.models.jobs.run_files import (
     MAX_BLOBS,
@@ -34,7 +34,7 @@ def result_of(reads: Reads, alloc_id: str) -> AllocResult:
 
 def report(tx: Transaction, alloc: Allocation, update: Allocation) -> None:
     """Record the result in the update that ends a batch allocation."""
-    if alloc.client_status in CLIENT_TERMINAL or not is_batch(alloc):
+    if alloc.client_status in CLIENT_TERMINAL or not is_of_run(alloc):
         return
     if tx.log_format() < RUN_FILES_FORMAT:
         return

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 from nomadpy.api_client.client import escaped
-from nomadpy.api_client.errors import ApiError, CliError, if_interrupted
+from nomadpy.api_client.errors import ApiError, CliError, LocalFileError, if_interrupted
 from nomadpy.api_client.routes.runs import find_run, submit_run
 from nomadpy.api_client.run_files.uploads import default_name, find_inputs
 from nomadpy.cli.commands.job.health import wait_for
@@ -107,10 +107,14 @@ def _start_run(call: Call, job_id: str, namespace: str | None) -> int:
     with RunScreen(call) as screen:
         if screen.waits and options.on("detach"):
             raise UsageError("-detach cannot be combined with -wait or -output")
-        with if_interrupted(
-            f"To try again without starting a second run, add: -idempotency-token {shlex.quote(key)}"
-        ):
-            run = screen.retry(submit)
+        advice = f"To try again without starting a second run, add: -idempotency-token {shlex.quote(key)}"
+        try:
+            with if_interrupted(advice):
+                run = screen.retry(submit)
+        except CliError as error:
+            if error.is_rejection or isinstance(error, LocalFileError | UsageError):
+                raise
+            raise CliError(f"{error}\n{advice}") from error
         if inputs:
             screen.finish("inputs", f"stored ({size(sum(file.size for file in inputs))})")
         screen.say(pairs([("Dispatched Job ID", run.run_job_id), ("Run ID", run.id)]) + "\n")
