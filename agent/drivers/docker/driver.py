@@ -66,7 +66,6 @@ from nomadpy.agent.drivers.docker.files.seeding import Seeder
 from nomadpy.agent.drivers.docker.health import Health, health_of, was_frozen
 from nomadpy.agent.drivers.docker.image.images import Images
 from nomadpy.agent.drivers.docker.image_mounts import add_image_binds, unpack_images
-from nomadpy.agent.drivers.docker.log_fidelity import LogFidelity
 from nomadpy.agent.drivers.docker.logs import LogFollower
 from nomadpy.agent.drivers.docker.named_containers import create_named, remove_named, remove_quietly
 from nomadpy.agent.drivers.docker.network import driver_network, port_map
@@ -81,6 +80,7 @@ from nomadpy.agent.drivers.session import Put, merge
 from nomadpy.agent.drivers.supervised import note_process, notes_of
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.agent.fingerprint.parts import parse_ids
+from nomadpy.agent.run_files.log_fidelity import LogFidelity
 from nomadpy.agent.run_files.printed import PrintedOutput
 from nomadpy.models.access.grant import GRANTS_ATTRIBUTE
 from nomadpy.models.allocations.attach import ATTACH_COMMAND, COPY_IN, COPY_OUT

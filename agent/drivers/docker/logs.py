@@ -22,9 +22,9 @@ from nomadpy.agent.drivers.docker.engine import (
     EngineUnreachableError,
     LogFrame,
 )
-from nomadpy.agent.drivers.docker.log_fidelity import LogFidelity
 from nomadpy.agent.drivers.supervisor import time_index
 from nomadpy.agent.drivers.supervisor.rotation import RotatingLog, indexes
+from nomadpy.agent.run_files.log_fidelity import LogFidelity
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 
