@@ -15,9 +15,7 @@ import contextlib
 import hashlib
 import os
 import re
-import shlex
 import statistics
-import sys
 import tempfile
 import time
 from collections.abc import Callable
@@ -68,17 +66,7 @@ def _speed(root: Path, rounds: int) -> None:
     with contextlib.closing(start_private(root / "docker")) as docker:
         os.environ["DOCKER_HOST"] = docker.endpoint
         make_image(docker, "box:1")
-        isolated_host.run(
-            [
-                f"{sys.prefix}/bin/nomadpy",
-                "cluster",
-                "init",
-                "-no-service",
-                f"-data-dir={root}/node",
-            ]
-        )
-        words = shlex.split((root / "node/config/admin.env").read_text(), comments=True)
-        os.environ.update(dict(word.split("=", 1) for word in words if "=" in word))
+        isolated_host.init_cluster(root / "node")
         with sdk.Client() as client:
             _register(
                 client,
