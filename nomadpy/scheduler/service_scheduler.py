@@ -18,7 +18,7 @@ from nomadpy.models.allocations.handover import has_started
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.frameworks.framework import launched_by
 from nomadpy.models.jobs.job import Job, TaskGroup, find_group
-from nomadpy.models.jobs.stack_meta import STACK_KEY
+from nomadpy.models.jobs.stack_meta import SEED_JOB_PREFIX, STACK_KEY
 from nomadpy.models.nodes.host_volume import index_of
 from nomadpy.models.nodes.node import ALL_POOL, Node
 from nomadpy.models.scheduling.evaluation import Evaluation
@@ -109,11 +109,16 @@ def schedule_groups(
             lane,
         ).run()
         keep_unreplaced(outcome.stops, wanted, outcome.placements, snapshot)
-        if outcome.failed and STACK_KEY in (job.meta or ()) and not job.dispatched:
+        if outcome.failed and _holds_up_stack(job):
             outcome.awaits_runs = awaits_only_runs(evaluation, outcome, snapshot, table, now_ns)
     return conclude(
         evaluation, snapshot, job, outcome, now_ns=now_ns, entropy=entropy, dry_run=dry_run
     )
+
+
+def _holds_up_stack(job: Job) -> bool:
+    is_member = STACK_KEY in (job.meta or ()) and not job.dispatched
+    return is_member or job.id.startswith(SEED_JOB_PREFIX)
 
 
 class _StayCheck:

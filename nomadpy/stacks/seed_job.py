@@ -10,7 +10,11 @@ from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.views import view
 from nomadpy.models.images import ARCHITECTURE_TARGET, DATA_DIRECTORY
 from nomadpy.models.jobs.health import JobHealth
+from nomadpy.models.jobs.stack_meta import SEED_JOB_PREFIX
 from nomadpy.models.nodes.host_volume import HostVolumeStub
+from nomadpy.models.scheduling.precedence import AWAITS_RUNS, PATIENCE_S
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.units import SECOND
 from nomadpy.stacks.requests import Row
 
 _BLOCKED_POLLS = 15
@@ -32,6 +36,7 @@ def run_to_completion(client: Client, job: Row, operation: str) -> str:
     query = {"namespace": job["Namespace"]}
     client.put("/v1/jobs", {"Job": job}, query, doing=operation)
     reader, index, blocked = RetryingReader(client, client.warn), 0, 0
+    patience_ns, has_waited = SystemClock.now_ns() + PATIENCE_S * SECOND, False
     while True:
         waiting = {**query, "index": index or None, "wait": "2s"}
         document, index = reader.get_indexed(
@@ -40,6 +45,11 @@ def run_to_completion(client: Client, job: Row, operation: str) -> str:
         health = view(JobHealth, document)
         if health.state == "succeeded":
             return ""
+        if health.reason == AWAITS_RUNS and SystemClock.now_ns() < patience_ns:
+            if not has_waited:
+                client.report(AWAITS_RUNS.capitalize())
+            has_waited = True
+            continue
         blocked += health.state == "blocked"
         if health.state in ("failed", "stopped") or blocked == _BLOCKED_POLLS:
             return health.reason or "its job was stopped"
@@ -54,7 +64,7 @@ def purge_job(client: Client, volume: HostVolumeStub | Row) -> None:
 
 
 def _job_id(volume: HostVolumeStub) -> str:
-    return f"seed-volume-{volume.id[:8]}"
+    return SEED_JOB_PREFIX + volume.id[:8]
 
 
 def _job(volume: HostVolumeStub, image: str) -> Row:

@@ -85,6 +85,32 @@ def test_only_a_named_service_starts_runs_through_the_task_api(site, tmp_path):
     app.cli("down")
 
 
+def test_seeding_a_volume_waits_for_a_run_on_a_full_node(site, tmp_path):
+    app = App(site, tmp_path / "full")
+    node = site.api.get(f"/v1/node/{site.api.get('/v1/nodes')[0]['ID']}")
+    total, reserved = (
+        node[key]["Memory"]["MemoryMB"] for key in ("NodeResources", "ReservedResources")
+    )
+    size = f"{total - reserved}m"
+    services = {
+        "work": service(mem_limit=size, mem_reservation=size) | {"x-nomadpy-dispatch": True}
+    }
+    app.define(services)
+    app.cli("up")
+    run = site.api.put("/v1/job/full-work/runs", {})
+    wait(lambda: site.api.get(f"/v1/run/{run['ID']}")["State"] == "running")
+    app.write("data/file", "seed")
+    app.define(services | {"web": service("./data:/data")})
+    with app.started("up") as process:
+        assert any("running batch work to finish" in line for line in process.stdout)
+        assert site.api.get("/v1/jobs", prefix="seed-volume-")
+        site.api.put(f"/v1/run/{run['ID']}/cancel", {})
+        print(process.stdout.read())
+        assert process.wait() == 0
+    assert app.sh("web", "cat /data/file") == "seed"
+    app.cli("down")
+
+
 def test_up_waits_for_a_run_to_free_capacity_and_goes_before_the_queue(site, tmp_path):
     app = App(site, tmp_path / "busy")
     node = site.api.get(f"/v1/node/{site.api.get('/v1/nodes')[0]['ID']}")

@@ -17,3 +17,7 @@ KEPT_IMAGES_ITEM = "images"
 def is_converted(meta: dict[str, str] | None) -> bool:
     """Return whether a job's metadata says that it came from another format, such as Compose."""
     return meta is not None and STACK_KEY in meta and JOB_FILE_KEY not in meta
+
+
+SEED_JOB_PREFIX = "seed-volume-"
+"""Starts the ID of a job that fills a stack's new volume. That job is not a member."""
