@@ -220,14 +220,33 @@ def test_a_moved_image_volume_is_not_detached_without_the_flag(app):
     assert len(app.volumes()) == 2
 
 
+def up_an_hour_later(app, **variables):
+    """Unused variables are kept for an hour."""
+    later = "from nomadpy.stacks import release_files as r; r._UNUSED_NS = 0; import runpy; runpy.run_module('nomadpy', run_name='__main__')"
+    app.run(sys.executable, "-c", later, "up", **variables)
+
+
+@pytest.mark.long
+def test_a_queued_run_keeps_the_secrets_of_its_release(app):
+    work = service(secrets=["key"], command="sh -c 'cat /run/secrets/key; sleep $$NOMAD_META_s'")
+    work["x-nomadpy-dispatch"] = {"parameters": {"s": "0"}, "max_running": 1}
+    app.define({"a": work}, secrets={"key": {"environment": "KEY"}})
+    app.cli("up", KEY="first")
+    api, route = app.site.api, f"/v1/job/{app.name}-a/runs"
+    blocker, queued = (api.put(route, {"Meta": {"s": seconds}}) for seconds in ("900", "0"))
+    for value in range(12):
+        up_an_hour_later(app, KEY=str(value))
+    api.put(f"/v1/run/{blocker['ID']}/cancel", {})
+    wait(lambda: api.get(f"/v1/run/{queued['ID']}")["Finished"])
+    assert app.cli("runs", "stdout", queued["ID"]) == "first"
+
+
 @pytest.mark.long
 def test_only_the_variables_of_retained_releases_are_kept(app):
     app.define({"a": service(secrets=["key"], scale=0)}, secrets={"key": {"environment": "KEY"}})
     for value in range(14):
         app.cli("up", KEY=str(value))
-    # Unused variables are kept for an hour.
-    later = "from nomadpy.stacks import release_files as r; r._UNUSED_NS = 0; import runpy; runpy.run_module('nomadpy', run_name='__main__')"
-    app.run(sys.executable, "-c", later, "up", KEY="13")
+    up_an_hour_later(app, KEY="13")
     stored = app.site.api.get("/v1/vars", prefix=f"nomad/jobs/{app.name}-a/a/")
     assert len(stored) == 10
     app.cli("stack", "rollback", app.name, "5")

@@ -15,6 +15,7 @@ from nomadpy.server.job_policies.evaluate import evaluate
 from nomadpy.server.job_policies.messages import Question, Variables
 from tests.support.server.acl_world import Operator, managed
 from tests.support.server.framework_world import subscribed
+from tests.support.server.run_world import submit, work
 from tests.support.server.server_world import job, running
 
 AT_MOST_TWO = "job.TaskGroups.all(g, g.Count <= 2)"
@@ -159,3 +160,15 @@ async def test_endless_policy_is_aborted_and_the_next_is_evaluated():
         assert "longer than 2s" in (await enforcement.evaluate(Question(endless, VARIABLES))).reason
         assert (await enforcement.evaluate(Question("job.ID == 'web'", VARIABLES))).passed
         owner.cancel()
+
+
+async def test_the_overrides_of_a_run_must_pass_the_policies():
+    async with managed() as admin:
+        await apply(admin, AT_MOST_TWO)
+        await admin.write(jobs.REGISTER, calls.JobWrite(job=work(RunPolicy={"MaxCount": 4})))
+        await admin.policy("write", 'namespace "default" { policy = "write" }')
+        token = (await admin.token("write"))["SecretID"]
+        with pytest.raises(InvalidRequestError, match='policy "small"'):
+            await submit(admin.world, token=token, count=3)
+        assert not admin.world.state.jobs_by_parent("default", "work")
+        assert (await submit(admin.world, token=token, count=2))["State"] == "queued"
