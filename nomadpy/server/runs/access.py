@@ -68,5 +68,7 @@ def find_run(
             raise refusal(needs, row.run.namespace)
     is_per_job = isinstance(rights, WorkloadRights) or rights.allows("runs:some")
     if is_per_job or granted(needs, rights, namespace):
-        raise NotFoundError("run not found; its result may have expired or been deleted")
+        raise NotFoundError(
+            "run not found; the ID must be complete, and a result may have expired or been deleted"
+        )
     raise refusal(needs, namespace)
