@@ -19,7 +19,7 @@ from nomadpy.agent.orphans.sweep import OrphanSweep
 from nomadpy.models.allocations.handover import UNPLACED_RETENTION_NS
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
-from nomadpy.runtime.clock_jumps import steady_s
+from nomadpy.runtime.event_loop.clock_jumps import steady_s
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.units import SECOND
 

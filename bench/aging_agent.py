@@ -15,8 +15,9 @@ from nomadpy.agent.task_logs import store
 from nomadpy.config.model import Config
 from nomadpy.daemon import main
 from nomadpy.daemon.process import Node
-from nomadpy.runtime import clock_jumps, gc_tuning
+from nomadpy.runtime import gc_tuning
 from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.event_loop import clock_jumps
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.previews import expiry
 

@@ -36,7 +36,6 @@ from nomadpy.rpc.methods import allocs
 from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.clock import Clock
-from nomadpy.runtime.clock_jumps import is_future, sleep_unless_jump
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import (
     DefiniteError,
@@ -48,6 +47,7 @@ from nomadpy.runtime.errors import (
     UnreachableError,
     UnsupportedError,
 )
+from nomadpy.runtime.event_loop.clock_jumps import is_future, sleep_unless_jump
 from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)

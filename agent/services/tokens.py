@@ -20,9 +20,9 @@ from nomadpy.models.jobs.task_blocks import WorkloadIdentity
 from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.clock import Clock
-from nomadpy.runtime.clock_jumps import is_future, sleep_unless_jump
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop.clock_jumps import is_future, sleep_unless_jump
 from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)

@@ -19,7 +19,7 @@ from nomadpy.config.task_logs import Retention
 from nomadpy.models.calls.job_logs import LogPosition
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
-from nomadpy.runtime.clock_jumps import is_future, steady_s
+from nomadpy.runtime.event_loop.clock_jumps import is_future, steady_s
 from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)

@@ -22,8 +22,8 @@ from nomadpy.agent.volumes.host_volume_plugins import MKDIR
 from nomadpy.models.nodes.volume_backup import COPY_ATTRIBUTE, VolumeCopy
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock, SystemClock
-from nomadpy.runtime.clock_jumps import has_expired
 from nomadpy.runtime.descriptors import open_fd
+from nomadpy.runtime.event_loop.clock_jumps import has_expired
 from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)

@@ -22,8 +22,8 @@ from typing import IO, Any, NamedTuple
 
 from nomadpy.config.blocks import AwsStorage
 from nomadpy.pki.pem import plain_path
-from nomadpy.runtime.clock_jumps import is_future
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop.clock_jumps import is_future
 
 CONNECT_TIMEOUT_S = 10.0
 READ_TIMEOUT_S = 60.0

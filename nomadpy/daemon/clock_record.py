@@ -7,9 +7,10 @@ from pathlib import Path
 
 import msgspec
 
-from nomadpy.runtime import clock_jumps, logs
+from nomadpy.runtime import logs
 from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.event_loop import clock_jumps
 
 log = logs.get(__name__)
 

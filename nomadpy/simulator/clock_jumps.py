@@ -12,8 +12,8 @@ from nomadpy.models.gotime import from_ns
 from nomadpy.models.jobs.preview import EXPIRES, MARKER_PREFIX, preview_name
 from nomadpy.rpc.method import Method, Q, R
 from nomadpy.rpc.methods import jobs, variables
-from nomadpy.runtime.clock_jumps import is_future, steady_s
 from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.event_loop.clock_jumps import is_future, steady_s
 from nomadpy.runtime.units import SECOND
 from nomadpy.simulator import loop as virtual
 from nomadpy.simulator.cluster import SimCluster

@@ -77,7 +77,7 @@ async def work_for_a_week(world, week):
 
 async def test_deploys_previews_and_batch_runs_leave_nothing_behind(census, monkeypatch):
     # The jumps stand for time that has really passed.
-    monkeypatch.setattr("nomadpy.runtime.clock_jumps.TRUSTED_AFTER_S", 0)
+    monkeypatch.setattr("nomadpy.runtime.event_loop.clock_jumps.TRUSTED_AFTER_S", 0)
     cluster = SimCluster(1, servers=1, clients=1, make_client=RealClient)
     settings = {"gc_interval_s": 5.0, "event_buffer_size": 10, "state_check_interval_s": 0}
     cluster.servers = [WorldServer(cluster, 0, settings)]

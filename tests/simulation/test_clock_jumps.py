@@ -23,7 +23,7 @@ def test_the_cluster_recovers_once_its_clocks_are_right(seed):
     ("target", "broken", "violation"),
     [
         ("server.leader.clock_watch.RULES", {}, "the schedule has stopped"),
-        ("runtime.clock_jumps.TRUSTED_AFTER_S", 0, "a preview was deleted"),
+        ("runtime.event_loop.clock_jumps.TRUSTED_AFTER_S", 0, "a preview was deleted"),
     ],
 )
 def test_a_build_without_a_repair_fails(monkeypatch, target, broken, violation):

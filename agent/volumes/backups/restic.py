@@ -39,7 +39,7 @@ from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.models.nodes.volume_backup import VolumeBackup
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import SystemClock
-from nomadpy.runtime.clock_jumps import is_future
+from nomadpy.runtime.event_loop.clock_jumps import is_future
 from nomadpy.runtime.units import SECOND
 
 if TYPE_CHECKING:

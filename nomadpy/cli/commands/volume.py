@@ -8,9 +8,9 @@ from typing import Any
 
 from nomadpy.api_client.client import Client, Query
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.monitoring.volume_conflicts import conflicts_of
 from nomadpy.api_client.monitoring.volume_operations import read_volume
 from nomadpy.api_client.views import view
-from nomadpy.api_client.volume_conflicts import conflicts_of
 from nomadpy.api_client.volume_replicas import replication_status
 from nomadpy.api_client.volumes import wait_until_offered
 from nomadpy.cli.commands import csi_volume

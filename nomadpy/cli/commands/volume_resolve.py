@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import shlex
 
-from nomadpy.api_client import volume_conflicts
+from nomadpy.api_client.errors import if_interrupted
+from nomadpy.api_client.monitoring import volume_conflicts
 from nomadpy.api_client.views import view
 from nomadpy.cli.commands.volume import find_volume
 from nomadpy.cli.commands.volume_recovery import YES, confirm_loss
@@ -57,16 +58,27 @@ def resolve(call: Call) -> int:
     conflicts = volume_conflicts.conflicts_of(call.client, volume)
     if not conflicts:
         say(f'Volume "{volume.name}" has no conflict.')
+        if keep:
+            say(
+                "Nothing was changed. `nomadpy volume copy list` shows what an earlier choice set aside."
+            )
         return 0
     for row in conflicts:
         say(f'Volume "{row.name}" {row.conflict.describe()}.')
     sources = {row.conflict.newer.kind if row.conflict.newer else "directory" for row in conflicts}
     source = next(name for name in ("directory", "replica", "backup") if name in sources)
     if keep not in _CHOICES[source]:
+        if keep:
+            say(
+                f"-keep {keep} is not possible here, because no replica or backup has those writes."
+            )
         _show_choices(volume, source)
         return 2
     confirm_loss(call, f"{_CHOICES[source][keep]}?", [])
-    volume_conflicts.resolve(call.client, volume, keep)
+    with if_interrupted(
+        "The servers finish a switch that has started. See `nomadpy volume status`."
+    ):
+        volume_conflicts.resolve(call.client, volume, keep)
     say(f"Kept the {keep} data. Tasks can start on it.")
     if source == "replica":
         say("To find the other copy, run `nomadpy volume copy list`.")

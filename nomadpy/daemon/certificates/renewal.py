@@ -28,8 +28,8 @@ from nomadpy.rpc.methods import joining
 from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.clock import Clock
-from nomadpy.runtime.clock_jumps import sleep_unless_jump
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop.clock_jumps import sleep_unless_jump
 from nomadpy.runtime.units import CLOCK_TOLERANCE, SECOND
 
 log = logs.get(__name__)

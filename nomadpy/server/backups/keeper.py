@@ -17,9 +17,9 @@ from nomadpy.models.cluster.backup_calls import TaskResult
 from nomadpy.models.cluster.backups import BackupItem, ClusterBackupPolicy
 from nomadpy.models.images import ImageKey
 from nomadpy.runtime import logs
-from nomadpy.runtime.clock_jumps import is_future
 from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop.clock_jumps import is_future
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.backups import restore_tests

@@ -32,8 +32,9 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import CLIENT_TERMINAL, DESIRED_TERMINAL, EVAL_TERMINAL
-from nomadpy.runtime import clock_jumps, logs
+from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop import clock_jumps
 from nomadpy.runtime.event_loop.task_pacing import in_steps
 from nomadpy.server.allocations.unreplaced import abandon_unreplaced
 from nomadpy.server.core import Core

@@ -14,8 +14,8 @@ from nomadpy.models.images import ImageKey
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import images
 from nomadpy.runtime import logs
-from nomadpy.runtime.clock_jumps import steady_s
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop.clock_jumps import steady_s
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.core import Core

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from nomadpy.fsm.commands import ClockRewind, ClusterSettingsWrite
 from nomadpy.fsm.formats import format_of
 from nomadpy.runtime import logs
-from nomadpy.runtime.clock_jumps import is_future, sleep_unless_jump, wall_offset_ns
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop.clock_jumps import is_future, sleep_unless_jump, wall_offset_ns
 from nomadpy.runtime.event_loop.task_pacing import in_steps
 from nomadpy.runtime.units import CLOCK_TOLERANCE
 from nomadpy.server.backups.policy import policy_of, policy_row

@@ -16,8 +16,8 @@ from nomadpy.models.cluster.cluster_status import UpgradeStatus
 from nomadpy.models.gotime import from_ns
 from nomadpy.raft.config import PeerSpec
 from nomadpy.runtime import logs
-from nomadpy.runtime.clock_jumps import has_expired, is_future
 from nomadpy.runtime.errors import ConflictError, NomadError
+from nomadpy.runtime.event_loop.clock_jumps import has_expired, is_future
 from nomadpy.runtime.event_loop.ticks import next_tick
 from nomadpy.server.core import Core
 from nomadpy.server.peers.members import Members

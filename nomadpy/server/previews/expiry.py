@@ -15,8 +15,8 @@ from nomadpy.models.jobs.preview import EXPIRES, MARKER_PREFIX, is_preview
 from nomadpy.pki.roles import Identity
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.runtime import logs
-from nomadpy.runtime.clock_jumps import has_expired
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NomadError
+from nomadpy.runtime.event_loop.clock_jumps import has_expired
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.endpoint_base import Services
 from nomadpy.server.host_volumes.endpoints import HostVolumes
