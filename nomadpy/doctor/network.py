@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from nomadpy.config.addresses import Service, is_loopback, join_host_port, split_host_port
 from nomadpy.config.interfaces import HostNetwork, is_host_local
 from nomadpy.config.model import Config
+from nomadpy.daemon.identity.machine import quarantine_notice
 from nomadpy.doctor.findings import Finding
 from nomadpy.runtime.data_dir_lock import is_locked
 from nomadpy.runtime.errors import ConfigError
@@ -41,6 +42,8 @@ def check_address(host: HostNetwork) -> Finding:
 
 def check_ports(host: HostNetwork) -> Finding:
     """Check that the agent can listen on its addresses, unless it is already running."""
+    if notice := quarantine_notice(host.config):
+        return Finding("ports", "fail", *notice)
     try:
         if is_locked(host.config.data_dir):
             return Finding("ports", "ok", "The agent is running")

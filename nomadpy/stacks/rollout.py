@@ -21,6 +21,7 @@ from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import View, view, views
 from nomadpy.importers.jobs.stack import JobText
 from nomadpy.models.allocations.allocation import AllocationListStub, TaskState
+from nomadpy.models.allocations.task_failure import awaits_volume_choice
 from nomadpy.models.jobs.health import DEGRADED, DEPLOYING, FAILED, FAILING, HEALTHY, JobHealth
 from nomadpy.models.jobs.job import Job, JobListStub
 from nomadpy.models.replies import JobRegisterResponse
@@ -39,6 +40,8 @@ SETTLE_S = 3
 """How long a new task without a deployment is watched, so that one that crashes on startup is reported."""
 _MAX_QUERIED = 5
 _MAX_RESTARTS = 5
+_VOLUME_CHOICE_S = 10
+"""How long a task gets to notice that its volume's conflict has just been resolved."""
 _REPORT_TIMEOUT_S = 30
 """How long the servers get to learn about an exit that the task's node already knows about."""
 
@@ -218,6 +221,7 @@ def _started(rollout: Rollout, job: JobText, response: JobRegisterResponse, *, t
     """Wait for a job without a new deployment to start or, with `to_end`, to finish."""
     unfinished = ("pending", "running") if to_end else ("pending",)
     client, settled_ns, restart_counts = rollout.client, 0, set[int]()
+    began_ns = SystemClock.now_ns()
     for rows in rollout.watch(AllocationListStub, job, "allocations"):
         current = [
             alloc for alloc in rows if alloc.desired_status == "run" and not alloc.next_allocation
@@ -234,6 +238,9 @@ def _started(rollout: Rollout, job: JobText, response: JobRegisterResponse, *, t
             client.warn(
                 one_line(f'Job "{job.id}" has failed or is unhealthy. For details, run: {hint}')
             )
+            return 1
+        is_held = any(awaits_volume_choice(task) for a in current for task in _tasks(a).values())
+        if is_held and SystemClock.now_ns() > began_ns + _VOLUME_CHOICE_S * 10**9:
             return 1
         if any(alloc.client_status in unfinished for alloc in current):
             settled_ns = 0

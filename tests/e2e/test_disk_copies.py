@@ -79,6 +79,13 @@ def wait_until_held(host):
     )
 
 
+def redeploy(host, directory):
+    """Run `up` with the unchanged job, and return the output of its failure."""
+    file = directory / "db.nomad.json"
+    file.write_text(host.cli("job", "inspect", "db"))
+    return host.cli("up", "-f", file, status=1)
+
+
 def roll_back_past(host, *copy_command):
     """Take a snapshot, copy a newer row with the command, and return to the snapshot."""
     snapshot = host.data_dir.with_name("snapshot")
@@ -105,7 +112,7 @@ def roll_back_past(host, *copy_command):
     ],
 )
 def test_either_choice_after_a_rollback_keeps_the_other_data(
-    add_host, rolled_back, keep, used, set_aside
+    add_host, tmp_path, rolled_back, keep, used, set_aside
 ):
     server = add_host("server")
     client = add_host("client")
@@ -115,6 +122,7 @@ def test_either_choice_after_a_rollback_keeps_the_other_data(
     run_database(host)
     roll_back_past(host, "volume", "replica", "enable", "data")
     assert alert(host, "volume-outdated")["Cause"].count(" UTC") == 2
+    assert "volume resolve" in redeploy(host, tmp_path)
     assert "-yes" in host.cli("volume", "resolve", "-keep", keep, "data", status=1)
 
     print(host.cli("volume", "resolve", "-keep", keep, "-yes", "data"))
@@ -151,10 +159,14 @@ def test_a_replaced_directory_is_used_only_after_a_decision(add_host):
     copy_tree(original, path)
     host.restart(host.software)
     assert "original directory" in alert(host, "volume-outdated")["Cause"]
-    host.cli("volume", "resolve", "-keep", "newer", "-yes", "data", status=2)
+    assert host.api.get("/v1/job/db/health")["State"] != "healthy"
+    wait(lambda: "original directory" in host.api.get("/v1/job/db/health")["Reason"], "the reason")
+    output = host.cli("volume", "resolve", "-keep", "newer", "-yes", "data", status=2)
+    assert "not possible" in output
     assert starts(host) == ["old"]
     host.cli("volume", "resolve", "-keep", "current", "-yes", "data")
     wait(lambda: starts(host) == ["old", "old"], "the task to restart on the copy")
+    wait(lambda: host.api.get("/v1/job/db/health")["State"] == "healthy", "the job to recover")
 
 
 @pytest.mark.parametrize("first", ["original", "copy"])
@@ -175,6 +187,11 @@ def test_of_two_only_servers_the_one_that_started_later_is_quarantined(add_host,
     wait(lambda: "this copy runs nothing" in later.log(), "the quarantine")
     cause = alert(earlier, "host-cloned")["Cause"]
     assert cause.index(later.address) < cause.index(earlier.address)
+    assert "quarantined" in later.run("doctor", "-config", later.config_dir, status=1)
+    token = earlier.api.put("/v1/cluster/join-token", {"Role": "server"})["Token"]
+    assert "quarantined" in later.run(
+        "cluster", "join", "-no-service", "-data-dir", later.data_dir, token, status=1
+    )
 
     earlier.stop()
     later.stop()

@@ -29,8 +29,10 @@ from nomadpy.models.calls.volume_backups import (
     VolumeTaskReply,
 )
 from nomadpy.models.nodes.volume_backup import MAX_MANUAL, RESTIC_ATTRIBUTE, VolumeBackup
+from nomadpy.models.nodes.volume_conflict import StoredCopy
 from nomadpy.rpc.methods import client
 from nomadpy.runtime import logs
+from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import NomadError, NotFoundError
 from nomadpy.runtime.fair_slots import FairSlots
 
@@ -260,8 +262,11 @@ class BackupTasks:
             raise BackupError(f"the volume has {MAX_MANUAL} manual backups; delete one first")
         inconsistent = ""
         async with contextlib.AsyncExitStack() as stack:
+            copies: list[StoredCopy] = []
             if self._guard is not None:
-                await stack.enter_async_context(self._guard.copying(record, backups=stored))
+                copies = await stack.enter_async_context(
+                    self._guard.copying(record, backups=stored)
+                )
             if request.unused:
                 backup_id = await repository.back_up(
                     str(path), record.id, request.reason, consistent=True
@@ -270,6 +275,8 @@ class BackupTasks:
                 backup_id, inconsistent = await capture.back_up(
                     repository, record.id, request.reason, request.set_id
                 )
+            # The mark then covers this backup by its ID, even if the clock jumped while it was taken.
+            copies.append(StoredCopy(kind="backup", id=backup_id, time=SystemClock.now_ns()))
         if inconsistent:
             log.warning(
                 "backup is not a point-in-time copy", volume_id=record.id, cause=inconsistent

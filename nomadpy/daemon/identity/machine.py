@@ -81,6 +81,17 @@ class IdentityFiles:
         ensure_file(self.quarantine_file, f"{holder}\n".encode(), 0o600)
 
 
+def quarantine_notice(config: Config) -> tuple[str, str] | None:
+    """Return why this host runs nothing and what to do about it, if it is quarantined."""
+    if not (holder := IdentityFiles(config).holder()):
+        return None
+    return (
+        f"This host is quarantined, because it is a copy of the one at {holder.partition('/')[0]}",
+        "To make it a new host, run `nomadpy cluster add -node NEW_NAME root@ADDRESS` on your laptop. "
+        "Or stop its agent, move its data and configuration directories aside, and run `nomadpy cluster join`.",
+    )
+
+
 def _text(path: Path) -> str:
     try:
         return path.read_text().strip()

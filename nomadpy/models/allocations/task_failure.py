@@ -75,6 +75,13 @@ def last_failure(state: TaskState) -> Failure | None:
     return None
 
 
+def awaits_volume_choice(state: TaskState) -> bool:
+    """Whether a task cannot start until a person has resolved a volume's conflict."""
+    if state.state != "pending" or not state.events:
+        return False
+    return VOLUME_CONFLICT_DETAIL in (state.events[-1].details or {})
+
+
 def missing_input(state: TaskState) -> Failure | None:
     """Return what a pending task is waiting for."""
     if state.state != "pending" or not state.events:

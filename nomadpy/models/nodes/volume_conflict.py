@@ -39,6 +39,8 @@ class VolumeConflict(Wire, frozen=True, kw_only=True):
     def describe(self) -> str:
         """Complete the sentence "The volume ..."."""
         changed = f"its files last changed at {_moment(self.change_time)}"
+        if not self.change_time:
+            changed = "the age of its files is unknown"
         if self.newer is None:
             return f"is not the directory that its tasks wrote to: {changed}, and later writes are in the original directory"
         return f"went back in time: {changed}, but its {self.newer.kind} is from {_moment(self.newer.time)}"
@@ -79,6 +81,16 @@ class AcceptRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
 
     node_id: str
     volume_id: str
+
+
+def conflicted_ids(node: Node | None) -> list[str]:
+    """Return the IDs of the volumes that a node reports a conflict for."""
+    prefix, suffix = CONFLICT_ATTRIBUTE.split("{}")
+    return sorted(
+        name.removeprefix(prefix).removesuffix(suffix)
+        for name in (node.attributes if node else None) or ()
+        if name.endswith(suffix) and name.startswith(prefix)
+    )
 
 
 def conflict_of(node: Node | None, volume_id: str) -> VolumeConflict | None:

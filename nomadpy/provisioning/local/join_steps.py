@@ -16,6 +16,7 @@ from nomadpy.agent.servers.home_cluster import stored_cluster_id
 from nomadpy.api_client.errors import CliError
 from nomadpy.config.cluster_defaults import INHERITED
 from nomadpy.daemon.certificates import trust_file
+from nomadpy.daemon.identity.machine import quarantine_notice
 from nomadpy.models.cluster.joining import INTRO_TOKEN_FILE
 from nomadpy.pki.join_token import JoinText
 from nomadpy.pki.requests import signing_request
@@ -54,6 +55,8 @@ def join_cluster(
 ) -> None:
     """Join the token's cluster. now: Unix time in seconds. adds_server: a client of this cluster becomes a server too."""
     known = member(machine)
+    if known and known.config and (notice := quarantine_notice(known.config)):
+        raise CliError(".\n".join(notice))
     trusted = known is not None and _trusts(known.ca_file, join_token)
     promoted = known if known and trusted and adds_server and not known.machine.server else None
     if (

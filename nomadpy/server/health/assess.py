@@ -28,6 +28,7 @@ from nomadpy.server.deployments.waits import stranded_volume, waits_for
 from nomadpy.server.health import lost_disks
 from nomadpy.server.health.allocations import Inspector
 from nomadpy.server.health.groups import GroupHealth, Placement, assess_group
+from nomadpy.server.health.outdated_volumes import outdated_volume
 from nomadpy.server.ingress.admission import middleware_warnings
 from nomadpy.state import schema
 from nomadpy.state.engine.ordered import Span
@@ -150,6 +151,8 @@ def _assess_job(snapshot: Snapshot, job: Job, now_ns: int) -> Assessment:
     groups = _groups(snapshot, job, allocs, open_evals, inspector)
     state, cause = _verdict(snapshot, job, groups, allocs, open_evals)
     state, cause = inspector.with_tagged_services(state, cause)
+    if state == states.HEALTHY and (conflict := outdated_volume(snapshot, job, allocs)):
+        state, cause = states.DEGRADED, conflict
     if state == states.HEALTHY and (
         problem := _middleware_problem(snapshot, job) or _certificate_problem(snapshot, job)
     ):

@@ -11,6 +11,7 @@ from nomadpy.models.network.middleware import VARIABLES as INGRESS_VARIABLES
 from nomadpy.runtime import logs
 from nomadpy.server.core import Core
 from nomadpy.server.health.assess import Assessment, assess, record_of, size_of
+from nomadpy.server.health.outdated_volumes import changes_conflicts
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import Change, ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
@@ -55,7 +56,9 @@ def affected_jobs(changes: ChangeSet, snapshot: Snapshot) -> Iterator[JobKey]:
             for routed in (*snapshot.proxied_jobs(), *snapshot.tagged_jobs()):
                 if routed.namespace == row.namespace:
                     parents.setdefault((routed.namespace, routed.id), "")
-        elif change.table == schema.NODES.name and has_flipped(change):
+        elif change.table == schema.NODES.name and (
+            has_flipped(change) or changes_conflicts(change)
+        ):
             for alloc in snapshot.allocs_by_node(change.key):
                 parents.setdefault((alloc.namespace, alloc.job_id), "")
     for key, parent_id in parents.items():
