@@ -44,19 +44,19 @@ class RotatedLogs:
             has_file = await asyncio.to_thread(reader.seek, origin, offset)
             if not has_file and not follow:
                 raise NotFoundError(f'log entry for task "{task}" and log type "{kind}" not found')
-            idle_s = 0.0
+            idle_polls = 0
             while True:
                 frame = await asyncio.to_thread(reader.step)
                 if frame is not None:
-                    idle_s = 0.0
+                    idle_polls = 0
                     yield frame
                     continue
                 if not follow:
                     return
                 await asyncio.sleep(POLL_S)
-                idle_s += POLL_S
-                if idle_s >= HEARTBEAT_S:
-                    idle_s = 0.0
+                idle_polls += 1
+                if idle_polls * POLL_S >= HEARTBEAT_S:
+                    idle_polls = 0
                     yield StreamFrame()
         finally:
             reader.close()

@@ -21,6 +21,7 @@ EXTRA_ARGUMENTS = {
     "stack cp": ("shop", "a:b", "c"),
     "stack scale": ("shop", "a=1"),
     "cluster address": ("-advertise=192.0.2.1",),
+    "cluster move-data": ("a", "/mnt/disk"),
     "cluster set": ("a=b",),
     "cluster revoke": ("-serial=ab",),
     "acl auth-method create": ("-name=a", *METHOD),
@@ -54,6 +55,7 @@ EXTRA_ARGUMENTS = {
     "var set": ("a", "b=c"),
 }
 NO_OPERAND = {
+    "cluster move-data",
     "env set",
     "rollback",
     "scale",
