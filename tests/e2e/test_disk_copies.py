@@ -1,5 +1,6 @@
 """Real agents whose data directories are cloned, rolled back and replaced. tests/drill/test_default_disks.py uses whole hosts."""
 
+import json
 import os
 import shutil
 import subprocess
@@ -42,7 +43,9 @@ def run_database(host):
     database = group(
         task, Volumes={"data": {"Type": "host", "Source": "data"}}, RestartPolicy=restarts
     )
-    host.api.put("/v1/jobs", {"Job": job("db", database)})
+    database["Update"] = {"MinHealthyTime": 10**9}
+    host.data_dir.with_name("db.nomad.json").write_text(json.dumps({"Job": job("db", database)}))
+    up(host)
     wait(lambda: starts(host) == ["old"], "the first start")
 
 
@@ -79,11 +82,8 @@ def wait_until_held(host):
     )
 
 
-def redeploy(host, directory):
-    """Run `up` with the unchanged job, and return the output of its failure."""
-    file = directory / "db.nomad.json"
-    file.write_text(host.cli("job", "inspect", "db"))
-    return host.cli("up", "-f", file, status=1)
+def up(host, status=0):
+    return host.cli("up", "-f", host.data_dir.with_name("db.nomad.json"), status=status)
 
 
 def roll_back_past(host, *copy_command):
@@ -112,7 +112,7 @@ def roll_back_past(host, *copy_command):
     ],
 )
 def test_either_choice_after_a_rollback_keeps_the_other_data(
-    add_host, tmp_path, rolled_back, keep, used, set_aside
+    add_host, rolled_back, keep, used, set_aside
 ):
     server = add_host("server")
     client = add_host("client")
@@ -122,7 +122,7 @@ def test_either_choice_after_a_rollback_keeps_the_other_data(
     run_database(host)
     roll_back_past(host, "volume", "replica", "enable", "data")
     assert alert(host, "volume-outdated")["Cause"].count(" UTC") == 2
-    assert "volume resolve" in redeploy(host, tmp_path)
+    assert "volume resolve" in up(host, status=1)
     assert "-yes" in host.cli("volume", "resolve", "-keep", keep, "data", status=1)
 
     print(host.cli("volume", "resolve", "-keep", keep, "-yes", "data"))

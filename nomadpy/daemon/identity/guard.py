@@ -8,6 +8,7 @@ import signal
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
+from nomadpy.config.addresses import join_host_port, split_host_port
 from nomadpy.config.interfaces import host_network
 from nomadpy.config.model import Config
 from nomadpy.daemon.certificates.agent_tls import AgentTls
@@ -128,7 +129,12 @@ class IdentityGuard:
             return await claimant.while_running(self._servers(), leading_for_s)
 
     def _servers(self) -> list[str]:
-        return [*self._former_servers, *(self._record.servers if self._record else ())]
+        servers = [*self._former_servers, *(self._record.servers if self._record else ())]
+        if self._holder and self._config.server.enabled:
+            # An only server knows no other address. The holder has the same configuration, and so the same port.
+            _, port = split_host_port(host_network(self._config).advertise("rpc"))
+            servers.append(join_host_port(Machine.parse(self._holder).host, port))
+        return servers
 
     async def _save(self, record: MachineRecord) -> None:
         if record != self._record:

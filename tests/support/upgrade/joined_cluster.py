@@ -54,7 +54,7 @@ class VersionedHost:
         launch["env"] |= variables
         done = subprocess.run(**launch, capture_output=True, text=True, timeout=300)
         assert done.returncode == status, done.stdout + done.stderr
-        return done.stderr if status else done.stdout
+        return done.stdout + done.stderr if status else done.stdout
 
     def set_up(self, *words, **variables) -> None:
         """Run `cluster init` or `cluster join`."""
