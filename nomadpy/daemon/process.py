@@ -23,6 +23,7 @@ from nomadpy.api.context import ApiConfig
 from nomadpy.api.listener.server import ApiServer
 from nomadpy.api.listener.task_sockets import TaskSockets, admit_task
 from nomadpy.config.addresses import Service
+from nomadpy.config.identity.machine import this_machine
 from nomadpy.config.integrations.consul import consul_of
 from nomadpy.config.interfaces import host_network, require_ipv6_for
 from nomadpy.config.keyring import keyring_settings
@@ -48,7 +49,6 @@ from nomadpy.daemon.gauges.collect import (
 from nomadpy.daemon.gauges.jobs import JobSummaryGauges
 from nomadpy.daemon.gauges.proxy import ProxyGauges
 from nomadpy.daemon.gauges.tasks import TaskGauges
-from nomadpy.daemon.identity.machine import this_machine
 from nomadpy.daemon.leader_contact import track_leader_contact
 from nomadpy.daemon.local_node import LocalNode
 from nomadpy.daemon.port_reports import PortReports

@@ -7,9 +7,9 @@ import socket
 from concurrent.futures import ThreadPoolExecutor
 
 from nomadpy.config.addresses import Service, is_loopback, join_host_port, split_host_port
+from nomadpy.config.identity.machine import quarantine_notice
 from nomadpy.config.interfaces import HostNetwork, is_host_local
 from nomadpy.config.model import Config
-from nomadpy.daemon.identity.machine import quarantine_notice
 from nomadpy.doctor.findings import Finding
 from nomadpy.runtime.data_dir_lock import is_locked
 from nomadpy.runtime.errors import ConfigError

@@ -9,11 +9,11 @@ from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
 from nomadpy.config.addresses import join_host_port, split_host_port
+from nomadpy.config.identity.machine import IdentityFiles, MachineRecord, this_machine
 from nomadpy.config.interfaces import host_network
 from nomadpy.config.model import Config
 from nomadpy.daemon.certificates.agent_tls import AgentTls
 from nomadpy.daemon.identity.claimant import REPEAT_S, Claimant
-from nomadpy.daemon.identity.machine import IdentityFiles, MachineRecord, this_machine
 from nomadpy.daemon.process import Node
 from nomadpy.daemon.settings import SERVER_ID_FILE
 from nomadpy.models.cluster.joining import REJECTED

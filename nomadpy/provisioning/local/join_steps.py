@@ -15,8 +15,8 @@ from cryptography.hazmat.primitives import hashes
 from nomadpy.agent.servers.home_cluster import stored_cluster_id
 from nomadpy.api_client.errors import CliError
 from nomadpy.config.cluster_defaults import INHERITED
+from nomadpy.config.identity.machine import quarantine_notice
 from nomadpy.daemon.certificates import trust_file
-from nomadpy.daemon.identity.machine import quarantine_notice
 from nomadpy.models.cluster.joining import INTRO_TOKEN_FILE
 from nomadpy.pki.join_token import JoinText
 from nomadpy.pki.requests import signing_request

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from nomadpy.agent.task_env import alloc_index
-from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.allocation import Allocation, alloc_index
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.nodes.host_volume import source_of
 from nomadpy.models.nodes.volume_conflict import conflict_of, conflicted_ids
@@ -20,7 +19,7 @@ def outdated_volume(snapshot: Snapshot, job: Job, allocs: Sequence[Allocation]) 
     for alloc in allocs:
         if alloc.task_group not in requests or alloc.client_status != "running":
             continue
-        index = alloc_index(alloc.name)
+        index = alloc_index(alloc)
         names = {source_of(request, index) for request in requests[alloc.task_group].values()}
         node = snapshot.node(alloc.node_id)
         for volume_id in conflicted_ids(node):

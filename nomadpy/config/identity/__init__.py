@@ -1,0 +1,1 @@
+"""What ties a configured host to the machine that it runs on."""
