@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
+from nomadpy.models.allocations.outcome import Cause
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.nodes.host_volume import source_of
 from nomadpy.models.nodes.volume_conflict import conflict_of, conflicted_ids
-from nomadpy.server.health.allocations import Cause
 from nomadpy.state.engine.changes import Change
 from nomadpy.state.engine.snapshot import Snapshot
 
