@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest import mock
 
 import msgspec
 import pytest
@@ -33,6 +34,7 @@ from nomadpy.models.nodes.node import NodeReservedResources as Reserved
 from nomadpy.scheduler.capacity.plan_fit import plan_fits_node
 from nomadpy.scheduler.decision import Decision
 from nomadpy.scheduler.reconcile.descriptions import UPDATING
+from nomadpy.scheduler.waiting_work import kept_rooms
 from tests.support.scheduler.reference import Reference
 from tests.support.scheduler.scheduling_world import (
     SECOND,
@@ -476,12 +478,23 @@ def test_volume_placements_match_the_reference(
 
 
 def decide(world: World, job: Job) -> Decision:
-    decision = world.decide(world.evaluation(job))
+    """The reference has no queue. tests/server/evaluations/test_backlog.py covers the capacity kept for waiting jobs."""
+    with mock.patch("nomadpy.scheduler.service_scheduler.kept_rooms", keep_nothing):
+        decision = world.decide(world.evaluation(job))
     check(world, job, decision)
     world.check_plan(decision)
     world.apply(decision)
     world.check()
     return decision
+
+
+def keep_nothing(evaluation, snapshot, *arguments, **options):
+    """Check that capacity would be kept only from a batch job, and only while another job waits."""
+    if kept_rooms(evaluation, snapshot, *arguments, **options):
+        assert evaluation.type == "batch"
+        waiting = {row.job_id for row in snapshot.evals() if row.status in ("blocked", "pending")}
+        assert waiting - {evaluation.job_id}
+    return {}
 
 
 @pytest.mark.slow
