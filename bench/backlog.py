@@ -2,7 +2,7 @@
 
 python -m bench.backlog [--queued 300 3000 30000] [--completions 200] [--limit capacity|max_running] [--profile]
 
-One real server runs on virtual time, with a scripted node that has room for one run. A completion is the node's two reports,
+One real server runs on virtual time, with a scripted node that has capacity for one run. A completion is the node's two reports,
 the result, the placement of the next run, their health records, and a dispatch that refills the queue. Completions are a
 virtual second apart, so the leader's periodic work is included. Sockets, the disk and Python's cycle collector are not.
 Exits with 1 if the longest queue costs more than twice as much as the shortest.

@@ -2,7 +2,7 @@
 
     ./run bench runs [speed] [memory] [--rounds N] [--file-mb N]
 
-speed    A container that exits at once, on an isolated `cluster init` host: one at a time, and 40 with 4 at once. The products
+speed    A container that exits immediately, on an isolated `cluster init` host: one at a time, and 40 with 4 at a time. The products
          take turns to go first.
 memory   A task copies its input to its output, on one server and two clients. Reports how far each agent's peak resident
          memory rose above its level after a small run.
@@ -73,7 +73,7 @@ def _speed(root: Path, rounds: int) -> None:
                 sdk.task("work", ["busybox", "true"], image="box:1", cpu_mhz=500, memory_mb=32),
             )
         _compare("one run", 1, rounds * SINGLE_RUNS_PER_ROUND)
-        _compare(f"40 runs, {AT_ONCE} at once", 40, rounds)
+        _compare(f"40 runs, {AT_ONCE} at a time", 40, rounds)
 
 
 def _peak_mb(pid: int) -> float:

@@ -340,7 +340,7 @@ class ServerCredentials:
                     task=task.name,
                     error=cause.message,
                 )
-            # A new certificate is due at once while this clock and the server's disagree.
+            # A new certificate is due immediately while this clock and the server's disagree.
             if await self._due_in_s(alloc, task) <= 0:
                 await asyncio.sleep(backoff.next_s())
 

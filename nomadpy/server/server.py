@@ -444,7 +444,7 @@ class Server:
             await self._apply_pending_entries()
 
     async def _apply_pending_entries(self) -> None:
-        """Duties that restart within a term must see what they proposed before, or a plan could overcommit a node."""
+        """Duties that restart within a term must see what they proposed before, or a plan could exceed a node's capacity."""
         while self._leading.is_set():
             with contextlib.suppress(NomadError, TimeoutError):
                 await self.raft.read_index()
