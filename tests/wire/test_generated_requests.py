@@ -83,6 +83,7 @@ NEVER_SUCCEEDS = (
     "/v1/cluster/ca-rotation",
     "/v1/framework/",
     "/v1/executor/",
+    "/v1/run/{id}/output",
     "/v1/sentinel/policy/",
     "/v1/recommendation/",
     "/v1/node/pool/{pool}/scaling",
@@ -158,7 +159,21 @@ def names(agent: Agent) -> dict[str, str]:
     ):
         by_parameter[name] = agent.list(path)[0]["ID"]
     tokens = {row["Name"]: row["AccessorID"] for row in agent.list("acl/tokens")}
-    return {**by_parameter, "accessor": tokens["spare"]}
+    return {**by_parameter, "accessor": tokens["spare"], "id": finished_run(agent)}
+
+
+def finished_run(agent: Agent) -> str:
+    task = {"Name": "t", "Driver": "mock_driver", "Config": {"run_for": "1ms"}}
+    job = {
+        "ID": "work",
+        "Type": "batch",
+        "ParameterizedJob": {},
+        "TaskGroups": [{"Name": "g", "Tasks": [task]}],
+    }
+    agent.session.put(f"{agent.address}/v1/jobs", json={"Job": job}).raise_for_status()
+    run = agent.session.put(f"{agent.address}/v1/job/work/runs?wait=1m", json={}).json()
+    assert run["State"] == "succeeded"
+    return run["ID"]
 
 
 @pytest.fixture(scope="module")
