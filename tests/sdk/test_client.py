@@ -84,9 +84,11 @@ def test_a_service_is_planned_updated_rolled_back_scaled_and_stopped(client):
     assert [line.message for line in lines] == ["v1", "v2", "v1"]
     client.scale(first.id, "g", 2)
     assert client.wait(rollback).running == 2
+    # The servers delete a purged job's allocations soon after they have finished.
+    unfinished = {"filter": 'JobID == "shop/web" and ClientStatus != "complete"'}
+    assert len(client.request("GET", "/v1/allocations", query=unfinished)) >= 2
     client.wait(client.stop(first.id, purge=True))
-    allocs = client.request("GET", "/v1/allocations", query={"filter": 'JobID == "shop/web"'})
-    assert {alloc["ClientStatus"] for alloc in allocs} == {"complete"}
+    assert client.request("GET", "/v1/allocations", query=unfinished) == []
 
 
 def test_an_automatic_revert_is_not_mistaken_for_success(client):
