@@ -2,7 +2,7 @@
 
     ./run bench running [CASE...] [--rounds N] [--nomadpy PATH]
 
-The application is deployed with `cluster init` and `up` on an isolated host, and updated once. The products take turns to go
+The application is deployed with `cluster init` and `up` on an isolated host, and updated once. The products alternate in going
 first. A ratio above 1 is better.
 """
 

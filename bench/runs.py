@@ -3,7 +3,7 @@
     ./run bench runs [speed] [memory] [--rounds N] [--file-mb N]
 
 speed    A container that exits immediately, on an isolated `cluster init` host: one at a time, and 40 with 4 at a time. The products
-         take turns to go first.
+         alternate in going first.
 memory   A task copies its input to its output, on one server and two clients. Reports how far each agent's peak resident
          memory rose above its level after a small run.
 """

@@ -127,7 +127,7 @@ class _Claims:
                 self._keep(alloc.node_id, size_of(amount), amount)
 
     def _take_quota(self, job: Job, alloc: Allocation) -> bool:
-        """Count a claim against the job's quota, so that a team cannot hold more room than it can use."""
+        """Count a claim against the job's quota, so that a team cannot hold more capacity than it can use."""
         spec = self._snapshot.quota_of(job.namespace)
         if spec is None:
             return True
@@ -194,7 +194,7 @@ class _Claims:
     def _closest_first(
         self, evaluation: Evaluation, cluster: Cluster, placer: GroupPlacer
     ) -> list[NodeState]:
-        """Return the nodes that will have enough room, ordered by the share of it that is still in use."""
+        """Return the nodes that will have enough capacity, ordered by the share of it that is still in use."""
         candidates = []
         for state in map(cluster.state, placer.feasible):
             kept = self.rooms.get(state.node.id, KeptRoom()).size

@@ -9,7 +9,7 @@ from __future__ import annotations
 from nomadpy.models.scheduling.evaluation import Evaluation
 
 KEPT_ROOM = "capacity kept for a waiting service or a higher priority"
-"""Why a batch job cannot use a node that has room for it."""
+"""Why a batch job cannot use a node that has capacity for it."""
 AWAITS_RUNS = "waiting for running batch work to finish and free capacity"
 """The description of a stack's blocked evaluation, and the reason for its health, if that is all it needs."""
 PATIENCE_S = 900

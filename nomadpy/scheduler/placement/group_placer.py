@@ -74,7 +74,7 @@ class GroupPlacer:
     ) -> None:
         """index: the index of the allocations to place, for per_alloc. claims: the group's volume claims in this pass.
 
-        kept_rooms: returns the capacity to leave to other jobs. It is called only if a node has room.
+        kept_rooms: returns the capacity to leave to other jobs. It is called only if a node has capacity.
         """
         self._cluster = cluster
         self._job = job
