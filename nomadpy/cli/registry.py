@@ -425,6 +425,9 @@ COMMANDS: dict[str, Entry] = {
     "ps": Entry("project", "ps", "List the services of the project in this directory"),
     "cp": Entry("project", "cp", "Copy files into or out of a service"),
     "open": Entry("project", "open_", "Open the project in your browser, without a domain"),
+    "outdated": Entry(
+        "project", "outdated", "List the project's services whose image tag has moved"
+    ),
     "redeploy": Entry("project", "redeploy", "Deploy new variables or images, but not local edits"),
     "restart": Entry("project", "restart", "Restart the project's services"),
     "rollback": Entry("project", "rollback", "Return the project to an earlier release"),

@@ -604,6 +604,8 @@ def test_a_stored_variable_is_clean_and_reported_if_nothing_uses_it(app):
         ("exec db12 sh", "alloc exec"),
         ("logs", "logs"),
         ("logs wbe", "logs"),
+        ("logs -t db", "logs"),
+        ("logs -f -t", "logs"),
         ("logs --follow --tail 20", "logs"),
         ("logs -tail db", "logs"),
         ("logs -tail 12345678", "alloc logs"),
@@ -618,6 +620,20 @@ def test_a_service_name_wins_over_an_id_prefix_and_nothing_else_changes(app, lin
     name, rest = find(line.split())
     with contextlib.chdir(app.directory):
         assert project.choose(line.split()[0], rest, COMMANDS[name].load()).name == expected
+
+
+def test_only_named_services_are_recreated_and_only_once(app):
+    def versions():
+        return [app.api.get(f"/v1/job/{app.name}-{name}")["Version"] for name in ("a", "db")]
+
+    app.define(a={"depends_on": ["db"]}, db={})
+    app.up("--force-recreate")
+    assert "forces create/destroy" in app.up("--force-recreate", "a")
+    app.up()
+    app.cli("redeploy", "-detach")
+    assert versions() == [1, 0]
+    app.up("--force-recreate")
+    assert versions() == [2, 1]
 
 
 def test_scaling_never_gives_a_database_a_second_writer(app):

@@ -230,6 +230,7 @@ def sources_of(call: Call, paths: list[str], name: str, services: Sequence[str] 
         clear_missing=options.on("clear-missing"),
         ignore_mount_options=options.on("ignore-mount-options"),
         pull=options.on("pull"),
+        force_recreate=options.on("force-recreate"),
     )
 
 

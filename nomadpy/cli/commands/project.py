@@ -68,6 +68,7 @@ ps = _shortcut("ps", stack_services.services, *_implied("a", "all"))
 restart = _shortcut("restart", stack_services.restart, *_implied("no-deps"))
 scale = _shortcut("scale", stack_services.scale, *_implied("no-deps"))
 rollback = _shortcut("rollback", stack_releases.rollback)
+outdated = _shortcut("outdated", stack_releases.outdated)
 redeploy = _shortcut("redeploy", up.redeploy)
 cp = _shortcut("cp", stack_services.cp)
 open_ = _shortcut("open", stack_services.open_)
@@ -76,7 +77,7 @@ env_set = _shortcut("env set", stack_env.set_)
 env_unset = _shortcut("env unset", stack_env.unset)
 _SHARED = {
     "logs": _shortcut(
-        "logs", stack_services.logs, _TAIL, *_implied("timestamps"), aliases={"follow": "f"}
+        "logs", stack_services.logs, _TAIL, *_implied("t", "timestamps"), aliases={"follow": "f"}
     ),
     "exec": _shortcut("exec", stack_services.exec_, _NO_TTY, _INTERACTIVE, aliases=_SHORT_FLAGS),
     "run": _shortcut(

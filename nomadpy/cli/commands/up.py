@@ -86,6 +86,14 @@ _SELECTION_FLAGS = (
         ),
         Flag("d", "Accepted for Docker Compose. Services always run in the background."),
         Flag("build", "Accepted for Docker Compose. Images are always built."),
+        Flag(
+            "wait",
+            "Wait until the services are running and healthy. This is the default, and overrides -detach as in Docker Compose.",
+        ),
+        Flag(
+            "force-recreate",
+            "Replace the containers of the named services, or of all, even if nothing has changed. Volumes and image pins are kept.",
+        ),
         Flag("no-deps", "Do not deploy the dependencies of the named services."),
         many(
             "reseed",
@@ -112,6 +120,8 @@ _SELECTION_FLAGS = (
 def up(call: Call) -> int:
     """Build and deploy the application in the current directory."""
     options, branch = call.options, call.options.text("preview")
+    if options.on("wait"):
+        options.given.pop("detach", None)
     paths = application_files(options.many("f"))
     sources = sources_of(call, paths, options.text("name"), call.operands)
     restores = options.on("restore") or "restore-from" in options.given

@@ -4,6 +4,8 @@ STACK_KEY = "nomadpy_stack"
 """The job meta key that holds the stack name."""
 JOB_FILE_KEY = "nomadpy_job_file"
 """The job meta key that marks a job as not imported, so its variables belong to the user."""
+RECREATED_KEY = "nomadpy_recreated"
+"""The task meta key that holds the job version of the last `up -force-recreate`."""
 MAX_GRACE_PERIOD_S = 24 * 3600
 """The limit on an imported job's `kill_timeout`, unless the operator sets `client.max_kill_timeout`."""
 UNSAVED_DATA_EVENT = "Unsaved Data"

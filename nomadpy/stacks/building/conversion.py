@@ -34,6 +34,7 @@ from nomadpy.stacks.building.identity import check_identity
 from nomadpy.stacks.building.missing_inputs import RunningInputs, input_reads
 from nomadpy.stacks.building.pins import ImageRequest, Pinner
 from nomadpy.stacks.building.private_values import ValueHider
+from nomadpy.stacks.building.recreation import mark_recreated
 from nomadpy.stacks.building.sources import Sources
 from nomadpy.stacks.cluster import may_mount, node_architecture, supports_release_files
 from nomadpy.stacks.data_changes import replaces_allocations, written_files
@@ -265,6 +266,7 @@ class ComposeConversion:
             )
             self._creates_volumes = False
             return self._convert(provide, values)
+        mark_recreated(stack, self.state, self._sources)
         return stack._replace(storage=storage), report
 
     def _new_storage(self) -> StackStorage:

@@ -36,6 +36,7 @@ from nomadpy.scheduler.operators import holds
 from nomadpy.stacks.building.conversion import ComposeConversion
 from nomadpy.stacks.building.identity import check_identity
 from nomadpy.stacks.building.missing_inputs import RunningInputs
+from nomadpy.stacks.building.recreation import mark_recreated
 from nomadpy.stacks.building.sources import Sources, report_findings
 from nomadpy.stacks.cluster import check_nodes, describe
 from nomadpy.stacks.deployed import StackState, read_stack
@@ -186,11 +187,9 @@ def _build_jobs(client: Client, sources: Sources, lock: DeployLock | None) -> _B
     state = read_stack(client, full_stack.jobs[0].namespace, full_stack.name)
     identity = check_identity(client, sources, state, full_stack)
     provide = images.build(client, sources, _selected(sources, full_stack), state)
-    return (
-        _selected(sources, _job_stack(client, sources, provide)),
-        Scope(keep={job.id for job in full_stack.jobs}, project=identity),
-        state,
-    )
+    stack = _selected(sources, _job_stack(client, sources, provide))
+    mark_recreated(stack, state, sources)
+    return stack, Scope(keep={job.id for job in full_stack.jobs}, project=identity), state
 
 
 def _selected(sources: Sources, stack: Stack) -> Stack:

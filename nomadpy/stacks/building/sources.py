@@ -47,6 +47,7 @@ class Sources:
     clear_missing: bool = False
     ignore_mount_options: bool = False
     pull: bool = False
+    force_recreate: bool = False
     saved: SavedProject | None = None
     """Replaces this machine's files, environment and Docker."""
     repeat_findings: bool = True

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.images import PREFIX
 from nomadpy.models.jobs.diff import FieldDiff, JobDiff, ObjectDiff, TaskDiff, TaskGroupDiff
-from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY
+from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY, RECREATED_KEY
 from nomadpy.runtime.printable import each_line
 from nomadpy.stacks.plan import StackPlan
 
@@ -48,6 +48,7 @@ _WITHOUT_VALUES = {
     r"(Constraint|Affinity|Spread).*": "deploy.placement",
     r"Depend.*": "depends_on",
     r"Secret.*": "secrets",
+    rf"Meta\[{RECREATED_KEY}\]": "containers (-force-recreate)",
 }
 """Both map the path of a job's field to a Compose setting. The first match applies."""
 _DURATION = re.compile(
