@@ -40,6 +40,8 @@ def sections() -> Iterator[str]:
     # HAProxy answers a filter's error with 400.
     yield 'http-error status 400 content-type text/plain string "The request body is too large or incomplete.\\n"'
     yield "http-after-response set-status 413 if { var(txn.too_large) -m found }"
+    # The frontend behind the filter logs the request under its route.
+    yield "http-response set-log-level silent"
     yield "server next unix@counted.sock send-proxy"
     yield from (f"frontend {COUNTED}", "timeout client 24d")
     yield "bind unix@counted.sock mode 666 accept-proxy"

@@ -56,9 +56,10 @@ _READINESS_PATH = "/.well-known/nomadpy/ready"
 _HOST = "req.fhdr(host),field(1,:),lower,rtrim(.)"
 _SSL = "ssl strict-sni alpn h2,http/1.1 crt-list"
 _LOG_FORMAT = (
-    "%ci [%tr] %b/%s %ST %B %Ta %tsc %HM %{+Q,+E}[var(txn.site)] %{+Q,+E}[var(txn.path)] %HV"
+    "%ci [%tr] %b/%s %ST %B %Ta %tsc %HM %{+Q,+E}[var(txn.site)] "
+    "%{+Q,+E}[var(txn.path),bytes(0,2000)] %HV %Tr %[var(txn.real_ip)] %[date(0,ms)]"
 )
-"""Without the query string, which often has secrets."""
+"""Without the query string, which often has secrets. requests/lines.py parses it."""
 _FORWARDED = ("forwarded", "real-ip", "real_ip")
 """Parts of header names. Many frameworks treat underscores like hyphens, and a regular expression would be slower."""
 _NOT_HTTPS = "!{ req.hdr(x-forwarded-proto) -m str https }"
@@ -160,7 +161,7 @@ def _global(settings: IngressSettings, host: Host) -> Iterator[str]:
     yield "mworker-max-reloads 50"
     yield "ssl-default-bind-options ssl-min-ver TLSv1.2"
     if settings.access_log:
-        yield "log stdout len 2048 format raw local0 info info"
+        yield "log stdout len 8192 format raw local0 info info"
     if host.user is not None:
         yield from ("chroot .", f"uid {host.user[0]}", f"gid {host.user[1]}")
 
@@ -261,17 +262,24 @@ class _Writer:
         if self._middleware is not None:
             yield from self._middleware.sections()
         if self._counts_bodies:
-            yield from (*body_limits.sections(), *self._find_site(), *self._choose_backend())
+            yield from (*body_limits.sections(), *self._logging(), *self._find_site())
+            yield from self._choose_backend()
 
-    def _routing(self) -> Iterator[str]:
+    def _logging(self) -> Iterator[str]:
+        """X-Real-IP must be final by now."""
         if self._settings.access_log:
             yield from ("log global", "option dontlognull", f"log-format '{_LOG_FORMAT}'")
+            if self._settings.trusted_proxies:
+                yield "http-request set-var(txn.real_ip) req.hdr_ip(x-real-ip)"
+
+    def _routing(self) -> Iterator[str]:
         # After an upgrade to HTTP/2, requests would reach the instance without being routed.
         yield "http-request del-header Upgrade if { req.hdr(upgrade) -i -m beg h2 }"
         yield from self._readiness()
         yield from self._find_site()
         yield from self._challenges()
         yield from self._forwarded_headers()
+        yield from self._logging()
         yield from self._named_rules()
         if self._counts_bodies:
             limits = {

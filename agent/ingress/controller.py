@@ -18,6 +18,7 @@ from nomadpy.agent.ingress.backends import BUILTIN, unprotected_backends
 from nomadpy.agent.ingress.certificates import Certificates
 from nomadpy.agent.ingress.configuration import Configuration, Place, Site, configuration
 from nomadpy.agent.ingress.haproxy import SOCKETS, STOP_S, Haproxy, Program, find_program
+from nomadpy.agent.ingress.requests.access_log import AccessLog
 from nomadpy.agent.ingress.runtime_api import HaproxyError, Worker
 from nomadpy.agent.ingress.settings import KEEPALIVED_CONFIG, OFF, IngressSettings
 from nomadpy.agent.proxy.table import ANYWHERE, ServiceKey, Table, key_of
@@ -32,6 +33,7 @@ from nomadpy.models.network.ingress import (
 from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.pki.pem import plain_pem
 from nomadpy.runtime import logs
+from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.event_loop.ticks import until_tick_s
@@ -74,6 +76,8 @@ class IngressController:
     ) -> None:
         """publish: called with the node's attributes. end_with_agent: stop HAProxy when `run` exits."""
         self.haproxy = haproxy
+        # HAProxy takes the log's times from the system clock.
+        self.access_log = AccessLog(haproxy, SystemClock(), is_enabled=settings.access_log)
         self._certificates = certificates
         self._settings = settings
         self._publish = publish
@@ -255,6 +259,7 @@ class IngressController:
             return False
         text = self._built[1].text
         try:
+            await self.access_log.keep_up()
             running = (await haproxy.api.worker(), text)
             return running == self._synced and not haproxy.is_log_full
         except (HaproxyError, OSError):
@@ -277,7 +282,8 @@ class IngressController:
                 )
             await self._stop()
         if haproxy.is_configured and haproxy.is_log_full:
-            await asyncio.to_thread(haproxy.rotate_log)
+            await self.access_log.rotate()
+        await self.access_log.keep_up()
 
     async def _stop(self) -> None:
         if self.haproxy.is_configured:

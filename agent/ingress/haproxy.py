@@ -17,6 +17,7 @@ from typing import NamedTuple
 import psutil
 
 from nomadpy.agent.drivers.isolation import cgroups
+from nomadpy.agent.ingress import log_rotation
 from nomadpy.agent.ingress.backends import FILES
 from nomadpy.agent.ingress.configuration import Configuration, Host, Place
 from nomadpy.agent.ingress.runtime_api import HaproxyError, RuntimeApi, Worker
@@ -162,22 +163,22 @@ class Haproxy:
     def is_log_full(self) -> bool:
         """Whether the access log needs to be rotated."""
         try:
-            return os.stat(os.path.join(self.directory, ACCESS_LOG)).st_size >= MAX_LOG_BYTES
+            size = os.stat(os.path.join(self.directory, ACCESS_LOG)).st_size
         except FileNotFoundError:
             return False
+        if size < MAX_LOG_BYTES:
+            return False
+        return size - log_rotation.text_start(self.directory / ACCESS_LOG) >= MAX_LOG_BYTES
 
-    def rotate_log(self) -> None:
-        """Copy and truncate a full access log, since HAProxy cannot reopen its output. Blocking."""
-        path = self.directory / ACCESS_LOG
+    def rotate_log(self, worker: Worker | None = None) -> None:
+        """Rotate the access log if it is full. Blocking."""
         if not self.is_log_full:
             return
-        for number in range(KEPT_LOGS - 1, 0, -1):
-            with contextlib.suppress(FileNotFoundError):
-                os.replace(f"{path}.{number}", f"{path}.{number + 1}")
-        try:
-            shutil.copyfile(path, f"{path}.1")
-        finally:
-            os.truncate(path, 0)
+        # The master shares the workers' output, and runs as the agent's user.
+        master_pid = None
+        with contextlib.suppress(psutil.Error):
+            master_pid = psutil.Process(worker.pid).ppid() if worker else None
+        log_rotation.rotate(self.directory / ACCESS_LOG, KEPT_LOGS, master_pid)
 
     def _spawn(self, program: Program) -> subprocess.Popen[bytes]:
         (self.directory / OUTPUT).write_bytes(b"")

@@ -7,12 +7,11 @@ recorded with each series, so it still applies after a job is purged.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
 
 import msgspec
 
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer
-from nomadpy.models.nodes.node import VERSION_ATTRIBUTE, Node
+from nomadpy.models.nodes.node import Node
 from nomadpy.models.usage import (
     NodeUsageRequest,
     UnreachableNode,
@@ -23,15 +22,13 @@ from nomadpy.models.usage import (
 from nomadpy.rpc.authorization import granted, namespace_of
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import usage
-from nomadpy.runtime.errors import InvalidRequestError, NomadError, NotFoundError, UnsupportedError
+from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.endpoint_base import Services
 from nomadpy.server.usage import parameters, waste
+from nomadpy.server.usage.fan_out import query_nodes, without_names
 from nomadpy.server.usage.merge import MergedSeries
 
-CONCURRENCY = 32
-NODE_TIMEOUT_S = 5.0
-QUERY_TIMEOUT_S = 20.0
 _SERIES_PER_YIELD = 50
 
 
@@ -153,54 +150,16 @@ class Usage:
         merged = MergedSeries(query)
         if query.namespaces == ():
             return merged, []
-        deadline_s = self._core.clock.monotonic() + QUERY_TIMEOUT_S
-        unreachable: list[UnreachableNode] = []
-        can_read_nodes = granted(("node:read",), context.principal.rights)
 
-        async def work(waiting: Iterator[Node]) -> None:
-            for node in waiting:
-                if error := await self._query_node(node, query, merged, deadline_s):
-                    name = node.name if can_read_nodes else ""
-                    unreachable.append(
-                        UnreachableNode(node_id=node.id, node_name=name, error=error)
-                    )
-
-        waiting = iter(nodes)
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                for number in range(min(CONCURRENCY, len(nodes))):
-                    tasks.create_task(work(waiting), name=f"usage-query-{number}")
-        except ExceptionGroup as errors:
-            if isinstance(errors.exceptions[0], InvalidRequestError):
-                raise errors.exceptions[0] from None
-            raise
-        return merged, sorted(unreachable, key=lambda node: (node.node_name, node.node_id))
-
-    async def _query_node(
-        self, node: Node, query: NodeUsageRequest, merged: MergedSeries, deadline_s: float
-    ) -> str:
-        """Merge one node's series, or return the reason that they are missing.
-
-        Raises InvalidRequestError if the query matches too much.
-        """
-        if node.status in ("down", "disconnected"):
-            return f"the node is {node.status}"
-        timeout_s = min(NODE_TIMEOUT_S, deadline_s - self._core.clock.monotonic())
-        if timeout_s <= 0:
-            return f"the query timed out after {QUERY_TIMEOUT_S:g} seconds"
-        request = msgspec.structs.replace(query, node_id=node.id)
-        try:
+        async def merge(node: Node, timeout_s: float) -> None:
+            request = msgspec.structs.replace(query, node_id=node.id)
             reply = await self._router.call(usage.CLIENT_USAGE, request, timeout_s=timeout_s)
             merged.check(reply.series)
-        except InvalidRequestError:
-            raise
-        except UnsupportedError:
-            version = (node.attributes or {}).get(VERSION_ATTRIBUTE, "unknown")
-            return f"its version ({version}) does not keep usage history; upgrade the client"
-        except NomadError as error:
-            return error.message
-        for number, series in enumerate(reply.series, 1):
-            merged.add(node.id, node.name, series)
-            if number % _SERIES_PER_YIELD == 0:
-                await asyncio.sleep(0)
-        return ""
+            for number, series in enumerate(reply.series, 1):
+                merged.add(node.id, node.name, series)
+                if number % _SERIES_PER_YIELD == 0:
+                    await asyncio.sleep(0)
+
+        unreachable = await query_nodes(self._core.clock, nodes, merge, subject="usage history")
+        can_read_nodes = granted(("node:read",), context.principal.rights)
+        return merged, unreachable if can_read_nodes else without_names(unreachable)

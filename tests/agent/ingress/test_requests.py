@@ -91,7 +91,7 @@ async def test_https_has_http2_forwarded_headers_a_redirect_and_an_access_log(tm
         (line,) = [entry for entry in log.splitlines() if "/page" in entry]
         assert line.startswith("127.0.0.9 [")
         assert " route:default:web:0/one:stable:" in line
-        assert line.endswith(f'GET "{HOST}" "/page" HTTP/2.0')
+        assert f' GET "{HOST}" "/page" HTTP/2.0 ' in line
         assert "hunter2" not in log
 
 

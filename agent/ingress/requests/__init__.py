@@ -1,0 +1,1 @@
+"""Request figures and request search, from HAProxy's access log."""

@@ -1,0 +1,177 @@
+"""Ingress requests and their figures: RPC messages and API responses."""
+
+from __future__ import annotations
+
+import msgspec
+
+from nomadpy.models.base import Wire
+from nomadpy.models.calls.base import Call
+from nomadpy.models.network.request_summary import Counts, Summary
+from nomadpy.models.usage import UnreachableNode
+
+FINE_STEP_S = 5
+RETENTION_S = 24 * 3600
+RESOLUTIONS = ((20 * 60, FINE_STEP_S), (2 * 3600, 60), (RETENTION_S, 600))
+"""Up to each age in seconds, the length of the intervals that nodes keep."""
+CLIENT_CLOSED = 499
+"""The status of a request whose client left before the response, as in nginx."""
+
+
+def resolution_s(age_s: int) -> int:
+    """Return the length of the intervals that nodes have for requests of this age."""
+    return next((step_s for max_s, step_s in RESOLUTIONS if age_s <= max_s), RESOLUTIONS[-1][1])
+
+
+class LoggedRequest(Wire, frozen=True, kw_only=True):
+    """A request. Time is when it ended, in Unix nanoseconds. Path is printable ASCII, and has no query string.
+
+    LatencyMS is the time until the response started, and DurationMS until it ended. AllocID is "" if no instance was chosen.
+    """
+
+    time: int
+    namespace: str
+    service: str
+    client: str = ""
+    method: str = "GET"
+    host: str = ""
+    path: str = "/"
+    status: int = 200
+    latency_ms: int = msgspec.field(default=0, name="LatencyMS")
+    duration_ms: int = msgspec.field(default=0, name="DurationMS")
+    response_bytes: int = 0
+    alloc_id: str = ""
+    node_id: str = ""
+
+    @property
+    def failed(self) -> bool:
+        """Whether the response was a server error."""
+        return 500 <= self.status < 600
+
+
+# -- RPC ------------------------------------------------------------------------------------------
+
+
+class NodeFiguresRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Client.RequestFigures: a query that a server has authorized. A `step_s` of 0 omits the history."""
+
+    node_id: str = ""
+    namespace: str
+    services: tuple[str, ...]
+    since_s: int
+    until_s: int | None = None
+    step_s: int = 0
+
+
+class NodeFigures(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """history: the total of all services, by each step's start. Requests before `complete_since_s` may be missing."""
+
+    services: dict[str, Summary] = msgspec.field(default_factory=dict)
+    history: dict[int, Counts] = msgspec.field(default_factory=dict)
+    complete_since_s: int = 0
+
+
+class NodeSearchRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Client.SearchRequests: the newest matches after `after_ns`, up to and including `until_ns`.
+
+    statuses: such as 404 or 5xx. path: a prefix of the path or of its group.
+    """
+
+    node_id: str = ""
+    namespace: str
+    services: tuple[str, ...]
+    after_ns: int
+    until_ns: int
+    limit: int
+    statuses: tuple[str, ...] = ()
+    path: str = ""
+    min_latency_ms: int = 0
+
+
+class NodeMatches(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Matches before `complete_since_ns` may be missing. now_ns: the node's clock when the search began."""
+
+    requests: tuple[LoggedRequest, ...] = ()
+    complete_since_ns: int = 0
+    now_ns: int = 0
+
+
+# -- API ------------------------------------------------------------------------------------------
+
+
+class Figures(Wire, frozen=True, kw_only=True):
+    """Errors are 5xx responses. Latency is the time until a response starts, and Slow counts those of 2 seconds or more."""
+
+    requests: int = 0
+    errors: int = 0
+    slow: int = 0
+    p50_ms: int = msgspec.field(default=0, name="P50MS")
+    p95_ms: int = msgspec.field(default=0, name="P95MS")
+    p99_ms: int = msgspec.field(default=0, name="P99MS")
+    max_ms: int = msgspec.field(default=0, name="MaxMS")
+
+
+class IntervalRequests(Figures, frozen=True, kw_only=True):
+    """The requests of the interval that begins at Timestamp, in Unix seconds."""
+
+    timestamp: int
+
+
+class PathRequests(Figures, frozen=True, kw_only=True):
+    """The requests for a group of paths, such as /notes/:id. Example is one that returned a 2xx status, or ""."""
+
+    method: str = "GET"
+    host: str = ""
+    path: str
+    example: str = ""
+
+
+class ClientRequests(Wire, frozen=True, kw_only=True):
+    """One client's requests. FailedPaths counts the distinct path groups that failed for it, up to 10."""
+
+    key: str
+    requests: int
+    errors: int
+    failed_paths: int
+
+
+class ServiceRequests(Figures, frozen=True, kw_only=True):
+    """A routed service's requests. If Sampled is set, its paths, clients and latencies are estimates."""
+
+    service: str
+    jobs: list[str] = msgspec.field(default_factory=list)
+    urls: list[str] = msgspec.field(default_factory=list, name="URLs")
+    sampled: bool = False
+    failing_paths: list[PathRequests] = msgspec.field(default_factory=list)
+    slowest_paths: list[PathRequests] = msgspec.field(default_factory=list)
+    busiest_paths: list[PathRequests] = msgspec.field(default_factory=list)
+    failing_clients: list[ClientRequests] = msgspec.field(default_factory=list)
+
+
+class RequestFigures(Wire, frozen=True, kw_only=True):
+    """The requests from Since to Until, in Unix seconds. Those before CompleteSince may be missing.
+
+    PathsHidden is set if paths and clients were left out, because the caller lacks read-logs.
+    """
+
+    since: int = 0
+    until: int = 0
+    complete_since: int = 0
+    total: Figures = Figures()
+    services: list[ServiceRequests] = msgspec.field(default_factory=list)
+    step_seconds: int = 0
+    history: list[IntervalRequests] = msgspec.field(default_factory=list)
+    sampled: bool = False
+    paths_hidden: bool = False
+    unreachable: list[UnreachableNode] = msgspec.field(default_factory=list)
+
+
+class RequestList(Wire, frozen=True, kw_only=True):
+    """The newest matching requests, oldest first. Pass Cursor as `after` to get those that follow.
+
+    CompleteSince is 0, or the time in Unix nanoseconds before which matches may have been left out.
+    """
+
+    requests: list[LoggedRequest]
+    cursor: str
+    complete_since: int
+    unreachable: list[UnreachableNode]

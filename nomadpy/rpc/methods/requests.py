@@ -1,0 +1,27 @@
+"""Requests.*: ingress requests and their figures, which a server collects from the clients."""
+
+from __future__ import annotations
+
+from nomadpy.models.network.requests import (
+    NodeFigures,
+    NodeFiguresRequest,
+    NodeMatches,
+    NodeSearchRequest,
+)
+from nomadpy.rpc.method import SERVERS, Method
+
+# Servers only, because clients do not check the caller's access to the namespace.
+CLIENT_FIGURES = Method(
+    name="Client.RequestFigures",
+    request=NodeFiguresRequest,
+    reply=NodeFigures,
+    where="node",
+    roles=SERVERS,
+)
+CLIENT_SEARCH = Method(
+    name="Client.SearchRequests",
+    request=NodeSearchRequest,
+    reply=NodeMatches,
+    where="node",
+    roles=SERVERS,
+)

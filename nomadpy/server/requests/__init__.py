@@ -1,0 +1,1 @@
+"""Ingress requests and their figures, which a server collects from the nodes."""

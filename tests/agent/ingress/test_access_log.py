@@ -1,0 +1,93 @@
+"""Request figures and search, from the log of a real HAProxy."""
+
+import pytest
+
+from nomadpy.agent.ingress import haproxy
+from nomadpy.models.network.request_summary import Summary
+from nomadpy.models.network.requests import NodeFiguresRequest, NodeSearchRequest
+from tests.support.agent.ingress_world import HOST, ingress_node, route
+from tests.support.waiting import until
+
+pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.needs_root]
+
+URL = f"http://{HOST}"
+SCOPE = {"namespace": "default", "services": ("web",)}
+
+
+async def summary_of(node, requests):
+    async def summary():
+        query = NodeFiguresRequest(**SCOPE, since_s=0)
+        reply = await node.controller.access_log.figures(None, query)
+        return reply.services.get("web", Summary())
+
+    async def is_logged():
+        return (await summary()).total.requests >= requests
+
+    await until(is_logged)
+    result = await summary()
+    assert result.total.requests == requests
+    return result
+
+
+async def search(node, **filters):
+    query = NodeSearchRequest(**SCOPE, after_ns=0, until_ns=2**62, limit=100, **filters)
+    return (await node.controller.access_log.search(None, query)).requests
+
+
+@pytest.mark.parametrize("can_restore_append_mode", [True, False])
+async def test_figures_name_the_failing_and_the_slow_path_across_rotation_and_restart(
+    tmp_path, monkeypatch, can_restore_append_mode
+):
+    if not can_restore_append_mode:
+        monkeypatch.delattr("os.pidfd_open")
+    async with ingress_node(tmp_path) as node:
+        await node.serve(route("web", await node.instance("one")))
+        await node.statuses(f"{URL}/notes/[1-20]?secret=hunter2")
+        await summary_of(node, 20)
+        await node.statuses(f"{URL}/notes/[1-5]/export?status=500")
+        await summary_of(node, 25)
+        with monkeypatch.context() as patch:
+            patch.setattr(haproxy, "MAX_LOG_BYTES", 1)
+            await node.controller.access_log.rotate()
+        await node.get(f"{URL}/report?sleep=0.5")
+
+        for _ in range(2):
+            summary = await summary_of(node, 26)
+            assert summary.total.errors == 5
+            assert summary.failing(9) == [("GET", HOST, "/notes/:id/export")]
+            assert summary.paths["GET", HOST, "/report"].percentile_ms(50) >= 470
+            assert "hunter2" not in repr(summary)
+            await node.stop_agent()
+            node.start_agent()
+
+        monkeypatch.setattr(haproxy, "MAX_LOG_BYTES", 1000)
+        assert not node.haproxy.is_log_full
+        if can_restore_append_mode:
+            assert (node.haproxy.directory / "access.log").read_text().startswith("127.0.0.1 ")
+
+        failed = await search(node, statuses=("5xx",))
+        assert [r.path for r in failed] == [f"/notes/{n}/export" for n in range(5, 0, -1)]
+        assert await search(node, path="/notes/:id/export") == failed
+        assert (await search(node, min_latency_ms=490))[0].path == "/report"
+
+
+async def test_unusual_requests_are_counted_once_with_their_real_client(tmp_path):
+    async with ingress_node(tmp_path, trusted_proxies=("127.0.0.1/32",)) as node:
+        instance = await node.instance("one")
+        await node.serve(route("web", instance, max_body_mb=1, timeout_s=86_400))
+        forwarded = ("-H", "X-Forwarded-For: 203.0.113.7")
+        await node.get(f"{URL}/upload", *forwarded, "-T", "-", stdin=b"chunked")
+        await node.get(f"{URL}/{'x' * 8000}", *forwarded)
+        await node.get(URL, *forwarded, "--request-target", '/a"]\\<b>')
+        await node.get(f"{URL}/left?sleep=5", *forwarded, "-m", "0.5", "--http2-prior-knowledge")
+
+        summary = await summary_of(node, 4)
+        assert not summary.total.errors
+        requests = await search(node)
+        assert {request.client for request in requests} == {"203.0.113.7"}
+        assert {request.path: request.status for request in requests} == {
+            "/upload": 200,
+            "/" + "x" * 511: 200,
+            "/a%22]%5C%3Cb%3E": 200,
+            "/left": 499,
+        }
