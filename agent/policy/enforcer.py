@@ -16,7 +16,7 @@ import msgspec
 
 from nomadpy.agent.overlay.host import OverlayError
 from nomadpy.agent.overlay.membership import Member, Membership
-from nomadpy.agent.policy import rules
+from nomadpy.agent.policy import holds, rules
 from nomadpy.agent.policy.kernel import PolicyKernel, deletes_table, open_events
 from nomadpy.agent.policy.view import Port, View
 from nomadpy.agent.services.certificates import NodeProof
@@ -187,7 +187,8 @@ class PolicyEnforcer:
             inputs = msgspec.structs.replace(state, view=view)
             if (verify and not self._kernel.verify()) or inputs != self._loaded:
                 self._loaded = None
-                self._kernel.load(rules.ruleset(state.member, state.ports.values(), view))
+                ruleset = rules.ruleset(state.member, state.ports.values(), view)
+                self._kernel.load(ruleset, holds.to_hold(before.view, view))
                 self._loaded = inputs
         self._applied = state
         if state != before:
@@ -290,7 +291,9 @@ def _saved(path: Path) -> _State:
         return _State()
     present = {name for _, name in socket.if_nameindex()}
     ports = {key: port for key, port in state.ports.items() if port.interface in present}
-    return msgspec.structs.replace(state, ports=ports, view=state.view if ports else View())
+    # Without its mark, the view is fetched again, with the fields that an older agent did not save.
+    view = msgspec.structs.replace(state.view, mark="") if ports else View()
+    return msgspec.structs.replace(state, ports=ports, view=view)
 
 
 def _save(path: Path, state: _State) -> None:

@@ -6,13 +6,13 @@ import hashlib
 import itertools
 import socket
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from ipaddress import IPv4Network
 
 from nomadpy.agent.network.generation import NETLINK_NETFILTER, RulesetCheck
 from nomadpy.agent.overlay.host import OverlayError, run
 from nomadpy.agent.overlay.membership import Member
-from nomadpy.agent.policy import nft_script
+from nomadpy.agent.policy import holds, nft_script
 from nomadpy.agent.policy.nft_script import FAMILIES, TABLE, Ruleset
 from nomadpy.agent.policy.rules import FILTER_CHAINS
 from nomadpy.agent.policy.view import Port
@@ -36,18 +36,21 @@ class PolicyKernel:
         self._warned = False
         self._check = RulesetCheck(self._has_chains)
 
-    def load(self, rules: Ruleset) -> None:
-        """Apply the difference from the previous ruleset, or replace the tables if their contents are unknown."""
+    def load(self, rules: Ruleset, held: Collection[str] = ()) -> None:
+        """Apply the difference from the previous ruleset, or replace the tables if their contents are unknown.
+
+        held: the virtual addresses whose holds start in the same transaction.
+        """
         loaded, self._loaded = self._loaded, None
         if loaded is not None:
             try:
-                self._apply(nft_script.difference(loaded, rules))
+                self._apply(nft_script.difference(loaded, rules) + holds.start_holds(held))
             except OverlayError as error:
                 log.warning("replacing the network policy rules", error=error.message)
                 loaded = None
         if loaded is None:
             self._version = ""
-            self._apply(nft_script.replacement(rules))
+            self._apply(nft_script.replacement(rules) + holds.start_holds(held))
         self._loaded = rules
 
     def _apply(self, lines: list[str]) -> None:

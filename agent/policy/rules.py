@@ -22,6 +22,7 @@ from ipaddress import IPv4Address, IPv4Network
 import msgspec
 
 from nomadpy.agent.overlay.membership import OWN_INTERFACES, Member
+from nomadpy.agent.policy import holds
 from nomadpy.agent.policy.nft_script import Chain, Name, Ruleset, Set
 from nomadpy.agent.policy.view import Port, View
 from nomadpy.models.network.policy import (
@@ -92,7 +93,7 @@ class _Builder:
         self._any_isolated = any(endpoint.profile.isolate for endpoint in view.endpoints.values())
         self._groups: dict[Group, Set] = {}
         self.chains = _base_chains(member)
-        self.sets: dict[Name, Set] = {}
+        self.sets: dict[Name, Set] = {("ip", holds.HELD): holds.HELD_SET}
 
     def add_ports(self, ports: Collection[Port]) -> None:
         for name, kind, keys in (
@@ -270,6 +271,7 @@ def _base_chains(member: Member) -> dict[Name, Chain]:
     return {
         ("bridge", "from_port"): Chain(from_port, "filter hook prerouting priority -200"),
         ("ip", "forward"): Chain(forward, "filter hook forward priority -10"),
+        ("ip", "hold"): Chain([*holds.RULES], "filter hook forward priority -11"),
         ("ip", "input"): Chain(
             [f"iifname {bridge} ct direction original jump outbound"],
             "filter hook input priority -10",

@@ -8,6 +8,9 @@ from nomadpy.agent.network.alloc_networks import Record, addresses
 from nomadpy.models.calls.network_policy import EndpointChanges
 from nomadpy.models.network.policy import AllocEndpoint, ClosedPorts
 
+MAX_HOLDABLE = 8192
+"""A view remembers this many holdable addresses, including those that currently have no instance."""
+
 
 class Port(msgspec.Struct, frozen=True, kw_only=True):
     """An allocation's connection to the bridge. interface: the host's end. mac: the allocation's end."""
@@ -42,6 +45,7 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     endpoints: dict[str, AllocEndpoint] = {}
     closed: list[ClosedPorts] = []
     closed_mark: str = ""
+    holdable: list[str] = []
 
     def updated(self, changes: EndpointChanges) -> View:
         """Return the view after a reply from the servers."""
@@ -57,7 +61,13 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
             endpoints=endpoints,
             closed=self.closed if unchanged else changes.closed or [],
             closed_mark=changes.closed_mark,
+            holdable=self._holdable_after(changes),
         )
+
+    def _holdable_after(self, changes: EndpointChanges) -> list[str]:
+        reported = {address for row in changes.changed for address in (*row.serves, *row.standby)}
+        kept = [address for address in self.holdable if address not in reported]
+        return [*kept, *changes.holdable][-MAX_HOLDABLE:]
 
     def endpoint_of(self, port: Port) -> AllocEndpoint | None:
         """Return a port's endpoint; None while the view has no owner for its address, or a previous one."""

@@ -36,6 +36,7 @@ class EndpointChanges(Call, frozen=True, kw_only=True, omit_defaults=True):
 
     mark: identifies the selection of endpoints. removed: addresses. isolated: the cluster's `isolate_namespaces`.
     closed: None if unchanged. closed_mark: its digest, or "" without `strict_network_policy`.
+    holdable: the virtual addresses in `changed` whose services have FALLBACK_TAG.
     """
 
     index: int = 0
@@ -46,6 +47,7 @@ class EndpointChanges(Call, frozen=True, kw_only=True, omit_defaults=True):
     removed: list[str] = []
     closed: list[ClosedPorts] | None = None
     closed_mark: str = ""
+    holdable: list[str] = []
 
 
 class PerimeterRequest(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -10,7 +10,10 @@ EVERYONE = "*"
 VIRTUAL_ZONE = "virtual"
 """The zone under `nomad` whose names resolve to virtual addresses."""
 FALLBACK_TAG = "nomadpy.fallback"
-"""A service tag: while no instance is healthy, the virtual address and the proxy lead to the failing ones."""
+"""A service tag: while no instance is healthy, the virtual address and the proxy lead to the failing ones.
+
+New connections to the virtual address also wait while an instance is replaced; see agent/policy/holds.py.
+"""
 
 
 class Egress(Wire, frozen=True, kw_only=True, omit_defaults=True):

@@ -9,16 +9,19 @@ from collections import deque
 import msgspec
 
 from nomadpy.models.calls.network_policy import EndpointChanges
-from nomadpy.models.network.policy import EVERYONE, AllocEndpoint, is_isolated
+from nomadpy.models.network.policy import EVERYONE, FALLBACK_TAG, AllocEndpoint, is_isolated
 from nomadpy.state.engine.changes import Change, ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.schema import ALLOC_ENDPOINTS, CLUSTER_NETWORK, RESTORED
 from nomadpy.state.tables.node_subnets import cluster_network
+from nomadpy.state.tables.virtual_addresses import virtual_address
 
 MAX_JOURNAL = 20_000
 """A node that is more endpoint changes behind than this gets its complete view again."""
+_VIEW_VERSION = 2
+"""Raising this sends every node its complete view, with the fields that older servers left out."""
 
 
 class Interest(msgspec.Struct, frozen=True, kw_only=True):
@@ -118,19 +121,32 @@ class Journal:
                 if interest.includes(change.before) or interest.includes(change.after)
             }
         by_address = {address: rows.get(address) for address in addresses}
+        changed = [row for row in by_address.values() if row and interest.includes(row)]
         return EndpointChanges(
             index=snapshot.index,
             mark=current,
             complete=complete,
             isolated=interest.isolated,
-            changed=[row for row in by_address.values() if row and interest.includes(row)],
+            changed=changed,
+            holdable=_holdable(snapshot, changed),
             removed=[address for address, row in by_address.items() if not interest.includes(row)],
         )
+
+
+def _holdable(snapshot: Snapshot, endpoints: list[AllocEndpoint]) -> list[str]:
+    addresses = {
+        virtual_address(snapshot, service.namespace, service.service_name)
+        for endpoint in endpoints
+        for service in snapshot.services_by_alloc(endpoint.alloc_id)
+        if FALLBACK_TAG in (service.tags or ())
+    }
+    return sorted(addresses - {""})
 
 
 def _mark(snapshot: Snapshot, interest: Interest) -> str:
     """An index refers to a different history after a restore, so that is part of the mark."""
     parts = (
+        _VIEW_VERSION,
         snapshot.table_index(RESTORED),
         interest.isolated,
         sorted(interest.sources),

@@ -1,23 +1,28 @@
 """The policy tables in a real kernel: incremental updates, repair, and what is kept out of them."""
 
 import contextlib
+import errno
 import itertools
 import json
 import random
 import socket
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
 from nomadpy.agent.overlay.membership import Member
-from nomadpy.agent.policy import nft_script, rules
+from nomadpy.agent.policy import holds, nft_script, rules
 from nomadpy.agent.policy.kernel import PolicyKernel, deletes_table, open_events
 from nomadpy.agent.policy.view import Port, View
+from nomadpy.agent.proxy.namespace_sockets import socket_in
+from nomadpy.agent.proxy.services import is_connected
 from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.models.network.policy import AllocEndpoint, Profile, may_connect
 from tests.support.network_namespaces import Neighbor, own_network
+from tests.support.waiting import wait
 
 pytestmark = pytest.mark.real_time
 
@@ -198,3 +203,52 @@ def test_only_a_connections_own_ends_can_send_icmp_errors_about_it(tmp_path):
         for sender in (stranger, peer):
             tasks.run(sys.executable, "-c", send, sender, unreachable.hex(), MEMBER.gateway)
         assert errors.recvfrom(1000)[1][0] == peer
+
+
+VIRTUAL = MEMBER.config.service_cidr.replace(".0/", ".1/").partition("/")[0]
+CALLER = endpoint("10.160.0.2")
+INSTANCE = endpoint("10.160.1.2", serves=(VIRTUAL,))
+
+
+@pytest.fixture
+def new_socket(tmp_path):
+    """Yield a function that opens a socket in the network of CALLER or INSTANCE, between which this host routes."""
+    with own_network(), contextlib.ExitStack() as cleanup:
+        Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
+        for peer, device in ((CALLER, MEMBER.bridge), (INSTANCE, f"{MEMBER.bridge[:-1]}x")):
+            gateway = f"{peer.address[:-1]}1"
+            host = Neighbor(tmp_path / peer.address, device, f"{gateway}/24", f"{peer.address}/24")
+            cleanup.callback(host.close)
+            host.run("ip", "route", "add", "default", "via", gateway)
+        subprocess.run(["ip", "route", "add", VIRTUAL, "dev", device], check=True)
+        yield lambda peer: cleanup.enter_context(
+            socket_in(str(tmp_path / peer.address), socket.AF_INET, socket.SOCK_STREAM)
+        )
+
+
+@pytest.mark.parametrize("instances", [[], [INSTANCE]])
+def test_a_held_connection_waits_for_a_listener_and_can_then_be_reset(new_socket, instances):
+    kernel = PolicyKernel()
+    unavailable = ruleset([port(2)], [CALLER, *instances])
+    kernel.load(unavailable)
+    assert new_socket(CALLER).connect_ex((VIRTUAL, 80)) == errno.ECONNREFUSED
+    kernel.load(unavailable, [VIRTUAL])
+    client = new_socket(CALLER)
+    client.setblocking(False)
+    client.connect_ex((VIRTUAL, 80))
+    kernel.load(ruleset([port(2)], [CALLER, INSTANCE]), [VIRTUAL])
+    assert not client.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+    server = new_socket(INSTANCE)
+    server.bind((INSTANCE.address, 80))
+    server.listen()
+    wait(lambda: is_connected(client), "the connection", 30)
+    server.close()
+    client.settimeout(20)
+    with pytest.raises(ConnectionResetError):
+        client.recv(1)
+
+
+def test_a_hold_ends_without_the_agent(new_socket, monkeypatch):
+    monkeypatch.setattr(holds, "HOLD_S", 1)
+    PolicyKernel().load(ruleset([port(2)], [CALLER]), [VIRTUAL])
+    assert new_socket(CALLER).connect_ex((VIRTUAL, 80)) == errno.ECONNREFUSED
