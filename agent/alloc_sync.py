@@ -21,8 +21,7 @@ from nomadpy.agent.servers.peer_reads import PeerReads
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.agent.state.local_state import AllocRecord
 from nomadpy.agent.state.orphaned_tasks import end_strays
-from nomadpy.agent.task_env import group_of
-from nomadpy.agent.volumes.volume_mounts import source_of
+from nomadpy.agent.volumes.turns import waits_for_volume
 from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.exclusive_resources import clash, followed
@@ -37,7 +36,6 @@ from nomadpy.models.calls import (
     UpdateAllocsRequest,
 )
 from nomadpy.models.envelope import QueryOptions, longest_wait_s
-from nomadpy.models.nodes.host_volume import SINGLE_WRITER, WRITER, access_of, host_requests
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import allocs, nodes
@@ -425,7 +423,7 @@ class AllocSync:
             if runner.is_ending and (
                 other.id in follows
                 or clash(other, alloc)
-                or _exclusive_volumes(other) & _exclusive_volumes(alloc)
+                or waits_for_volume(alloc, other, successor.handover.predecessors)
             ):
                 await runner.finished.wait()
             elif other.id in follows:
@@ -463,15 +461,6 @@ class AllocSync:
         if self._context.watchdogs is not None:
             live = {alloc_id for alloc_id, runner in self.runners.items() if not runner.is_terminal}
             self._context.watchdogs.retire(keep=live)
-
-
-def _exclusive_volumes(alloc: Allocation) -> set[str]:
-    """Return the host volumes that an allocation writes without declaring that it shares them."""
-    return {
-        source_of(request, alloc.name)
-        for request in host_requests(group_of(alloc))
-        if not request.read_only and access_of(request) in (WRITER, SINGLE_WRITER)
-    }
 
 
 def _ended(alloc: Allocation, status: str, description: str) -> Allocation:

@@ -7,7 +7,7 @@
 | `TAG.NAME[.NAMESPACE].service.nomad` | healthy ones with the tag |
 | `INDEX.NAME[.NAMESPACE].service.nomad` | those with that allocation index; failing ones only if none is healthy |
 | `NAME[.NAMESPACE].proxy.nomad` | the node's proxy, for services that have a port there |
-| `NAME[.NAMESPACE].virtual.nomad` | the service's virtual address |
+| `NAME[.NAMESPACE].virtual.nomad` | the service's virtual address or, with DNSRR_TAG, its allocations' addresses |
 | `NAME.STACK.NAMESPACE.virtual.nomad` | that of the service `STACK-NAME`, with hyphens for the dots and underscores in NAME |
 | `[PREFIX.]NAME[.NAMESPACE].alloc.nomad` | as for `service`, but the allocations' addresses in the cluster network |
 | `tasks.NAME.STACK.NAMESPACE.virtual.nomad` | the allocations of that service, as in Swarm |
@@ -89,7 +89,9 @@ class Directory:
         self._virtual: dict[ServiceKey, list[Place]] = {}
         for service in services:
             key = service.namespace.lower(), service.name.lower()
-            if service.virtual_address:
+            if service.is_dnsrr:
+                self._virtual[key] = _allocation_addresses(service.instances)
+            elif service.virtual_address:
                 self._virtual.setdefault(key, []).append(Place(service.virtual_address, 0))
             if service.instances or not service.virtual_address:
                 self._services.setdefault(key, []).extend(service.instances)
@@ -168,8 +170,9 @@ class Directory:
             if name[0] == "tasks" and name[1:] and (namespace, labels[0]) not in self._virtual:
                 service = "-".join((stack, *name[1:])).replace("_", "-")
                 return self._allocations.find(SERVICE, (service, namespace), "")
-        if endpoints := self._virtual.get((labels[1] if len(labels) == 2 else DEFAULT, labels[0])):
-            return Entry(endpoints)
+        key = (labels[1] if len(labels) == 2 else DEFAULT, labels[0])
+        if key in self._virtual:
+            return Entry(self._virtual[key])
         return _NOTHING if len(labels) == 1 and labels[0] in self._virtual_namespaces else None
 
     def _find_kubernetes(self, labels: tuple[str, ...]) -> Entry | None:
@@ -253,6 +256,12 @@ def address_of(label: str) -> str:
 
 def _healthy(instances: list[ProxiedInstance]) -> list[ProxiedInstance]:
     return [instance for instance in instances if not instance.failing]
+
+
+def _allocation_addresses(instances: list[ProxiedInstance]) -> list[Place]:
+    """Members of a cluster have to find each other before they are healthy."""
+    members = [instance for instance in instances if instance.alloc_address]
+    return [Place(instance.alloc_address, 0) for instance in _healthy(members) or members]
 
 
 def _endpoints(instances: list[ProxiedInstance]) -> list[Place]:

@@ -105,6 +105,8 @@ class Mount(NamedTuple):
     replication: ReplicationPolicy | None = None
     """The volume's policy, if the files set one."""
     nfs_options: tuple[tuple[str, str], ...] = ()
+    is_shared: bool | None = None
+    """Whether several instances may write to it at the same time, or None if that is unknown."""
 
 
 class CsiVolume(NamedTuple):
@@ -207,6 +209,16 @@ class Container:
         self.secrets.append(secret)
         block = "supplied" if secret.content is None else "imported"
         return reference(f"secret.{block}.{identifier(secret.name)}")
+
+    def settings_text(self) -> str:
+        """Return its variables' values, its command and its small files, one per line, for searching."""
+        texts = [*self.env.values(), *self.entrypoint, *self.args]
+        for file in self.files:
+            content = file.content.content if isinstance(file.content, Secret) else file.content
+            texts.append(
+                content.decode(errors="replace") if isinstance(content, bytes) else content or ""
+            )
+        return "\n".join(texts)
 
     def set_memory(
         self, reserved_mb: float, limit_mb: float, origin: Field, *, report: bool = True

@@ -6,6 +6,7 @@ import msgspec
 
 from nomadpy.models.image_pins import PIN_KEY, changes_image, decode_pin
 from nomadpy.models.jobs.diff import FieldDiff, JobDiff, TaskDiff, TaskGroupDiff
+from nomadpy.models.jobs.shared_mounts import WRITER_DIFF_FIELDS
 from nomadpy.models.scheduling.plan_annotations import DesiredUpdates, PlanAnnotations
 
 CREATE, DESTROY = "forces create", "forces destroy"
@@ -77,4 +78,4 @@ def _replaces(task: TaskDiff) -> bool:
 def _field_replaces(field: FieldDiff) -> bool:
     if field.name == f"Meta[{PIN_KEY}]":
         return changes_image(decode_pin(field.old), decode_pin(field.new))
-    return field.type != "None" and field.name not in _IN_PLACE_FIELDS
+    return field.type != "None" and field.name not in (*_IN_PLACE_FIELDS, *WRITER_DIFF_FIELDS)

@@ -33,10 +33,12 @@ from nomadpy.models.access.grant import (
     granted_to,
 )
 from nomadpy.models.images import PREFIX
-from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.job import Job, TaskGroup, all_services
 from nomadpy.models.jobs.preview import is_preview
 from nomadpy.models.network.overlay import NO_TUNNEL, NOT_JOINED
+from nomadpy.models.network.service_tags import DNSRR_TAG
 from nomadpy.models.nodes.node import (
+    DNSRR,
     DOCKER_OPTIONS_ATTRIBUTE,
     FEATURES_ATTRIBUTE,
     KILL_TIMEOUT_ATTRIBUTE,
@@ -170,6 +172,21 @@ def all_nodes_have(client: Client, feature: str) -> bool:
         for node in nodes
         if node
     )
+
+
+def warn_of_missing_dnsrr(client: Client, stack: Stack) -> None:
+    """Warn if some nodes would resolve a `dnsrr` service to its virtual address. Raises CliError."""
+    jobs = {
+        job.id
+        for job in stack.jobs
+        for group, _ in job_tasks(job.job)
+        if any(DNSRR_TAG in (service.tags or ()) for service in all_services(group))
+    }
+    if jobs and not all_nodes_have(client, DNSRR):
+        client.warn(
+            f"Warning: the names of {', '.join(sorted(jobs))} should resolve to their instances, "
+            "but some nodes still return a virtual address. Upgrade the cluster."
+        )
 
 
 def warn_of_short_grace(client: Client, stack: Stack) -> None:

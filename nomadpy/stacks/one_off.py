@@ -9,6 +9,7 @@ import copy
 from typing import NamedTuple
 
 from nomadpy.api_client.errors import CliError
+from nomadpy.models.jobs.shared_mounts import SHARED_KEY, lists_path
 from nomadpy.models.nodes.host_volume import WRITER
 from nomadpy.models.nodes.node import ATTACHED_TASKS, FEATURES_ATTRIBUTE
 from nomadpy.stacks.requests import Row
@@ -78,19 +79,30 @@ def one_off_job(service: Service, overrides: Overrides, run_id: str, allocs: lis
 
 
 def exclusive_mounts(service: Service) -> list[str]:
-    """Return the volumes and host paths that the service writes, unless they are declared multi-writer."""
-    mounts = service.task.get("VolumeMounts") or ()
-    written = {mount["Volume"] for mount in mounts if not mount["ReadOnly"]}
-    volumes = [
-        volume["Source"]
-        for name, volume in _volumes(service).items()
-        if name in written
-        and not volume["ReadOnly"]
-        and not volume["AccessMode"].endswith("multi-writer")
-    ]
-    config = service.task["Config"]
-    binds = [bind.split(":")[0] for bind in config.get("volumes") or () if _writes_host(bind)]
-    return sorted({*volumes, *binds, *(mount["source"] for mount in _written_mounts(config))})
+    """Return the volumes and host paths that the service writes, unless they allow several writers."""
+    return sorted(set(exclusive_paths(service).values()))
+
+
+def exclusive_paths(service: Service) -> dict[str, str]:
+    """Like `exclusive_mounts`, by container path."""
+    meta = service.task.get("Meta")
+    written = _written_paths(service).items()
+    return {path: source for path, source in written if not lists_path(meta, SHARED_KEY, path)}
+
+
+def _written_paths(service: Service) -> dict[str, str]:
+    volumes = _volumes(service)
+    sources = {}
+    for mount in service.task.get("VolumeMounts") or ():
+        volume = volumes[mount["Volume"]]
+        is_written = not (mount["ReadOnly"] or volume["ReadOnly"])
+        if is_written and not volume["AccessMode"].endswith("multi-writer"):
+            sources[mount["Destination"]] = volume["Source"]
+    config = service.task["Config"] or {}
+    for bind in filter(_writes_host, config.get("volumes") or ()):
+        source, _, rest = bind.partition(":")
+        sources[rest.partition(":")[0]] = source
+    return sources | {mount.get("target", ""): mount["source"] for mount in _written_mounts(config)}
 
 
 def _pick(row: Row, fields: list[str]) -> Row:
@@ -128,7 +140,7 @@ def _data_node(service: Service, allocs: list[Row]) -> str:
     """Return the first instance's node if other nodes could have different data under the same name, or ""."""
     volumes = _volumes(service).values()
     is_sticky = any(volume["Sticky"] for volume in volumes)
-    if not volumes and not exclusive_mounts(service):
+    if not volumes and not _written_paths(service):
         return ""
     # A stopped service's volume may have been moved since.
     candidates = [

@@ -44,6 +44,7 @@ from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.record import warn_of_unfinished_restore
 from nomadpy.stacks.release_files import FileChange, changed_files
 from nomadpy.stacks.reporting.images import image_notes
+from nomadpy.stacks.reporting.shared_volumes import overlap_notes
 from nomadpy.stacks.requests import job_versions
 
 _RELEASE = re.compile(r"/~[0-9a-f]{12}(`|$)")
@@ -346,6 +347,7 @@ def make_plan(
         files = [file for file in files if file.action != "removed" or file.target not in targets]
         notes = [*image_notes(old, new), *map(str, files), *_changed_uploads(old, new)]
         notes += _new_volumes(new, checked.stack.storage, data.backed_up)
+        notes += overlap_notes(new) if action in ("create", "update") else ()
         diff = view(JobDiff, _masked(plan["Diff"])) if action == "update" else None
         changes.append(
             JobChange(job.id, action, [*losses(old, new), *left_behind(state, new)], notes, diff)

@@ -179,3 +179,68 @@ def test_a_mistyped_secret_fails_only_a_canary_and_is_not_a_release(site, tmp_pa
     assert app.cli("stack", "exec", "bank", "api", *read) == "v1\ngood2"
     assert "missing" in app.cli("stack", "run", "bank", "api", "missing", status=127)
     app.cli("down")
+
+
+@pytest.mark.long
+def test_a_service_in_a_profile_runs_without_a_release_and_leaves_only_its_named_volume(
+    site, tmp_path
+):
+    app = App(site, tmp_path / "blog")
+    app.write(".env", "PASSWORD=hunter2")
+    app.write("tool/Dockerfile", "FROM busybox:local\nVOLUME /scratch\n")
+    app.write("dumps/first", "")
+    tool = {"build": "tool", "profiles": ["tools"], "env_file": ".env"}
+    services = {
+        "db": server("db", "data:/var/lib/mysql"),
+        "tool": tool | {"volumes": ["notes:/notes"]},
+        "repair": tool | {"volumes": ["data:/data"]},
+        "dump": tool | {"volumes": ["./dumps:/dumps"]},
+    }
+    app.define(services, volumes={"data": {}, "notes": {}})
+    app.cli("up")
+
+    def stored():
+        jobs = site.api.get("/v1/jobs", prefix="blog")
+        variables = {row["Path"]: row["ModifyIndex"] for row in site.api.get("/v1/vars")}
+        return [job["ID"] for job in jobs], variables
+
+    before = stored()
+    script = "echo $PASSWORD $(wget -qO- db) | tee /notes/note; exec sleep 600"
+    with start(app, "run", "blog", "tool", "sh", "-c", script, cwd=app.directory) as process:
+        try:
+            assert process.stdout.readline() == b"hunter2 db\n"
+            assert app.cli("run", "--rm", "-read-only", "tool", "cat", "/notes/note").endswith(
+                "hunter2 db\n"
+            )
+            assert not site.api.get("/v1/job/blog-tool/allocations")
+        finally:
+            process.send_signal(signal.SIGINT)
+        process.communicate(timeout=120)
+    assert "only writer" in app.cli("run", "repair", "true", status=1)
+    app.cli("run", "-read-only", "repair", "true")
+    assert "nomadpy up dump" in app.cli("run", "dump", "true", status=1)
+    assert stored() == before
+    assert app.volumes() == ["blog-data", "blog-notes"]
+    app.cli("down")
+
+
+@pytest.mark.long
+def test_updates_run_and_scale_follow_a_volumes_key(site, tmp_path):
+    app = App(site, tmp_path / "wiki")
+    services = {"web": server("web", "files:/files")}
+    app.define(services, volumes={"files": {}})
+    app.cli("up")
+    assert "x-nomadpy-shared" in app.cli("run", "web", "true", status=1)
+    assert "will write to wiki-files" in app.cli("scale", "web=2")
+    app.define(services, volumes={"files": {"x-nomadpy-shared": False}})
+    app.cli("up")
+    wait(lambda: len(app.allocations("web")) == 1, "one writer")
+    assert "only one instance" in app.cli("scale", "web=2", status=1)
+    running = app.allocations("web")
+    app.define(services, volumes={"files": {"x-nomadpy-shared": True}})
+    assert "versions overlap" in app.cli("up")
+    assert app.allocations("web") == running
+    app.cli("run", "web", "sh", "-c", "echo >/files/page")
+    assert "will write" not in app.cli("scale", "web=2")
+    assert app.sh("web", "ls /files", index=1) == "page"
+    app.cli("down")

@@ -89,7 +89,7 @@ def test_a_service_that_can_share_its_volume_overlaps_and_rolls_back(deploy, can
     fields = f"x-nomadpy-expose: 'a.example:80', volumes: ['v:/v'], deploy: {{{deploy}}}"
     result = service(fields, "\nvolumes: {v: }")
     assert (result.group().update.canary, result.group().update.auto_revert) == (canaries, reverts)
-    assert ("order to start-first" in report(result)) == (not deploy)
+    assert ("x-nomadpy-shared: true" in report(result)) == (not deploy)
 
 
 @pytest.mark.parametrize(
@@ -378,3 +378,37 @@ def test_a_preview_names_the_variables_that_lead_to_an_outside_database(setting,
     assert (f"outside this project in {setting.partition('=')[0]}," in text) == is_reported
     assert "hunter2" not in text
     assert "outside this project" not in report(service(f"environment: ['{setting}']"))
+
+
+@pytest.mark.parametrize(
+    ("fields", "peer", "is_dnsrr"),
+    [
+        ("deploy: {endpoint_mode: dnsrr}", "image: i", True),
+        ("command: redis-server", "image: i", False),
+        ("command: redis-server", "image: 'bitnami/redis-sentinel:7'", True),
+        ("command: valkey-server", "image: i, command: valkey-server /s.conf --sentinel", True),
+        ("command: redis-server", "image: i, command: 'app --at redis-sentinel:26379'", False),
+        (
+            "command: redis-server",
+            "image: redis-sentinel, command: --announce-hostnames yes",
+            False,
+        ),
+        ("command: redis-server, deploy: {endpoint_mode: vip}", "image: redis-sentinel", False),
+        ("command: app", "image: redis-sentinel", False),
+    ],
+)
+def test_a_name_resolves_to_instances_on_request_or_for_sentinel(fields, peer, is_dnsrr):
+    result = service(fields, f"b: {{{peer}}}")
+    assert ("nomadpy.dnsrr" in result.group().services[0].tags) == is_dnsrr
+    assert ("endpoint_mode" in report(result)) == ("vip" in fields)
+
+
+def test_dnsrr_is_reported_without_the_cluster_network():
+    result = service("deploy: {endpoint_mode: dnsrr}", cluster=Cluster(network=False))
+    assert "in the cluster network, dnsrr" in report(result)
+
+
+def test_a_service_in_an_inactive_profile_is_admitted_to_its_networks():
+    tools = "b: {image: i, profiles: [p]}\n  c: {image: i, profiles: [p], networks: [n]}"
+    (caller,) = service("", tools).job().network_policy.allow_from
+    assert caller.endswith("-b")

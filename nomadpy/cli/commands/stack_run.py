@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import shlex
@@ -12,14 +13,20 @@ from nomadpy.cli.commands.alloc.exec import _TERMINAL_FLAGS, _connect
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.models.allocations.attach import ATTACH_COMMAND
-from nomadpy.stacks.one_off import Overrides
-from nomadpy.stacks.operations.services import find_service, plan_one_off, running_one_off
+from nomadpy.stacks.one_off import Overrides, Service
+from nomadpy.stacks.operations.services import (
+    NoServiceError,
+    find_service,
+    plan_one_off,
+    running_one_off,
+)
 
 
 @command(
     "stack run [options] <stack> <service> [<command>] [<args>...]",
     "Run a one-off command in a new container with a deployed service's image, environment, secrets, "
-    "network and mounts, and exit with that command's exit code. The service does not have to be running.\n\n"
+    "network and mounts, and exit with that command's exit code. The service does not have to be running. "
+    "In the project's directory, it can also be one that is not deployed, such as a service in a profile.\n\n"
     "The container gets no traffic, and is removed when the command exits or you disconnect. "
     "Put flags before the service name. Everything after it is the command.",
     flags=(
@@ -46,16 +53,36 @@ from nomadpy.stacks.operations.services import find_service, plan_one_off, runni
 def run(call: Call) -> int:
     """Run a one-off command. Only its own output goes to stdout."""
     client, overrides = call.client, _overrides(call)
-    service = find_service(client, *call.operands[:2])
-    job = plan_one_off(client, service, overrides, share_volumes=call.options.on("share-volumes"))
-    query = {"task": service.task["Name"], "command": json.dumps(ATTACH_COMMAND)}
+    shares = call.options.on("share-volumes")
     previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        with running_one_off(client, job) as alloc_id:
+        with contextlib.ExitStack() as cleanup:
+            with contextlib.redirect_stdout(sys.stderr):
+                service = cleanup.enter_context(_service(call))
+            job = plan_one_off(client, service, overrides, share_volumes=shares)
+            alloc_id = cleanup.enter_context(running_one_off(client, job))
+            query = {"task": service.task["Name"], "command": json.dumps(ATTACH_COMMAND)}
             path = f"/v1/client/allocation/{alloc_id}/exec"
             return _connect(call, path, {"namespace": job["Namespace"], **query})
     finally:
         signal.signal(signal.SIGTERM, previous)
+
+
+def _service(call: Call) -> contextlib.AbstractContextManager[Service]:
+    """Return the deployed service, or else the one in the current directory's project."""
+    stack, name = call.operands[:2]
+    try:
+        return contextlib.nullcontext(find_service(call.client, stack, name))
+    except NoServiceError as error:
+        from nomadpy.stacks.operations.undeployed import local_sources, undeployed_service
+
+        sources = local_sources(call.client, stack, name)
+        if sources is None:
+            raise NoServiceError(
+                f"{error} For a service in a profile, run this in the project's directory."
+            ) from error
+    is_allowed = call.options.on("read-only") or call.options.on("share-volumes")
+    return undeployed_service(call.client, sources, name, check_writers=not is_allowed)
 
 
 def _overrides(call: Call) -> Overrides:

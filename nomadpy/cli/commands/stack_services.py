@@ -21,7 +21,7 @@ from nomadpy.cli.commands.job.logs import _Reading
 from nomadpy.cli.commands.port_forward import forward
 from nomadpy.cli.commands.stack_env import warn_of_pending
 from nomadpy.cli.core import task_output
-from nomadpy.cli.core.command import DETACH, JSON, Call, command
+from nomadpy.cli.core.command import CONFIRMED, DETACH, JSON, Call, command
 from nomadpy.cli.core.flags import UsageError, many, number, text
 from nomadpy.cli.core.output import say, table
 from nomadpy.cli.progress.stacks import follow_stack, with_stack_screen
@@ -152,7 +152,7 @@ def restart(call: Call) -> int:
 @command(
     "stack scale [options] <stack> <service>=<count>...",
     "Change the number of instances of a stack's services. Deployments keep it until the count in the files changes.",
-    flags=(DETACH, *LOCKING),
+    flags=(DETACH, CONFIRMED, *LOCKING),
     operands=(2, None),
     examples=("nomadpy stack scale shop web=3",),
 )
@@ -164,7 +164,7 @@ def scale(call: Call) -> int:
         raise UsageError("Expected SERVICE=COUNT, such as web=3")
     counts = {name: int(count) for name, count in pairs}
     with deploy_lock(call) as lock:
-        scaled = scale_services(call.client, call.operand(), counts, lock)
+        scaled = scale_services(call.client, call.operand(), counts, lock, call.confirm_on_terminal)
     return 0 if call.options.on("detach") else follow_stack(call, scaled)
 
 

@@ -10,7 +10,7 @@ _PREFIX = "x-nomadpy-"
 _KEYS = {
     "the top level": ("copy-images",),
     "a service": ("after-backup", "before-backup", "dispatch", "expose", "schedule", "secret-env"),
-    "a volume": ("replication",),
+    "a volume": ("replication", "shared"),
 }
 
 

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import re
 
+from nomadpy.importers.compose.ports import image_name
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.model import DRAIN_S, Endpoint, NetworkPolicy, Workload, slug
 from nomadpy.importers.source import Field
 from nomadpy.jobspec.validation.network_policy import MAX_ENTRIES
 from nomadpy.models.network.policy import VIRTUAL_ZONE
-from nomadpy.models.network.service_tags import PUBLIC_PORTS_KEY
+from nomadpy.models.network.service_tags import DNSRR_TAG, PUBLIC_PORTS_KEY
+
+_SENTINEL = re.compile(r"\b(redis|valkey)-sentinel(?![\w.:-])|--sentinel(?![\w=-])")
+_REDIS = re.compile(r"^(redis|valkey)\s|\b(redis|valkey)-server\b")
+_ANNOUNCES_NAMES = re.compile(r"announce-hostnames\s+yes")
 
 
 def join_network(project: Project, workloads: dict[str, Workload]) -> None:
@@ -30,6 +35,7 @@ def join_network(project: Project, workloads: dict[str, Workload]) -> None:
     if is_swarm:
         # For tasks.SERVICE.
         dots += 1
+    has_sentinel = not is_swarm and any(map(_tracks_addresses, bridged.values()))
     for name, workload in bridged.items():
         group, service = workload.groups[0], workload.origin
         group.dns_searches = [f"{stack}.{namespace.lower()}.{VIRTUAL_ZONE}.nomad"]
@@ -45,7 +51,8 @@ def join_network(project: Project, workloads: dict[str, Workload]) -> None:
             group.hostname = slug(name)
         if is_swarm and group.endpoints and workload.type in ("service", "system"):
             group.shutdown_delay_s = DRAIN_S
-        _use_virtual_addresses(stack, workload, fallback=not is_swarm)
+        tags = [DNSRR_TAG] if _is_dnsrr(workload, has_sentinel=has_sentinel) else []
+        _use_virtual_addresses(stack, workload, tags, fallback=not is_swarm)
     _add_policies(project, namespace, bridged)
 
 
@@ -65,6 +72,37 @@ def stay_outside_network(project: Project, workloads: dict[str, Workload]) -> No
         group.close_unpublished_ports()
 
 
+def _is_dnsrr(workload: Workload, *, has_sentinel: bool) -> bool:
+    """Whether a service's names resolve to its instances.
+
+    Sentinel would count a server's virtual and own addresses as two servers, and make one a replica of the other.
+    """
+    mode = workload.origin["deploy"]["endpoint_mode"]
+    program = _program(workload)
+    is_monitored = has_sentinel and bool(_REDIS.search(program)) and not _SENTINEL.search(program)
+    is_dnsrr = mode.value == "dnsrr" if mode else is_monitored
+    mode.read |= is_dnsrr
+    if is_monitored and not is_dnsrr:
+        mode.differs(
+            "Sentinel may see this server at two addresses and fail over to itself; use dnsrr"
+        )
+    return is_dnsrr
+
+
+def _tracks_addresses(workload: Workload) -> bool:
+    """Whether it is a Sentinel that knows its servers by IP address."""
+    settings = workload.groups[0].containers[0].settings_text()
+    is_sentinel = _SENTINEL.search(_program(workload)) or "sentinel monitor " in settings
+    return bool(is_sentinel) and not _ANNOUNCES_NAMES.search(settings)
+
+
+def _program(workload: Workload) -> str:
+    """Return the name of a service's image, a space, and its command."""
+    container = workload.groups[0].containers[0]
+    command = " ".join([*container.entrypoint, *container.args])
+    return f"{image_name(workload.origin)} {command}"
+
+
 def _unpublish(workload: Workload) -> None:
     group = workload.groups[0]
     for port in group.ports.values():
@@ -75,13 +113,17 @@ def _unpublish(workload: Workload) -> None:
             workload.origin["ports"].differs("ports are not published on an internal network")
 
 
-def _use_virtual_addresses(stack: str, workload: Workload, *, fallback: bool) -> None:
+def _use_virtual_addresses(
+    stack: str, workload: Workload, tags: list[str], *, fallback: bool
+) -> None:
     group = workload.groups[0]
     names = {}
     for name in group.own_names:
         service = slug(stack, name, longest=63)
         if service == re.sub(r"[._]", "-", f"{stack}-{name}".lower()):
-            names[service] = Endpoint(service, "", original=service, fallback=fallback)
+            names[service] = Endpoint(
+                service, "", original=service, fallback=fallback, tags=[*tags]
+            )
         else:
             workload.origin.differs(f'the name "{name}" does not resolve; use "{service}"')
     public = [endpoint for endpoint in group.endpoints if endpoint.published or endpoint.routes]
@@ -110,13 +152,16 @@ def _use_virtual_addresses(stack: str, workload: Workload, *, fallback: bool) ->
 
 def _add_policies(project: Project, namespace: str, workloads: dict[str, Workload]) -> None:
     joined = {workload.id: _networks(project, workload.origin) for workload in workloads.values()}
+    members = _inactive_members(project) | {job: set(names) for job, names in joined.items()}
     for workload in workloads.values():
         service_networks = joined[workload.id]
         peers = [
             job
-            for job, other in joined.items()
+            for job, other in members.items()
             if job != workload.id and service_networks.keys() & other
         ]
+        if len(peers) > MAX_ENTRIES:
+            peers = [job for job in peers if job in joined]
         if external := [network for network in service_networks.values() if _is_external(network)]:
             peers = ["*"]
             for network in external:
@@ -137,6 +182,16 @@ def _add_policies(project: Project, namespace: str, workloads: dict[str, Workloa
         )
         if all(internal) and project.inputs.compose_semantics:
             _unpublish(workload)
+
+
+def _inactive_members(project: Project) -> dict[str, set[str]]:
+    """Return the networks of the services in inactive profiles by job ID, because `run` can start them at any time."""
+    services = project.root["services"].entries() if project.inputs.compose_semantics else {}
+    return {
+        project.scoped(name): set(service["networks"].entries() or ["default"])
+        for name, service in services.items()
+        if name not in project.services and not service["network_mode"]
+    }
 
 
 def _networks(project: Project, service: Field) -> dict[str, Field]:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from nomadpy.importers.compose.project import Project
-from nomadpy.importers.model import Container, Endpoint, Group, Secret, Workload, slug
+from nomadpy.importers.model import Container, Endpoint, Group, Workload, slug
 from nomadpy.importers.source import Field
 from nomadpy.models.network.service_tags import CLIENT_ADDRESS_TAG, MAX_GATED_PORTS
 
@@ -51,7 +51,7 @@ def connect(project: Project, workloads: dict[str, Workload]) -> None:
             mapping: entry for entry in entries for mapping in _mappings(entry, routed=routed)
         }
         guessed = {port for host, port in mentioned if host in hosts}
-        image = re.split("[:@]", service["image"].text().rpartition("/")[2])[0]
+        image = image_name(service)
         guessed |= {USUAL_PORTS[image]} if image in USUAL_PORTS else set()
         mappings |= {_Mapping(port): service for port in sorted(guessed)}
         for mapping, entry in mappings.items():
@@ -71,6 +71,11 @@ def connect(project: Project, workloads: dict[str, Workload]) -> None:
                 if ports
                 else "the service declares no ports; add `expose` if other services connect to it"
             )
+
+
+def image_name(service: Field) -> str:
+    """Return the name of a service's image without its registry, owner and tag, or "" if it has none."""
+    return re.split("[:@]", service["image"].text().rpartition("/")[2])[0]
 
 
 def gate_ports(project: Project, workload: Workload) -> None:
@@ -130,12 +135,7 @@ def _mentions(group: Group) -> Iterator[tuple[str, int]]:
 
 
 def _mentions_in(container: Container) -> Iterator[tuple[str, int]]:
-    texts = [*container.env.values(), *container.entrypoint, *container.args]
-    for file in container.files:
-        content = file.content.content if isinstance(file.content, Secret) else file.content
-        texts.append(
-            content.decode(errors="replace") if isinstance(content, bytes) else content or ""
-        )
+    texts = [container.settings_text()]
     for name, host in container.env.items():
         if name.endswith("HOST"):
             texts.append(f"{host}:{container.env.get(name.removesuffix('HOST') + 'PORT', '')}")

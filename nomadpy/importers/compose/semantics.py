@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from nomadpy.importers.compose.deploy import has_restart_setting, update_of
 from nomadpy.importers.compose.project import Project
+from nomadpy.importers.compose.writers import advise_sharing, decide_writers, runs_several_instances
 from nomadpy.importers.jobs.tasks import nfs_mounts
 from nomadpy.importers.model import (
     ARCHITECTURES,
@@ -86,8 +87,7 @@ def set_lifecycle(workloads: dict[str, Workload]) -> None:
     }
     for workload in workloads.values():
         group, deploy = workload.groups[0], workload.origin["deploy"]
-        checked = any(container.checks for container in group.containers)
-        serves = checked or bool(group.endpoints)
+        serves = _serves(group)
         is_job = "job" in deploy["mode"].text() or (workload.id, "complete") in waits
         if workload.type == "batch" and not is_job and (serves or len(group.containers) > 1):
             # Only service jobs have rolling updates.
@@ -95,26 +95,40 @@ def set_lifecycle(workloads: dict[str, Workload]) -> None:
             _report_clean_exit(workload.origin, group.restart)
         if workload.type in ("service", "batch"):
             _set_recovery(workload, serves=serves, is_job=is_job)
+    _set_updates(list(workloads.values()))
+
+
+def _is_checked(group: Group) -> bool:
+    return any(container.checks for container in group.containers)
+
+
+def _serves(group: Group) -> bool:
+    return _is_checked(group) or bool(group.endpoints)
+
+
+def _set_updates(workloads: list[Workload]) -> None:
+    decide_writers(workloads)
+    for workload in workloads:
         if workload.type != "service":
             continue
-        group.shutdown_delay_s = DRAIN_S if serves else 0
-        group.update = _update_strategy(workload, serves=serves, checked=checked)
+        group = workload.groups[0]
+        group.shutdown_delay_s = DRAIN_S if _serves(group) else 0
+        group.update = _update_strategy(workload, serves=_serves(group), checked=_is_checked(group))
+        if _serves(group) and not (
+            group.update.extra or workload.origin["deploy"]["update_config"]
+        ):
+            advise_sharing(workload, workloads)
 
 
 def _update_strategy(workload: Workload, *, serves: bool, checked: bool) -> Update:
     """Old and new instances share data only if the file shows that they can. Then a rollback is safe too."""
     group, config = workload.groups[0], workload.origin["deploy"]["update_config"]
     starts_first = config["order"].text() == "start-first"
-    can_share = starts_first or group.count > 1
+    can_share = runs_several_instances(workload)
     has_state = any(map(_has_declared_state, group.containers))
     healthy_s = 0 if checked else _STARTUP_S
     if not config:
         overlap = serves and (can_share or not any(map(_has_exclusive_state, group.containers)))
-        if has_state and not overlap and any(endpoint.routes for endpoint in group.endpoints):
-            workload.origin.differs(
-                "it has a volume, so requests wait while an update restarts it; if two instances "
-                "can share its files, set deploy.update_config.order to start-first"
-            )
         revert = serves and (can_share or not has_state)
         return Update(extra=int(overlap), healthy_s=healthy_s, revert=revert, fail_fast=True)
     if starts_first and any(m.kind == "member" for task in group.containers for m in task.mounts):
@@ -158,9 +172,10 @@ def _has_exclusive_state(container: Container) -> bool:
 
 
 def _has_declared_state(container: Container) -> bool:
-    """Whether it has state other than anonymous volumes, which many stateless images declare too."""
+    """Whether it has state other than shared volumes and anonymous ones, which many stateless images declare too."""
     return bool(container.options.get("devices")) or any(
-        not mount.read_only and mount.kind != "member" for mount in container.mounts
+        not (mount.read_only or mount.is_shared) and mount.kind != "member"
+        for mount in container.mounts
     )
 
 

@@ -48,6 +48,7 @@ REASONS = {
     "networks": "only services in the cluster network are isolated, with `nomadpy up` or -semantics=compose",
     "ipam ipv4_address ipv6_address": "addresses are assigned by the cluster; services reach each other by name",
     "devices platform volumes_from post_start pre_stop": "Swarm ignores it; use `nomadpy up` or -semantics=compose",
+    "endpoint_mode": "the modes are vip and, in the cluster network, dnsrr",
     "rollback_config": "rollbacks use the update_config settings",
     "driver driver_opts": "volumes are directories on a single node or, with `nomadpy up`, NFS shares with common options, and networks are part of the cluster network",
     "secrets configs volumes": "no service uses them",

@@ -27,8 +27,9 @@ from nomadpy.jobspec.docker_needs import nfs_share
 from nomadpy.models.jobs.preview import is_preview
 from nomadpy.runtime.errors import InvalidRequestError
 
-__all__ = ["MAX_CARRIED_BYTES", "MAX_COPIED_BYTES", "add_storage", "size_bytes"]
+__all__ = ["MAX_CARRIED_BYTES", "MAX_COPIED_BYTES", "SHARED", "add_storage", "size_bytes"]
 
+SHARED = "x-nomadpy-shared"
 _USES: WeakKeyDictionary[Project, list[Use]] = WeakKeyDictionary()
 _MODES = frozenset(("ro", "rw", "nocopy", "cached", "delegated", "consistent"))
 _DIRECTORIES = {"configs": "/", "secrets": "/run/secrets"}
@@ -193,7 +194,11 @@ def _volume(
     elif kind != "volume":
         entry.skip("only volume, bind, and tmpfs mounts are supported")
     elif mount.source:
-        return [_named(project, entry, mount)._replace(subpath=_subpath(entry))]
+        declared = project.declared("volumes", mount.source, entry)[SHARED]
+        is_shared = declared.flag() if declared and project.inputs.compose_semantics else None
+        return [
+            _named(project, entry, mount)._replace(subpath=_subpath(entry), is_shared=is_shared)
+        ]
     elif project.inputs.compose_semantics:
         return _anonymous(project, service, container.name, mount)
     else:

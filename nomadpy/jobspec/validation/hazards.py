@@ -105,7 +105,12 @@ def has_database_volume(job: Job) -> bool:
 
 
 def _is_database_directory(task: Task, destination: str) -> bool:
-    path, image = posixpath.normpath(destination), str((task.config or {}).get("image", ""))
+    return is_database_path(str((task.config or {}).get("image", "")), destination)
+
+
+def is_database_path(image: str, destination: str) -> bool:
+    """Whether a well-known database keeps its files at this path of a container."""
+    path = posixpath.normpath(destination)
     return path in _DATABASE_DIRECTORIES or (path == "/data" and bool(_REDIS_IMAGE.search(image)))
 
 

@@ -72,6 +72,7 @@ class ProxiedService(_Part, frozen=True, kw_only=True, omit_defaults=True):
 
     If `meshed`, remote instances are reached through their node's proxy over mutual TLS. `claimed_at` is the index at which
     its namespace claimed the name in the `consul` domain. `open_to` has the `allow_from` entries of its instances' jobs.
+    `is_dnsrr` means that it has DNSRR_TAG.
     """
 
     namespace: str
@@ -89,6 +90,7 @@ class ProxiedService(_Part, frozen=True, kw_only=True, omit_defaults=True):
     virtual_address: str = ""
     open_to: list[str] = []
     preserves_client: bool = False
+    is_dnsrr: bool = False
 
 
 class LookupGrant(_Part, frozen=True, kw_only=True, omit_defaults=True):

@@ -19,6 +19,7 @@ from nomadpy.jobspec.connect_variables import connect_services
 from nomadpy.models.image_pins import PIN_KEY, changes_image, pin_of
 from nomadpy.models.jobs.job import Job, TaskGroup, all_services, find_group
 from nomadpy.models.jobs.service import Service, ServiceCheck
+from nomadpy.models.jobs.shared_mounts import WRITER_KEYS
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.jobs.task_blocks import LogConfig, RestartPolicy
 from nomadpy.models.network.service_tags import PRIVATE_PORTS_KEY
@@ -133,7 +134,8 @@ def _task_view(job: Job, group: TaskGroup, task: Task) -> Task:
     meta = {**(job.meta or {}), **(group.meta or {}), **(task.meta or {})}
     # Nodes close and open these ports around running tasks.
     meta.pop(PRIVATE_PORTS_KEY, None)
-    meta.pop(PIN_KEY, None)
+    for key in (PIN_KEY, *WRITER_KEYS):
+        meta.pop(key, None)
     return msgspec.structs.replace(
         task,
         constraints=None,

@@ -36,7 +36,12 @@ from nomadpy.stacks.building.pins import ImageRequest, Pinner
 from nomadpy.stacks.building.private_values import ValueHider
 from nomadpy.stacks.building.recreation import mark_recreated
 from nomadpy.stacks.building.sources import Sources
-from nomadpy.stacks.cluster import may_mount, node_architecture, supports_release_files
+from nomadpy.stacks.cluster import (
+    may_mount,
+    node_architecture,
+    supports_release_files,
+    warn_of_missing_dnsrr,
+)
 from nomadpy.stacks.data_changes import replaces_allocations, written_files
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.jobs import job_tasks, task_names
@@ -91,6 +96,7 @@ class ComposeConversion:
         )
         self._running.check(self._sources, storage, tasks & storage.checkouts.keys())
         self._warn_of_overrides(storage, tasks)
+        warn_of_missing_dnsrr(self._client, draft)
         options = dict.fromkeys(
             f"  {option}" for task in sorted(tasks) for option in storage.unsupported.get(task, ())
         )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError, if_interrupted
@@ -10,14 +10,18 @@ from nomadpy.api_client.views import view
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.model import slug
 from nomadpy.importers.saved_project import SavedProject
+from nomadpy.jobspec.host_paths import why_not_data
 from nomadpy.jobspec.validation.hazards import shared_database_warnings
 from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.shared_mounts import SINGLE_WRITER_KEY, lists_path
+from nomadpy.models.jobs.stack_meta import is_converted
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.apply import add_instance_volumes
 from nomadpy.stacks.data_changes import check_files_are_saved
 from nomadpy.stacks.deployed import StackState
 from nomadpy.stacks.lock import DeployLock
-from nomadpy.stacks.operations.services import find_service
+from nomadpy.stacks.one_off import Service, exclusive_paths
+from nomadpy.stacks.operations.services import SHARING_HINT, find_service
 from nomadpy.stacks.operations.status import require_history
 from nomadpy.stacks.record import Record, update_record
 from nomadpy.stacks.requests import Row
@@ -26,9 +30,16 @@ from nomadpy.stacks.stored_inputs import read_projects
 
 @if_interrupted("Some counts may have changed. Run the command again to finish.")
 def scale_services(
-    client: Client, stack: str, counts: Mapping[str, int], lock: DeployLock
+    client: Client,
+    stack: str,
+    counts: Mapping[str, int],
+    lock: DeployLock,
+    confirm: Callable[[str], None] = lambda _: None,
 ) -> list[tuple[JobText, Row]]:
-    """Return each service's job with the servers' response."""
+    """Return each service's job with the servers' response.
+
+    confirm: gets a question before a volume that is not known to be shared gains a second writer, and raises to decline.
+    """
     state, _ = require_history(client, stack)
     lock.acquire(state.namespace, slug(stack))
     changes = [(find_service(client, stack, name), count) for name, count in counts.items()]
@@ -36,6 +47,9 @@ def scale_services(
         scaled = view(TaskGroup, group | {"Count": count})
         for warning in shared_database_warnings(view(Job, job), scaled):
             raise CliError(f"No changes were made: {warning}.")
+        if count > max(1, group["Count"]) and (warning := second_writer_warning(job, group)):
+            client.warn(warning)
+            confirm("Scale it anyway?")
         check_files_are_saved(client, state, view(Job, job))
     in_files = {key: n for row in read_projects(client, state) for key, n in row.counts.items()}
 
@@ -64,6 +78,31 @@ def scale_services(
     return responses
 
 
+def second_writer_warning(job: Row, group: Row) -> str:
+    """Return what running several instances of a group risks, or "". Raises CliError if its file forbids that."""
+    volumes = (group.get("Volumes") or {}).values()
+    per_instance = {volume["Source"] for volume in volumes if volume["PerAlloc"]}
+    sources = set()
+    for task in group["Tasks"] if is_converted(job["Meta"]) else ():
+        for path, source in exclusive_paths(Service(job, group, task)).items():
+            if lists_path(task.get("Meta"), SINGLE_WRITER_KEY, path):
+                raise CliError(
+                    one_line(
+                        f'No changes were made: service "{task["Name"]}" can have only one instance, '
+                        f"because its volume at {path} has `x-nomadpy-shared: false`."
+                    )
+                )
+            is_data = not (source.startswith("/") and why_not_data(source, path))
+            if is_data and source not in per_instance:
+                sources.add(source)
+    if not sources:
+        return ""
+    return one_line(
+        f'Warning: every instance of "{group["Name"]}" will write to {", ".join(sorted(sources))}. '
+        f"That is safe for uploads, but corrupts a database's files. {SHARING_HINT}"
+    )
+
+
 def keep_counts(
     client: Client,
     state: StackState,
@@ -83,8 +122,12 @@ def keep_counts(
             count = 1 if group.get("Count") is None else group["Count"]
             if saved:
                 saved.counts[key] = count
-            if scaled.pop(key, None) == count != running[key]:
-                scaled[key], group["Count"] = count, running[key]
+            file_count = scaled.pop(key, None)
+            if running.get(key, 0) > 1 and _allows_one_writer(group):
+                continue
+            if file_count == count and count != running[key]:
+                scaled[key] = count
+                group["Count"] = running[key]
                 client.report(
                     one_line(
                         f'"{group["Name"]}" stays scaled to {running[key]}, although its file has {count}.'
@@ -93,3 +136,7 @@ def keep_counts(
             elif earlier and earlier.counts.get(key) == count:
                 group["Count"] = running.get(key, count)
     return scaled
+
+
+def _allows_one_writer(group: Row) -> bool:
+    return any(SINGLE_WRITER_KEY in (task.get("Meta") or {}) for task in group["Tasks"])

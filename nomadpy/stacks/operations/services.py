@@ -15,9 +15,10 @@ from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.model import slug
+from nomadpy.jobspec.validation.hazards import has_database_volume
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.jobs.job import Job, JobListStub, TaskGroup
-from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY
+from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY, is_converted
 from nomadpy.models.nodes.host_volume import index_of
 from nomadpy.models.scheduling.precedence import AWAITS_RUNS
 from nomadpy.runtime.clock import SystemClock
@@ -29,11 +30,16 @@ from nomadpy.stacks.operations.status import require_jobs
 from nomadpy.stacks.requests import Row, live_allocations, tasks_of
 from nomadpy.stacks.rollout import watch_job
 
+SHARING_HINT = "If a Compose volume can always have several writers, give it `x-nomadpy-shared: true` and run `nomadpy up`."
 _STOP_WAIT_NS = 120_000_000_000
 _LIVE = ("pending", "running", "unknown")
 _QUIET_NS = 5 * 10**9
 _PLACEMENT_NS = 15 * 10**9
 _CLEANUP_NS = 30 * 10**9
+
+
+class NoServiceError(CliError):
+    """The stack has no deployed service of that name."""
 
 
 def list_services(client: Client, stack: str) -> list[Service]:
@@ -65,7 +71,9 @@ def matching_services(services: list[Service], name: str) -> list[Service]:
     ]
     if not matches:
         names = sorted({service.task["Name"] for service in services})
-        raise CliError(f'No service "{name}" is deployed. The services are: {", ".join(names)}.')
+        raise NoServiceError(
+            f'No service "{name}" is deployed. The services are: {", ".join(names)}.'
+        )
     return matches
 
 
@@ -168,6 +176,11 @@ def _check_no_writer(
             one_line(f'The command did not run: job "{writer}" can write to {", ".join(mounts)}.')
             + "\nAdd -read-only, or -share-volumes if two writers are safe (as for uploads, but not "
             f"for a database's files), or first run: {stop}"
+            + (
+                f"\n{SHARING_HINT}"
+                if is_converted(job.meta) and not has_database_volume(job)
+                else ""
+            )
         )
 
 

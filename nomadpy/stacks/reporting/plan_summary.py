@@ -22,6 +22,8 @@ _WITH_VALUES = {
     r"Config\.readonly_rootfs": "read_only",
     r"Config\.(init|privileged|tty|shm_size|pids_limit|runtime|network_mode)": r"\1",
     r"User": "user",
+    r"Meta\[nomadpy_shared_mounts\]": "shared volumes",
+    r"Meta\[nomadpy_single_writer_mounts\]": "single-writer volumes",
     r"KillTimeout": "stop_grace_period",
     r"KillSignal": "stop_signal",
     r"Resources\.MemoryMB": "reserved memory (MiB)",

@@ -6,11 +6,13 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from nomadpy.models.allocations.allocation import alloc_index
+from nomadpy.models.jobs.job import all_services
 from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.network.service_tags import DNSRR_TAG
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 from nomadpy.state.engine.table import values
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import VIRTUAL_ADDRESSES
+from nomadpy.state.schema import NAME_CLAIMS, VIRTUAL_ADDRESSES
 from nomadpy.state.tables.alloc_endpoints import endpoint_of
 from nomadpy.state.tables.instance_addresses import for_dns
 
@@ -68,6 +70,22 @@ def names_of(
             instances=by_service.get(key, []),
             virtual_address=virtual.get(key, ""),
             open_to=sorted(allowed_sources.get((key[0], key[1].lower()), ())),
+            is_dnsrr=key in virtual and _is_dnsrr(reads, key, by_service.get(key, [])),
         )
         for key in sorted(by_service.keys() | virtual.keys())
     ]
+
+
+def _is_dnsrr(reads: Reads, key: tuple[str, str], instances: list[ProxiedInstance]) -> bool:
+    """Without instances, the jobs decide, because a peer that got the virtual address would keep it."""
+    if instances:
+        return any(DNSRR_TAG in instance.tags for instance in instances)
+    namespace, name = key
+    claim = reads.rows(NAME_CLAIMS).get(key)
+    jobs = [reads.job(namespace, job_id) for job_id in claim.jobs] if claim else []
+    return any(
+        service.name.lower() == name and DNSRR_TAG in (service.tags or ())
+        for job in filter(None, jobs)
+        for group in job.task_groups or ()
+        for service in all_services(group)
+    )

@@ -6,6 +6,7 @@ import pytest
 
 from nomadpy.agent.dns.directory import Directory
 from nomadpy.agent.network.names import resolv_conf, virtual_domain
+from nomadpy.agent.policy.holds import to_hold
 from nomadpy.models import calls
 from nomadpy.models.jobs.resources import DNSConfig
 from nomadpy.models.network.overlay import Endpoint
@@ -208,3 +209,46 @@ def test_short_names_are_searched_after_the_hosts_domains_and_only_on_the_nodes_
         None, host, "10.160.0.1", domain
     )
     assert domain not in resolv_conf(DNSConfig(servers=["192.0.2.54"]), host, "10.160.0.1", domain)
+
+
+async def test_a_dnsrr_name_never_resolves_to_the_virtual_address():
+    async with two_clients() as (world, first, second):
+
+        def resolve():
+            entry = Directory(names_of(world.state)).find("virtual", ("db", "shop", "default"), "")
+            return [place.address for place in entry.places]
+
+        tags = ["nomadpy.dnsrr"]
+        services = [{"Name": "shop-db", "Tags": tags}]
+        starting = await first.start("one", "10.160.0.2", services=services)
+        assert resolve() == []
+        await first.serve(starting, "shop-db", tags=tags, status="pending")
+        assert resolve() == ["10.160.0.2"]
+        healthy = await second.start("two", "10.160.1.2", services=services)
+        await second.serve(healthy, "shop-db", tags=tags)
+        assert resolve() == ["10.160.1.2"]
+
+
+@pytest.mark.parametrize("tags", [["nomadpy.fallback"], []])
+async def test_connections_are_held_while_a_tagged_service_is_replaced_but_not_at_its_first_start(
+    tags,
+):
+    async with two_clients() as (world, first, second):
+
+        async def new_holds():
+            before = first.view
+            await first.fetch()
+            return to_hold(before, first.view)
+
+        await first.start("proxy", "10.160.0.2")
+        old = await second.start("old", "10.160.1.2", services=[{"Name": "web"}])
+        held = [virtual_address(world.state, "default", "web")] if tags else []
+        for status in ("pending", ""):
+            await second.serve(old, "web", tags=tags, status=status)
+            assert await new_holds() == []
+        await second.node.report(old, status="complete")
+        assert await new_holds() == held
+        new = await second.start("new", "10.160.1.3", services=[{"Name": "web"}])
+        assert await new_holds() == []
+        await second.serve(new, "web", tags=tags, status="pending")
+        assert await new_holds() == held
