@@ -35,6 +35,16 @@ _APPLICATION_COLUMNS = (
     "Longest pause (s)",
     "Writes lost",
 )
+_REFERENCE_COLUMNS = (
+    "Application",
+    "Platform",
+    "Step",
+    "Times",
+    "Writes sent",
+    "Writes failed",
+    "Slowest write (s)",
+)
+_reference_results = []
 _results, _step_results, _default_results, _application_results = [], [], [], []
 
 
@@ -128,12 +138,18 @@ def record_application():
     return _application_results.append
 
 
+@pytest.fixture
+def record_reference():
+    return _reference_results.append
+
+
 def pytest_terminal_summary(terminalreporter):
     _print_table(terminalreporter, "runbook drill", _COLUMNS, _results)
     _print_table(terminalreporter, "production drill", _STEP_COLUMNS, _step_results)
     columns = (*_STEP_COLUMNS, "Hung connections")
     _print_table(terminalreporter, "default drill", columns, _default_results)
     _print_table(terminalreporter, "other applications", _APPLICATION_COLUMNS, _application_results)
+    _print_table(terminalreporter, "reference applications", _REFERENCE_COLUMNS, _reference_results)
 
 
 def _print_table(terminalreporter, title, columns, results):

@@ -55,6 +55,7 @@ PARTS = {
     "drill-distribution": "drill/test_distribution_upgrade.py",
     "drill-year": "drill/test_year.py",
     "drill-apps": "drill/test_other_applications.py",
+    "drill-reference": "drill/test_reference_applications.py",
     "drill-schedulers": "drill/test_other_schedulers.py",
     "drill-other": "drill/*",
     "e2e-stacks": "e2e/test_stack_*.py e2e/test_up.py",

@@ -1,0 +1,2 @@
+FROM base:local
+ENV PYTHONUNBUFFERED=1
