@@ -57,9 +57,10 @@ from nomadpy.agent.proxy.controller.local_allocations import (
 from nomadpy.jobspec.interpolate import interpolate, interpolate_value
 from nomadpy.jobspec.validation.patterns import valid_hostname
 from nomadpy.models.allocations.allocation import Allocation, AllocNetworkStatus
+from nomadpy.models.jobs.job import all_services
 from nomadpy.models.jobs.resources import NetworkResource, PortMapping
 from nomadpy.models.jobs.stack_meta import is_converted
-from nomadpy.models.network.service_tags import PORT_ALIASES_KEY, parse_port_aliases
+from nomadpy.models.network.service_tags import DNSRR_TAG, PORT_ALIASES_KEY, parse_port_aliases
 from nomadpy.models.nodes.host_ports import INGRESS, agent_ports
 from nomadpy.models.nodes.node import Node
 from nomadpy.runtime import logs
@@ -268,6 +269,7 @@ class NetworkHook(AllocHook):
                 "the job has a network_policy, but this node is not in the cluster network: see "
                 "`nomadpy network status`"
             )
+        former = _former_address(subject, decode(state.saved)) if member else ""
         record = self._record(alloc, requested, member)
         if "portMappings" in record.runtime:
             await asyncio.to_thread(check_free, task_env.ports_of(alloc, ""))
@@ -275,8 +277,13 @@ class NetworkHook(AllocHook):
         await asyncio.to_thread(self._networks.create, record)
         for step in range(self._networks.steps(record)):
             async with self._plugin_slots:
-                record = await asyncio.to_thread(self._networks.add, record, step)
+                if former and step == 0:
+                    record = await asyncio.to_thread(self._networks.add_at, record, former)
+                else:
+                    record = await asyncio.to_thread(self._networks.add, record, step)
             await self._save_record(record, state)
+        if former and former not in addresses(record):
+            subject.say(f"The instance has a new address, because {former} is not available here")
         await asyncio.to_thread(self._networks.expect, record)
         return record
 
@@ -448,6 +455,18 @@ class NetworkHook(AllocHook):
         if not valid_hostname(hostname) or len(hostname) > HOSTNAME_LENGTH:
             raise SetupError(f"{hostname!r} is not a valid hostname: change network {{ hostname }}")
         return hostname
+
+
+def _former_address(subject: HookedAlloc, saved: Record | None) -> str:
+    """Return the address that an instance had before a reboot or an update, if its peers know it by address, or ""."""
+    services = all_services(task_env.group_of(subject.alloc))
+    if not any(DNSRR_TAG in (service.tags or ()) for service in services):
+        return ""
+    candidates = addresses(saved) if saved else []
+    for alloc in (subject.alloc, *subject.handover.predecessors):
+        if alloc.network_status and alloc.network_status.address:
+            candidates.append(alloc.network_status.address)
+    return next(iter(candidates), "")
 
 
 def _port_aliases(alloc: Allocation) -> list[tuple[str, int, int]]:

@@ -144,6 +144,16 @@ class AllocNetworks:
         result = self._call("ADD", record, step)
         return msgspec.structs.replace(record, result=result or record.result)
 
+    def add_at(self, record: Record, address: str) -> Record:
+        """Run the first plugin, and request an address. If that is unavailable, any other is used. Raises PluginError."""
+        requesting = msgspec.structs.replace(record, arguments={**record.arguments, "IP": address})
+        try:
+            return msgspec.structs.replace(self.add(requesting, 0), arguments=record.arguments)
+        except PluginError as error:
+            log.info("cannot reuse address", alloc_id=record.container, error=error.message)
+        self._call("DEL", record, 0)
+        return self.add(record, 0)
+
     def guard(self, record: Record, ports: list[tuple[str, int]]) -> None:
         """Block connections to these ports from outside the allocation's namespace. Raises PluginError."""
         if ports:

@@ -104,6 +104,8 @@ class PolicyKernel:
             f"link set dev {port.interface} hairpin on flood off",
         ]
         run("bridge", "-batch", "-", stdin="\n".join([*settings, ""]))
+        # The host may still know the MAC address of this IP address's previous owner.
+        run("ip", "neighbor", "flush", "to", port.address, "dev", member.bridge)
 
     def forget_udp_flows(self, flows: Iterable[tuple[str, str]]) -> None:
         """Unpin UDP flows, each a virtual address and a former instance. A client that keeps sending would never move.

@@ -92,5 +92,8 @@ async def _wait_local(runner: AllocRunner) -> Allocation:
         await runner.finished.wait()
     status = runner.client_update()
     return msgspec.structs.replace(
-        runner.alloc, client_status=status.client_status, task_states=status.task_states
+        runner.alloc,
+        client_status=status.client_status,
+        task_states=status.task_states,
+        network_status=status.network_status or runner.alloc.network_status,
     )

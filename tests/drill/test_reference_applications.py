@@ -91,6 +91,11 @@ def test_sentinel_fails_over_three_times_in_a_row(deploy, measure):
     sentinel.wait_for_primary()
     measure(sentinel, "Fail over", sentinel.fail_over, 3)
     check_releases(sentinel, measure, 1)
+    if isinstance(sentinel.platform, OnCluster):
+        before = sentinel.addresses()
+        sentinel.update_servers()
+        assert sentinel.addresses() == before
+        assert not sentinel.lost_writes()
 
 
 def test_django_is_released_without_a_failed_request_except_by_compose(deploy, measure):

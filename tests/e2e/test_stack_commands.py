@@ -244,3 +244,20 @@ def test_updates_run_and_scale_follow_a_volumes_key(site, tmp_path):
     assert "will write" not in app.cli("scale", "web=2")
     assert app.sh("web", "ls /files", index=1) == "page"
     app.cli("down")
+
+
+@pytest.mark.long
+def test_a_dnsrr_service_resolves_to_its_own_address_and_keeps_it_through_an_update(site, tmp_path):
+    app = App(site, tmp_path / "ring")
+    addresses = set()
+    for version in ("one", "two"):
+        db = server(version, "data:/data", deploy={"endpoint_mode": "dnsrr"})
+        app.define({"db": db, "peer": server("peer")}, volumes={"data": {}})
+        app.cli("up")
+        address = app.sh("db", "ip -4 -o addr show eth0").split()[3].partition("/")[0]
+        output = app.sh("peer", "timeout 60 sh -c 'until wget -O- db; do sleep 1; done'")
+        assert f"({address}:80)" in output
+        assert version in output
+        addresses.add(address)
+    assert len(addresses) == 1
+    app.cli("down")

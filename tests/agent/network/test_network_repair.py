@@ -311,3 +311,22 @@ def test_closing_a_bridge_removes_its_rules_and_keeps_those_of_others(settings):
     saved = subprocess.run(["iptables-save"], check=True, capture_output=True, text=True).stdout
     assert "CNI" not in saved
     assert "NOMAD" not in saved
+
+
+def test_a_requested_address_is_used_only_if_it_is_free_and_in_the_subnet(
+    settings: NetworkSettings,
+) -> None:
+    networks = AllocNetworks(
+        settings.run_dir, Plugins(settings.plugin_dirs), Firewall(settings.run_dir), SystemClock()
+    )
+    assigned = []
+    for name, address in (
+        ("first", "172.26.64.9"),
+        ("second", "172.26.64.9"),
+        ("moved", "10.1.0.2"),
+    ):
+        record = Record(container=name, chain=chains.bridge(settings))
+        networks.create(record)
+        assigned += alloc_networks.addresses(networks.add_at(record, address))
+    assert assigned[0] == "172.26.64.9"
+    assert len({address for address in assigned if address.startswith("172.26.64.")}) == 3

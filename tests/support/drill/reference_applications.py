@@ -296,3 +296,17 @@ class Sentinel(ReferenceApplication):
         finally:
             host.run(f"docker unpause {container}")
         assert self.wait_for_primary() != former
+
+    def addresses(self):
+        """Return each server's own IP address."""
+        containers = map(self.container, self.servers)
+        return [host.run(f"docker exec {name} hostname -i").strip() for host, name in containers]
+
+    def update_servers(self):
+        """Replace every server and Sentinel, as a new image would, and wait until writes succeed."""
+        file = self.directory / "compose.yaml"
+        anchor = "x-redis: &redis\n"
+        file.write_text(file.read_text().replace(anchor, f"{anchor}  environment: [TZ=UTC]\n"))
+        self.platform.up(self)
+        wait(lambda: self.write() or True, "a write to the updated servers")
+        self.wait_for_primary()
