@@ -403,6 +403,13 @@ def test_a_name_resolves_to_instances_on_request_or_for_sentinel(fields, peer, i
     assert ("endpoint_mode" in report(result)) == ("vip" in fields)
 
 
+def test_sentinels_servers_never_overlap_and_a_swarm_stack_is_told_to_use_dnsrr():
+    text = "services: {a: {image: bitnami/redis}, b: {image: bitnami/redis-sentinel}}"
+    assert not project(text).group().update.canary
+    swarm = imported("compose", text, options={"joins_network": lambda *_: True})
+    assert "set deploy.endpoint_mode to dnsrr" in report(swarm)
+
+
 def test_dnsrr_is_reported_without_the_cluster_network():
     result = service("deploy: {endpoint_mode: dnsrr}", cluster=Cluster(network=False))
     assert "in the cluster network, dnsrr" in report(result)
@@ -412,3 +419,9 @@ def test_a_service_in_an_inactive_profile_is_admitted_to_its_networks():
     tools = "b: {image: i, profiles: [p]}\n  c: {image: i, profiles: [p], networks: [n]}"
     (caller,) = service("", tools).job().network_policy.allow_from
     assert caller.endswith("-b")
+
+
+def test_a_dependency_without_known_ports_drains_before_it_stops():
+    result = service("restart: always", "b: {image: i, restart: always, depends_on: [a]}")
+    assert result.group(0).shutdown_delay
+    assert not result.group(1).shutdown_delay

@@ -82,6 +82,7 @@ def test_a_service_with_only_shared_volumes_is_treated_as_stateless(project):
         {"web": WEB | {"image": "other"}, "one": APP, "two": APP},
         pair() | {"db": APP | {"image": "db", "volumes": ["files:/var/lib/mysql"]}},
         pair(image="minio/minio"),
+        pair(volumes=["files:/root"]),
         pair(volumes=["files:/var/lib/postgresql/data"]),
         pair(volumes=["files:/var/www/html"]),
         pair(environment={"PGDATA": "/media/17"}),

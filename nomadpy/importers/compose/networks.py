@@ -35,7 +35,7 @@ def join_network(project: Project, workloads: dict[str, Workload]) -> None:
     if is_swarm:
         # For tasks.SERVICE.
         dots += 1
-    has_sentinel = not is_swarm and any(map(_tracks_addresses, bridged.values()))
+    has_sentinel = any(map(_tracks_addresses, bridged.values()))
     for name, workload in bridged.items():
         group, service = workload.groups[0], workload.origin
         group.dns_searches = [f"{stack}.{namespace.lower()}.{VIRTUAL_ZONE}.nomad"]
@@ -51,7 +51,11 @@ def join_network(project: Project, workloads: dict[str, Workload]) -> None:
             group.hostname = slug(name)
         if is_swarm and group.endpoints and workload.type in ("service", "system"):
             group.shutdown_delay_s = DRAIN_S
-        tags = [DNSRR_TAG] if _is_dnsrr(workload, has_sentinel=has_sentinel) else []
+        service["deploy"].accept(endpoint_mode="dnsrr")
+        is_dnsrr = str(service["deploy"]["endpoint_mode"].value).lower() == "dnsrr"
+        if has_sentinel and _is_redis_server(workload):
+            is_dnsrr = _adapt_to_sentinel(workload, is_dnsrr=is_dnsrr, is_swarm=is_swarm)
+        tags = [DNSRR_TAG] if is_dnsrr else []
         _use_virtual_addresses(stack, workload, tags, fallback=not is_swarm)
     _add_policies(project, namespace, bridged)
 
@@ -72,21 +76,24 @@ def stay_outside_network(project: Project, workloads: dict[str, Workload]) -> No
         group.close_unpublished_ports()
 
 
-def _is_dnsrr(workload: Workload, *, has_sentinel: bool) -> bool:
-    """Whether a service's names resolve to its instances.
-
-    Sentinel would count a server's virtual and own addresses as two servers, and make one a replica of the other.
-    """
-    mode = workload.origin["deploy"]["endpoint_mode"]
-    program = _program(workload)
-    is_monitored = has_sentinel and bool(_REDIS.search(program)) and not _SENTINEL.search(program)
-    is_dnsrr = mode.value == "dnsrr" if mode else is_monitored
-    mode.read |= is_dnsrr
-    if is_monitored and not is_dnsrr:
-        mode.differs(
-            "Sentinel may see this server at two addresses and fail over to itself; use dnsrr"
+def _adapt_to_sentinel(workload: Workload, *, is_dnsrr: bool, is_swarm: bool) -> bool:
+    """Give a Redis server one address at a time, as Compose does. Returns whether its names resolve to that address."""
+    deploy = workload.origin["deploy"]
+    group = workload.groups[0]
+    if not is_dnsrr and (is_swarm or deploy["endpoint_mode"]):
+        workload.origin.differs(
+            "Sentinel can count its virtual and real addresses as two servers, and make it a replica of itself; "
+            "set deploy.endpoint_mode to dnsrr"
         )
-    return is_dnsrr
+        return False
+    if group.update and not deploy["update_config"]:
+        group.update = group.update._replace(extra=0)
+    return True
+
+
+def _is_redis_server(workload: Workload) -> bool:
+    program = _program(workload)
+    return bool(_REDIS.search(program)) and not _SENTINEL.search(program)
 
 
 def _tracks_addresses(workload: Workload) -> bool:

@@ -108,11 +108,14 @@ def _serves(group: Group) -> bool:
 
 def _set_updates(workloads: list[Workload]) -> None:
     decide_writers(workloads)
+    needed = {wait.job for workload in workloads for wait in workload.groups[0].waits}
     for workload in workloads:
         if workload.type != "service":
             continue
         group = workload.groups[0]
-        group.shutdown_delay_s = DRAIN_S if _serves(group) else 0
+        # A dependency may listen on a port that only its callers' images mention.
+        has_callers = _serves(group) or (workload.id in needed and group.network == "bridge")
+        group.shutdown_delay_s = DRAIN_S if has_callers else 0
         group.update = _update_strategy(workload, serves=_serves(group), checked=_is_checked(group))
         if _serves(group) and not (
             group.update.extra or workload.origin["deploy"]["update_config"]

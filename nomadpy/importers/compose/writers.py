@@ -21,7 +21,7 @@ _DATA_STORE = re.compile(
     r"|mssql|mysql|nats|neo4j|opensearch|percona|pgvector|postg|prometheus|qdrant|rabbitmq|redis|solr|timescale|valkey|zookeeper"
 )
 _DOUBTFUL_PATH = re.compile(
-    r"/(run|tmp|var/(lib|run))(/.*)?|/var/www(/html)?|.*[/._-](db|database|pgdata|sqlite3?|sock|sockets?)"
+    r"/(run|tmp|var/(lib|run))(/.*)?|/var/www(/html)?|/root|/home/[^/]+|.*[/._-](db|database|pgdata|sqlite3?|sock|sockets?)"
 )
 """Where programs keep their databases and sockets, or code that they upgrade in place."""
 _EXCLUSIVE_SUFFIXES = (".db", ".pid", ".sock", ".socket")
