@@ -4,8 +4,11 @@ import contextlib
 import os
 
 import pytest
+from jepsen_style.lab.lab import running_lab
 
 from tests.support.drill.default_site import default_site
+from tests.support.drill.laptop import Laptop
+from tests.support.drill.production_image import build_stock_images
 from tests.support.drill.reference_applications import (
     Django,
     OnCluster,
@@ -21,16 +24,18 @@ DEPLOYS = int(os.environ.get("NOMADPY_REFERENCE_DEPLOYS", "10"))
 CONTROL_DEPLOYS = 2
 
 
-@pytest.fixture(scope="module")
-def hosts(tmp_path_factory):
-    with default_site(tmp_path_factory.mktemp("journals")) as site:
-        site.create_cluster()
-        yield site
-
-
-@pytest.fixture(params=[OnCluster, OnCompose])
-def platform(hosts, request):
-    return request.param(hosts)
+@pytest.fixture(scope="module", params=[OnCluster, OnCompose])
+def platform(request, tmp_path_factory):
+    journals = tmp_path_factory.mktemp("journals")
+    if request.param is OnCluster:
+        with default_site(journals) as site:
+            site.create_cluster()
+            yield OnCluster(site)
+    else:
+        with running_lab(journals) as lab:
+            laptop = Laptop(lab, "control")
+            build_stock_images(laptop.host)
+            yield OnCompose(laptop)
 
 
 @pytest.fixture

@@ -73,8 +73,8 @@ class OnCompose:
     name = "compose"
     _PORT = 8080
 
-    def __init__(self, site):
-        self.laptop = site.laptop
+    def __init__(self, laptop):
+        self.laptop = laptop
         self.program = f"{partner('docker-compose', from_path=False)} --progress quiet"
 
     def hosts(self):
