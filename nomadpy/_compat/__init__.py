@@ -130,6 +130,10 @@ FORMER = {
     "scheduler.dependencies": {"scheduler.dependencies": "Standing=DependencyStatus"},
     "scheduler.explain": {"scheduler.explain.obstacles": "drivers_of explain_job"},
     "scheduler.placement": {"scheduler.placement.group_placer": "Choice GroupPlacer"},
+    "server.alerts.job_checks": {"server.alerts.request_checks": "MIN_ERROR_RATIO ingress_errors"},
+    "server.usage.endpoints": {
+        "server.usage.fan_out": "CONCURRENCY NODE_TIMEOUT_S QUERY_TIMEOUT_S"
+    },
     "server.leader.duties": {"server.liveness.missed_heartbeats": "status_when_silent"},
     "server.login.binding": {"server.login.binding": "selector_fault=selector_error"},
     "server.login.method_rules": {

@@ -196,6 +196,10 @@ COMMANDS: dict[str, Entry] = {
     "ingress middleware apply": Entry("ingress.middleware", "apply", "Define named middleware"),
     "ingress middleware delete": Entry("ingress.middleware", "delete", "Delete named middleware"),
     "ingress middleware list": Entry("ingress.middleware", "list_", "List named middleware"),
+    "ingress requests": Entry("ingress.traffic", "ingress_requests", "List or follow requests"),
+    "ingress traffic": Entry(
+        "ingress.traffic", "ingress_traffic", "Show errors and latency by path"
+    ),
     "ingress routes": Entry("ingress.routes", "routes", "List ingress routes and their problems"),
     "kv delete": Entry("kv", "delete", "Delete a key or a tree of keys"),
     "kv export": Entry("kv", "export", "Export keys in Consul's format"),
@@ -403,6 +407,8 @@ COMMANDS: dict[str, Entry] = {
     "stack cp": Entry("stack_services", "cp", "Copy files into or out of a service"),
     "stack open": Entry("stack_services", "open_", "Open a service in your browser"),
     "stack redeploy": Entry("up", "redeploy", "Deploy new variables or images without a checkout"),
+    "stack requests": Entry("ingress.traffic", "stack_requests", "List or follow requests"),
+    "stack traffic": Entry("ingress.traffic", "stack_traffic", "Show errors and latency by path"),
     "stack restart": Entry("stack_services", "restart", "Restart a stack's services"),
     "stack scale": Entry("stack_services", "scale", "Change the number of a service's instances"),
     "stack services": Entry("stack_services", "services", "List a stack's services"),
@@ -429,6 +435,8 @@ COMMANDS: dict[str, Entry] = {
         "project", "outdated", "List the project's services whose image tag has moved"
     ),
     "redeploy": Entry("project", "redeploy", "Deploy new variables or images, but not local edits"),
+    "requests": Entry("project", "requests", "List or follow the project's requests"),
+    "traffic": Entry("project", "traffic", "Show the project's request rate, errors and latency"),
     "restart": Entry("project", "restart", "Restart the project's services"),
     "rollback": Entry("project", "rollback", "Return the project to an earlier release"),
     "runs cancel": Entry("runs", "cancel", "Cancel a run"),

@@ -81,7 +81,7 @@ class Window(msgspec.Struct, frozen=True):
 
 
 class UsageRead(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Usage.History and Usage.Waste. `flags` holds the query parameters that do not repeat."""
+    """Usage.* and Requests.*. `flags` holds the query parameters that do not repeat."""
 
     options: QueryOptions = QueryOptions()
     flags: dict[str, str] = msgspec.field(default_factory=dict)

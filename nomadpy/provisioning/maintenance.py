@@ -17,7 +17,7 @@ from nomadpy.models.allocations.interruptions import FAIL, RECOVER, policy_of
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.cluster.alerts import AGENT_RESTART, MAX_GRACE_S, RESTART, SETTLE_S
 from nomadpy.models.cluster.hosts import HostSurvey
-from nomadpy.models.jobs.health import FAILED, FINISHED, HEALTHY, STOPPED, JobHealth
+from nomadpy.models.jobs.health import FAILED, FINISHED, STOPPED, JobHealth
 from nomadpy.models.jobs.job import Job, find_group
 from nomadpy.models.network.ingress import FLOATING_ATTRIBUTE
 from nomadpy.models.nodes.node import (
@@ -270,7 +270,7 @@ def jobs_problem(client: Client, jobs: Collection[JobKey]) -> str:
     problems = [
         f"{job_name(key)} is {health.state} ({health.reason})"
         for key, health in service_health(client).items()
-        if key in jobs and health.state != HEALTHY
+        if key in jobs and not health.has_healthy_tasks
     ]
     return "; ".join(problems[:3])
 

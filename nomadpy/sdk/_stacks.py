@@ -124,7 +124,9 @@ class _TimedRollout(Rollout):
         job_id, path = evaluation.job_id, f"{job_path(evaluation.job_id)}/health"
         if not evaluation.deployment_id:
             while (health := self._transport.read(JobHealth, path)).state == "blocked" or (
-                evaluation.failed_tg_allocs and health.state == "degraded"
+                evaluation.failed_tg_allocs
+                and health.state == "degraded"
+                and not health.has_healthy_tasks
             ):
                 self._pause(f"{job_id}: {health.reason}")
             return None if evaluation.status == "complete" else 1

@@ -150,6 +150,6 @@ def _is_done(job: Job, health: JobHealth) -> bool:
         raise JobFailedError(f'Job "{job.id}" failed: {health.reason}')
     if health.state == states.STOPPED:
         return not health.running
-    return health.state == (
-        states.SUCCEEDED if job.type in ("batch", "sysbatch") else states.HEALTHY
-    )
+    if job.type in ("batch", "sysbatch"):
+        return health.state == states.SUCCEEDED
+    return health.has_healthy_tasks

@@ -131,6 +131,7 @@ from nomadpy.server.peers.upgrade_timer import UpgradeTimer
 from nomadpy.server.previews.expiry import PreviewExpiry
 from nomadpy.server.reads.query import Queries
 from nomadpy.server.regions.federation import Federation
+from nomadpy.server.requests.endpoints import RequestEndpoints
 from nomadpy.server.run_files.endpoints import RunFiles
 from nomadpy.server.run_files.keeper import RunFileKeeper
 from nomadpy.server.run_files.transfers import RunFileTransfers
@@ -246,6 +247,7 @@ _ENDPOINTS = (
     Frameworks,
     Monitor,
     Usage,
+    RequestEndpoints,
 )
 """The endpoints that need only `Services`. Each registers its own handlers."""
 

@@ -699,7 +699,14 @@ ACL_BINDING_RULES: TableSpec[str, BindingRule] = TableSpec(
 CLUSTER: TableSpec[str, ClusterMetadata] = TableSpec(
     "cluster", key_type=str, row_type=ClusterMetadata
 )
-ALERTS: TableSpec[str, Alert] = TableSpec("alerts", key_type=str, row_type=Alert)
+ALERTS: TableSpec[str, Alert] = TableSpec(
+    "alerts",
+    key_type=str,
+    row_type=Alert,
+    indexes={
+        "failing_requests": lambda row: row.namespace if row.kind == "ingress-errors" else None
+    },
+)
 ALERT_CHANNELS: TableSpec[ScopedName, StoredChannel] = TableSpec(
     "alert_channels",
     key_type=ScopedName,

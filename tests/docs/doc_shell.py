@@ -36,7 +36,7 @@ _WEB_SERVER = re.compile(r"python3 -m http\.server (\d+)[^\n&]*")
 _FOLLOWS = re.compile(r"nomadpy (event stream|monitor)\b[^\n|]*|curl -sN [^\n]*")
 _READ_ONLY = re.compile(
     r"(?:\w+=\S* )*(?:curl|cat|ls|grep|nomadpy (?:[\w-]+ ){0,3}"
-    r"(?:status|list|info|logs|fs|get|history|members|allocs|checks|graph|explain|ps|metrics"
+    r"(?:status|list|info|logs|fs|get|history|members|allocs|checks|graph|explain|ps|metrics|traffic|requests"
     r"|scaling-events|scaling|self|bootstrap|exec)|nomadpy server join)(?: |$)"
 )
 

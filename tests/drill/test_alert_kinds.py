@@ -82,8 +82,8 @@ def gauge(site, metric, **labels):
 def test_every_kind_of_problem_raises_its_alert_until_it_is_repaired(empty_site):
     site = empty_site
     expected = {alert: cause for alerts in PROBLEMS.values() for alert, cause in alerts.items()}
-    # These take a quarter of an hour or a writer that cannot be paused, so they are raised in virtual time.
-    simulated = {"volume-replica-behind", "volume-backup-inconsistent"}
+    # These take many minutes or a writer that cannot be paused, so they are raised in virtual time.
+    simulated = {"ingress-slow", "volume-replica-behind", "volume-backup-inconsistent"}
     in_other_drills = {"volume-failed-over", "job-failed-over"}
     in_other_drills.add("file-not-saved")  # See tests/e2e/test_written_files.py.
     in_other_drills |= {"out-of-memory", "memory-pressure", "process-limit", "disk-saturated"}

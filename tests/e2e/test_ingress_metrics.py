@@ -98,4 +98,9 @@ def test_a_failing_canary_is_rolled_back_and_its_requests_are_in_the_history():
         totals = until(history, seconds=90, what="the usage history")
         assert totals["IngressErrors"] == statuses.count(500) >= 20
         assert totals["IngressLatencyMS"] / totals["IngressRequests"] >= 45
+        figures = api.get("/v1/ingress/traffic?job=site")
+        assert figures["Total"]["Errors"] == statuses.count(500)
+        assert figures["Total"]["P50MS"] >= 45
+        failed = api.get("/v1/ingress/requests?status=5xx&limit=1000")["Requests"]
+        assert len(failed) == statuses.count(500)
         assert "Error Rate" in cluster.command(cluster.servers[0], "service", "usage", "web")

@@ -18,6 +18,7 @@ from nomadpy.agent.ingress.requests.lines import sample, time_ns
 from nomadpy.agent.ingress.requests.search import search
 from nomadpy.agent.ingress.runtime_api import Worker
 from nomadpy.models.network.requests import (
+    FINE_STEP_S,
     NodeFigures,
     NodeFiguresRequest,
     NodeMatches,
@@ -68,7 +69,11 @@ class AccessLog:
 
         def read() -> NodeFigures:
             self._read_new()
-            return self._history.query(request)
+            if request.until_s is not None:
+                return self._history.query(request)
+            # What was logged while the clock was ahead must not count as current.
+            until_s = self._clock.now_ns() // SECOND + FINE_STEP_S
+            return self._history.query(replace(request, until_s=until_s))
 
         return await self._query(self._figures_queue, read)
 

@@ -8,11 +8,10 @@ import zlib
 from collections.abc import Iterator
 from urllib.parse import quote_from_bytes
 
-from nomadpy.models.network.requests import CLIENT_CLOSED, LoggedRequest
+from nomadpy.models.network.requests import CLIENT_CLOSED, MAX_PATH, LoggedRequest
 
 SAMPLES_PER_S = 100
 """The lines that are parsed for each service and outcome."""
-MAX_PATH = 512
 MILLISECOND = 10**6
 
 _LINE = re.compile(

@@ -1,4 +1,4 @@
-"""/v1/usage: usage history and the waste report."""
+"""/v1/usage, /v1/ingress/traffic and /v1/ingress/requests: what the clients have recorded."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import flags, query_options
 from nomadpy.api.response import read_response
 from nomadpy.models.usage import UsageRead
-from nomadpy.rpc.methods import usage
+from nomadpy.rpc.methods import requests, usage
 
 
 async def read_usage(api: Api, request: Request) -> Reply:
@@ -33,7 +33,30 @@ async def read_waste(api: Api, request: Request) -> Reply:
     return await read_response(request, await api.caller.call(usage.WASTE, call))
 
 
+async def read_traffic(api: Api, request: Request) -> Reply:
+    """GET /v1/ingress/traffic; parameters: since, until, job, service."""
+    call = _requests_query(api, request)
+    return await read_response(request, await api.caller.call(requests.FIGURES, call))
+
+
+async def read_requests(api: Api, request: Request) -> Reply:
+    """GET /v1/ingress/requests; parameters: since, until, job, service, after, limit, status, path, slower_than."""
+    call = _requests_query(api, request, "after", "limit", "status", "path", "slower_than")
+    return await read_response(request, await api.caller.call(requests.LIST, call))
+
+
+def _requests_query(api: Api, request: Request, *filters: str) -> UsageRead:
+    return UsageRead(
+        options=query_options(api, request),
+        flags=flags(request, words=("since", "until", *filters)),
+        jobs=tuple(request.query.getall("job", ())),
+        services=tuple(request.query.getall("service", ())),
+    )
+
+
 ROUTES = [
+    Route("GET", "/v1/ingress/traffic", read_traffic),
+    Route("GET", "/v1/ingress/requests", read_requests),
     Route("GET", "/v1/usage", read_usage),
     Route("GET", "/v1/usage/waste", read_waste),
 ]

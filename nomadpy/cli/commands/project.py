@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.jobs import job_document
 from nomadpy.cli.commands import stack_env, stack_releases, stack_run, stack_services, up
+from nomadpy.cli.commands.ingress.traffic import stack_requests, stack_traffic
 from nomadpy.cli.core.command import Call, Command
 from nomadpy.cli.core.flags import Flag, UsageError, parse, text
 from nomadpy.importers.model import slug
@@ -72,6 +73,8 @@ outdated = _shortcut("outdated", stack_releases.outdated)
 redeploy = _shortcut("redeploy", up.redeploy)
 cp = _shortcut("cp", stack_services.cp)
 open_ = _shortcut("open", stack_services.open_)
+traffic = _shortcut("traffic", stack_traffic)
+requests = _shortcut("requests", stack_requests, aliases={"follow": "f"})
 env_list = _shortcut("env list", stack_env.list_)
 env_set = _shortcut("env set", stack_env.set_)
 env_unset = _shortcut("env unset", stack_env.unset)

@@ -124,6 +124,8 @@ def service_usage(call: Call) -> int:
         for series in history["Series"]:
             _heading(history, series, ("Service", name), ("Namespace", series["Namespace"]))
             section("History", _traffic_table(history, series))
+    elif not call.wants_data:
+        say("For a Compose project's requests, run `nomadpy traffic` in its directory.")
     return 0
 
 

@@ -13,6 +13,7 @@ from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import WriteOptions
 
 ALERTS_FORMAT = 11
+ROUTE_DETAILS_FORMAT = 14
 MAX_CLOCK_SKEW_S = 10.0
 
 Severity = Literal["warning", "critical"]
@@ -48,6 +49,7 @@ KINDS = {
     "periodic-run-missed": "namespace:read-job",
     "ingress-certificate": "namespace:read-job",
     "ingress-errors": "namespace:read-job",
+    "ingress-slow": "namespace:read-job",
     "channel-failing": "namespace:read-job",
 }
 """The capability that reveals each kind of alert. Causes come before their consequences."""
@@ -88,6 +90,7 @@ class Alert(Wire, frozen=True, kw_only=True):
     """A current problem. Namespace is "" if it concerns the cluster. Alerts with the same Incident share their messages.
 
     ClearTime is set while a problem that has gone away is watched for a recurrence. Times are Unix nanoseconds, or 0.
+    An alert about requests has the Jobs that serve them, and a WorstPath for callers with read-logs.
     """
 
     id: str
@@ -102,6 +105,15 @@ class Alert(Wire, frozen=True, kw_only=True):
     modify_time: int = 0
     clear_time: int = 0
     silenced_until: int = 0
+    jobs: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    worst_path: str | msgspec.UnsetType = msgspec.UNSET
+
+    def for_reader(self, *, can_read_logs: bool) -> Alert:
+        """Return a stored alert with its worst path in the cause, or without that path."""
+        if self.worst_path and can_read_logs:
+            cause = f"{self.cause}. The worst path is {self.worst_path}"
+            return msgspec.structs.replace(self, cause=cause)
+        return msgspec.structs.replace(self, worst_path=msgspec.UNSET)
 
 
 class AlertChannelSpec(Wire, frozen=True, kw_only=True):
@@ -138,6 +150,7 @@ class StoredChannel(AlertChannel, frozen=True, kw_only=True):
     """hidden_kinds: the alerts that its creator was not allowed to see."""
 
     sealed: Sealed
+    can_read_logs: bool | msgspec.UnsetType = msgspec.UNSET
     hidden_kinds: tuple[str, ...] = ()
 
     @property

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from nomadpy.models.base import Wire
 
 HEALTHY = "healthy"
@@ -19,6 +21,9 @@ UNHEALTHY = frozenset({DEGRADED, FAILING, BLOCKED, FAILED})
 
 SCALED_TO_ZERO = "scaled to zero"
 """The reason for a job that is stopped because every count is zero."""
+
+FAILING_REQUESTS = "failing-requests"
+"""The reason code for a job that is degraded only because its ingress requests fail."""
 
 SINCE_FORMAT = 10
 """The first log format that stores health. Before it, health is only computed on request."""
@@ -41,7 +46,7 @@ class JobHealth(Wire, frozen=True, kw_only=True):
     """A job's health. `since` is when it entered `state`, in Unix nanoseconds.
 
     `running` and `desired` count allocations, or unfinished child jobs for a periodic or parameterized job. `alloc_id` and
-    `task` identify the source of `reason`, if there is one.
+    `task` identify the source of `reason`, if there is one. `reason_code` is failing-requests or absent.
     """
 
     state: str = ""
@@ -52,6 +57,12 @@ class JobHealth(Wire, frozen=True, kw_only=True):
     alloc_id: str = ""
     task: str = ""
     last_run: LastRun | None = None
+    reason_code: str | msgspec.UnsetType = msgspec.UNSET
+
+    @property
+    def has_healthy_tasks(self) -> bool:
+        """Whether it is healthy apart from its requests. Operations wait for this, because they may be the repair."""
+        return self.state == HEALTHY or self.reason_code == FAILING_REQUESTS
 
 
 class HealthRecord(Wire, frozen=True, kw_only=True):

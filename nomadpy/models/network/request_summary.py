@@ -10,7 +10,7 @@ import msgspec
 SLOW_MS = 2000
 """A request is slow if its response takes at least this long to start."""
 MAX_FAILED_PATHS = 10
-_BUCKET_RATIO = 1.1
+_BUCKET_RATIO = 1.05
 """The ratio between neighboring latency buckets. A percentile is within 5% of the true value."""
 
 PathKey = tuple[str, str, str]
@@ -49,11 +49,11 @@ class Counts(msgspec.Struct, array_like=True):
     def percentile_ms(self, percent: int) -> int:
         """Return a latency percentile by the nearest-rank method, or 0 without requests."""
         remaining = math.ceil(self.requests * percent / 100)
-        for bucket, count in sorted(self.latencies.items()):
+        for bucket, count in sorted(self.latencies.items())[:-1]:
             remaining -= count
             if remaining <= 0:
-                return min(round(_BUCKET_RATIO**bucket - 1), self.max_ms)
-        return 0
+                return round(_BUCKET_RATIO**bucket - 1)
+        return self.max_ms
 
 
 class PathCounts(Counts, array_like=True):

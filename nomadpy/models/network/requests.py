@@ -13,6 +13,8 @@ FINE_STEP_S = 5
 RETENTION_S = 24 * 3600
 RESOLUTIONS = ((20 * 60, FINE_STEP_S), (2 * 3600, 60), (RETENTION_S, 600))
 """Up to each age in seconds, the length of the intervals that nodes keep."""
+MAX_LISTED = 1000
+MAX_PATH = 512
 CLIENT_CLOSED = 499
 """The status of a request whose client left before the response, as in nginx."""
 
@@ -111,9 +113,10 @@ class Figures(Wire, frozen=True, kw_only=True):
 
 
 class IntervalRequests(Figures, frozen=True, kw_only=True):
-    """The requests of the interval that begins at Timestamp, in Unix seconds."""
+    """The requests of the interval that begins at Timestamp, in Unix seconds. The last one may be longer than a step."""
 
     timestamp: int
+    seconds: int = FINE_STEP_S
 
 
 class PathRequests(Figures, frozen=True, kw_only=True):
@@ -147,6 +150,20 @@ class ServiceRequests(Figures, frozen=True, kw_only=True):
     failing_clients: list[ClientRequests] = msgspec.field(default_factory=list)
 
 
+class ReleaseMark(Wire, frozen=True, kw_only=True):
+    """A stack's release, or a version of a job that is in no stack. Time is in Unix nanoseconds."""
+
+    stack: str = ""
+    job_id: str = ""
+    number: int
+    time: int
+
+    @property
+    def label(self) -> str:
+        """Such as "release 4"."""
+        return f"release {self.number}" if self.stack else f"job version {self.number}"
+
+
 class RequestFigures(Wire, frozen=True, kw_only=True):
     """The requests from Since to Until, in Unix seconds. Those before CompleteSince may be missing.
 
@@ -160,17 +177,19 @@ class RequestFigures(Wire, frozen=True, kw_only=True):
     services: list[ServiceRequests] = msgspec.field(default_factory=list)
     step_seconds: int = 0
     history: list[IntervalRequests] = msgspec.field(default_factory=list)
+    releases: list[ReleaseMark] = msgspec.field(default_factory=list)
     sampled: bool = False
     paths_hidden: bool = False
     unreachable: list[UnreachableNode] = msgspec.field(default_factory=list)
 
 
 class RequestList(Wire, frozen=True, kw_only=True):
-    """The newest matching requests, oldest first. Pass Cursor as `after` to get those that follow.
+    """The newest matching requests to the routed Services, oldest first. Pass Cursor as `after` to get those that follow.
 
     CompleteSince is 0, or the time in Unix nanoseconds before which matches may have been left out.
     """
 
+    services: list[str]
     requests: list[LoggedRequest]
     cursor: str
     complete_since: int

@@ -14,7 +14,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.nodes import list_nodes, read_node
 from nomadpy.models.cluster.alerts import MAX_GRACE_S
 from nomadpy.models.cluster.operator import ServerHealth
-from nomadpy.models.jobs.health import HEALTHY, UNHEALTHY
+from nomadpy.models.jobs.health import UNHEALTHY
 from nomadpy.models.nodes.node import Node, is_rebooting
 from nomadpy.postgres.hosts import Replicated, replicated_databases
 from nomadpy.postgres.operations import switch_over
@@ -161,7 +161,7 @@ class HostRestart(ClusterOperation[RestartOptionsT]):
         healthy = {
             key
             for key, health in maintenance.service_health(client).items()
-            if health.state == HEALTHY
+            if health.has_healthy_tasks
         }
         is_voter = any(s.voter and s.id in host.ids for s in server_health(client))
         with maintenance.announced_restart(client, name, self.options.timeout_s):
@@ -320,7 +320,9 @@ class Reboot(HostRestart[RebootOptions]):
             server_health(client),
             has_sites=serves_sites(client),
             unhealthy_jobs=[
-                maintenance.job_name(job) for job in health if health[job].state in UNHEALTHY
+                maintenance.job_name(job)
+                for job in health
+                if health[job].state in UNHEALTHY and not health[job].has_healthy_tasks
             ],
         )
 

@@ -2,13 +2,30 @@
 
 from __future__ import annotations
 
+from nomadpy.models.envelope import Answer
 from nomadpy.models.network.requests import (
     NodeFigures,
     NodeFiguresRequest,
     NodeMatches,
     NodeSearchRequest,
 )
+from nomadpy.models.usage import UsageRead
 from nomadpy.rpc.method import SERVERS, Method
+
+FIGURES = Method(
+    name="Requests.Figures",
+    request=UsageRead,
+    reply=Answer,
+    where="any",
+    needs=("namespace:read-job",),
+)
+LIST = Method(
+    name="Requests.List",
+    request=UsageRead,
+    reply=Answer,
+    where="any",
+    needs=("namespace:read-logs",),
+)
 
 # Servers only, because clients do not check the caller's access to the namespace.
 CLIENT_FIGURES = Method(

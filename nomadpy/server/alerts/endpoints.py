@@ -18,7 +18,9 @@ from nomadpy.models.cluster.alerts import (
     MAX_GRACE_S,
     OUTAGE,
     RESTART,
+    ROUTE_DETAILS_FORMAT,
     RUNS_CHANNEL,
+    Alert,
     AlertChannel,
     AlertSilence,
     ChannelWrite,
@@ -70,7 +72,15 @@ class AlertEndpoints:
 
     async def alerts(self, context: CallContext, request: calls.Read) -> Answer:
         """List the alerts of the namespace and of the cluster, most urgent first."""
-        return await self._list(context, request, ALERTS, lambda rows: sorted(rows, key=by_urgency))
+        allows = context.principal.rights.allows
+
+        def show(alerts: list[Alert]) -> list[Alert]:
+            return [
+                alert.for_reader(can_read_logs=allows("namespace:read-logs", alert.namespace))
+                for alert in sorted(alerts, key=by_urgency)
+            ]
+
+        return await self._list(context, request, ALERTS, show)
 
     async def channels(self, context: CallContext, request: calls.Read) -> Answer:
         """List channels."""
@@ -116,6 +126,9 @@ class AlertEndpoints:
                 if needed.startswith("namespace:") and not permissions.allows(needed, namespace)
             ),
         )
+        if channel.restricted and self._core.log_format() >= ROUTE_DETAILS_FORMAT:
+            can_read_logs = permissions.allows("namespace:read-logs", namespace)
+            channel = msgspec.structs.replace(channel, can_read_logs=can_read_logs)
         if channel_type == "apprise":
             with self._exclusive(namespace):
                 if error := await self._notifier.send(

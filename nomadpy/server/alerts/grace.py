@@ -16,6 +16,7 @@ from nomadpy.state.schema import ALERTS
 HELD = (
     "job-unhealthy",
     "ingress-errors",
+    "ingress-slow",
     "volume-backup-failed",
     "volume-replica-behind",
     "image-backup-failed",
@@ -85,7 +86,8 @@ def _current_symptoms(state: Reads, now_ns: int) -> Iterator[tuple[str, str, str
             (kind, namespace, f"job/{job_id}") for kind in ("job-unhealthy", "out-of-memory")
         )
         for service in services_of(job) if (job := state.job(namespace, job_id)) else ():
-            yield "ingress-errors", namespace, f"service/{service.name}"
+            for kind in ("ingress-errors", "ingress-slow"):
+                yield kind, namespace, f"service/{service.name}"
     if hosts := faulted_hosts(state, now_ns):
         # Peers report a host's tunnel, and all clocks are compared with the leader's.
         for node in state.nodes():

@@ -25,7 +25,6 @@ from nomadpy.state.engine.table import select, values
 from nomadpy.state.tables import run_notices
 
 UNHEALTHY_S = 60
-MIN_ERROR_RATIO = 0.05
 _MEMORY_WAITS_S = {
     "out-of-memory": 0,
     "process-limit": 0,
@@ -42,6 +41,8 @@ def health(facts: Facts) -> Results:
     for record in select(facts.state.rows(schema.JOB_HEALTH), "top_level", True):
         state, reason = record.health.state, record.health.reason
         if state not in states.UNHEALTHY and state != states.DEPLOYING:
+            continue
+        if record.health.reason_code == states.FAILING_REQUESTS:  # That comes from an alert.
             continue
         job = facts.state.job(record.namespace, record.job_id)
         if job is None or reason.startswith("certificate for "):  # That has its own alert.
@@ -175,22 +176,6 @@ def certificates(facts: Facts) -> Results:
                 f"{validity}: {row.error or 'it has not been renewed'}",
                 f"See {command('ingress certificate list', row.namespace)}.",
                 wait_s=180,  # The first retry comes after two minutes.
-            )
-
-
-def ingress_errors(facts: Facts) -> Results:
-    """Report the services whose routes return server errors."""
-    for traffic in facts.failing_traffic:
-        errors_per_s = traffic.ingress.errors_per_s
-        ratio = errors_per_s / max(traffic.ingress.requests_per_s, errors_per_s)
-        if ratio >= MIN_ERROR_RATIO:
-            yield Condition(
-                "ingress-errors", f"service/{traffic.service}", traffic.namespace
-            ).problem(
-                "critical" if ratio >= 0.5 else "warning",
-                f"{ratio:.0%} of ingress requests fail with a 5xx status",
-                f"See {command('ingress routes', traffic.namespace)} and the job's logs.",
-                wait_s=UNHEALTHY_S,
             )
 
 

@@ -15,19 +15,21 @@ from nomadpy.models.nodes.volume_usage import used_bytes
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
-from nomadpy.server.alerts import copy_checks, data_checks, host_checks, job_checks
+from nomadpy.server.alerts import copy_checks, data_checks, host_checks, job_checks, request_checks
 from nomadpy.server.alerts.grace import without_expected
 from nomadpy.server.alerts.growth import Growth
 from nomadpy.server.alerts.host_poller import HostPoller
 from nomadpy.server.alerts.notices import notice_changes
 from nomadpy.server.alerts.outages import LeaderContact, outage_notices, unreported_outage
 from nomadpy.server.alerts.problems import Facts, Problem, Results, ServerState, Unknown
+from nomadpy.server.alerts.request_poller import RequestPoller
 from nomadpy.server.alerts.tracker import Tracker
 from nomadpy.server.endpoint_base import Services
 from nomadpy.server.host_volumes.databases import database_of
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.server.operator_api.cluster_status import merge_backups
+from nomadpy.server.requests.releases import release_marks
 from nomadpy.server.scheduling.worker import RunBlocking
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import ChangeSet
@@ -64,7 +66,8 @@ CHECKS: dict[Check, TableSpec[Any, Any] | None] = {
     job_checks.deployments: schema.DEPLOYMENTS,
     job_checks.periodic_runs: schema.PERIODIC_LAUNCHES,
     job_checks.certificates: schema.WEB_CERTIFICATES,
-    job_checks.ingress_errors: None,
+    request_checks.ingress_errors: None,
+    request_checks.slow_requests: None,
     job_checks.missing_channels: schema.RUN_NOTICES,
     job_checks.channels: schema.ALERT_CHANNELS,
 }
@@ -94,6 +97,7 @@ class AlertMonitor(Duty):
         self._host_copies = host_copies
         self._run_blocking = run_blocking
         self.poller = HostPoller(services)
+        self._requests = RequestPoller(services)
         self.contact = LeaderContact()
         self._members.leader_gap = lambda: self.contact.gap
         self._settled_s = float("-inf")
@@ -129,6 +133,7 @@ class AlertMonitor(Duty):
         async with asyncio.TaskGroup() as group:
             if self.polls_hosts:
                 group.create_task(self.poller.run(), name="host-poller")
+            group.create_task(self._requests.run(), name="request-poller")
             while True:
                 await wait_at_most(self._wake, INTERVAL_S)
                 self._wake.clear()
@@ -142,6 +147,7 @@ class AlertMonitor(Duty):
         if self._core.snapshot().log_format() < ALERTS_FORMAT:
             return
         facts, results, is_complete = self._facts(), [], True
+        self._poll_suspects(facts)
         stored = {alert.id: alert for alert in values(facts.state.rows(schema.ALERTS))}
         for check, table in CHECKS.items():
             try:
@@ -159,6 +165,11 @@ class AlertMonitor(Duty):
         await self._queue_notices(facts.now_ns)
         if is_complete:
             self._completed_s = self._core.clock.monotonic()
+
+    def _poll_suspects(self, facts: Facts) -> None:
+        now_s = self._core.clock.monotonic()
+        slow = self._traffic.slower_than(request_checks.SUSPECT_LATENCY_MS, now_s=now_s)
+        self._requests.include([*slow, *request_checks.suspects(facts)])
 
     async def _report_outage(self, facts: Facts) -> None:
         if (own := self.contact.gap) is None or own.is_reported:
@@ -244,6 +255,8 @@ class AlertMonitor(Duty):
             image_errors=dict(self._image_errors),
             database_of=functools.partial(database_of, self._keyring),
             host_copies=self._host_copies(),
+            requests=self._requests.figures,
+            releases_of=functools.partial(release_marks, self._keyring),
         )
 
     def _usage(self) -> dict[tuple[str, str], int]:

@@ -50,12 +50,13 @@ def _channel_notices(
     channel: StoredChannel, alerts: Sequence[Alert], notices: Sequence[Notice], now_ns: int
 ) -> Changes:
     incidents: dict[str, list[Alert]] = {}
+    can_read_logs = not channel.restricted or channel.can_read_logs is True
     for alert in alerts:
         if alert.kind not in channel.hidden_kinds and not _concerns_channel(alert, channel):
             # Alertmanager does its own grouping.
             incidents.setdefault(
                 alert.id if channel.type == "alertmanager" else alert.incident, []
-            ).append(alert)
+            ).append(alert.for_reader(can_read_logs=can_read_logs))
     known = {notice.incident: notice for notice in notices}
     for incident, members in incidents.items():
         unsilenced, previous = _unsilenced(members, channel), known.get(incident)

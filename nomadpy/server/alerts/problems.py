@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from types import MappingProxyType
 from typing import NamedTuple
 
 from nomadpy.models.calls.services import ServiceTraffic
@@ -13,6 +14,7 @@ from nomadpy.models.cluster.cluster_status import BackupStatus
 from nomadpy.models.cluster.machines import HostCopy
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.images import ImageKey
+from nomadpy.models.network.requests import ReleaseMark, RequestFigures
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.printable import one_line
@@ -46,7 +48,7 @@ class Facts(NamedTuple):
     """The state, and what the leader knows besides.
 
     hosts: by name, for those that responded. growth: bytes per second by host name and path, or by namespace and volume ID,
-    once there is enough history.
+    once there is enough history. requests: by namespace, for the services that may be failing or slow.
     """
 
     state: Snapshot
@@ -60,6 +62,8 @@ class Facts(NamedTuple):
     image_errors: Mapping[ImageKey, str]
     database_of: Callable[[Snapshot, HostVolume], Database | None]
     host_copies: Sequence[HostCopy] = ()
+    requests: Mapping[str, RequestFigures] = MappingProxyType({})
+    releases_of: Callable[[Snapshot, str, Sequence[str]], Sequence[ReleaseMark]] = lambda *_: ()
 
 
 class Problem(NamedTuple):

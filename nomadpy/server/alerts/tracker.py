@@ -25,6 +25,7 @@ _CONSEQUENCES = (
     "job-unhealthy",
     "deployment-failed",
     "ingress-errors",
+    "ingress-slow",
     "volume-replica-behind",
     "volume-backup-failed",
     "image-backup-failed",
@@ -173,7 +174,8 @@ class Tracker:
 
 
 def _refreshed(stored: Alert, current: Alert, now_ns: int) -> Alert:
-    is_stale = stored.cause != current.cause and abs(now_ns - stored.modify_time) >= _REFRESH_NS
+    has_changed = (stored.cause, stored.worst_path) != (current.cause, current.worst_path)
+    is_stale = has_changed and abs(now_ns - stored.modify_time) >= _REFRESH_NS
     if is_stale or stored.clear_time or stored.severity != current.severity:
         return replace(
             current, incident=stored.incident, start_time=stored.start_time, modify_time=now_ns

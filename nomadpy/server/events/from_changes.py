@@ -288,6 +288,7 @@ _KINDS: dict[str, _Kind] = {
         "Alert",
         "Alert",
         _id,
+        show=lambda row, _: row.for_reader(can_read_logs=False),
         also=lambda row: [row.kind, row.subject],
         types=("AlertUpdated", "AlertResolved"),
     ),

@@ -27,6 +27,7 @@ from nomadpy.runtime.units import SECOND
 from nomadpy.server.deployments.waits import stranded_volume, waits_for
 from nomadpy.server.health import lost_disks
 from nomadpy.server.health.allocations import Inspector
+from nomadpy.server.health.failing_requests import with_failing_requests
 from nomadpy.server.health.groups import GroupHealth, Placement, assess_group
 from nomadpy.server.health.outdated_volumes import outdated_volume
 from nomadpy.server.ingress.admission import middleware_warnings
@@ -171,6 +172,10 @@ def _assess_job(snapshot: Snapshot, job: Job, now_ns: int) -> Assessment:
         alloc_id=cause.alloc_id,
         task=cause.task,
     )
+    if state == states.HEALTHY:
+        health, expiry_ns = with_failing_requests(snapshot, job, health, now_ns)
+        if expiry_ns:
+            inspector.recheck_ns = min(inspector.recheck_ns or expiry_ns, expiry_ns)
     return Assessment(health, inspector.recheck_ns)
 
 

@@ -31,7 +31,7 @@ _KEYED_BY_JOB = frozenset(spec.name for spec in (schema.JOBS, schema.JOB_HEALTH)
 HEALTH_INPUTS = (
     _JOB_PARTS
     | _KEYED_BY_JOB
-    | {schema.SERVICE_DETAILS.name}
+    | {schema.SERVICE_DETAILS.name, schema.ALERTS.name}
     | {schema.WEB_CERTIFICATES.name, schema.NODES.name, schema.VARIABLES.name}
 )
 """The tables that `affected_jobs` looks at."""
@@ -52,6 +52,10 @@ def affected_jobs(changes: ChangeSet, snapshot: Snapshot) -> Iterator[JobKey]:
         elif change.table == schema.WEB_CERTIFICATES.name:
             for job_id in (*row.jobs, *(change.before.jobs if change.before else ())):
                 parents.setdefault((row.namespace, job_id), "")
+        elif change.table == schema.ALERTS.name:
+            for alert in filter(None, (change.before, change.after)):
+                for job_id in alert.jobs or ():
+                    parents.setdefault((alert.namespace, job_id), "")
         elif change.table == schema.VARIABLES.name and row.path.startswith(INGRESS_VARIABLES):
             for routed in (*snapshot.proxied_jobs(), *snapshot.tagged_jobs()):
                 if routed.namespace == row.namespace:

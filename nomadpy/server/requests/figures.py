@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import collections
+import itertools
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Any
 
@@ -87,7 +88,6 @@ async def request_figures(
     for summary in summaries.values():
         total.merge(summary.total)
     end_s = max(query.since_s, now_s + 1 if query.until_s is None else query.until_s)
-    timestamps = range(query.since_s, end_s, query.step_s) if query.step_s else ()
     return RequestFigures(
         since=query.since_s,
         until=end_s,
@@ -95,13 +95,24 @@ async def request_figures(
         total=Figures(**_figures(total)),
         services=[_service(name, routes[name], summary) for name, summary in summaries.items()],
         step_seconds=query.step_s,
-        history=[
-            IntervalRequests(timestamp=timestamp, **_figures(history[timestamp]))
-            for timestamp in timestamps
-        ],
+        history=_intervals(history, query.since_s, end_s, query.step_s) if step_s else [],
         sampled=any(summary.sampled for summary in summaries.values()),
         unreachable=unreachable,
     )
+
+
+def _intervals(
+    history: dict[int, Counts], since_s: int, end_s: int, step_s: int
+) -> list[IntervalRequests]:
+    """An unfinished step joins the one before it, because its few requests could look like a recovery."""
+    starts_s = list(range(since_s, end_s, step_s))
+    if len(starts_s) > 1 and end_s - starts_s[-1] < step_s:
+        unfinished = history[starts_s.pop()]
+        history[starts_s[-1]].merge(unfinished)
+    return [
+        IntervalRequests(timestamp=start_s, seconds=next_s - start_s, **_figures(history[start_s]))
+        for start_s, next_s in itertools.pairwise([*starts_s, end_s])
+    ]
 
 
 def _service(name: str, routes: list[Route], summary: Summary) -> ServiceRequests:

@@ -121,7 +121,7 @@ def _points(flags: Mapping[str, str]) -> int:
 def _range(flags: Mapping[str, str], now_s: int, *, default: str) -> tuple[int, int]:
     """Return `since` and `until`, limited to the retention period."""
     since, until = flags.get("since") or default, flags.get("until") or "0s"
-    since_s, until_s = _time_s("since", since, now_s), _time_s("until", until, now_s)
+    since_s, until_s = parse_time_s("since", since, now_s), parse_time_s("until", until, now_s)
     if since_s > min(until_s, now_s):
         raise InvalidRequestError(f'since "{since}" must be in the past and earlier than until')
     if until_s <= now_s - RETENTION_S:
@@ -129,7 +129,8 @@ def _range(flags: Mapping[str, str], now_s: int, *, default: str) -> tuple[int, 
     return max(since_s, now_s - RETENTION_S), min(until_s, now_s)
 
 
-def _time_s(name: str, text: str, now_s: int) -> int:
+def parse_time_s(name: str, text: str, now_s: int) -> int:
+    """Return the Unix time in a parameter, which is a duration before now or an RFC 3339 time."""
     ago_s = _duration_s(text)
     if ago_s is not None and ago_s >= 0:
         return now_s - math.ceil(ago_s)

@@ -34,7 +34,7 @@ class HealthWatch:
         """Return the verdict so far. `warn` is a problem that the job's own tasks do not cause."""
         crashes = max(map(self._new_restarts, allocs), default=0)
         is_on_probation = elapsed_s < _probation_s(allocs, self._since_index)
-        if health.state == states.HEALTHY:
+        if health.has_healthy_tasks:
             return "wait" if is_on_probation else "works"
         if health.state in (states.SUCCEEDED, states.STOPPED):
             return "works"

@@ -2,6 +2,9 @@
 
 import asyncio
 import csv
+import re
+import socket
+import ssl
 import time
 from collections import Counter
 
@@ -9,22 +12,18 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from tests.support.agent.ingress_world import HOST, ingress_node, route
+from tests.support.agent.ingress_world import HOST, ingress_node, instance_at, route
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.needs_root]
 
 GUNICORN_KEEPALIVE_S = 2
-STAT_SETTINGS = (
-    "weight",
-    "uweight",
-    "slim",
-    "qlimit",
-    "act",
-    "bck",
-    "check_rise",
-    "check_fall",
-    "src_ilim",
+CHECK_CONFIGURED_AND_ENABLED = 0x06
+NOT_SETTINGS = re.compile(
+    r"sid|srv_id|bkid/svid|lastchg|lastsess|srv_time_since_last_change|need_(conn_)?est"
+    r"|(srv_)?check_(duration|desc|status|result|health)"
 )
+"""The columns with a server's position, timing and last check. All others must be equal, including those of future versions."""
 
 
 async def serve_after_an_update(node, handle):
@@ -34,25 +33,75 @@ async def serve_after_an_update(node, handle):
     assert await node.haproxy.api.worker() == worker
 
 
-async def test_an_added_instance_has_the_settings_of_one_from_the_file(tmp_path):
+async def settings_of(api, name):
+    """Return everything that HAProxy reports about a server."""
+    stats = csv.DictReader((await api.command("show stat")).splitlines())
+    (settings,) = (row for row in stats if row["svname"].startswith(f"{name}:"))
+    for command in ("show servers state", "show servers conn"):
+        header, *lines = (await api.command(command)).partition("# ")[2].splitlines()
+        (line,) = (line for line in lines if f"{name}:" in line)
+        settings |= zip(header.split(), line.split(), strict=False)
+    # Both also show how far the checks are.
+    settings["status"] = settings["status"].split()[0]
+    settings["srv_check_state"] = int(settings["srv_check_state"]) & CHECK_CONFIGURED_AND_ENABLED
+    return {key: value for key, value in settings.items() if not NOT_SETTINGS.fullmatch(key)}
+
+
+@pytest.mark.parametrize("kind", ["plain", "sticky", "http2", "https", "verified"])
+async def test_an_added_instance_has_the_settings_of_one_from_the_file(tmp_path, kind):
+    async def describe_connection(request):
+        tls = request.transport.get_extra_info("ssl_object")
+        handshake = tls and (tls.cipher(), tls.selected_alpn_protocol())
+        response = web.json_response([handshake, request.version, dict(request.headers)])
+        response.force_close()
+        return response
+
+    async with ingress_node(tmp_path) as node:
+        options = {} if kind == "plain" else {kind: True}
+        if kind == "verified":
+            options = {"https": True, "backend_ca": node.ca_file.read_text(), "backend_name": HOST}
+        context = None
+        if "https" in options:
+            (tmp_path / "server.pem").write_text(node.pem(HOST))
+            context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+            context.load_cert_chain(tmp_path / "server.pem")
+            context.set_alpn_protocols(["h2", "http/1.1"])
+        first = await node.server("first", describe_connection, tls=context)
+        second = await node.server("second", describe_connection, tls=context)
+        api = node.haproxy.api
+
+        async def observe():
+            settings = await settings_of(api, "second")
+            if kind != "http2":  # aiohttp does not speak it.
+                reply = await node.get(f"http://{HOST}/")
+                settings |= {"request": reply.seen, "cookie": reply.headers.get("set-cookie")}
+            return settings
+
+        await node.serve(route("web", first, **options))
+        worker = await api.worker()
+        await node.serve(route("web", second, **options))
+        assert await api.worker() == worker
+        added = await observe()
+
+        await node.serve(route("web", second, **options), route("z", first, prefixes=("z.org/",)))
+        assert await api.worker() != worker
+        assert added == await observe()
+
+
+async def test_an_added_instance_is_marked_down_and_comes_back(tmp_path):
+    async def has_status(status):
+        return (await settings_of(node.haproxy.api, "second"))["status"] == status
+
     async with ingress_node(tmp_path) as node:
         first = await node.instance("first")
         await node.serve(route("web", first))
-        api = node.haproxy.api
-        worker = await api.worker()
-        await node.serve(route("web", first, await node.instance("second")))
-        assert await api.worker() == worker
-        settings = {}
-        for row in csv.DictReader((await api.command("show stat")).splitlines()):
-            settings[row["svname"].partition(":")[0]] = {name: row[name] for name in STAT_SETTINGS}
-        header, *lines = (
-            (await api.command("show servers conn")).removeprefix("# ").strip().splitlines()
-        )
-        for line in lines:
-            row = dict(zip(header.split(), line.split(), strict=False))
-            name = row["bkname/svname"].partition("/")[2].partition(":")[0]
-            settings[name] |= {key: row[key] for key in ("purge_delay", "idle_lim")}
-        assert settings["second"] == settings["first"]
+        with socket.socket() as listener:
+            listener.bind(("127.0.0.1", 0))
+            await node.serve(route("web", first, instance_at("second", listener.getsockname()[1])))
+            assert await node.statuses(f"http://{HOST}/[1-8]") == [200] * 8
+            await until(lambda: has_status("DOWN"))
+            listener.listen()
+            await until(lambda: has_status("UP"))
 
 
 async def test_requests_to_an_added_instance_share_connections(tmp_path):

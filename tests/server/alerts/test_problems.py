@@ -437,6 +437,7 @@ def test_every_kind_has_a_scenario_here_or_in_the_drill():
     copies.add("file-not-saved")  # tests/e2e/test_written_files.py raises it.
     # tests/e2e/test_disk_copies.py raises these.
     copies |= {"host-cloned", "volume-outdated", "volume-missing"}
+    copies.add("ingress-slow")  # tests/server/requests/test_request_queries.py raises it.
     assert KINDS.keys() - {kind for _, kind, _, _ in CASES} == {"disk-full", *copies, *memory}
 
 

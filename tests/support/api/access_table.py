@@ -561,6 +561,8 @@ ROWS = [
     Row("DELETE", "/v1/var/none", "variables:destroy", 204),
     Row("PATCH", "/v1/var/none", OPEN, 400),
     # -- the KV store, which is our own
+    Row("GET", "/v1/ingress/traffic", "namespace:read-job"),
+    Row("GET", "/v1/ingress/requests", "namespace:read-logs"),
     Row("GET", "/v1/ingress/routes", "namespace:read-job"),
     Row("GET", "/v1/ingress/certificates", "namespace:read-job"),
     Row(

@@ -1,28 +1,28 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { JobStub } from "../../api/types.ts";
-import type { UsageHistory } from "../../api/usage.ts";
+import type { Alert } from "../alerts/alert.ts";
 import { changedSince } from "./changes.ts";
 import { membersCheck, withLostNodes } from "./checks.ts";
-import { ratesOf } from "./traffic.ts";
+import { alertsAbout, ratesOf, type Traffic } from "./traffic.ts";
 
-const history = (IngressRequests: (number | null)[], IngressErrors: (number | null)[] = []): UsageHistory => ({
-  StepSeconds: 100,
-  Timestamps: [0, 100, 200, 300, 400],
-  Series: [{ Service: "web", Metrics: { IngressRequests, IngressErrors } }, { Service: "other", Metrics: { IngressRequests: [9, 9, 9, 9, 9] } }],
-  Unreachable: [],
-});
+const traffic = (Requests: number, Errors = 0) =>
+  ({ Since: 0, Until: 60, Total: { Requests, Errors }, History: [{ Timestamp: 0, Requests: 0 }, { Timestamp: 30, Requests }], Unreachable: [] }) as unknown as Traffic;
 
-test("rates cover the application's own services in the last five minutes", () => {
-  const rates = ratesOf(history([900, 900, null, 300, 300], [900, 0, null, 60, 0]), ["web"], 500);
-  assert.deepEqual([rates.requestsPerS, rates.errorRatio, rates.tone], [2, 0.1, "warning"]);
-  assert.equal(ratesOf(history([null, null, null, null, 300]), ["web"], 500).requestsPerS, 3);
+test("rates start with the first request, and one error is not a failing application", () => {
+  assert.deepEqual(ratesOf(traffic(60, 6)), { requestsPerS: 2, errorRatio: 0.1, tone: "warning", isFailing: true });
+  assert.equal(ratesOf(traffic(2, 1)).isFailing, false);
 });
 
 test("an error rate is not good without requests, or without some node's data", () => {
-  const busy = history([1, 1, 1, 1, 1]);
-  const toneOf = (usage: UsageHistory) => ratesOf(usage, ["web"], 500).tone;
-  assert.deepEqual([busy, history([]), { ...busy, Unreachable: [{ NodeID: "n", NodeName: "h2" }] }].map(toneOf), ["good", "unknown", "unknown"]);
+  const partial = { ...traffic(5), Unreachable: [{ NodeID: "n", NodeName: "h2" }] };
+  assert.deepEqual([traffic(5), traffic(0), partial].map((figures) => ratesOf(figures).tone), ["good", "unknown", "unknown"]);
+});
+
+test("an application's alerts include the lost host behind them, but not its neighbors'", () => {
+  const rows = [["", "host/h1", "1"], ["a", "job/web", "1"], ["a", "job/other", "1"], ["b", "job/web", "2"], ["", "host/h2", "2"]];
+  const alerts = rows.map(([Namespace, Subject, Incident]) => ({ Namespace, Subject, Incident }) as Alert);
+  assert.deepEqual(alertsAbout(alerts, "a", ["job/web"]), alerts.slice(0, 2));
 });
 
 test("only a healthy database with a replica is good", () => {

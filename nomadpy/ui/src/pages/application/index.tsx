@@ -24,9 +24,11 @@ import { applicationLink, BASE, jobLink, type PageProps } from "../../router.ts"
 import { namespaceOr } from "../../session.ts";
 import { changedSince } from "./changes.ts";
 import { DataBox } from "./data.tsx";
+import { Requests } from "./requests.tsx";
 import { ServiceActions, serviceName, ServiceTab } from "./services.tsx";
 import { Settings } from "./settings.tsx";
 import { StatusBox } from "./status.tsx";
+import { TrafficBox } from "./traffic-box.tsx";
 
 interface Release {
   Release: number;
@@ -83,7 +85,7 @@ function LastChange({ release, jobs }: { release: Release | undefined; jobs: Job
   );
 }
 
-const PARTS = { "": "Overview", "/logs": "Logs", "/shell": "Shell", "/settings": "Settings" };
+const PARTS = { "": "Overview", "/requests": "Requests", "/logs": "Logs", "/shell": "Shell", "/settings": "Settings" };
 
 export default function Application({ params }: PageProps) {
   const { name, namespace: given } = splitNamespace(params["name"] ?? "");
@@ -131,6 +133,7 @@ export default function Application({ params }: PageProps) {
     </>
   );
   if (part === "settings") return <>{head}<Settings key={base} name={name} namespace={namespace} /></>;
+  if (part === "requests" && jobs?.length) return <>{head}<Requests namespace={namespace} jobIds={jobs.map((job) => job.ID)} /></>;
   if (`/${part}` in PARTS) return <>{head}<Loaded live={all}>{() => <ServiceTab stack={name} jobs={jobs ?? []} part={part} />}</Loaded></>;
   return (
     <>
@@ -149,6 +152,7 @@ export default function Application({ params }: PageProps) {
             <LastChange release={live.data?.Releases?.[0]} jobs={jobs} />
           </div>
           <DataBox name={name} namespace={namespace} databases={databasesOf(jobs, databases.data ?? [])} />
+          <TrafficBox name={name} namespace={namespace} jobIds={jobs.map((job) => job.ID)} />
         </>
       )}
       <Loaded live={live}>

@@ -1,17 +1,18 @@
-/** Whether an application works: its health, URLs, and request and error rates. */
+/** Whether an application works: its health, alerts, URLs, and request and error rates. */
 import { withQuery } from "../../api/client.ts";
 import { usePolled } from "../../api/every.ts";
-import { useUsage } from "../../api/usage.ts";
+import { type Live, useLive } from "../../api/live.ts";
 import type { ApplicationHealth } from "../../application-health.ts";
-import { Sparkline } from "../../components/figures.tsx";
 import { Urls } from "../../components/links.tsx";
 import { MissingNodes } from "../../components/missing-nodes.tsx";
 import { Box, Facts } from "../../components/page.tsx";
 import { Mark, Status } from "../../components/status.tsx";
 import { percent, sentence } from "../../format.ts";
-import { databaseLink, jobLink } from "../../router.ts";
+import { BASE, databaseLink, jobLink } from "../../router.ts";
 import { toneOf } from "../../status.ts";
-import { METRICS, ratesOf, WINDOW_S } from "./traffic.ts";
+import { type Alert, alertState } from "../alerts/alert.ts";
+import { useTraffic } from "./traffic-box.tsx";
+import { alertsAbout, rate, ratesOf, type Traffic } from "./traffic.ts";
 
 interface Route {
   Service: string;
@@ -33,11 +34,24 @@ interface Props {
 export function StatusBox({ namespace, jobIds, health, error, urls }: Props) {
   const live = usePolled<Route[] | null>(withQuery("/v1/ingress/routes", { namespace }));
   const routes = (live.data ?? []).filter((route) => route.Jobs?.some((id) => jobIds.includes(id)));
+  const traffic = useTraffic(namespace, jobIds, "1m");
+  const allAlerts = useLive<Alert[]>(withQuery("/v1/alerts", { namespace }), ["Alert"]);
+  const alerts = alertsAbout(allAlerts.data ?? [], namespace, [
+    ...jobIds.map((id) => `job/${id}`),
+    ...routes.map((route) => `service/${route.Service}`),
+    ...routes.flatMap((route) => route.Prefixes ?? []).map((prefix) => `certificate/${prefix.split("/")[0]}`),
+  ]);
+  // Job health follows the alert, which waits for a minute.
+  const onlyRequestsFail = health?.state === "healthy" && traffic.data && ratesOf(traffic.data).isFailing;
+  // Show each problem once: failing requests as their alert, and an unhealthy job as its current reason.
+  const problems = health?.problems.filter(({ reason }) => !reason || !alerts.some((alert) => alert.Kind === "ingress-errors" && alert.Cause.startsWith(reason)));
   return (
-    <Box title="Status" tools={health && <Status status={error ? "unknown" : health.state} />}>
+    <Box title="Status" tools={health && <Status status={error ? "unknown" : onlyRequestsFail ? "degraded" : health.state} />}>
       <div class="stacked">
-        {error ? <p class="bad">Could not check its health: {error}</p> : <p>{health?.counts}</p>}
-        {health?.problems.map(({ name, isDatabase, state, reason }) => (
+        {error ? <p class="bad">Could not check its health: {error}</p> : <p>{onlyRequestsFail ? "Its services are running, but requests failed in the last minute." : health?.counts}</p>}
+        {allAlerts.error && <p class="bad">Could not check its alerts: {sentence(allAlerts.error.message)}</p>}
+        {alerts.filter((alert) => alert.Kind !== "job-unhealthy").map((alert) => <AlertNotice key={alert.ID} alert={alert} />)}
+        {problems?.map(({ name, isDatabase, state, reason }) => (
           <p key={name} class="notice">
             <Mark tone={state === "stopped" ? "warning" : toneOf(state)} />
             <span>
@@ -57,7 +71,7 @@ export function StatusBox({ namespace, jobIds, health, error, urls }: Props) {
         {live.error ? (
           <p class="bad">Could not check its routes and traffic: {sentence(live.error.message)}</p>
         ) : routes.length ? (
-          <Traffic namespace={namespace} services={routes.map((route) => route.Service)} />
+          <CurrentRates live={traffic} />
         ) : (
           live.data !== undefined && <p class="hint">Request and error rates are measured at the ingress, and this application has no route.</p>
         )}
@@ -66,25 +80,35 @@ export function StatusBox({ namespace, jobIds, health, error, urls }: Props) {
   );
 }
 
-function Traffic({ namespace, services }: { namespace: string; services: string[] }) {
-  const usage = useUsage({ by: "service", namespace, since: "30m", points: 60, metric: METRICS });
-  if (usage.error) return <p class="bad">Could not check its traffic: {usage.error.message}</p>;
-  if (!usage.data) return <p class="quiet loading">Loading…</p>;
-  const { requests, requestsPerS, errorRatio, tone, trend } = ratesOf(usage.data, services, Date.now() / 1000);
-  const period = `last ${WINDOW_S / 60} minutes`;
+function AlertNotice({ alert }: { alert: Alert }) {
+  const { word, tone } = alertState(alert);
+  return (
+    <p class="notice">
+      <Mark tone={tone} />
+      <span class="wrap">
+        <a href={`${BASE}/alerts`}>Alert ({word})</a>: {!alert.Subject.startsWith("service/") && `${alert.Subject}: `}{alert.Cause}
+      </span>
+    </p>
+  );
+}
+
+function CurrentRates({ live }: { live: Live<Traffic> }) {
+  if (live.error) return <p class="bad">Could not check its traffic: {live.error.message}</p>;
+  if (!live.data) return <p class="quiet loading">Loading…</p>;
+  const { requestsPerS, errorRatio, tone } = ratesOf(live.data);
   return (
     <>
-      {requests ? (
+      {requestsPerS ? (
         <Facts
           facts={[
-            [`Requests, ${period}`, <span class="trend"><b>{Number(requestsPerS.toPrecision(2)).toLocaleString("en")}/s</b><Sparkline values={trend} /></span>],
+            ["Requests, last minute", <b>{rate(requestsPerS)}</b>],
             ["Server errors (5xx)", <Status status={percent(errorRatio)} tone={tone} />],
           ]}
         />
       ) : (
-        <p class="quiet">No requests were recorded in the {period}.</p>
+        <p class="quiet">No requests were recorded in the last minute.</p>
       )}
-      <MissingNodes nodes={usage.data.Unreachable} />
+      <MissingNodes nodes={live.data.Unreachable} />
     </>
   );
 }

@@ -1,33 +1,78 @@
-/** Reduce ingress usage history to an application's current rates. Pure. */
-import type { UsageHistory } from "../../api/usage.ts";
+/** Reduce an application's request figures to its current rates and its worst paths. Pure. */
+import type { Unreachable } from "../../api/usage.ts";
 import type { Tone } from "../../status.ts";
+import type { Alert } from "../alerts/alert.ts";
 
-export const METRICS = ["IngressRequests", "IngressErrors"];
-export const WINDOW_S = 300;
 /** The ratios at which the servers raise an alert. */
 const [WARNING, CRITICAL] = [0.05, 0.5];
+const MIN_ERRORS = 3;
+const MAX_PATHS = 5;
+
+export interface Figures {
+  Requests: number;
+  Errors: number;
+  Slow: number;
+  P50MS: number;
+  P95MS: number;
+  P99MS: number;
+}
+
+export interface PathFigures extends Figures {
+  Method: string;
+  Host: string;
+  Path: string;
+}
+
+/** The response of /v1/ingress/traffic. */
+export interface Traffic {
+  Since: number;
+  Until: number;
+  CompleteSince: number;
+  Total: Figures;
+  History: (Figures & { Timestamp: number; Seconds: number })[];
+  Services: { Service: string; FailingPaths: PathFigures[]; SlowestPaths: PathFigures[] }[];
+  Releases: { Number: number; Time: number }[];
+  Sampled: boolean;
+  PathsHidden: boolean;
+  Unreachable: Unreachable[];
+}
 
 export interface Rates {
-  requests: number;
   requestsPerS: number;
   errorRatio: number;
   tone: Tone;
-  /** Requests per interval, over the whole history. */
-  trend: number[];
+  /** Whether enough requests fail that the application is not healthy. */
+  isFailing: boolean;
 }
 
-/** The rates in the last WINDOW_S, or since the services' first sample if that is later. */
-export function ratesOf(history: UsageHistory, services: readonly string[], nowS: number): Rates {
-  const series = history.Series.filter(({ Service }) => services.includes(Service ?? ""));
-  const [requests = [], errors = []] = METRICS.map((metric) => history.Timestamps.map((_, at) => sum(series.map(({ Metrics }) => Metrics[metric]?.[at] ?? 0))));
-  const first = history.Timestamps.findIndex((startS, at) => startS >= nowS - WINDOW_S && sum(requests.slice(0, at + 1)) > 0);
-  const [count, failed] = first < 0 ? [0, 0] : [sum(requests.slice(first)), sum(errors.slice(first))];
-  const seconds = Math.max(history.StepSeconds, nowS - (history.Timestamps[first] ?? nowS));
-  const errorRatio = failed ? failed / Math.max(count, failed) : 0;
-  const isComplete = count > 0 && !history.Unreachable.length;
-  const tone = errorRatio >= CRITICAL ? "bad" : errorRatio >= WARNING ? "warning" : isComplete ? "good" : "unknown";
-  // The last interval is still in progress, so it would look like a drop.
-  return { requests: count, requestsPerS: count / seconds, errorRatio, tone, trend: requests.slice(0, -1) };
+/** The rates since the period's first request. */
+export function ratesOf({ Total, History, Since, Until, Unreachable }: Traffic): Rates {
+  const firstS = History.find((interval) => interval.Requests)?.Timestamp ?? Since;
+  const errorRatio = errorRatioOf(Total);
+  const isComplete = Total.Requests > 0 && !Unreachable.length;
+  return {
+    requestsPerS: Total.Requests / Math.max(Until - firstS, 1),
+    errorRatio,
+    tone: errorRatio >= CRITICAL ? "bad" : errorRatio >= WARNING ? "warning" : isComplete ? "good" : "unknown",
+    isFailing: errorRatio >= WARNING && Total.Errors >= MIN_ERRORS,
+  };
 }
 
-const sum = (values: number[]) => values.reduce((total, value) => total + value, 0);
+export const errorRatioOf = (figures: Figures) => figures.Errors / (figures.Requests || 1);
+
+export const failingPaths = (traffic: Traffic) =>
+  traffic.Services.flatMap((service) => service.FailingPaths).sort((a, b) => b.Errors - a.Errors).slice(0, MAX_PATHS);
+
+export const slowestPaths = (traffic: Traffic) =>
+  traffic.Services.flatMap((service) => service.SlowestPaths).sort((a, b) => b.Slow - a.Slow || b.P95MS - a.P95MS).slice(0, MAX_PATHS);
+
+export const releaseMarkers = (traffic: Traffic) => traffic.Releases.map((release) => ({ time: release.Time / 1e9, label: `release ${release.Number}` }));
+
+/** The alerts about these subjects, and the others in their incidents, such as a lost host. */
+export function alertsAbout(alerts: readonly Alert[], namespace: string, subjects: readonly string[]): Alert[] {
+  const own = alerts.filter((alert) => alert.Namespace === namespace && subjects.includes(alert.Subject));
+  return alerts.filter((alert) => own.includes(alert) || (!alert.Namespace && own.some(({ Incident }) => Incident === alert.Incident)));
+}
+
+export const latency = (ms: number) => (ms < 1000 ? `${Number(ms.toFixed(1))} ms` : `${(ms / 1000).toFixed(1)} s`);
+export const rate = (perS: number) => `${Number(perS.toPrecision(2)).toLocaleString("en", { maximumSignificantDigits: 2 })}/s`;

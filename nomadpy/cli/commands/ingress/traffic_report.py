@@ -1,0 +1,169 @@
+"""Format request figures for a terminal of 80 columns. Pure."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+
+from nomadpy.cli.core.output import duration, pairs, size, stamp, table
+from nomadpy.models.network.requests import (
+    Figures,
+    LoggedRequest,
+    PathRequests,
+    RequestFigures,
+    ServiceRequests,
+)
+from nomadpy.models.usage import UsageHistory
+from nomadpy.runtime.printable import one_line
+from nomadpy.runtime.units import SECOND
+
+MAX_PATHS = 5
+REQUESTS_HEADER = "Time                  Status  Latency  Request"
+_BARS = " ▁▂▃▄▅▆▇█"
+_LABEL_WIDTH = 9
+_PATH_WIDTH = 44
+_MAX_RELEASES = 5
+
+
+def sections(figures: RequestFigures, stack: str = "") -> Iterator[tuple[str, str]]:
+    """Yield the title and text of each section. A stack's services have their names from Compose."""
+    if not figures.total.requests:
+        return
+    if figures.history:
+        yield f"History ({duration(figures.step_seconds * SECOND)} per column)", _charts(figures)
+    rows = (
+        [_service_name(service, stack), *_cells(service), next(iter(service.urls), "")]
+        for service in figures.services
+    )
+    yield "Routes", table("Service|Requests|Errors|p50|p95|URL", rows)
+    has_several_hosts = len({path.host for s in figures.services for path in s.busiest_paths}) > 1
+    failing = [path for service in figures.services for path in service.failing_paths]
+    failing.sort(key=lambda path: -path.errors)
+    slowest = [path for service in figures.services for path in service.slowest_paths]
+    slowest.sort(key=lambda path: (-path.slow, -path.p95_ms))
+    for title, paths in (("Most Failing Paths", failing), ("Slowest Paths", slowest)):
+        if paths:
+            yield title, _path_table(paths[:MAX_PATHS], with_hosts=has_several_hosts)
+
+
+def notes(figures: RequestFigures) -> Iterator[str]:
+    """Yield what the reader must know about the figures' limits."""
+    if figures.sampled:
+        yield "Paths and latencies are estimated from a sample, because traffic was heavy."
+    if figures.complete_since > figures.since:
+        yield f"Some requests before {stamp(figures.complete_since * SECOND)} are no longer counted."
+    if figures.paths_hidden:
+        yield "Paths are hidden, because this token lacks the read-logs capability."
+
+
+def usage_table(usage: UsageHistory, stack: str) -> str:
+    """Format each service's latest and highest CPU and memory usage."""
+    rows = []
+    for series in usage.series:
+        cpu_mhz = [value for value in series.metrics["CPUMHz"] if value is not None] or [0]
+        memory = [value for value in series.metrics["MemoryBytes"] if value is not None] or [0]
+        rows.append(
+            [
+                series.job_id.removeprefix(f"{stack}-"),
+                f"{cpu_mhz[-1]:.0f} MHz",
+                f"{max(cpu_mhz):.0f} MHz",
+                size(memory[-1]),
+                size(max(memory)),
+                round(sum(filter(None, series.metrics["Restarts"]))),
+            ]
+        )
+    return table("Service|CPU|Peak CPU|Memory|Peak Memory|Restarts", rows)
+
+
+def request_line(request: LoggedRequest) -> str:
+    """Format a row below REQUESTS_HEADER."""
+    return one_line(
+        f"{stamp(request.time)}  {request.status:<6}  {_latency(request.latency_ms):<7}  "
+        f"{request.method} {request.host}{request.path}"
+    )
+
+
+def summary(figures: RequestFigures) -> str:
+    """Format the totals. The rate counts from the period's first request."""
+    total = figures.total
+    period = ("Period", f"{stamp(figures.since * SECOND)} to {stamp(figures.until * SECOND)}")
+    if not total.requests:
+        return pairs([period, ("Requests", "0")])
+    first_s = next((row.timestamp for row in figures.history if row.requests), figures.since)
+    rate = _rate(total.requests / max(figures.until - first_s, 1))
+    percentiles = {"p50": total.p50_ms, "p95": total.p95_ms, "p99": total.p99_ms}
+    return pairs(
+        [
+            period,
+            ("Requests", f"{total.requests:,} ({rate})"),
+            ("Errors", _errors(total)),
+            ("Latency", ", ".join(f"{name} {_latency(ms)}" for name, ms in percentiles.items())),
+        ]
+    )
+
+
+def _charts(figures: RequestFigures) -> str:
+    history = figures.history
+    step_s = figures.step_seconds
+    rates = [row.requests / row.seconds for row in history]
+    error_ratios = [row.errors / (row.requests or 1) for row in history]
+    latencies_ms = [row.p95_ms for row in history]
+    lines = [
+        _chart("Requests", rates, _rate(max(rates))),
+        _chart("Errors", error_ratios, _percent(max(error_ratios))),
+        _chart("p95", latencies_ms, _latency(max(latencies_ms))),
+    ]
+    for mark in figures.releases[-_MAX_RELEASES:]:
+        column = _LABEL_WIDTH + (mark.time // SECOND - figures.since) // step_s
+        label = one_line(f"{mark.job_id[:14]} {mark.label}".strip())
+        fits_before = len(label) < column
+        lines.append(f"{label} ^".rjust(column + 1) if fits_before else f"{' ' * column}^ {label}")
+    return "\n".join(lines)
+
+
+def _chart(label: str, values: Sequence[float], peak: str) -> str:
+    highest = max(values) or 1
+    bars = "".join(_BARS[math.ceil(value / highest * (len(_BARS) - 1))] for value in values)
+    return f"{label:<{_LABEL_WIDTH}}{bars} ≤{peak}"
+
+
+def _path_table(paths: Sequence[PathRequests], *, with_hosts: bool) -> str:
+    rows = []
+    for path in paths:
+        name = one_line(f"{path.method} {path.host if with_hosts else ''}{path.path}")
+        if len(name) > _PATH_WIDTH:
+            half = (_PATH_WIDTH - len("...")) // 2
+            name = f"{name[:half]}...{name[-half:]}"
+        rows.append([name, *_cells(path)])
+    return table("Path|Requests|Errors|p50|p95", rows)
+
+
+def _cells(figures: Figures) -> list[str]:
+    return [
+        f"{figures.requests:,}",
+        _percent(figures.errors / (figures.requests or 1)),
+        _latency(figures.p50_ms),
+        _latency(figures.p95_ms),
+    ]
+
+
+def _service_name(service: ServiceRequests, stack: str) -> str:
+    return service.jobs[0].removeprefix(f"{stack}-") if stack else service.service
+
+
+def _errors(figures: Figures) -> str:
+    return f"{figures.errors:,} ({_percent(figures.errors / figures.requests)})"
+
+
+def _percent(ratio: float) -> str:
+    return "<1%" if 0 < ratio < 0.01 else f"{ratio:.0%}"
+
+
+def _rate(per_s: float) -> str:
+    if per_s < 0.1:
+        return f"{per_s * 3600:.0f}/h"
+    return f"{per_s:.1f}/s" if per_s < 10 else f"{per_s:.0f}/s"
+
+
+def _latency(latency_ms: int) -> str:
+    return f"{latency_ms}ms" if latency_ms < 1000 else f"{latency_ms / 1000:.1f}s"

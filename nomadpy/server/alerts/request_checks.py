@@ -1,0 +1,158 @@
+"""Find the ingress routes whose requests fail or are slow. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from msgspec.structs import replace
+
+from nomadpy.models.calls.services import ServiceTraffic
+from nomadpy.models.cluster.alerts import ROUTE_DETAILS_FORMAT, Alert, Severity
+from nomadpy.models.jobs.stack_meta import STACK_KEY
+from nomadpy.models.network.request_summary import SLOW_MS
+from nomadpy.models.network.requests import PathRequests, ServiceRequests
+from nomadpy.runtime.units import SECOND
+from nomadpy.server.alerts.problems import (
+    MINUTE,
+    Condition,
+    Facts,
+    Problem,
+    Results,
+    Unknown,
+    command,
+    timestamp,
+)
+from nomadpy.server.autoscaling.traffic import ServiceKey
+from nomadpy.state.engine.table import values
+from nomadpy.state.schema import ALERTS
+
+MIN_ERROR_RATIO = 0.05
+MIN_SLOW_RATIO = 0.05
+MIN_SLOW_REQUESTS = 3
+SUSPECT_LATENCY_MS = MIN_SLOW_RATIO * SLOW_MS
+"""The lowest mean latency that a slow service can have."""
+_WAITS_S = {"ingress-errors": 60, "ingress-slow": 180}
+_RECENT_RELEASE_NS = 30 * MINUTE
+
+
+def suspects(facts: Facts) -> Iterator[ServiceKey]:
+    """Yield the services whose figures these checks need, besides those with a high mean latency."""
+    for traffic in facts.failing_traffic:
+        if _error_ratio(traffic) >= MIN_ERROR_RATIO:
+            yield traffic.namespace, traffic.service
+    for alert in values(facts.state.rows(ALERTS)):
+        if alert.kind in _WAITS_S:
+            yield _service_key(alert)
+
+
+def ingress_errors(facts: Facts) -> Results:
+    """Report the services whose routes return server errors. HAProxy's counters decide, so this needs no access log."""
+    for traffic in facts.failing_traffic:
+        ratio = _error_ratio(traffic)
+        if ratio < MIN_ERROR_RATIO:
+            continue
+        condition = Condition("ingress-errors", f"service/{traffic.service}", traffic.namespace)
+        service = _figures_of(facts, traffic.namespace, traffic.service)
+        if traffic.namespace not in facts.requests and facts.state.rows(ALERTS).get(condition.id):
+            # A new leader must not replace the stored details before it has its own.
+            yield condition.unknown()
+            continue
+        yield _problem(
+            facts,
+            condition,
+            "critical" if ratio >= 0.5 else "warning",
+            f"{ratio:.0%} of requests to {_target(facts, condition, service)} fail with a 5xx status",
+            service.jobs,
+            service.failing_paths,
+        )
+
+
+def slow_requests(facts: Facts) -> Results:
+    """Report the services whose responses often take seconds to start."""
+    for namespace, figures in facts.requests.items():
+        for service in figures.services:
+            if service.slow < max(MIN_SLOW_REQUESTS, MIN_SLOW_RATIO * service.requests):
+                continue
+            condition = Condition("ingress-slow", f"service/{service.service}", namespace)
+            cause = (
+                f"{service.slow / service.requests:.0%} of requests to {_target(facts, condition, service)} "
+                f"take {SLOW_MS // 1000}s or more, and up to {service.max_ms / 1000:.0f}s"
+            )
+            yield _problem(facts, condition, "warning", cause, service.jobs, service.slowest_paths)
+    for alert in values(facts.state.rows(ALERTS)):
+        if alert.kind == "ingress-slow" and _lacks_evidence(facts, alert):
+            yield Unknown(alert.id)
+
+
+def _lacks_evidence(facts: Facts, alert: Alert) -> bool:
+    figures = facts.requests.get(alert.namespace)
+    if figures is None:
+        return True
+    service = _figures_of(facts, *_service_key(alert))
+    return bool(figures.unreachable and service.jobs and not service.requests)
+
+
+def _service_key(alert: Alert) -> ServiceKey:
+    return alert.namespace, alert.subject.removeprefix("service/")
+
+
+def _error_ratio(traffic: ServiceTraffic) -> float:
+    errors_per_s = traffic.ingress.errors_per_s
+    return errors_per_s / max(traffic.ingress.requests_per_s, errors_per_s)
+
+
+def _figures_of(facts: Facts, namespace: str, name: str) -> ServiceRequests:
+    services = facts.requests[namespace].services if namespace in facts.requests else []
+    return next((row for row in services if row.service == name), ServiceRequests(service=name))
+
+
+def _stack_of(facts: Facts, namespace: str, job_ids: Sequence[str]) -> str:
+    job = facts.state.job(namespace, job_ids[0]) if job_ids else None
+    return (job.meta or {}).get(STACK_KEY, "") if job else ""
+
+
+def _target(facts: Facts, condition: Condition, service: ServiceRequests) -> str:
+    """Name the URL, and the service as its owner knows it."""
+    name = f'service "{service.service}"'
+    if stack := _stack_of(facts, condition.namespace, service.jobs):
+        compose_name = service.jobs[0].removeprefix(f"{stack}-")
+        name = f'service "{compose_name}" of "{stack}"'
+    return f"{service.urls[0]} ({name})" if service.urls else name
+
+
+def _problem(
+    facts: Facts,
+    condition: Condition,
+    severity: Severity,
+    cause: str,
+    job_ids: Sequence[str],
+    worst_paths: Sequence[PathRequests],
+) -> Problem:
+    namespace = condition.namespace
+    if stack := _stack_of(facts, namespace, job_ids):
+        inspect = command("stack traffic", namespace, stack)
+    else:
+        inspect = command("ingress traffic", namespace, condition.subject.removeprefix("service/"))
+    problem = condition.problem(
+        severity,
+        cause + _recent_release(facts, condition, job_ids),
+        f"See {inspect} and the application's logs.",
+        wait_s=_WAITS_S[condition.kind],
+    )
+    if facts.state.log_format() < ROUTE_DETAILS_FORMAT:
+        return problem
+    alert = replace(problem.alert, jobs=tuple(job_ids))
+    if worst_paths:
+        alert = replace(alert, worst_path=f"{worst_paths[0].method} {worst_paths[0].path}")
+    return problem._replace(alert=alert)
+
+
+def _recent_release(facts: Facts, condition: Condition, job_ids: Sequence[str]) -> str:
+    """Return a sentence about the last release before the problem began, or ""."""
+    stored = facts.state.rows(ALERTS).get(condition.id)
+    latest_start_ns = facts.now_ns - _WAITS_S[condition.kind] * SECOND
+    start_ns = stored.start_time if stored else latest_start_ns
+    for mark in reversed(facts.releases_of(facts.state, condition.namespace, job_ids)):
+        if start_ns - _RECENT_RELEASE_NS <= mark.time <= start_ns:
+            return f". This began after {mark.label} ({timestamp(mark.time)})"
+    return ""

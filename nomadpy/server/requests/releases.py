@@ -1,0 +1,59 @@
+"""Find when the code behind a route changed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+from nomadpy.models.jobs.stack_meta import RECORD_PREFIX, STACK_KEY
+from nomadpy.models.network.requests import ReleaseMark
+from nomadpy.pki.keyring import Keyring
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import NomadError
+from nomadpy.state.reads import Reads
+
+log = logs.get(__name__)
+
+
+class _Release(msgspec.Struct):
+    number: int
+    time_ns: int
+
+
+class _Record(msgspec.Struct):
+    releases: list[_Release] = []
+
+
+def release_marks(
+    keyring: Keyring, reads: Reads, namespace: str, job_ids: Iterable[str]
+) -> list[ReleaseMark]:
+    """Return the releases of these jobs' stacks, and the current version of other jobs, oldest first."""
+    marks = []
+    stacks = set()
+    for job in filter(None, (reads.job(namespace, job_id) for job_id in job_ids)):
+        if stack := (job.meta or {}).get(STACK_KEY):
+            stacks.add(stack)
+        else:
+            marks.append(ReleaseMark(job_id=job.id, number=job.version, time=job.submit_time))
+    for stack in sorted(stacks):
+        marks += _stack_releases(keyring, reads, namespace, stack)
+    return sorted(marks, key=lambda mark: mark.time)
+
+
+def _stack_releases(
+    keyring: Keyring, reads: Reads, namespace: str, stack: str
+) -> list[ReleaseMark]:
+    variable = reads.variable(namespace, RECORD_PREFIX + stack)
+    if variable is None or (root := reads.root_key(variable.sealed.key_id)) is None:
+        return []
+    try:
+        items = keyring.decrypt(keyring.open(root), namespace, variable.path, variable.sealed)
+        record = msgspec.json.decode(items.get("record", "{}"), type=_Record)
+    except (NomadError, msgspec.DecodeError, RecursionError):
+        log.debug("failed to read a stack's releases", namespace=namespace, stack=stack)
+        return []
+    return [
+        ReleaseMark(stack=stack, number=release.number, time=release.time_ns)
+        for release in record.releases
+    ]

@@ -1,0 +1,63 @@
+"""One command and one page name a broken and a slow endpoint behind a project's own proxy."""
+
+import json
+
+import pytest
+from playwright.sync_api import expect, sync_playwright
+
+from tests.support.compose_site import App, compose_site, service
+from tests.support.ui.chromium import launch
+from tests.support.waiting import wait
+
+pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
+
+HOST = "notes.example.test"
+SERVER = r"""
+mkdir -p /tmp/www/cgi-bin && cd /tmp/www && echo ok >index.html
+cat >cgi-bin/app <<'END'
+#!/bin/sh
+case $PATH_INFO in */export) status=500 ;; /report) sleep 2 ;; esac
+printf 'HTTP/1.0 %s X\r\n\r\n' "${status:-200}"
+END
+chmod +x cgi-bin/app && exec httpd -f -p 8000
+"""
+BROKEN = "GET /cgi-bin/app/:id/export"
+SLOW = "GET /cgi-bin/app/report"
+
+
+def test_the_command_the_page_and_the_alert_lead_to_the_cause(tmp_path):
+    with compose_site() as site, sync_playwright() as driver:
+        app = App(site, tmp_path / "notes")
+        app.write("start", SERVER)
+        web = service("./start:/start:ro", command="sh /start", expose=["8000"])
+        proxy = service(command="nc -ll -p 8080 -e nc web 8000", depends_on=["web"])
+        del web["network_mode"], proxy["network_mode"]
+        app.define({"web": web, "proxy": proxy | {"x-nomadpy-expose": f"{HOST}:8080"}})
+        app.cli("up")
+
+        def visit():
+            curl = ("curl", "-sk", "--noproxy", "*", "--resolve", f"{HOST}:443:{site.host.address}")
+            app.attempt(*curl, f"https://{HOST}/cgi-bin/app/{{1/export,2/export?hunter2,report}}")
+            return site.api.get("/v1/job/notes-proxy/health")["State"] == "degraded"
+
+        wait(visit, "the job to be degraded", seconds=180)
+        report = app.cli("traffic").splitlines()
+        assert report[report.index("Most Failing Paths") + 2].startswith(BROKEN)
+        assert report[report.index("Slowest Paths") + 2].startswith(SLOW)
+        assert max(map(len, report)) <= 80
+        assert "/2/export\n" in app.cli("requests", "-status", "5xx")
+
+        page = launch(driver).new_page(
+            ignore_https_errors=True, viewport={"width": 360, "height": 800}
+        )
+        token = json.dumps(site.environment["NOMAD_TOKEN"])
+        page.add_init_script(f"sessionStorage.setItem('nomadpy.token', {token})")
+        visit()
+        page.goto(f"{site.environment['NOMAD_ADDR']}/ui/applications/notes")
+        alert = page.get_by_text(f"The worst path is {BROKEN}")
+        expect(alert).to_contain_text(f'https://{HOST} (service "proxy" of "notes")')
+        expect(alert).to_contain_text("after release 1")
+        expect(page.get_by_role("link", name=SLOW).first).to_be_visible()
+        assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+        page.get_by_role("link", name=BROKEN).first.click()
+        expect(page.get_by_text("GET /cgi-bin/app/2/export").first).to_be_visible()
