@@ -7,19 +7,16 @@ is undone where the kernel allows it. Elsewhere, the hole takes no space, and is
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import errno
 import fcntl
 import os
 import shutil
 from pathlib import Path
 
-from nomadpy.runtime import logs
+from nomadpy.runtime import libc, logs
 
 log = logs.get(__name__)
 
-_SYS_PIDFD_GETFD = 438
-"""The same on every supported architecture."""
 _STDOUT = 1
 _BLOCK_BYTES = 1 << 16
 
@@ -58,14 +55,9 @@ def rotate(path: Path, kept: int, writer_pid: int | None) -> None:
 
 
 def _restore_append_mode(path: Path, pid: int) -> None:
-    if not hasattr(os, "pidfd_open"):
-        raise OSError(errno.ENOSYS, "this Python was built without pidfd_open")
-    with contextlib.ExitStack() as stack:
-        process = os.pidfd_open(pid)
-        stack.callback(os.close, process)
-        output = ctypes.CDLL(None, use_errno=True).syscall(_SYS_PIDFD_GETFD, process, _STDOUT, 0)
-        if output < 0:
-            raise OSError(ctypes.get_errno(), "pidfd_getfd failed")
-        stack.callback(os.close, output)
+    output = libc.duplicate_from(pid, _STDOUT)
+    try:
         if os.path.samestat(os.fstat(output), path.stat()):
             fcntl.fcntl(output, fcntl.F_SETFL, fcntl.fcntl(output, fcntl.F_GETFL) | os.O_APPEND)
+    finally:
+        os.close(output)

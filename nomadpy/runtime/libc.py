@@ -34,6 +34,8 @@ _FALLOC_FL_PUNCH_HOLE = 2
 _PROT_READ = _MAP_SHARED = 1
 _MADV_POPULATE_READ = 22
 _SYNC_FILE_RANGE_WRITE_AND_WAIT = 7
+_SYS_PIDFD_OPEN = 434
+_SYS_PIDFD_GETFD = 438
 _SYS_QUOTACTL_FD = 443
 _LANDLOCK_CREATE_RULESET_VERSION = 1
 _SYS_LANDLOCK_CREATE_RULESET = 444
@@ -156,6 +158,15 @@ def set_thread_fs_identity(uid: int, gid: int) -> None:
 def memfd_create(name: str) -> int:
     """Open an anonymous file in memory. Portable Python builds, such as conda's, lack `os.memfd_create`."""
     return _call("memfd_create", name.encode(), _MFD_CLOEXEC)
+
+
+def duplicate_from(pid: int, descriptor: int) -> int:
+    """Duplicate another process's file descriptor with pidfd_getfd(2), which needs permission to trace it."""
+    process = _call("syscall", _SYS_PIDFD_OPEN, pid, 0, subject="pidfd_open")
+    try:
+        return _call("syscall", _SYS_PIDFD_GETFD, process, descriptor, 0, subject="pidfd_getfd")
+    finally:
+        os.close(process)
 
 
 def malloc_trim() -> bool:

@@ -1,5 +1,7 @@
 """Request figures and search, from the log of a real HAProxy."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from nomadpy.agent.ingress import haproxy
@@ -39,7 +41,9 @@ async def test_figures_name_the_failing_and_the_slow_path_across_rotation_and_re
     tmp_path, monkeypatch, can_restore_append_mode
 ):
     if not can_restore_append_mode:
-        monkeypatch.delattr("os.pidfd_open")
+        monkeypatch.setattr(
+            "nomadpy.runtime.libc.duplicate_from", Mock(side_effect=PermissionError)
+        )
     async with ingress_node(tmp_path) as node:
         await node.serve(route("web", await node.instance("one")))
         await node.statuses(f"{URL}/notes/[1-20]?secret=hunter2")

@@ -21,7 +21,7 @@ GUNICORN_KEEPALIVE_S = 2
 CHECK_CONFIGURED_AND_ENABLED = 0x06
 NOT_SETTINGS = re.compile(
     r"sid|srv_id|bkid/svid|lastchg|lastsess|srv_time_since_last_change|need_(conn_)?est"
-    r"|(srv_)?check_(duration|desc|status|result|health)"
+    r"|(srv_)?check_(duration|desc|status|result|health)|used_(max|cur|conn_cur)|ssl_sess"
 )
 """The columns with a server's position, timing and last check. All others must be equal, including those of future versions."""
 
