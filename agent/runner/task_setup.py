@@ -44,7 +44,7 @@ from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.calls import Read
 from nomadpy.models.calls.images import RegistryLogin
 from nomadpy.models.envelope import Answer, QueryOptions
-from nomadpy.models.image_pins import pin_of
+from nomadpy.models.image_pins import pulled_pin
 from nomadpy.models.images import LoadPlan
 from nomadpy.models.jobs.stack_meta import is_converted
 from nomadpy.models.jobs.task import Task
@@ -286,7 +286,7 @@ class TaskSetup:
         if isinstance(driver, HasOwnFiles):
             for key in driver.host_keys & config.keys():
                 config[key] = environment.resolve_on_host((task.config or {})[key])
-        log_config, pin = task.log_config, pin_of(task)
+        log_config, pin = task.log_config, pulled_pin(task)
         return TaskConfig(
             id=f"{alloc.id}/{task.name}",
             alloc_id=alloc.id,

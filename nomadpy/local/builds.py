@@ -11,7 +11,7 @@ import sys
 import tempfile
 import threading
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import cached_property, partial
 
 from nomadpy.api_client.client import Client
@@ -31,11 +31,13 @@ from nomadpy.local.images import (
     BlobClaims,
     look_up,
     node_architectures,
+    nodes_can_pull,
     push_local,
     running_architecture,
     valid_name,
 )
 from nomadpy.local.parallel import Cancellation, Step, run_steps
+from nomadpy.models.image_pins import ImagePin
 from nomadpy.models.images import PREFIX, ImageTarget, runs_on
 from nomadpy.models.registries import parse_image
 from nomadpy.runtime.printable import each_line, one_line
@@ -59,13 +61,15 @@ class ImageBuilder:
         pulled: Collection[str] = (),
         before_upload: Callable[[], object] = lambda: None,
         pull: bool = False,
+        pins: Mapping[str, ImagePin] | None = None,
     ) -> None:
         """attached: Docker inherits stdout and stderr, unless the listener is a `Meter`. Otherwise, only a failed build's error has its output.
 
         Builds that overlap report their output line by line instead of inheriting it.
 
         build_host: see `Docker`. pulled: images that the nodes are known to pull successfully. pull: update the private
-        images that only the user can pull.
+        images that only the user can pull. pins: the deployed pins by tag, if the caller pins registry images. `provide` then
+        leaves private images to the caller.
         """
         self._client, self._namespace, self._attached = client, namespace, attached
         self._docker, self._pulled, self._before_upload = builder(build_host), pulled, before_upload
@@ -74,6 +78,8 @@ class ImageBuilder:
         self._uploaded: dict[str, str] = {}
         self._claims, self._upload_lock = BlobClaims(), threading.Lock()
         self._is_concurrent, self._pull = False, pull
+        self._pins = pins
+        self._found_locally: set[str] = set()
         self.architectures: dict[str, list[str]] = {}
         """By tag, the CPUs of the nodes that may run an image, or none to allow any. The default is the default node pool's."""
         self.inspected: dict[str, LocalImage] = {}
@@ -126,6 +132,45 @@ class ImageBuilder:
             self._provided[key] = self._provide(source)
         return self._provided[key]
 
+    def needs_own_login(self, tag: str) -> bool:
+        """Whether only the user can pull an image."""
+        from nomadpy.local import image_origins
+
+        return image_origins.needs_own_login(tag, self._target.registries, self._pulled)
+
+    def pull_private(self, tag: str, *, may_be_stale: bool = False) -> LocalImage | None:
+        """Pull a tag with the user's login. If that fails and they have no copy, warn and return None.
+
+        may_be_stale: return their copy, with a warning, instead of failing.
+        """
+        try:
+            return self._pull_image(tag, tag)
+        except CliError as error:
+            if (present := self._usable_copy(tag)) is None:
+                # The nodes may have credentials of their own.
+                lines = [f"{tag} needs a login, and {error}", self._login_advice(tag)]
+                self._client.warn(each_line(lines))
+                return None
+            if not may_be_stale:
+                raise
+            self._client.warn(one_line(f"Your copy of {tag} may be out of date: {error}"))
+            return present
+
+    def pull_pinned(self, pin: ImagePin) -> LocalImage:
+        """Return exactly the pinned image, from the user's Docker or its registry."""
+        present = self._usable_copy(pin.tag)
+        if present and pin.digest in present.digests_in(pin.tag):
+            return present
+        return self._pull_image(pin.tag, pin.origin)
+
+    def upload_private(self, tag: str, image: LocalImage) -> str:
+        """Upload an image that only the user can pull, and return its reference."""
+        self._client.warn(
+            one_line(f"{tag} is private, so your copy is uploaded. {self._login_advice(tag)}")
+        )
+        source = ImageSource(_name_of(tag), tag)
+        return self._upload(source, source.name, self._docker_of(tag), image)
+
     def _pending(self, sources: Iterable[ImageSource]) -> list[ImageSource]:
         distinct: dict[tuple[object, ...], ImageSource] = {}
         for source in sources:
@@ -168,55 +213,89 @@ class ImageBuilder:
         return self._existing(source)
 
     def _existing(self, source: ImageSource) -> str:
+        tag = source.tag
+        name = _name_of(tag)
+        docker, image = self._find(source, self._architecture(source, name))
+        if image and (source.local_only or self._is_own_build(source, docker, image)):
+            return self._upload(source, name, docker, image)
+        if self._pins is not None or source.has_login or not self.needs_own_login(tag):
+            return tag
+        if image is None or self._pull or not self._can_run(source, image):
+            image = self.pull_private(tag)
+        return self.upload_private(tag, image) if image else tag
+
+    def _is_own_build(self, source: ImageSource, docker: Docker, image: LocalImage) -> bool:
+        """Whether the user's image of a tag is deployed instead of the registry's."""
         from nomadpy.local import image_origins
 
-        tag, parsed = source.tag, parse_image(source.tag)
-        name = parsed.repository.rpartition("/")[2]
-        architecture = self._architecture(source, name)
-        docker, image = self._find(source, architecture)
-        if image and (
-            source.local_only
-            or image_origins.is_only_local(
-                docker,
-                tag,
-                image,
-                was_pulled=tag in self._pulled,
-                if_unknown=self._can_run(source, image),
+        tag = source.tag
+        pin = (self._pins or {}).get(tag)
+        if pin and (self._pull or image.created_s < pin.created):
+            return False
+        was_pulled = pin is not None or tag in self._pulled
+        if not image_origins.is_only_local(
+            docker, tag, image, was_pulled=was_pulled, if_unknown=self._can_run(source, image)
+        ):
+            return False
+        # In this store, an expired login or a deleted digest makes a pulled image look like a build.
+        if image.in_containerd:
+            name = parse_image(tag)
+            wanted = tag if self._pull else f"{name.registry}/{name.repository}@{image.id}"
+            has_login = name.registry in self._target.registries
+            if has_login and nodes_can_pull(self._client, self._namespace, wanted):
+                return False
+            if self._pull and image_origins.is_published(tag):
+                return False
+        if self._pull or pin:
+            self._client.warn(
+                one_line(
+                    f"Your copy of {tag} was not found in a registry, so it is deployed as it is, unpinned."
+                )
             )
-        ):
-            return self._upload(source, name, docker, image)
-        if source.has_login or not image_origins.needs_own_login(
-            tag, self._target.registries, self._pulled
-        ):
-            return tag
-        words = ["-username", "USER", parsed.registry]
+        return True
+
+    def _pull_image(self, tag: str, reference: str) -> LocalImage:
+        from nomadpy.local import image_origins
+
+        source = ImageSource(_name_of(tag), tag)
+        foreign = None if self._usable_copy(tag) else self.inspected.get(tag)
+        self._client.report(one_line(f"Pulling {reference}"), "image", tag)
+        architecture = self._architecture(source, source.name)
+        image = image_origins.pull(self._docker_of(tag), reference, architecture, foreign)
+        if image is None:
+            raise CliError(one_line(f"Docker does not have {reference} after pulling it"))
+        return image
+
+    def _usable_copy(self, tag: str) -> LocalImage | None:
+        image = self.inspected.get(tag)
+        return image if image and self._can_run(ImageSource(_name_of(tag), tag), image) else None
+
+    def _docker_of(self, tag: str) -> Docker:
+        """Return the Docker in which `_find` found a tag, or else the one that builds."""
+        return self._local_docker() if tag in self._found_locally else self._docker
+
+    def _local_docker(self) -> Docker:
+        local = Docker()
+        local.cancellation = self._docker.cancellation
+        return local
+
+    def _login_advice(self, tag: str) -> str:
+        words = ["-username", "USER", parse_image(tag).registry]
         hint = format_command(
             self._client.settings, "registry login", words, namespace=self._namespace
         )
-        advice = f"To let the nodes pull it themselves, run: {hint}"
-        if image is None or self._pull or not self._can_run(source, image):
-            self._client.report(one_line(f"Pulling {tag}"), "image", tag)
-            foreign = None if image and self._can_run(source, image) else image
-            try:
-                image = image_origins.pull(docker, tag, architecture, foreign)
-            except CliError as error:
-                if image and not foreign:
-                    raise
-                # The nodes may have credentials of their own.
-                self._client.warn(each_line([f"{tag} needs a login, and {error}", advice]))
-                return tag
-        self._client.warn(one_line(f"{tag} is private, so your copy is uploaded. {advice}"))
-        return self._upload(source, name, docker, image) if image else tag
+        return f"To let the nodes pull it themselves, run: {hint}"
 
     def _find(self, source: ImageSource, architecture: str) -> tuple[Docker, LocalImage | None]:
         """Look on the build host, then on this machine. Images from registries need no Docker."""
         problem = "Docker has no such image"
-        local = Docker()
-        local.cancellation = self._docker.cancellation
+        local = self._local_docker()
         for docker in [self._docker, local] if self._docker.ssh_url else [self._docker]:
             try:
                 if image := docker.image(source.tag, architecture):
                     self.inspected[source.tag] = image
+                    if docker is local:
+                        self._found_locally.add(source.tag)
                     return docker, image
             except CliError as error:
                 if docker.ssh_url or isinstance(error, DockerTimeoutError):
@@ -341,6 +420,10 @@ class ImageBuilder:
 
 def _key(source: ImageSource) -> tuple[object, ...]:
     return source.tag, source.build, source.dockerfile
+
+
+def _name_of(tag: str) -> str:
+    return parse_image(tag).repository.rpartition("/")[2]
 
 
 def _limit() -> int:

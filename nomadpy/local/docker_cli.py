@@ -7,12 +7,14 @@ import functools
 import os
 import re
 import subprocess
+from datetime import datetime
 from typing import IO, Any
 
 import msgspec
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.local.parallel import Cancellation
+from nomadpy.models.registries import parse_image
 from nomadpy.runtime.printable import one_line
 
 BUILD_HOST_VARIABLE = "NOMADPY_BUILD_HOST"
@@ -51,6 +53,20 @@ class LocalImage(msgspec.Struct, frozen=True, rename="pascal"):
     def volumes(self) -> list[str]:
         """The paths of its VOLUME instructions."""
         return sorted((self.config or {}).get("Volumes") or ())
+
+    @property
+    def created_s(self) -> int:
+        """When it was built, in Unix seconds, or 0 if that is unknown or implausible."""
+        try:
+            created = datetime.fromisoformat(self.created)
+        except ValueError:
+            return 0
+        return int(created.timestamp()) if 1970 < created.year < 3000 else 0
+
+    def digests_in(self, tag: str) -> list[str]:
+        """Return its digests in a tag's repository."""
+        names = map(parse_image, self.repo_digests or ())
+        return [name.version for name in names if name[:2] == parse_image(tag)[:2]]
 
     @property
     def in_containerd(self) -> bool:

@@ -24,6 +24,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.local.docker_cli import Docker, LocalImage
 from nomadpy.local.image_archive import read_archive
 from nomadpy.models.images import DIGEST, MAX_CONFIG_BYTES, MAX_IMAGE_BYTES, Blob
+from nomadpy.runtime.printable import one_line
 
 MIN_SKIPPED_BYTES = 16 << 20
 """With less to skip, `docker save` is faster than a push."""
@@ -111,7 +112,17 @@ class ImageExport:
         # With -o, Docker would also sync the file.
         with path.open("wb") as file:
             self._docker.run("save", *image.selector, "--", image.id, stdout=file, timeout_s=None)
-        return self._cleanup.enter_context(read_archive(path, self._blobs))
+        try:
+            return self._cleanup.enter_context(read_archive(path, self._blobs))
+        except CliError as error:
+            if not (image.in_containerd and isinstance(error.__cause__, KeyError)):
+                raise
+            name = one_line((image.repo_tags or [image.id])[0])
+            raise CliError(
+                f"Docker exported {name} without one of its layers. Its containerd image store skips the download "
+                "of a layer that another image has in a different compression.\n"
+                "Let the nodes pull the image from a registry; for a private one, run `nomadpy registry login`."
+            ) from error
 
 
 def equivalent_config(image: LocalImage) -> bytes:

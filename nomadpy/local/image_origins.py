@@ -10,6 +10,7 @@ from nomadpy.local import registries
 from nomadpy.local.docker_cli import Docker, LocalImage
 from nomadpy.local.layer_receiver import REPOSITORY
 from nomadpy.models.registries import DOCKER_HUB, is_loopback, parse_image
+from nomadpy.runtime.printable import one_line
 
 
 def is_only_local(
@@ -35,6 +36,22 @@ def is_only_local(
         )
         return False
     return True
+
+
+def is_published(tag: str) -> bool:
+    """Whether the user can see a tag in its registry. Raises CliError if their login should tell, but does not."""
+    name = parse_image(tag)
+    manifest = registries.own_manifest(name)
+    # Docker Hub, the registry of every short name, also denies access to repositories that do not exist.
+    expects_access = name.registry != DOCKER_HUB and registries.has_docker_login(name.registry)
+    if expects_access and manifest.status not in (200, 404):
+        raise CliError(
+            one_line(
+                f"No jobs were changed: cannot check {tag} for a new image: {manifest.problem}."
+            )
+            + "\nTo deploy your copy, omit -pull or set `pull_policy: never`."
+        )
+    return manifest.status == 200
 
 
 def needs_own_login(tag: str, logins: Collection[str], pulled: Collection[str]) -> bool:

@@ -25,6 +25,7 @@ from nomadpy.local.docker_cli import Docker, LocalImage
 from nomadpy.local.image_archive import read_archive
 from nomadpy.local.image_export import ImageExport, config_digest, equivalent_config
 from nomadpy.local.parallel import Cancellation
+from nomadpy.models.image_pins import TagQueries, TagQuery, TagResult
 from nomadpy.models.images import (
     CHUNK_BYTES,
     MAX_NAME_LENGTH,
@@ -154,6 +155,16 @@ def look_up(client: Client, namespace: str, digests: Sequence[str] = ()) -> Imag
     except ApiError:
         return None  # Any other cause also fails the upload or the deployment that follows.
     return msgspec.convert(response, ImageTarget)
+
+
+def nodes_can_pull(client: Client, namespace: str, image: str) -> bool:
+    """Whether a node finds an image in its registry, with the namespace's login. Raises CliError."""
+    body = msgspec.to_builtins(TagQueries(tags=[TagQuery(tag=image, refresh=True)]))
+    try:
+        [result] = client.put("/v1/images/resolve", body, {"namespace": namespace})
+    except ApiError:
+        return False
+    return bool(msgspec.convert(result, TagResult).pins)
 
 
 def node_architectures(client: Client) -> dict[str, list[str]]:

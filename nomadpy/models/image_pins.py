@@ -1,7 +1,7 @@
 """Pins, which tie a task's registry image to the digest that its tag had when it was deployed.
 
 A pin is JSON in the task's metadata. The `image` setting keeps the user's tag, so a running task can be pinned in place, and
-Nomad's tools preserve the pin.
+Nomad's tools preserve the pin. If the nodes cannot pull the image, `image` is the user's upload of it instead.
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ class ImagePin(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
     created, resolved: when the image was built and pinned, in Unix seconds, or 0. volumes: its VOLUME paths, if they are
     known. adopted: the task was already running this image. no_copy: the cluster must not store a copy.
+    upload: the cluster image that the task runs in its place, if only the user could pull it.
     """
 
     tag: str
@@ -44,10 +45,21 @@ class ImagePin(Wire, frozen=True, kw_only=True, omit_defaults=True):
     volumes: tuple[str, ...] | None = None
     adopted: bool = False
     no_copy: bool = False
+    upload: str = ""
 
     @property
     def reference(self) -> str:
-        """`REPOSITORY@DIGEST`, which is what nodes pull."""
+        """What nodes load or pull."""
+        return self.upload or self.origin
+
+    @property
+    def has_registry_digest(self) -> bool:
+        """False if an upload was pinned afterward, when only its own digest was known."""
+        return not self.upload.endswith(self.digest)
+
+    @property
+    def origin(self) -> str:
+        """`REPOSITORY@DIGEST`, the image's name in its registry."""
         prefix, slash, name = self.tag.rpartition("://")[2].partition("@")[0].rpartition("/")
         return f"{prefix}{slash}{name.partition(':')[0]}@{self.digest}"
 
@@ -140,7 +152,15 @@ def pin_of(task: Task) -> ImagePin | None:
     if not task.meta or PIN_KEY not in task.meta:
         return None
     pin = decode_pin(task.meta[PIN_KEY])
+    if pin and pin.upload:
+        return pin if pin.upload == (task.config or {}).get("image") else None
     return pin if pin and pin.tag == registry_tag(task) else None
+
+
+def pulled_pin(task: Task) -> ImagePin | None:
+    """Return a task's pin if its node has to apply it. An upload's reference is already exact."""
+    pin = pin_of(task)
+    return None if pin is None or pin.upload else pin
 
 
 def pins_of(job: Job) -> Iterator[tuple[Task, ImagePin]]:
@@ -158,7 +178,7 @@ def decode_pin(text: str) -> ImagePin | None:
 
 def changes_image(old: ImagePin | None, new: ImagePin | None) -> bool:
     """Whether a task whose `image` stays the same must be replaced when its pin changes."""
-    if new is None:
+    if new is None or new.upload:
         return False
     return not new.adopted if old is None else old.digest != new.digest
 
@@ -168,6 +188,8 @@ def _decode(text: str) -> ImagePin | None:
     try:
         pin = msgspec.json.decode(text, type=ImagePin)
     except (ValueError, RecursionError):
+        return None
+    if pin.upload and not pin.upload.startswith(PREFIX):
         return None
     # A pin must not override a digest in the image's name, which a job policy may have approved.
     is_consistent = pin.tag.partition("@")[2] in ("", pin.digest)

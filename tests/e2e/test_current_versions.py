@@ -72,6 +72,7 @@ def test_images_are_built_with_buildx_and_uploaded_from_either_image_store(
     run_tests(
         "tests/e2e/test_stack_images.py",
         "tests/e2e/test_image_pins.py",
+        "tests/e2e/test_private_images.py",
         "tests/e2e/buildx_checks.py",
         NOMADPY_TEST_DOCKERD_FLAGS=flags,
     )

@@ -44,6 +44,7 @@ class Registry:
         self.ca_file = directory / "ca.crt" if tls else None
         self._url = f"{'https' if tls else 'http'}://{self.host}/v2"
         self._directory, self._log, self._process = directory, directory / "log", None
+        self.gzip_level = 1
         self._headers = {"User-Agent": _USER_AGENT}
         storage = {"filesystem": {"rootdirectory": str(directory)}, "delete": {"enabled": True}}
         config = {
@@ -144,7 +145,9 @@ class Registry:
         return {"certificate": str(self.ca_file), "key": str(key)}
 
     def _put_image(self, repository, tag, config, layers):
-        compressed = (gzip.compress(layer, compresslevel=1, mtime=0) for layer in layers)
+        compressed = (
+            gzip.compress(layer, compresslevel=self.gzip_level, mtime=0) for layer in layers
+        )
         return self._put_manifest(
             repository,
             tag,

@@ -85,7 +85,8 @@ def outdated(call: Call) -> int:
                 name, words = "stack deploy", ["-pull", "-c", "FILE", named_stack(call)]
             hint = format_command(call.client.settings, name, words, namespace=images[0].namespace)
             say(f"\nTo update, run this next to the Compose file: {hint}")
-            if is_from_up:
+            needs_docker = any(row.is_outdated and row.pin and row.pin.upload for row in images)
+            if is_from_up and not needs_docker:
                 words = ["-pull", named_stack(call), *stale]
                 say(
                     f"Without a checkout, run: {format_command(call.client.settings, 'stack redeploy', words)}"

@@ -58,6 +58,7 @@ def add_pin(project: Project, service: Field, container: Container) -> None:
     has_copy = project.root[_COPY_IMAGES].flag(True) and not is_preview(project.inputs.name)
     if (pin := storage.pins.get(container.name)) and pin.tag == container.image:
         container.meta[PIN_KEY] = msgspec.structs.replace(pin, no_copy=not has_copy).encode()
+        container.image = pin.upload or container.image
 
 
 def _add_source(

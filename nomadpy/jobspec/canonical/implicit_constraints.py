@@ -8,7 +8,7 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.jobspec import vault_paths
-from nomadpy.models.image_pins import pin_of
+from nomadpy.models.image_pins import pulled_pin
 from nomadpy.models.images import images_of_group, mounted_images
 from nomadpy.models.jobs.constraint import Constraint
 from nomadpy.models.jobs.job import Job, TaskGroup, all_services
@@ -113,7 +113,7 @@ def _group(job: Job, group: TaskGroup) -> TaskGroup:
         require(_IMAGE_MOUNTS)
     for task in group.tasks or ():
         # Adopting a running image must leave the rest of the job as its release recorded it.
-        if task.meta and (pin := pin_of(task)) and not pin.adopted:
+        if task.meta and (pin := pulled_pin(task)) and not pin.adopted:
             require(_PINS)
     if any(service.transparent_proxy for service in all_services(group)):
         require(VIRTUAL_NAMES)

@@ -11,13 +11,15 @@ from msgspec.structs import replace
 from nomadpy.fsm.commands import ImageDelete, ImageUpdate
 from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.calls.images import ImageBackupRequest, ImageSources
+from nomadpy.models.image_pins import pins_of
 from nomadpy.models.images import BACKUP_RENEWAL_NS, IMAGE_BACKUP_FORMAT, Image, ImageKey, images_of
 from nomadpy.models.nodes.node import CLUSTER_IMAGES, FEATURES_ATTRIBUTE, Node, pressure_of
 from nomadpy.server.backups.policy import has_current_settings, policy_of
 from nomadpy.server.host_volumes.rules import backup_problem
 from nomadpy.server.job_admission.namespace_rules import allows
+from nomadpy.state.engine.table import select
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import IMAGES
+from nomadpy.state.schema import IMAGES, JOBS
 from nomadpy.state.tables import restore_mode
 from nomadpy.state.tables.images import in_namespace, jobs_by_reference
 
@@ -100,13 +102,16 @@ def decide(
     verified, failed: the copies whose sync recently succeeded or failed. wanted: the registry images to keep, by namespace
     and reference.
     """
+    earlier = rollback_origins(reads)
     # Keys are ordered, which keeps the result deterministic.
     for namespace in dict.fromkeys(key[0] for key in reads.rows(IMAGES).keys()):  # noqa: SIM118
         stored = NamespaceImages(reads, namespace)
         used = jobs_by_reference(reads, namespace)
         for image in stored.images:
-            is_used = image.reference in used or (namespace, image.origin) in wanted
-            if command := _lifetime(reads, image, now_ns, is_used=is_used):
+            origin = namespace, image.origin or image.reference
+            is_used = image.reference in used or origin in wanted
+            expires = origin not in earlier
+            if command := _lifetime(reads, image, now_ns, is_used=is_used, expires=expires):
                 yield command
                 continue
             copies = stored.copies(image)
@@ -135,6 +140,20 @@ def decide(
             if image.backup_time and not ready_nodes(reads, image):
                 for node in stored.with_backups(image, stored.targets(image), failed)[:1]:
                     yield replace(stored.sources(image, node), restore=True)
+
+
+def rollback_origins(reads: Reads) -> set[tuple[str, str]]:
+    """Return the registry images of the job versions that a stack can return to, by namespace and reference.
+
+    Their copies do not expire. They still count as unused, so they give way to newer images at the namespace's limit.
+    """
+    return {
+        (job.namespace, pin.reference)
+        for job in select(reads.rows(JOBS), "in_stack", True)
+        if not any(pin.no_copy for _, pin in pins_of(job))
+        for version in reads.job_versions(job.namespace, job.id)
+        for _, pin in pins_of(version)
+    }
 
 
 def due_backups(reads: Reads, now_ns: int, failed: Container[Copy]) -> Iterator[ImageBackupRequest]:
@@ -198,10 +217,10 @@ def running_job(reads: Reads, image: Image) -> str:
 
 
 def _lifetime(
-    reads: Reads, image: Image, now_ns: int, *, is_used: bool
+    reads: Reads, image: Image, now_ns: int, *, is_used: bool, expires: bool
 ) -> ImageUpdate | ImageDelete | None:
     if is_used != bool(image.unused_since):
-        if is_used or now_ns < image.unused_since + UNUSED_NS:
+        if is_used or not expires or now_ns < image.unused_since + UNUSED_NS:
             return None
         if not running_job(reads, image):
             return ImageDelete(key=image.key, modify_index=image.modify_index)

@@ -93,8 +93,11 @@ class Images:
 
         def read(snapshot: Snapshot) -> Found:
             jobs = functools.cache(functools.partial(_users, snapshot))
+            earlier = decide.rollback_origins(snapshot)
             stubs = [
-                _stub(snapshot, row, jobs(row.namespace).get(row.origin or row.reference, []))
+                _stub(
+                    snapshot, row, jobs(row.namespace).get(row.origin or row.reference, []), earlier
+                )
                 for row in values(snapshot.rows(IMAGES))
                 if visible.shows(row) and row.name.startswith(prefix)
             ]
@@ -277,14 +280,18 @@ def _users(snapshot: Snapshot, namespace: str) -> dict[str, list[str]]:
     users = jobs_by_reference(snapshot, namespace)
     for job in stack_jobs(snapshot):
         if job.namespace == namespace:
-            for reference in {pin.reference for _, pin in pins_of(job) if not pin.no_copy}:
+            copied = (pin for _, pin in pins_of(job) if not (pin.no_copy or pin.upload))
+            for reference in {pin.reference for pin in copied}:
                 users.setdefault(reference, []).append(job.id)
     return users
 
 
-def _stub(snapshot: Snapshot, image: Image, jobs: list[str]) -> ImageStub:
+def _stub(
+    snapshot: Snapshot, image: Image, jobs: list[str], earlier: set[tuple[str, str]]
+) -> ImageStub:
     nodes = decide.ready_nodes(snapshot, image)
-    is_unused = bool(image.unused_since) and not jobs
+    is_kept = bool(jobs) or (image.namespace, image.origin) in earlier
+    is_unused = bool(image.unused_since) and not is_kept
     return ImageStub(
         namespace=image.namespace,
         name=image.name,

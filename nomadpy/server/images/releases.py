@@ -15,9 +15,10 @@ from nomadpy.models.image_pins import (
     ServiceImage,
     pin_of,
     pins_of,
+    pulled_pin,
     registry_tag,
 )
-from nomadpy.models.images import Image, images_of_group
+from nomadpy.models.images import PREFIX, Image, images_of_group
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY, STACK_KEY
 from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE, PINNED_IMAGES, Node
@@ -63,7 +64,7 @@ def current_origins(reads: Reads) -> set[Origin]:
         (job.namespace, pin.reference)
         for job in stack_jobs(reads)
         for _, pin in pins_of(job)
-        if not pin.no_copy
+        if not (pin.no_copy or pin.upload)
     }
 
 
@@ -101,6 +102,7 @@ def stored_image(reads: Reads, origin: Origin, node: Node) -> Image | None:
 
 def missing_copies(reads: Reads, wanted: set[Origin]) -> Iterator[list[Fetch]]:
     """Yield, for each image and platform that no ready node stores, the nodes that could copy it."""
+    wanted = _from_registries(wanted)
     started = _users(reads)
     stores = {name: NamespaceImages(reads, name) for name in {name for name, _ in wanted}}
     idle = {
@@ -148,7 +150,7 @@ def needed_images(reads: Reads, wanted: set[Origin], node: Node) -> list[Origin]
         (job.namespace, pin.reference) for job in stack_jobs(reads) for _, pin in pins_of(job)
     }
     needed = {fetch.origin for fetch in standby_images(reads) if fetch.node_id == node.id}
-    for origin in pinned if has_full_disk(node) else pinned | wanted:
+    for origin in _from_registries(pinned if has_full_disk(node) else pinned | wanted):
         # A full disk is about to lose its copies.
         copy = None if has_full_disk(node) else stored_image(reads, origin, node)
         if copy is None or not ready_nodes(reads, copy):
@@ -167,8 +169,8 @@ def service_images(
         ):
             continue
         for task in (task for group in job.task_groups or () for task in group.tasks or ()):
-            if tag := registry_tag(task):
-                pin = pin_of(task)
+            pin = pin_of(task)
+            if tag := pin.tag if pin else registry_tag(task):
                 state, problem = _copy_state(reads, job.namespace, pin, problems)
                 yield ServiceImage(
                     namespace=job.namespace,
@@ -186,6 +188,11 @@ def _copy_state(
 ) -> tuple[CopyState, str]:
     if pin is None:
         return "failed", "it is not pinned to a digest"
+    if pin.upload:
+        uploads = (row for row in in_namespace(reads, namespace) if row.reference == pin.upload)
+        if any(ready_nodes(reads, image) for image in uploads):
+            return "stored", ""
+        return "failed", "no ready node stores its upload; run `nomadpy up` to upload it again"
     if pin.no_copy:
         return "off", "the stack has opted out"
     for image in in_namespace(reads, namespace):
@@ -195,8 +202,12 @@ def _copy_state(
     return "failed" if problem else "pending", problem
 
 
+def _from_registries(origins: set[Origin]) -> set[Origin]:
+    return {(namespace, name) for namespace, name in origins if not name.startswith(PREFIX)}
+
+
 def _references(group: TaskGroup) -> list[str]:
-    pins = filter(None, map(pin_of, group.tasks or ()))
+    pins = filter(None, map(pulled_pin, group.tasks or ()))
     return [*(pin.reference for pin in pins), *images_of_group(group)]
 
 

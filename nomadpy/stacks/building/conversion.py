@@ -33,6 +33,7 @@ from nomadpy.stacks.building.data_images import DataImages
 from nomadpy.stacks.building.identity import check_identity
 from nomadpy.stacks.building.missing_inputs import RunningInputs, input_reads
 from nomadpy.stacks.building.pins import ImageRequest, Pinner
+from nomadpy.stacks.building.private_images import PrivateImages
 from nomadpy.stacks.building.private_values import ValueHider
 from nomadpy.stacks.building.recreation import mark_recreated
 from nomadpy.stacks.building.sources import Sources
@@ -148,6 +149,7 @@ class ComposeConversion:
         provide: Provide = None,
         inspected: Mapping[str, LocalImage] | None = None,
         uploaded: Collection[str] = (),
+        private: PrivateImages | None = None,
     ) -> Stack:
         """Pin the images, upload the mounted files, and return the final form of the draft's jobs.
 
@@ -156,7 +158,8 @@ class ComposeConversion:
         requests = [
             request for request in self._image_requests(draft) if request.tag not in uploaded
         ]
-        self._pins = Pinner(self._client, self.state, pull=self._sources.pull).pins(requests)
+        pinner = Pinner(self._client, self.state, pull=self._sources.pull, private=private)
+        self._pins = pinner.pins(requests)
         if not self.inputs.compose_semantics:
             return self._convert(provide)[0] if self._pins else draft
         self._images.dry_run = False

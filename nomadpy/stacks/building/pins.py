@@ -19,11 +19,13 @@ from nomadpy.models.image_pins import (
     TagQuery,
     TagResult,
     pin_of,
+    pins_of,
     registry_tag,
 )
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import in_sentence, one_line
 from nomadpy.runtime.units import SECOND
+from nomadpy.stacks.building.private_images import PrivateImages
 from nomadpy.stacks.deployed import StackState
 from nomadpy.stacks.jobs import job_tasks
 
@@ -39,11 +41,28 @@ class ImageRequest(NamedTuple):
     max_age_s: float | None = None
 
 
-class Pinner:
-    """Pins one deployment's images. Makes no request for an unchanged tag that has a pin. Methods raise CliError."""
+def deployed_pins(state: StackState) -> dict[str, ImagePin]:
+    """Return the pin that each tag has in a stack, including those of removed services whose data remains."""
+    running = (pin for job in state.specs for _, pin in pins_of(job))
+    return {pin.tag: pin for pin in (*state.record.kept_pins.values(), *running)}
 
-    def __init__(self, client: Client, state: StackState, *, pull: bool = False) -> None:
-        """pull: resolve every tag again, and fail if that is impossible for one that was pinned."""
+
+class Pinner:
+    """Pins one deployment's images. Makes no registry request for an unchanged tag that has a pin. Methods raise CliError."""
+
+    def __init__(
+        self,
+        client: Client,
+        state: StackState,
+        *,
+        pull: bool = False,
+        private: PrivateImages | None = None,
+    ) -> None:
+        """pull: resolve every tag again, and fail if that is impossible for one that was pinned.
+
+        private: None if the deployment cannot use the user's Docker.
+        """
+        self._private = private
         self._client, self._state, self._pull = client, state, pull
         self._now_s = SystemClock.now_ns() // SECOND
         self._deployed = {task.name: task for job in state.specs for _, task in job_tasks(job)}
@@ -69,14 +88,14 @@ class Pinner:
                     self._note_failure(row, None, result.problem)
         requests = [row for row in requests if row.task not in skipped]
         # As in Compose, a new service gets the image that its tag already has in the project.
-        known = [
-            *self._state.record.kept_pins.values(),
-            *filter(None, map(pin_of, self._deployed.values())),
-            *pins.values(),
-        ]
+        known = [*deployed_pins(self._state).values(), *pins.values()]
         by_tag = {pin.tag: replace(pin, adopted=False) for pin in known}
         pins = {row.task: by_tag[row.tag] for row in requests if row.tag in by_tag} | pins
         pins |= self._refreshed(requests, pins)
+        if self._private:
+            pins |= self._private.restored(pins)
+            if not self._pull:
+                self._private.report_unused_copies(pins.values())
         for problem, tags in self._unpinned.items():
             self._warn(
                 f"Cannot pin {in_sentence(tags)} to a digest: {problem}. Until a later deployment does, "
@@ -90,6 +109,8 @@ class Pinner:
     def _previous(self, row: ImageRequest) -> ImagePin | None:
         if row.task in self._deployed:
             pin = pin_of(self._deployed[row.task])
+            if pin is None and self._private:
+                pin = self._private.adopt(row.tag, self._deployed[row.task])
         else:
             pin = self._state.record.kept_pins.get(row.task)
         return pin if pin and pin.tag == row.tag else None
@@ -131,7 +152,12 @@ class Pinner:
                 queries.setdefault(row.tag, TagQuery(tag=row.tag, job_id=row.job_id))
         if queries:
             self._client.report(one_line(f"Resolving {in_sentence(queries)}"), "image")
-        results = dict(zip(queries, self._resolve(list(queries.values())), strict=True))
+        results: dict[str, TagResult] = {}
+        for tag, query in queries.items():
+            if self._private and (result := self._private.resolve(query, pins.values())):
+                results[tag] = result
+        on_nodes = {tag: query for tag, query in queries.items() if tag not in results}
+        results |= zip(on_nodes, self._resolve(list(on_nodes.values())), strict=True)
         described, changed = {pin.key: pin for pin in pins.values()}, {}
         for row in (row for row in requests if row.tag in results):
             old, result = pins.get(row.task), results[row.tag]
@@ -140,9 +166,16 @@ class Pinner:
             elif old is None or old.digest != result.pins[0].digest:
                 new = described.get(result.pins[0].key, result.pins[0])
                 changed[row.task] = replace(new, resolved=self._now_s, adopted=False)
+            elif result.pins[0].upload and not old.upload:
+                # The nodes have lost their login.
+                changed[row.task] = replace(result.pins[0], resolved=self._now_s, adopted=False)
         return changed
 
     def _note_failure(self, row: ImageRequest, old: ImagePin | None, problem: str) -> None:
+        if old and old.upload and not self._private:
+            problem += (
+                ". It was deployed with a `docker login`, which only `nomadpy up -pull` can use"
+            )
         if self._pull and (old or self._is_deployed(row)):
             raise CliError(
                 one_line(

@@ -32,10 +32,13 @@ from nomadpy.models.images import architecture_constraints
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.task import Task
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.printable import one_line
 from nomadpy.scheduler.operators import holds
 from nomadpy.stacks.building.conversion import ComposeConversion
 from nomadpy.stacks.building.identity import check_identity
 from nomadpy.stacks.building.missing_inputs import RunningInputs
+from nomadpy.stacks.building.pins import deployed_pins
+from nomadpy.stacks.building.private_images import PrivateImages
 from nomadpy.stacks.building.recreation import mark_recreated
 from nomadpy.stacks.building.sources import Sources, report_findings
 from nomadpy.stacks.cluster import check_nodes, describe
@@ -153,7 +156,7 @@ def _build_compose(
     conversion.check(draft, full_stack)
     identity = conversion.identity
     provide = images.build(client, sources, draft, conversion.state)
-    stack = conversion.finish(draft, provide, images.inspected, images.uploaded)
+    stack = conversion.finish(draft, provide, images.inspected, images.uploaded, images.private)
     defined = {job.id for job in full_stack.jobs}
     saved = conversion.saved_project(stack)
     saved.images = images.references(provide)
@@ -206,6 +209,7 @@ class _ImageSources:
         self._sources: list[ImageSource] = []
         self.inspected: dict[str, LocalImage] = {}
         self.uploaded: set[str] = set()
+        self.private: PrivateImages | None = None
 
     def collect(self, source: ImageSource) -> str:
         self._sources.append(source)
@@ -221,7 +225,10 @@ class _ImageSources:
             )
         _check_types(client, draft, state)
         if sources.saved:
-            return self._reuse(sources.saved, draft)
+            provide = self._reuse(sources.saved, draft)
+            if sources.pull:
+                self._warn_of_unpulled(client)
+            return provide
         [namespace] = namespaces
 
         def before_upload() -> None:
@@ -241,7 +248,9 @@ class _ImageSources:
             },
             before_upload=before_upload,
             pull=sources.pull,
+            pins=deployed_pins(state) if draft.storage else None,
         )
+        self.private = PrivateImages(client, state, images)
         tags = images.architectures
         for job in (view(Job, text.job) for text in draft.jobs if self._sources):
             for group, task in job_tasks(job):
@@ -268,6 +277,15 @@ class _ImageSources:
                     f"No changes were made: {source.name} needs a build or a local image. {NEEDS_CHECKOUT}"
                 )
         return saved.image
+
+    def _warn_of_unpulled(self, client: Client) -> None:
+        local = {source.tag for source in self._sources if source.build or source.local_only}
+        if tags := ", ".join(sorted(self.uploaded - local)):
+            client.warn(
+                one_line(
+                    f"Cannot check {tags} for a new image, because it was uploaded. {NEEDS_CHECKOUT}"
+                )
+            )
 
     def references(self, provide: _Provide) -> dict[str, dict[str, str]]:
         """See `SavedProject.images`."""

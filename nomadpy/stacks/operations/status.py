@@ -27,7 +27,12 @@ from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.history import History
 from nomadpy.stacks.jobs import stack_jobs
 from nomadpy.stacks.record import FAILED, record_path
-from nomadpy.stacks.reporting.images import ReleaseImage, describe_change, read_images
+from nomadpy.stacks.reporting.images import (
+    ReleaseImage,
+    check_private_images,
+    describe_change,
+    read_images,
+)
 from nomadpy.stacks.requests import Row, job_versions, live_allocations
 
 _WORST_FIRST = ("failed", "failing", "blocked", "degraded", "deploying", "stopped")
@@ -199,6 +204,7 @@ def check_images(client: Client, name: str) -> tuple[list[ServiceImage], bool]:
     """Return a stack's registry images with what their tags name now, and whether `up` deployed it. Raises CliError."""
     state = _require_stack(client, name)
     images = read_images(client, state.namespace, state.name, check=True)
+    images = check_private_images(images, state.specs)
     # Only `up` inspects images for their volumes.
     return images, bool(state.record.protected_tasks) or not state.can_record
 

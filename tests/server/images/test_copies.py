@@ -23,6 +23,7 @@ from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE, PRESSURE_ATTRIBUTE, Dr
 from nomadpy.rpc.methods import images
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.server.images import copier, decide
+from nomadpy.stacks.record import Record, kept_images
 from tests.server.images.test_images import FakeImage, blob_of, cluster_of
 from tests.support.server.server_world import body, job
 
@@ -225,6 +226,31 @@ async def test_opting_out_deletes_the_copy_and_replaces_no_allocation(tmp_path, 
         assert (await deploy(cluster, docker, image, no_copy=True)).id == alloc.id
         await copied(cluster, image, 0)
         assert backup_statuses(cluster) == [("db:1", "excluded")]
+
+
+async def test_an_earlier_versions_copy_stays_until_a_newer_one_needs_its_space(tmp_path, docker):
+    async with docker_cluster(tmp_path, nodes=1, image_limit_mb=1) as cluster:
+        versions = [FakeImage(bytes([number]) * (MIB * 3 // 10)) for number in range(4)]
+        for image in versions:
+            await deploy(cluster, docker, image, count=0)
+            await copied(cluster, image, 1)
+            await asyncio.sleep(150)
+        assert [bool(holders(cluster, image)) for image in versions] == [False, True, True, True]
+        listed = body(await cluster.call(images.LIST, calls.Read()))
+        assert [row["ExpiryTime"] for row in listed] == [0, 0, 0]
+
+
+async def test_an_upload_that_a_removed_service_is_pinned_to_does_not_expire(
+    tmp_path, docker, monkeypatch
+):
+    async with docker_cluster(tmp_path, nodes=1) as cluster:
+        await cluster.push(kept := FakeImage(b"kept"))
+        await cluster.push(unused := FakeImage(b"unused"))
+        record = Record(kept_pins={"db": pin(kept, upload=cluster.row(kept).reference)})
+        wanted = {("default", reference) for reference in kept_images(record)}
+        monkeypatch.setattr(copier, "wanted_origins", lambda *_: wanted)
+        await cluster.world.until(lambda: not cluster.row(unused), "the expiry", seconds=300)
+        assert cluster.row(kept)
 
 
 async def test_a_service_without_replicas_gets_a_copy(tmp_path, docker):
