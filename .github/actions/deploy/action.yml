@@ -9,11 +9,20 @@ inputs:
     description: The project's directory.
     default: .
   args:
-    description: More arguments for `up`, one per line, such as -pull. To select files, set COMPOSE_FILE, which `down` also uses.
+    description: More arguments for `up`, one per line, such as -pull or -name=shop.
     default: ""
   ttl:
     description: How long a preview lasts after its last deployment.
     default: 72h
+  ssh:
+    description: USER@HOST of a server to connect through, if the runner cannot reach the API. The user needs no shell.
+    default: ""
+  ssh-key:
+    description: That user's private key, from a secret.
+    default: ""
+  ssh-known-hosts:
+    description: The servers' lines from a known_hosts file. Required with ssh-key.
+    default: ""
 
 runs:
   using: composite
@@ -32,6 +41,9 @@ runs:
         NOMADPY_CI_CONTEXT: ${{ inputs.context }}
         NOMADPY_CI_ARGS: ${{ inputs.args }}
         NOMADPY_CI_TTL: ${{ inputs.ttl }}
+        NOMADPY_CI_SSH: ${{ inputs.ssh }}
+        NOMADPY_CI_SSH_KEY: ${{ inputs.ssh-key }}
+        NOMADPY_CI_KNOWN_HOSTS: ${{ inputs.ssh-known-hosts }}
         NOMADPY_CI_NUMBER: ${{ github.event.pull_request.number }}
         NOMADPY_CI_STATE: ${{ github.event.pull_request.state }}
       run: |
@@ -39,18 +51,54 @@ runs:
           echo "::error::The context is empty. Check the secret's name. Pull requests from forks get no secrets."
           exit 1
         fi
+        if [ -n "$NOMADPY_CI_SSH_KEY" ] && { [ -z "$NOMADPY_CI_SSH" ] || [ -z "$NOMADPY_CI_KNOWN_HOSTS" ]; }; then
+          echo "::error::ssh-key requires ssh and ssh-known-hosts."
+          exit 1
+        fi
         NOMADPY_CONFIG_DIR=$(mktemp -d -p "$RUNNER_TEMP")
         export NOMADPY_CONFIG_DIR
-        trap 'rm -rf "$NOMADPY_CONFIG_DIR"' EXIT
+
+        # The output includes that of builds and services, which must not issue workflow commands.
+        exec 2>&1
+        resume=$(od -An -N16 -tx1 /dev/urandom | tr -d ' ')
+        trap 'rm -rf "$NOMADPY_CONFIG_DIR"; printf "\n::%s::\n" "$resume"' EXIT
+        echo "::stop-commands::$resume"
+
+        connection=()
+        if [ -n "$NOMADPY_CI_SSH" ]; then
+          connection+=(-ssh "$NOMADPY_CI_SSH" -ssh-option BatchMode=yes)
+        fi
+        if [ -n "$NOMADPY_CI_SSH_KEY" ]; then
+          (umask 077 && printenv NOMADPY_CI_SSH_KEY | tr -d '\r' >"$NOMADPY_CONFIG_DIR/key")
+          connection+=(-ssh-option "IdentityFile=$NOMADPY_CONFIG_DIR/key" -ssh-option IdentitiesOnly=yes)
+        fi
+        if [ -n "$NOMADPY_CI_KNOWN_HOSTS" ]; then
+          printenv NOMADPY_CI_KNOWN_HOSTS | tr -d '\r' >"$NOMADPY_CONFIG_DIR/known_hosts"
+          connection+=(-ssh-option "UserKnownHostsFile=$NOMADPY_CONFIG_DIR/known_hosts" -ssh-option StrictHostKeyChecking=yes)
+        fi
         nomadpy="$RUNNER_TEMP/nomadpy/bin/nomadpy"
-        printenv NOMADPY_CI_CONTEXT | "$nomadpy" context import -use -
+        if ! printenv NOMADPY_CI_CONTEXT | "$nomadpy" context import -use "${connection[@]}" -; then
+          echo 'If a firewall or SSH keeps the runner out, see "Let the runner reach the cluster" in the manual.'
+          exit 1
+        fi
         # A Compose file can read the environment.
-        unset NOMADPY_CI_CONTEXT
+        unset NOMADPY_CI_CONTEXT NOMADPY_CI_SSH_KEY
+
         mapfile -t args < <(tr -d '\r' <<<"$NOMADPY_CI_ARGS" | grep .)
         if [ -z "$NOMADPY_CI_NUMBER" ]; then
           "$nomadpy" up "${args[@]}"
         elif [ "$NOMADPY_CI_STATE" = closed ]; then
-          "$nomadpy" down -preview "pr-$NOMADPY_CI_NUMBER"
+          # Pass on the arguments that decide which stack was deployed.
+          selection=()
+          flag='^--?(f|name|env-file|profile|namespace|region)'
+          for index in "${!args[@]}"; do
+            if [[ ${args[index]} =~ $flag= ]]; then
+              selection+=("${args[index]}")
+            elif [[ ${args[index]} =~ $flag$ ]]; then
+              selection+=("${args[@]:index:2}")
+            fi
+          done
+          "$nomadpy" down -preview "pr-$NOMADPY_CI_NUMBER" "${selection[@]}"
         else
           "$nomadpy" up -preview "pr-$NOMADPY_CI_NUMBER" -ttl "$NOMADPY_CI_TTL" "${args[@]}"
         fi

@@ -22,3 +22,7 @@ jobs:
       - uses: OWNER/nomadpy/.github/actions/deploy@COMMIT
         with:
           context: ${{ secrets.DEPLOY_CONTEXT }}
+          # Leave these unset if the runner can reach port 4646.
+          ssh: ${{ vars.DEPLOY_SSH }}
+          ssh-key: ${{ secrets.DEPLOY_SSH_KEY }}
+          ssh-known-hosts: ${{ vars.DEPLOY_KNOWN_HOSTS }}

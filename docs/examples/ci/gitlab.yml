@@ -1,12 +1,20 @@
 # Save this as .gitlab-ci.yml. The runner needs Python, Git and Docker.
 # Set NOMADPY_SOURCE to git+URL@COMMIT. Give each environment its own DEPLOY_CONTEXT variable, and protect production's.
+# If the runner cannot reach port 4646, also set DEPLOY_SSH, DEPLOY_SSH_KEY and DEPLOY_KNOWN_HOSTS.
 default:
   before_script:
     - tools=$(mktemp -d) && trap 'rm -rf "$tools"' EXIT
     - python3 -m venv "$tools" && "$tools/bin/pip" install --quiet "$NOMADPY_SOURCE"
     - export PATH="$tools/bin:$PATH" NOMADPY_CONFIG_DIR="$tools/config"
-    - printenv DEPLOY_CONTEXT | nomadpy context import -use -
-    - unset DEPLOY_CONTEXT
+    - |
+      set --
+      if [ -n "$DEPLOY_SSH" ]; then
+        (umask 077 && printenv DEPLOY_SSH_KEY | tr -d '\r' >"$tools/key")
+        printenv DEPLOY_KNOWN_HOSTS | tr -d '\r' >"$tools/known_hosts"
+        set -- -ssh "$DEPLOY_SSH" -ssh-option "IdentityFile=$tools/key" -ssh-option "UserKnownHostsFile=$tools/known_hosts"
+      fi
+    - printenv DEPLOY_CONTEXT | nomadpy context import -use "$@" -
+    - unset DEPLOY_CONTEXT DEPLOY_SSH_KEY
 
 production:
   script: nomadpy up

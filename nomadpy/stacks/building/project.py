@@ -72,7 +72,17 @@ def plan_project(
     scaled = keep_counts(client, state, stack, sources.saved, scope.saved)
     reruns = not sources.is_redeployment
     scope = scope._replace(prune=sources.prune, reruns=reruns, lock=lock, scaled=scaled)
-    return plan_stack(client, state, stack, scope)
+    try:
+        return plan_stack(client, state, stack, scope)
+    except CliError as error:
+        cause = error.__cause__
+        is_conflict = isinstance(cause, CliError) and cause.has_code("claim-conflict")
+        if state.jobs or preview or not is_conflict:
+            raise
+        raise CliError(
+            f'{error}\n"{stack.name}" would be a new stack. To deploy to one that runs under another name, '
+            "set `name:` in the Compose file, or add -name STACK."
+        ) from error
 
 
 def identify(
