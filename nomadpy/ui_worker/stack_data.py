@@ -117,7 +117,8 @@ def backup_checks(item: BackupItem) -> tuple[Check, Check]:
     """Split a row of `backup status` into its backup and its test restore. Pure."""
     if not item.is_covered:
         if item.coverage == "excluded":
-            return Check("ended", "excluded"), Check("ended", "excluded")
+            text = "excluded, last" if item.backup_time else "excluded"
+            return Check("ended", text, item.backup_time), Check("ended", "excluded")
         text = "not scheduled, last" if item.backup_time else "none"
         return Check("warning", text, item.backup_time), Check("warning", "never")
     test = item.test
@@ -146,7 +147,10 @@ def backup_checks(item: BackupItem) -> tuple[Check, Check]:
 def last_backup(volume: HostVolume) -> Check:
     """Describe a backup from the volume alone, which does not show whether the next one is overdue. Pure."""
     if protection.has_backup_problem(volume):
-        return Check("warning", "failed or not a point in time")
+        text = "failed or not a point in time"
+        if volume.last_backup_time:
+            return Check("warning", f"{text}, last", volume.last_backup_time)
+        return Check("warning", text)
     if not volume.last_backup_time:
         return Check("warning", "none")
     return Check("unknown", "backed up", volume.last_backup_time)

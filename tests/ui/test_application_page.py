@@ -49,6 +49,7 @@ def test_everyday_work_needs_only_the_page(tmp_path):
         services = {
             "web": service(image=image, command=command, environment={"KEY": "${KEY}"}),
             "db": service("data:/data", image=image),
+            "alembic": {"image": image, "command": "true", "network_mode": "none"},
         }
 
         def compose():
@@ -136,6 +137,8 @@ def test_everyday_work_needs_only_the_page(tmp_path):
         expect(row("dump")).to_contain_text("Last run succeeded", timeout=SLOW_MS)
         expect(row("dump")).to_contain_text("Next run")
 
+        expect(row("shop-data")).to_contain_text("none")
+        expect(page.get_by_role("button", name="Restore data")).to_have_count(0)
         bucket = f"s3://{s3.new_bucket()}/prod"
         app.cli("backup", "enable", "-recovery-file=recovery.json", bucket, **s3.environment)
         moment = time.strftime("%Y-%m-%dT%H:%M:%S").removesuffix(":00")

@@ -4,6 +4,7 @@ import type { JobStub } from "../../api/types.ts";
 import type { Alert } from "../alerts/alert.ts";
 import { changedSince } from "./changes.ts";
 import { membersCheck, withLostNodes } from "./checks.ts";
+import { defaultService } from "./default-service.ts";
 import { alertsAbout, ratesOf, type Traffic } from "./traffic.ts";
 
 const traffic = (Requests: number, Errors = 0) =>
@@ -38,4 +39,13 @@ test("a replica is not good once its node is lost", () => {
 test("changes after the last release are listed, newest first", () => {
   const jobs = [1, 100, 200].map((seconds) => ({ ID: String(seconds), SubmitTime: seconds * 1e9 }) as JobStub);
   assert.deepEqual(changedSince(jobs, 0).map((job) => job.ID), ["200", "100"]);
+});
+
+test("logs and shells open on a running service", () => {
+  const jobs = [
+    { ID: "dump", Type: "batch", Status: "running", Periodic: true },
+    { ID: "migrate", Type: "batch", Status: "dead" },
+    { ID: "web", Type: "service", Status: "running" },
+  ] as JobStub[];
+  assert.equal(defaultService(jobs)?.ID, "web");
 });

@@ -26,3 +26,6 @@ export function membersCheck(database: JobStub | undefined): Check {
   if (health.State === "healthy" && health.Desired < 2) return { ...check, Tone: "warning", Text: "one host only" };
   return { ...check, Tone: toneOf(health.State), Text: `${health.Running} of ${plural(health.Desired, "member")} running` };
 }
+
+/** False if the data is known to have no backup. */
+export const mayHaveBackup = ({ Time, Tone }: Check): boolean => Time > 0 || Tone === "unknown";

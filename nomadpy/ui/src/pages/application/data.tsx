@@ -13,7 +13,7 @@ import { Mark } from "../../components/status.tsx";
 import { type Column, Table } from "../../components/table.tsx";
 import { isLost } from "../../node-state.ts";
 import { BASE, databaseLink, to } from "../../router.ts";
-import { type Check, membersCheck, withLostNodes } from "./checks.ts";
+import { type Check, mayHaveBackup, membersCheck, withLostNodes } from "./checks.ts";
 import { RestoreData } from "./restore.tsx";
 
 interface Store {
@@ -59,7 +59,7 @@ export function DataBox({ name, namespace, databases }: { name: string; namespac
             ))}
             {Stores.length > 0 && <Table what="data store" rows={Stores} rowKey={(store) => `${store.Kind}/${store.ID}/${store.Name}`} columns={columns} />}
             {Stores.length + Unchecked.length === 0 && <p class="quiet">It has no volumes and no attached database. Files that its tasks write are lost when they are replaced.</p>}
-            {Stores.some((store) => store.Kind !== "other") && <RestoreData name={name} namespace={namespace} />}
+            {Stores.some((store) => mayHaveBackup(store.Backup)) && <RestoreData name={name} namespace={namespace} />}
             {Steps.map((step) => (
               <p key={step} class="hint wrap">
                 <WithCode text={step.replace(/, run: (.*)/, ", run `$1`.")} />

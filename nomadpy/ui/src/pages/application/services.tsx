@@ -14,6 +14,7 @@ import { DownloadFile } from "../allocation/download.tsx";
 import { Terminal } from "../allocation/terminal.tsx";
 import { Restart, RunNow } from "../job/actions.tsx";
 import { Logs } from "../job/logs.tsx";
+import { defaultService } from "./default-service.ts";
 
 export const serviceName = (stack: string, jobId: string): string => (jobId.startsWith(`${stack}-`) ? jobId.slice(stack.length + 1) : jobId);
 
@@ -40,7 +41,9 @@ export function ServiceActions({ stack, job }: { stack: string; job: JobStub }) 
 }
 
 export function ServiceTab({ stack, jobs, part }: { stack: string; jobs: JobStub[]; part: string }) {
-  const job = jobs.find((row) => row.ID === currentQuery.value.get("service")) ?? jobs[0];
+  // Chosen once, so that a change of status does not close an open shell.
+  const initial = useSignal(defaultService(jobs)?.ID);
+  const job = jobs.find((row) => row.ID === currentQuery.value.get("service")) ?? jobs.find((row) => row.ID === initial.value) ?? jobs[0];
   if (!job) return <Empty title="No services">Check the application's name and namespace.</Empty>;
   return (
     <>
