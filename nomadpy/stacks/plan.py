@@ -27,6 +27,7 @@ from nomadpy.models.jobs.diff import JobDiff
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeStub
 from nomadpy.models.replies import JobPlanResponse
+from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import each_line
 from nomadpy.stacks.apply import CheckedStack, check_stack
 from nomadpy.stacks.data_changes import (
@@ -44,6 +45,7 @@ from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.record import warn_of_unfinished_restore
 from nomadpy.stacks.release_files import FileChange, changed_files
 from nomadpy.stacks.reporting.images import image_notes
+from nomadpy.stacks.reporting.schedules import schedule_notes
 from nomadpy.stacks.reporting.shared_volumes import overlap_notes
 from nomadpy.stacks.requests import job_versions
 
@@ -283,7 +285,8 @@ def plan_stack(client: Client, state: StackState, stack: Stack, scope: Scope) ->
         keep=scope.keep,
         namespace=state.namespace,
     )
-    return make_plan(state, checked, scope, inspect_data(client, state, checked, scope))
+    data = inspect_data(client, state, checked, scope)
+    return make_plan(state, checked, scope, data, SystemClock.now_ns())
 
 
 def inspect_data(
@@ -329,7 +332,7 @@ def _returns(client: Client, state: StackState, stack: Stack) -> Iterator[Detach
 
 
 def make_plan(
-    state: StackState, checked: CheckedStack, scope: Scope, data: StoredData
+    state: StackState, checked: CheckedStack, scope: Scope, data: StoredData, now_ns: int = 0
 ) -> StackPlan:
     """Decide what happens to each job and its data. Pure."""
     deployed, changes = {job.id: job for job in state.specs}, []
@@ -346,6 +349,7 @@ def make_plan(
         targets = {target for mounts in mounts_of(new).values() for target in mounts}
         files = [file for file in files if file.action != "removed" or file.target not in targets]
         notes = [*image_notes(old, new), *map(str, files), *_changed_uploads(old, new)]
+        notes += schedule_notes(old, job.job, now_ns) if now_ns else ()
         notes += _new_volumes(new, checked.stack.storage, data.backed_up)
         notes += overlap_notes(new) if action in ("create", "update") else ()
         diff = view(JobDiff, _masked(plan["Diff"])) if action == "update" else None

@@ -60,7 +60,25 @@ def add_schedule(workload: Workload, *, is_needed: bool, is_preview: bool) -> No
         raise cron.error(
             "must be a cron expression of at most 256 characters, for a date that exists"
         )
+    _check_six_fields(cron)
     workload.schedule = Schedule(text, zone, overlap=False, enabled=not is_preview)
+
+
+def _check_six_fields(cron: Field) -> None:
+    """Other schedulers for containers read the first of six fields as the second."""
+    fields = cron.text().split()
+    if len(fields) != 6:
+        return
+    seconds_first = " ".join(fields[1:] if fields[0] == "0" else [*fields, "*"])
+    if error_of(seconds_first):
+        return
+    advice = (
+        "six fields are minute, hour, day of month, month, day of week and year; "
+        f'if the first is meant as seconds, write "{seconds_first}"'
+    )
+    if error_of(cron.text()):
+        raise cron.error(f"is invalid, because {advice}")
+    cron.differs(advice)
 
 
 def add_dispatch(
