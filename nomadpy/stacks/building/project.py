@@ -27,7 +27,7 @@ from nomadpy.local.application import is_compose
 from nomadpy.local.builds import ImageBuilder
 from nomadpy.local.docker_cli import LocalImage
 from nomadpy.local.job_file import read_job
-from nomadpy.models.image_pins import pin_of
+from nomadpy.models.image_pins import pin_of, pins_of
 from nomadpy.models.images import architecture_constraints
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.task import Task
@@ -171,6 +171,10 @@ def _build_compose(
     saved = conversion.saved_project(stack)
     saved.images = images.references(provide)
     if storage := stack.storage:
+        # An older CLI ignores these pins, and would redeploy a tag that the nodes cannot pull.
+        for task, pin in storage.pins.items():
+            if pin.upload:
+                saved.images.setdefault(slug(stack.name, task), {})[pin.tag] = pin.upload
         storage.findings = {finding.key for finding in report}
         if sources.is_redeployment:
             storage.findings |= known
@@ -235,7 +239,7 @@ class _ImageSources:
             )
         _check_types(client, draft, state)
         if sources.saved:
-            provide = self._reuse(sources.saved, draft)
+            provide = self._reuse(sources.saved, draft, state)
             if sources.pull:
                 self._warn_of_unpulled(client)
             return provide
@@ -277,16 +281,23 @@ class _ImageSources:
         }
         return lambda source: images.provide(source) if source.tag in tags else source.tag
 
-    def _reuse(self, saved: SavedProject, draft: Stack) -> _Provide:
+    def _reuse(self, saved: SavedProject, draft: Stack, state: StackState) -> _Provide:
+        pinned = {(pin.tag, pin.upload) for job in state.specs for _, pin in pins_of(job)}
+
+        def provide(source: ImageSource) -> str:
+            image = saved.image(source)
+            is_pinned = (source.tag, image) in pinned and not (source.build or source.local_only)
+            return source.tag if is_pinned else image
+
         tags = {_image(task) for job in draft.jobs for _, task in job_tasks(job.job)}
         for source in (source for source in self._sources if source.tag in tags):
-            if saved.image(source) != source.tag:
+            if provide(source) != source.tag:
                 self.uploaded.add(source.tag)
             elif source.build or source.local_only:
                 raise CliError(
                     f"No changes were made: {source.name} needs a build or a local image. {NEEDS_CHECKOUT}"
                 )
-        return saved.image
+        return provide
 
     def _warn_of_unpulled(self, client: Client) -> None:
         local = {source.tag for source in self._sources if source.build or source.local_only}
