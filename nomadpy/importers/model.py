@@ -187,6 +187,7 @@ class Container:
     borrows: bool = False
     """Whether the limit is also its `memory_max`, which quotas count under oversubscription."""
     gpus: int = 0
+    shares_gpus: bool = field(default=False, kw_only=True)
     files: list[File] = field(default_factory=list)
     mounts: list[Mount] = field(default_factory=list)
     downloads: list[Download] = field(default_factory=list)

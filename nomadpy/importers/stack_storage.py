@@ -177,6 +177,9 @@ class StackStorage:
     """The written files that `reseed` replaces before any volume has them, by local path."""
     unmovable: dict[str, WrittenFile] = field(default_factory=dict)
     """The written files whose content cannot be fetched, by local path."""
+    whole_gpu_tasks: frozenset[str] = frozenset()
+    """An input: the deployed tasks that do not share their GPUs. A change would replace them."""
+    can_share_several_gpus: Callable[[], bool] = lambda: True
 
     def volume(self, name: str, seed: Seed | None = None, *, replace: bool = False) -> str:
         """Return the generation to mount. A new one is filled from `seed`."""

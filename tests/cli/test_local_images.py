@@ -2,6 +2,7 @@
 
 import gzip
 import hashlib
+import json
 import os
 import zlib
 from types import SimpleNamespace
@@ -11,10 +12,12 @@ import pytest
 
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.importers.target import ImageSource
-from nomadpy.local import builds, images
+from nomadpy.local import builds, images, registries
+from nomadpy.models.registries import parse_image
 from nomadpy.postgres import record
 from nomadpy.postgres.changes import Changes, provide_image
 from tests.cli.test_image_archive import saved
+from tests.support.agent.image_registry import registry
 
 
 def test_a_service_gets_the_image_that_a_later_service_builds(monkeypatch):
@@ -112,3 +115,23 @@ def test_an_image_with_several_names_is_looked_up_once(monkeypatch):
     for name in ("web", "worker"):
         images.push_local(Mock(), Mock(), builds.LocalImage("id"), name, claims=claims)
     assert (look_up.call_count, images._Upload.call_count) == (1, 2)
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize(
+    ("helper", "is_for_registry", "status"),
+    [("desktop", True, 404), ("desktop", False, 401), ("missing", True, 401)],
+)
+def test_a_credential_helpers_login_goes_only_to_its_registry(
+    tmp_path, monkeypatch, helper, is_for_registry, status
+):
+    program = tmp_path / "docker-credential-desktop"
+    program.write_text("""#!/bin/sh\necho '{"Username": "me", "Secret": "pw"}'""")
+    program.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
+    with registry() as served:
+        served.login = "me:pw"
+        auths = {served.host if is_for_registry else "other.test": {}}
+        (tmp_path / "config.json").write_text(json.dumps({"auths": auths, "credsStore": helper}))
+        assert registries.own_manifest(parse_image(f"{served.host}/app")).status == status

@@ -642,6 +642,56 @@ def test_scaling_never_gives_a_database_a_second_writer(app):
     assert "corrupts" in app.rejects("a=2", "db=2", command=("scale",))
 
 
+def test_a_six_field_schedule_is_explained_and_a_new_one_shows_its_runs(app):
+    app.define(a={"x-nomadpy-schedule": "0 0 4 * * *"})
+    output = app.up()
+    assert 'write "0 4 * * *"' in " ".join(output.split())
+    assert output.count("-04 00:00") == 3
+    assert "next runs" not in app.up()
+    app.define(a={"x-nomadpy-schedule": {"cron": "0 4 * * 1", "time_zone": "Asia/Tokyo"}})
+    assert re.search(r"next runs on (Mon \S+ 04:00,? ){3}\(Asia/Tokyo\)", app.up())
+    app.define(a={"x-nomadpy-schedule": "15 30 4 * * *"})
+    assert 'write "15 30 4 * * * *"' in app.cli("up", status=1)
+
+
+def test_gpus_are_shared_unless_a_service_has_its_own(app):
+    def request(name):
+        [group] = app.api.get(f"/v1/job/{app.name}-{name}")["TaskGroups"]
+        [device] = group["Tasks"][0]["Resources"]["Devices"]
+        assert not group["Update"]["Canary"]
+        return device["Count"], device.get("Share")
+
+    gpu = {"gpus": "all", "expose": [80]}
+    app.define(a=gpu | {"x-nomadpy-exclusive-gpus": True}, b={"gpus": [{"count": 2}]})
+    app.up()
+    assert [request("a"), request("b")] == [(1, None), (2, 1)]
+    app.define(a=gpu)
+    assert "a: unchanged" in app.up()
+    app.define(a=gpu | {"x-nomadpy-exclusive-gpus": False})
+    app.up()
+    assert request("a") == (1, 1)
+
+
+def test_each_exposed_name_can_have_a_timeout(app):
+    slow = {"host": "slow.test:80", "timeout": "5m"}
+    app.define(a={"x-nomadpy-expose": ["fast.test:80", slow]})
+    app.up()
+    [group] = app.api.get(f"/v1/job/{app.name}-a")["TaskGroups"]
+    routes = filter(None, (service.get("Ingress") for service in group["Services"]))
+    timeouts = {route["HostNames"][0]: route.get("Timeout") for route in routes}
+    assert timeouts == {"fast.test": None, "slow.test": 300 * 10**9}
+    for mistake in ({"timeout": "25h"}, {"timeout": 300}, {"timout": "5m"}, {"host": []}):
+        app.define(a={"x-nomadpy-expose": slow | mistake})
+        assert "a.x-nomadpy-expose" in app.cli("up", status=1)
+
+
+def test_a_checkout_under_another_name_is_told_to_name_its_stack(app):
+    app.define(a={"x-nomadpy-expose": "renamed.test:80"})
+    app.up()
+    app.directory = app.directory.rename(app.directory.with_name("acme-store"))
+    assert "set `name:`" in app.rejects()
+
+
 def test_schedules_are_checked_and_previews_do_not_run_them(app):
     schedule = {"x-nomadpy-schedule": {"cron": "0 3 * * *", "time_zone": "Asia/Tokyo"}}
     app.define(a=schedule, b={"x-nomadpy-shedule": "@daily"})

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from nomadpy.importers.compose.gpus import add_gpus
 from nomadpy.importers.compose.storage import size_bytes
 from nomadpy.importers.model import (
     ARCHITECTURES,
@@ -30,7 +31,6 @@ ATTRIBUTES = {
     "node.platform.arch": "attr.cpu.arch",
 }
 _UNLIMITED_PARALLELISM = 1000
-_NVIDIA_CAPABILITIES = ("compute", "compat32", "graphics", "utility", "video", "display")
 
 
 def add_deployment(
@@ -126,23 +126,7 @@ def _resources(service: Field, container: Container, *, swarm: bool) -> None:
     container.options["pids_limit"] = max(0, pids.integer(least=-1))
     if pids.integer(least=-1) < 0:
         pids.differs("the node's default limit applies; set a number to raise it")
-    gpus = service["gpus"]
-    if gpus.is_text:
-        gpus.approximate("the task gets one GPU")
-        container.gpus += 1
-    requests = gpus.children()
-    for device in (*reserved["devices"], *requests):
-        device.accept(driver="nvidia")
-        capabilities = device["capabilities"].texts()
-        if libraries := [name for name in capabilities if name in _NVIDIA_CAPABILITIES]:
-            container.env.setdefault("NVIDIA_DRIVER_CAPABILITIES", ",".join(libraries))
-        if "gpu" not in capabilities and device not in requests:
-            device.skip("GPUs are the only supported devices")
-        elif device["count"].text("all") in ("all", "-1"):
-            device.differs("the task gets one GPU")
-            container.gpus += 1
-        else:
-            container.gpus += device["count"].integer()
+    add_gpus(service, container)
 
 
 def _placement(placement: Field, group: Group) -> None:

@@ -9,7 +9,15 @@ from nomadpy.importers.source import Field
 _PREFIX = "x-nomadpy-"
 _KEYS = {
     "the top level": ("copy-images",),
-    "a service": ("after-backup", "before-backup", "dispatch", "expose", "schedule", "secret-env"),
+    "a service": (
+        "after-backup",
+        "before-backup",
+        "dispatch",
+        "exclusive-gpus",
+        "expose",
+        "schedule",
+        "secret-env",
+    ),
     "a volume": ("replication", "shared"),
 }
 

@@ -12,7 +12,7 @@ from nomadpy.importers.blocked_routes import BlockedRoute, refuse_blocked
 from nomadpy.importers.model import Endpoint, Ingress, Workload, slug
 from nomadpy.importers.report import NOT_TAKEN
 from nomadpy.importers.source import Field
-from nomadpy.models.network.ingress import ANY_HOST, EXACT, TRAEFIK_PREFIX, Route
+from nomadpy.models.network.ingress import ANY_HOST, EXACT, LONGEST_TIMEOUT_S, TRAEFIK_PREFIX, Route
 from nomadpy.server.ingress.blocked import tagged_prefixes
 from nomadpy.server.ingress.tags import NO_ACME, TraefikContext, is_ignored, traefik_routes
 from nomadpy.server.ingress.traefik_rules import TagError
@@ -115,23 +115,42 @@ def _placeholder_endpoint(workload: Workload) -> list[Endpoint]:
 def expose_services(services: dict[str, Field], workloads: dict[str, Workload]) -> None:
     """Route each HOST[:PORT] in a service's `x-nomadpy-expose` to it. Raises InvalidRequestError."""
     for name, service in services.items():
-        hosts: dict[int, list[str]] = {}
+        hosts: dict[tuple[int, float], list[str]] = {}
         for entry in service[_EXPOSE].each():
             if name not in workloads:
                 raise entry.error("belongs on the service whose network this one uses")
-            match = _HOST_AND_PORT.fullmatch(entry.text().lower())
-            if match is None or int(match[2] or 0) > 65535:
-                raise entry.invalid("HOST or HOST:CONTAINER_PORT, such as shop.example.org:8080")
-            known = {end.port for end in workloads[name].groups[0].endpoints if not end.udp}
-            if not match[2] and len(known) != 1:
-                raise entry.error(
-                    f"needs the port that the container listens on, as in {match[1]}:8080"
-                )
-            hosts.setdefault(int(match[2] or min(known)), []).append(match[1])
-        for port, names in hosts.items():
-            _endpoint(workloads[name], port).routes.append(Ingress(tuple(dict.fromkeys(names))))
+            timeout_s = 0 if entry.is_text else _timeout_s(entry)
+            for address in [entry] if entry.is_text else entry["host"].each():
+                host, port = _host_and_port(address, workloads[name])
+                hosts.setdefault((port, timeout_s), []).append(host)
+        for (port, timeout_s), names in hosts.items():
+            route = Ingress(tuple(dict.fromkeys(names)), timeout_s=timeout_s)
+            _endpoint(workloads[name], port).routes.append(route)
         if hosts:
             _check_web_ports(workloads, _EXPOSE, "this one")
+
+
+def _host_and_port(address: Field, workload: Workload) -> tuple[str, int]:
+    match = _HOST_AND_PORT.fullmatch(address.text().lower())
+    if match is None or int(match[2] or 0) > 65535:
+        raise address.invalid("HOST or HOST:CONTAINER_PORT, such as shop.example.org:8080")
+    known = {end.port for end in workload.groups[0].endpoints if not end.udp}
+    if not match[2] and len(known) != 1:
+        raise address.error(f"needs the port that the container listens on, as in {match[1]}:8080")
+    return match[1], int(match[2] or min(known))
+
+
+def _timeout_s(entry: Field) -> float:
+    """Check the long form of an entry, and return its timeout, or 0 for the default."""
+    for key, setting in entry.entries().items():
+        if key not in ("host", "timeout"):
+            raise setting.error("is not a setting; use host and timeout")
+    if not entry["host"].each():
+        raise entry.error("needs a host, as in {host: shop.example.org:8080, timeout: 5m}")
+    timeout = entry["timeout"]
+    if timeout and not 1 <= timeout.seconds() <= LONGEST_TIMEOUT_S:
+        raise timeout.invalid("a duration from 1s to 24h")
+    return timeout.seconds()
 
 
 def _endpoint(workload: Workload, port: int) -> Endpoint:

@@ -11,6 +11,7 @@ from nomadpy.importers.compose.checkout import note_lookups, note_service
 from nomadpy.importers.compose.data_protection import backup_commands
 from nomadpy.importers.compose.deploy import add_deployment
 from nomadpy.importers.compose.extensions import report_unknown_keys
+from nomadpy.importers.compose.gpus import share_gpus
 from nomadpy.importers.compose.images import add_pin, image_of
 from nomadpy.importers.compose.merging import HOOKS, PLAIN_NAME
 from nomadpy.importers.compose.networks import join_network, stay_outside_network
@@ -133,6 +134,7 @@ def _as_in_compose(project: Project, workloads: dict[str, Workload]) -> None:
     for workload in workloads.values() if is_preview(project.inputs.name) else ():
         preview.isolate(project.inputs.name, workload)
     semantics.set_lifecycle(workloads)
+    share_gpus(project, workloads)
     semantics.limit_memory(project, workloads)
     for workload in workloads.values():
         semantics.add_placement(project, workload)

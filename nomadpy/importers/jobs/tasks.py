@@ -24,6 +24,7 @@ from nomadpy.importers.model import (
 )
 from nomadpy.jobspec.docker_needs import nfs_volume
 from nomadpy.models.jobs.lifecycle import START_AFTER
+from nomadpy.models.jobs.resources import NOMINAL_SHARE
 from nomadpy.runtime.errors import InvalidRequestError
 
 VOLUME_KINDS = ("volume", "member", "external")
@@ -284,5 +285,6 @@ def _resources(container: Container) -> Block:
         memory_max=limit_mb if above or limit_mb < 0 else None,
     )
     if container.gpus:
-        block.add("device", "gpu", count=container.gpus)
+        share = NOMINAL_SHARE if container.shares_gpus else None
+        block.add("device", "gpu", count=container.gpus, share=share)
     return block

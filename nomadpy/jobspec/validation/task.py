@@ -120,11 +120,8 @@ def _resource_errors(resources: Resources) -> list[str]:
             )
         if device.count is None or device.count < 1:
             inner.append("device count must be at least 1")
-        if device.share is not None:
-            if not 1 <= device.share <= 1000:
-                inner.append("device share must be between 1 and 1000 (thousandths of a device)")
-            elif device.count != 1:
-                inner.append("device count must be 1 when share is set")
+        if device.share is not None and not 1 <= device.share <= 1000:
+            inner.append("device share must be between 1 and 1000 (thousandths of a device)")
         for index, constraint in enumerate(device.constraints or [], 1):
             inner += nested(f"Constraint {index} validation failed", constraint_errors(constraint))
         for index, affinity in enumerate(device.affinities or [], 1):

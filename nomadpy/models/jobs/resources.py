@@ -8,6 +8,11 @@ from nomadpy.models.base import Wire, always
 from nomadpy.models.jobs.constraint import Affinity, Constraint
 from nomadpy.models.jobs.lifecycle import TaskLifecycle
 
+NOMINAL_SHARE = 1
+"""The share of a task whose use of a device is unknown. It keeps the device from tasks that need all of it."""
+SEVERAL_SHARES_FORMAT = 14
+"""The first log format whose servers all accept a share of more than one device."""
+
 
 class DNSConfig(Wire, frozen=True, kw_only=True):
     servers: list[str] | None = None
@@ -41,7 +46,7 @@ class NetworkResource(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class RequestedDevice(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    """A device request. `share` is an extension that requests thousandths of one device."""
+    """A device request. `share` is an extension that requests thousandths of each device."""
 
     name: str = always(lambda: "")
     count: int | None = always(lambda: None)

@@ -16,6 +16,7 @@ import msgspec
 
 from nomadpy.models.jobs.constraint import Affinity, Constraint
 from nomadpy.models.jobs.resources import (
+    NOMINAL_SHARE,
     AllocatedDeviceResource,
     AllocatedTaskResources,
     NUMAResource,
@@ -173,7 +174,8 @@ def assign(
 
     Among matching models, this prefers the highest affinity, then the model that leaves later requests their
     preferred devices, then the node's order. Within a model, it takes the first free devices. For a share, it takes
-    the fullest device that fits, so that the others stay whole.
+    the fullest device that fits, so that the others stay whole. A nominal share says nothing about what fits, so it
+    takes the emptiest.
     """
     return _choose(asked, groups, taken, pins or {})
 
@@ -234,7 +236,8 @@ def _pick(
     ]
     if len(remaining) < request.count:
         return None
-    return [keys[position] for _, position in sorted(remaining)[: request.count]]
+    remaining.sort(key=lambda pair: pair[0], reverse=request.milli == NOMINAL_SHARE)
+    return [keys[position] for _, position in remaining[: request.count]]
 
 
 def granted(

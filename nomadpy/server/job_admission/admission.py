@@ -32,6 +32,7 @@ from nomadpy.models.csi.plugin import plugin_blocks
 from nomadpy.models.csi.volume import SINCE_FORMAT as CSI_FORMAT
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.jobs.job import Job, Multiregion, proxied_services_of
+from nomadpy.models.jobs.resources import SEVERAL_SHARES_FORMAT
 from nomadpy.models.jobs.run import RUNS_FORMAT
 from nomadpy.models.network.ingress import BACKEND_CA_FORMAT, INGRESS_FORMAT
 from nomadpy.models.network.middleware import MIDDLEWARE_FORMAT
@@ -54,6 +55,7 @@ from nomadpy.server.job_admission.exposed_ports import undeclared_ports
 from nomadpy.server.job_admission.namespace_rules import rule_errors, with_default_pool
 from nomadpy.server.job_admission.newer_settings import (
     has_newer_routes,
+    shares_several_devices,
     verifies_backends,
     without_interruption_policy,
     without_newer_routes,
@@ -264,6 +266,9 @@ def _too_new(job: Job, snapshot: Snapshot, *, federated: bool) -> list[str]:
         "the ingress setting backend_ca": BACKEND_CA_FORMAT if verifies_backends(job) else 0,
         "the network_policy block": NETWORK_FORMAT if job.network_policy else 0,
         "the runs block": RUNS_FORMAT if job.run_policy else 0,
+        "a device count above 1 with a share": (
+            SEVERAL_SHARES_FORMAT if shares_several_devices(job) else 0
+        ),
         "the csi_plugin block": CSI_FORMAT if next(plugin_blocks(job), None) else 0,
         "the service proxy block": proxies.SINCE_FORMAT if proxied_services_of(job) else 0,
     }

@@ -37,6 +37,17 @@ def verifies_backends(job: Job) -> bool:
     return any(service.ingress and service.ingress.backend_ca for service in services)
 
 
+def shares_several_devices(job: Job) -> bool:
+    """Whether a `device` block has a share and a count above 1."""
+    return any(
+        device.share and (device.count or 1) > 1
+        for group in job.task_groups or ()
+        for task in group.tasks or ()
+        if task.resources
+        for device in task.resources.devices or ()
+    )
+
+
 def without_newer_routes(job: Job, log_format: int) -> tuple[Job, list[str]]:
     """Block a Compose service's routes, with a warning, if its labels need a newer log format.
 

@@ -28,7 +28,7 @@ from nomadpy.models.jobs.preview import is_preview
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import each_line, one_line
-from nomadpy.stacks.building import local_docker
+from nomadpy.stacks.building import gpus, local_docker
 from nomadpy.stacks.building.data_images import DataImages
 from nomadpy.stacks.building.identity import check_identity
 from nomadpy.stacks.building.missing_inputs import RunningInputs, input_reads
@@ -311,11 +311,17 @@ class ComposeConversion:
             docker_volumes=docker_volumes,
             copy_docker_volumes=options.copy_volumes,
             written_files=self._written_files,
+            whole_gpu_tasks=gpus.whole_gpu_tasks(state),
+            can_share_several_gpus=lambda: self._can_share_several_gpus,
         )
 
     @cached_property
     def _supports_release_files(self) -> bool:
         return supports_release_files(self._client, self._namespace)
+
+    @cached_property
+    def _can_share_several_gpus(self) -> bool:
+        return gpus.can_share_several_gpus(self._client, self._namespace)
 
     @cached_property
     def _docker_volumes(self) -> dict[str, list[str]]:

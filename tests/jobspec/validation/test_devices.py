@@ -45,10 +45,8 @@ def test_share_out_of_range_is_rejected(share: int) -> None:
     assert message in errors_of({"Name": "gpu", "Share": share})
 
 
-@pytest.mark.parametrize("count", [0, 2, 5])
-def test_share_requires_a_single_device(count: int) -> None:
-    message = "device count must be 1 when share is set"
-    assert message in errors_of({"Name": "gpu", "Share": 1000, "Count": count})
+def test_a_share_can_apply_to_several_devices() -> None:
+    assert validate(job({"Name": "gpu", "Share": 500, "Count": 2})) == []
 
 
 @pytest.mark.parametrize("share", ["half", 0.5, True, [500]])

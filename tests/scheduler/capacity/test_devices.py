@@ -101,6 +101,18 @@ def test_shares_fill_the_device_that_is_in_use_before_another() -> None:
     world.check()
 
 
+def test_nominal_shares_spread_over_the_devices_and_can_take_several() -> None:
+    world = World()
+    world.add_nodes(node_with("n", gpus("T4", 2)))
+    single = device_job("single", 3, RequestedDevice(name="gpu", count=1, share=1))
+    world.deploy(single)  # type: ignore[arg-type]
+    assert sorted(assigned_ids(world, single)) == [["T4-0"], ["T4-0"], ["T4-1"]]
+    both = device_job("both", 1, RequestedDevice(name="gpu", count=2, share=1))
+    world.deploy(both)  # type: ignore[arg-type]
+    assert assigned_ids(world, both) == [["T4-1", "T4-0"]]
+    world.check()
+
+
 def test_constraints_and_affinities_choose_the_model() -> None:
     world = World()
     world.add_nodes(node_with("n", gpus("T4", 2), gpus("V100", 2, memory=32)))
