@@ -230,23 +230,31 @@ class ImageBuilder:
 
         tag = source.tag
         pin = (self._pins or {}).get(tag)
-        if pin and (self._pull or image.created_s < pin.created):
+        if pin and self._pull:
             return False
         was_pulled = pin is not None or tag in self._pulled
         if not image_origins.is_only_local(
             docker, tag, image, was_pulled=was_pulled, if_unknown=self._can_run(source, image)
         ):
             return False
+        if pin and image.created_s < pin.created:
+            self._client.warn(
+                one_line(
+                    f"Your copy of {tag} is older than the deployed image, so it is not used. "
+                    "To deploy it, set `pull_policy: never`."
+                )
+            )
+            return False
+        name = parse_image(tag)
         # In this store, an expired login or a deleted digest makes a pulled image look like a build.
         if image.in_containerd:
-            name = parse_image(tag)
             wanted = tag if self._pull else f"{name.registry}/{name.repository}@{image.id}"
             has_login = name.registry in self._target.registries
             if has_login and nodes_can_pull(self._client, self._namespace, wanted):
                 return False
             if self._pull and image_origins.is_published(tag):
                 return False
-        if self._pull or pin:
+        if self._pull or pin or (image.in_containerd and image_origins.expects_access(name)):
             self._client.warn(
                 one_line(
                     f"Your copy of {tag} was not found in a registry, so it is deployed as it is, unpinned."

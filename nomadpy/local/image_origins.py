@@ -9,7 +9,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.local import registries
 from nomadpy.local.docker_cli import Docker, LocalImage
 from nomadpy.local.layer_receiver import REPOSITORY
-from nomadpy.models.registries import DOCKER_HUB, is_loopback, parse_image
+from nomadpy.models.registries import DOCKER_HUB, ImageName, is_loopback, parse_image
 from nomadpy.runtime.printable import one_line
 
 
@@ -38,13 +38,16 @@ def is_only_local(
     return True
 
 
+def expects_access(name: ImageName) -> bool:
+    """Whether the user has a login for an image's registry. Docker Hub does not count, because every short name points there."""
+    return name.registry != DOCKER_HUB and registries.has_docker_login(name.registry)
+
+
 def is_published(tag: str) -> bool:
     """Whether the user can see a tag in its registry. Raises CliError if their login should tell, but does not."""
     name = parse_image(tag)
     manifest = registries.own_manifest(name)
-    # Docker Hub, the registry of every short name, also denies access to repositories that do not exist.
-    expects_access = name.registry != DOCKER_HUB and registries.has_docker_login(name.registry)
-    if expects_access and manifest.status not in (200, 404):
+    if expects_access(name) and manifest.status not in (200, 404):
         raise CliError(
             one_line(
                 f"No jobs were changed: cannot check {tag} for a new image: {manifest.problem}."

@@ -12,6 +12,7 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.views import views
 from nomadpy.local.builds import ImageBuilder
+from nomadpy.local.images import nodes_can_pull
 from nomadpy.models.image_pins import ImagePin, TagQuery, TagResult
 from nomadpy.models.images import PREFIX, ImageStub
 from nomadpy.models.jobs.task import Task
@@ -63,13 +64,16 @@ class PrivateImages:
         return pin if pin and self._builder.needs_own_login(tag) else None
 
     def restored(self, pins: Mapping[str, ImagePin]) -> dict[str, ImagePin]:
-        """Upload the pinned images that the cluster has lost, by digest, and return their tasks' new pins."""
+        """Return new pins for the uploads that the cluster has lost. The same digest is uploaded, or else left to the nodes."""
         uploads: dict[str, str] = {}
         for pin in {pin.upload: pin for pin in pins.values() if self._is_lost(pin)}.values():
             try:
                 image = self._builder.pull_pinned(pin)
                 uploads[pin.upload] = self._builder.upload_private(pin.tag, image)
             except CliError as error:
+                if nodes_can_pull(self._client, self._state.namespace, pin.origin):
+                    uploads[pin.upload] = ""
+                    continue
                 self._client.warn(
                     one_line(
                         f"No ready node stores {pin.tag} {pin.label}, and {error}. "
