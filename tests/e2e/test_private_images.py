@@ -146,4 +146,4 @@ def test_an_image_that_docker_cannot_export_names_the_way_out(app, registry):
     publish(registry, 10)
     # This namespace lacks the shared layer.
     done = app.attempt(sys.executable, "-m", "nomadpy", "up", "-dry-run", "-namespace=empty")
-    assert done.returncode == 0 or "registry login" in done.stdout.splitlines()[-1]
+    assert done.returncode == 0 or "run `nomadpy registry login`" in done.stdout

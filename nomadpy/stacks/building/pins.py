@@ -82,6 +82,8 @@ class Pinner:
         for row, result in zip(unpinned, results, strict=True):
             if result.pins:
                 pins[row.task] = self._adopt(row, result.pins)
+            elif self._private and self._private.includes(row.tag):
+                continue  # The nodes could not pull it, but the user now can.
             elif not (result.is_local and self._is_due(row, None)):
                 skipped.add(row.task)
                 if not result.is_local:

@@ -30,12 +30,16 @@ class PrivateImages:
         self._state = state
         self._builder = builder
 
+    def includes(self, tag: str) -> bool:
+        """Whether only the user can pull a tag."""
+        return self._builder.needs_own_login(tag)
+
     def resolve(self, query: TagQuery, known: Collection[ImagePin]) -> TagResult | None:
         """Pull and upload the image that a tag names now. Returns None if the nodes should resolve the tag."""
         from nomadpy.local import registries
 
         tag = query.tag
-        if not self._builder.needs_own_login(tag):
+        if not self.includes(tag):
             return None
         uploaded = {pin.digest: pin for pin in known if pin.tag == tag and pin.upload}
         latest = registries.own_manifest(parse_image(tag)).digest
@@ -61,7 +65,7 @@ class PrivateImages:
         if "@" in tag or not upload.startswith(PREFIX):
             return None
         pin = self._earlier_uploads.get((tag, upload))
-        return pin if pin and self._builder.needs_own_login(tag) else None
+        return pin if pin and self.includes(tag) else None
 
     def restored(self, pins: Mapping[str, ImagePin]) -> dict[str, ImagePin]:
         """Return new pins for the uploads that the cluster has lost. The same digest is uploaded, or else left to the nodes."""
