@@ -31,6 +31,7 @@ from nomadpy.models.network.ingress import (
     Route,
 )
 from nomadpy.models.nodes.proxy import ProxiedService
+from nomadpy.models.stacks.calls import UrlProbe, UrlStatuses
 from nomadpy.pki.pem import plain_pem
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import SystemClock
@@ -130,6 +131,12 @@ class IngressController:
             and host in site.bundles.challenge_hosts
             and any(prefix.startswith(f"{host}/") for prefix in prefixes)
         )
+
+    async def probe(self, _: object, request: UrlProbe) -> UrlStatuses:
+        """Request URLs from the running HAProxy."""
+        from nomadpy.agent.ingress.url_probes import probe_urls
+
+        return await probe_urls(lambda: self._served, request)
 
     async def depart(self) -> None:
         """Pass on the floating IP, because the host is shutting down."""

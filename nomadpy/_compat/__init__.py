@@ -14,6 +14,14 @@ if TYPE_CHECKING:
     from typing import Any
 
 FORMER = {
+    "models.jobs.preview": {"models.stacks.variables": "MARKER_PREFIX"},
+    "models.jobs.stack_meta": {"models.stacks.variables": "RECORD_PREFIX KEPT_IMAGES_ITEM"},
+    "stacks.rollout": {"models.stacks.verdict": "SETTLE_S"},
+    "stacks.history": {"models.stacks.history": "MAX_RELEASES add_release abandon_after"},
+    "stacks.record": {
+        "models.stacks.history": "SUBMITTED DEPLOYED FAILED ROLLED_BACK JobRelease drop_oldest_release kept_images",
+        "models.stacks.variables": "restore_key",
+    },
     "agent.alloc_sync": {"models.allocations.lease": "stop_after_s"},
     "agent.devices.wire": {"agent.devices.wire": "fault=problem"},
     "agent.drivers.docker": {"agent.drivers.docker.driver": "DockerDriver"},

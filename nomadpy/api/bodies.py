@@ -11,6 +11,7 @@ from nomadpy.models.jobs.job import Job, JobSubmission
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import DrainSpec
 from nomadpy.models.scheduling.what_if import AddedNodes
+from nomadpy.models.stacks.release import ReleaseOrigin
 
 
 class JobRegisterRequest(Wire, frozen=True, kw_only=True):
@@ -273,3 +274,26 @@ class ClientIntroductionRequest(Wire, frozen=True, kw_only=True):
     ttl: Duration = 0
     node_name: str = ""
     node_pool: str = ""
+
+
+class ReleaseJob(Wire, frozen=True, kw_only=True):
+    """A job with its source."""
+
+    job: Job | None = None
+    submission: JobSubmission | None = None
+
+
+class ReleaseRequest(Wire, frozen=True, kw_only=True):
+    """The body of PUT /v1/releases.
+
+    Jobs are in dependency order. The jobs of each of the UpdateGroups update one at a time. A DryRun only admits the jobs, as
+    if those in Removed were gone.
+    """
+
+    stack: str = ""
+    jobs: list[ReleaseJob] | None = None
+    update_groups: list[list[str]] | None = None
+    rollback_to: int = 0
+    origin: ReleaseOrigin | None = None
+    dry_run: bool = False
+    removed: list[str] | None = None

@@ -93,7 +93,7 @@ def _ensure_volume(api: ApiClient) -> Any:
 def _record_release(api: ApiClient) -> object:
     """Record the jobs as `nomadpy up` does, so that changes to them can be rolled back together."""
     # These load the importers, which would delay the demo's start.
-    from nomadpy.stacks.history import add_release
+    from nomadpy.models.stacks.history import add_release
     from nomadpy.stacks.record import update_record
 
     jobs = [api.get(f"/v1/job/{name}") for name in JOBS]

@@ -27,6 +27,7 @@ from nomadpy.fsm.handlers import (
     kv,
     nodes,
     overlay,
+    releases,
     runs,
     scheduling,
     storage,
@@ -280,7 +281,19 @@ def _keep_log_format(before: Snapshot, restored: Snapshot) -> dict[str, Table[An
 
 
 _HANDLERS = handlers_of(
-    access, catalog, cluster, csi, frameworks, jobs, kv, nodes, overlay, runs, scheduling, storage
+    access,
+    catalog,
+    cluster,
+    csi,
+    frameworks,
+    jobs,
+    kv,
+    nodes,
+    overlay,
+    releases,
+    runs,
+    scheduling,
+    storage,
 )
 
 _WHOLE_STATE: dict[type[Command], Callable[[StateMachine, int, Any], Applied | NomadError]] = {

@@ -20,6 +20,8 @@ from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view, views
 from nomadpy.models.jobs.job import DATABASE_META, Job
 from nomadpy.models.nodes.host_volume import HostVolumeStub, host_requests, index_of, source_of
+from nomadpy.models.stacks.history import DEPLOYED
+from nomadpy.models.stacks.variables import restore_key, restore_path
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.postgres import control, in_place, lifecycle
 from nomadpy.postgres import volumes as database_volumes
@@ -31,7 +33,6 @@ from nomadpy.runtime.units import SECOND
 from nomadpy.stacks.data_changes import check_files_are_saved
 from nomadpy.stacks.deployed import StackState, read_stack, volume_sources
 from nomadpy.stacks.lock import DeployLock
-from nomadpy.stacks.record import DEPLOYED, restore_key
 from nomadpy.stacks.stopping import stop_in_order, stop_order
 
 _UNDO_TIMES_KEPT = 100
@@ -381,7 +382,7 @@ def _start(client: Client, plan: ApplicationPlan) -> None:
 
 
 def _load(client: Client, name: str) -> Progress | None:
-    if not (items := read_items(client, path := f"nomad/jobs/{restore_key(name)}")):
+    if not (items := read_items(client, path := restore_path(name))):
         return None
     try:
         return msgspec.json.decode(items.get("progress", ""), type=Progress)

@@ -29,6 +29,7 @@ from nomadpy.models.frameworks.framework_calls import AcceptCall
 from nomadpy.models.nodes.host_volume import TaskGroupHostVolumeClaim
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.stacks.calls import ReleaseSubmit
 
 Q = TypeVar("Q", bound=msgspec.Struct)
 
@@ -375,6 +376,16 @@ def of_registered_job(
     of_job(needs, rights, request, objects)
     _require_mounts(rights, request.job)
     _require_csi(rights, request.job, _namespace_of_job(request))
+    return request
+
+
+def of_release(
+    needs: Needs, rights: Rights, request: ReleaseSubmit, objects: Objects
+) -> ReleaseSubmit:
+    """Check the release's namespace, and each job as if it were registered by itself."""
+    require(needs, rights, namespace_of(request))
+    for job in request.jobs:
+        of_registered_job(needs, rights, job, objects)
     return request
 
 

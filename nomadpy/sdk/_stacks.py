@@ -95,7 +95,8 @@ def deploy(
                 )
             state = read_stack(client, namespace, name)
             advice = deployer.recovery_advice(read_history(client, state))
-            problems = rollout.failures or [
+            details = deployer.release.details if deployer.release else []
+            problems = [*rollout.failures, *details] or [
                 f"{job.id}: {job.health.reason}"
                 for job in stack_jobs(client, name)
                 if job.health and job.health.reason
@@ -118,7 +119,7 @@ class _TimedRollout(Rollout):
     def watch(self, kind: type[View], job: JobText, part: str) -> Iterator[list[View]]:
         for rows in super().watch(kind, job, part):
             yield rows
-            self._pause(job.id)
+            self.pause(job.id)
 
     def monitor(self, evaluation: Evaluation, response: JobRegisterResponse) -> int | None:
         job_id, path = evaluation.job_id, f"{job_path(evaluation.job_id)}/health"
@@ -128,7 +129,7 @@ class _TimedRollout(Rollout):
                 and health.state == "degraded"
                 and not health.has_healthy_tasks
             ):
-                self._pause(f"{job_id}: {health.reason}")
+                self.pause(f"{job_id}: {health.reason}")
             return None if evaluation.status == "complete" else 1
         change = Submission(job_id, response.job_modify_index)
         try:
@@ -143,6 +144,6 @@ class _TimedRollout(Rollout):
             return 1
         return 0
 
-    def _pause(self, status: str) -> None:
+    def pause(self, status: str) -> None:
         if not self._deadline.back_off():
             raise WaitTimeoutError(f"Timed out after {self._deadline.timeout} waiting for {status}")

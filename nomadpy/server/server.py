@@ -131,6 +131,8 @@ from nomadpy.server.peers.upgrade_timer import UpgradeTimer
 from nomadpy.server.previews.expiry import PreviewExpiry
 from nomadpy.server.reads.query import Queries
 from nomadpy.server.regions.federation import Federation
+from nomadpy.server.releases.endpoints import Releases
+from nomadpy.server.releases.keeper import ReleaseKeeper
 from nomadpy.server.requests.endpoints import RequestEndpoints
 from nomadpy.server.run_files.endpoints import RunFiles
 from nomadpy.server.run_files.keeper import RunFileKeeper
@@ -380,6 +382,8 @@ class Server:
         ClusterStatuses(services, self.formats)
         job_writes, host_volumes = JobWrites(services, run_blocking), HostVolumes(services)
         self.duties.add(PreviewExpiry(services, job_writes, host_volumes))
+        Releases(services, job_writes)
+        self.duties.add(ReleaseKeeper(services))
         Search(services, run_blocking)
         Snapshots(services, run_blocking)
         Tokens(services, run_blocking)

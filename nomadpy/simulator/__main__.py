@@ -52,6 +52,7 @@ class _Scenario(msgspec.Struct, frozen=True, kw_only=True):
     graphs: bool
     kv: bool
     planners: bool
+    releases: bool
     replicas: bool
     runs: bool
     sequences: bool
@@ -92,6 +93,9 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--planners", action="store_true", help="let followers plan")
     parser.add_argument(
         "--claims", action="store_true", help="add tenants that compete for ports and host names"
+    )
+    parser.add_argument(
+        "--releases", action="store_true", help="add a stack whose releases must match what runs"
     )
     parser.add_argument(
         "--runs", action="store_true", help="add runs that must each have exactly one result"
@@ -161,6 +165,8 @@ def _check(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None
         )
     if options.updates and (real or options.crowded):
         parser.error("--updates cannot be combined with --crowded or --agents")
+    if options.releases and real:
+        parser.error("--releases needs --agents simulated")
     if options.runs and real:
         parser.error("--runs needs --agents simulated")
     if options.frameworks and real:
@@ -172,6 +178,7 @@ def _check(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None
         "graphs",
         "kv",
         "planners",
+        "releases",
         "runs",
         "subnets",
         "updates",
@@ -270,6 +277,7 @@ def _replay_flags(options: argparse.Namespace) -> str:
         "graphs",
         "kv",
         "planners",
+        "releases",
         "runs",
         "sequences",
         "subnets",

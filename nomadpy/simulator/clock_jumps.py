@@ -9,7 +9,8 @@ from nomadpy.models.calls import JobWrite
 from nomadpy.models.calls.variables import VariableApply
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.gotime import from_ns
-from nomadpy.models.jobs.preview import EXPIRES, MARKER_PREFIX, preview_name
+from nomadpy.models.jobs.preview import EXPIRES, preview_name
+from nomadpy.models.stacks.variables import MARKER_PREFIX
 from nomadpy.rpc.method import Method, Q, R
 from nomadpy.rpc.methods import jobs, variables
 from nomadpy.runtime.entropy import SeededEntropy

@@ -39,6 +39,7 @@ from nomadpy.simulator.workloads.preemption import (
     waits_for_nothing,
 )
 from nomadpy.simulator.workloads.quotas import QuotaUser
+from nomadpy.simulator.workloads.releases import ReleaseWorkload
 from nomadpy.simulator.workloads.runs import RunWorkload
 from nomadpy.simulator.workloads.subnets import SubnetUsers
 from nomadpy.simulator.workloads.updates import UpdateUser
@@ -86,6 +87,7 @@ def run_seed(
     kv: bool = False,
     subnets: bool = False,
     runs: bool = False,
+    releases: bool = False,
     wire: Callable[[SimServer], None] | None = None,
 ) -> Verdict:
     """Run one seed and return its result. The same arguments always give the same result.
@@ -104,6 +106,7 @@ def run_seed(
     - kv: add KV transactions and locks (workloads/kv.py).
     - subnets: add hosts that join and leave the cluster network, and services with virtual addresses.
     - runs: add a caller that submits, cancels and retries runs (workloads/runs.py).
+    - releases: add a user who deploys, rolls back and scales a stack (workloads/releases.py).
     """
 
     async def main() -> Verdict:
@@ -123,6 +126,7 @@ def run_seed(
             kv=kv,
             subnets=subnets,
             runs=runs,
+            releases=releases,
             wire=wire,
         )
 
@@ -146,6 +150,7 @@ async def _run(
     kv: bool,
     subnets: bool,
     runs: bool,
+    releases: bool,
     wire: Callable[[SimServer], None] | None,
 ) -> Verdict:
     watches: list[Watch] = []
@@ -159,6 +164,8 @@ async def _run(
             virtual.attach(server)
         if caller is not None:
             caller.attach(server)
+        if deployer is not None:
+            deployer.attach(server)
         if wire is not None:
             wire(server)
 
@@ -177,6 +184,7 @@ async def _run(
     watches.append(watch)
     keys = KVWorkload(cluster, seed, watch.violations) if kv else None
     caller = RunWorkload(cluster, seed, watch.violations) if runs else None
+    deployer = ReleaseWorkload(cluster, seed, watch.violations) if releases else None
     agents = AgentWatch(cluster) if real_agents else None
     faults = (AgentFaults if real_agents else Faults)(cluster, SeededEntropy(f"{seed}-faults"))
     make, count = (PreemptionUser, len(JOBS)) if crowded else (TaskUser if real_agents else User, 5)
@@ -228,6 +236,8 @@ async def _run(
                 group.create_task(keys.run(stop), name="kv")
             if caller is not None:
                 group.create_task(caller.run(stop), name="runs")
+            if deployer is not None:
+                group.create_task(deployer.run(stop), name="releases")
             await asyncio.sleep(fault_s)
             stop.set()
         await faults.heal()
@@ -275,6 +285,9 @@ async def _run(
             await until(lambda: caller.unsettled(restored_at), SETTLE_S, "every run to finish")
         await until(lambda: unsettled(cluster, promises), SETTLE_S, "the cluster to settle")
         verdict.settled_s = asyncio.get_running_loop().time() - healed_s
+        if deployer is not None:
+            watch.raise_any()
+            await deployer.settle()
         await until(
             lambda: health.unsettled() or unsettled(cluster, promises),
             SETTLE_S,

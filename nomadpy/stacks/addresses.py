@@ -15,15 +15,11 @@ from nomadpy.api_client.routes.lookups import readable
 from nomadpy.models.network.addresses import is_host_local
 from nomadpy.models.network.middleware import REFUSE_ALL
 from nomadpy.models.network.overlay import FORWARDED_ATTRIBUTE, NAT_ATTRIBUTE, PUBLIC_ATTRIBUTE
+from nomadpy.models.stacks.ports import scheme_of
 from nomadpy.stacks.requests import Row
 
 if TYPE_CHECKING:
     from nomadpy.importers.jobs.stack import JobText, Stack
-
-_SCHEMES = {"443": "https", "8443": "https"} | dict.fromkeys(
-    ("22", "25", "53", "1883", "3306", "5432", "5672", "6379", "9092", "11211", "27017"), "tcp"
-)
-"""By the port that the task listens on. Any other TCP port is assumed to be HTTP."""
 
 
 def addresses_of(client: Client, stack: Stack) -> list[tuple[str, str]]:
@@ -151,7 +147,7 @@ def _service_urls(service: Row, node: str) -> Iterator[str]:
 
 def _url(host: str, port: int, task_port: str, scheme: str = "") -> str:
     host = f"[{host}]" if ":" in host else host
-    return f"{scheme or _SCHEMES.get(task_port, 'http')}://{host}:{port}"
+    return f"{scheme or scheme_of(task_port)}://{host}:{port}"
 
 
 def _published_address(client: Client, services: list[Row]) -> str:

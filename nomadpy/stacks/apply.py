@@ -28,13 +28,13 @@ from nomadpy.models.jobs.preview import is_preview
 from nomadpy.models.nodes.host_volume import HostVolumeStub, index_of
 from nomadpy.models.nodes.volume_replica import FAILOVER_COST, ReplicationPolicy
 from nomadpy.models.replies import JobRegisterResponse
+from nomadpy.models.stacks.variables import inputs_path
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.cluster import check_nodes, warn_of_short_grace
 from nomadpy.stacks.jobs import listed_jobs, stack_name
 from nomadpy.stacks.release_files import release_variables
 from nomadpy.stacks.reporting.job_warnings import combined_warnings
 from nomadpy.stacks.requests import Row, create_namespace, host_volumes, job_versions
-from nomadpy.stacks.stored_inputs import inputs_path
 
 Report = Callable[[ProgressEvent], object]
 Preview = Callable[[list[tuple[JobText, Row]]], None]
@@ -116,14 +116,21 @@ def write_stack(
     checked: CheckedStack,
     report: Report,
     before_register: Callable[[], None] | None,
+    register: Callable[[], list[tuple[JobText, Row]]] | None = None,
 ) -> Applied:
-    """Create or update a stack. before_register: runs once the volumes exist. Raises CliError."""
+    """Create or update a stack. Raises CliError.
+
+    before_register: runs once the volumes exist. register: submits the jobs, instead of registering them one by one.
+    """
     try:
         _prepare(client, checked.stack, checked.new_namespaces, report)
         if before_register is not None:
             before_register()
         remove(client, checked.pruned, report)
-        registered = [(job, _register(client, job, report)) for job in checked.stack.jobs]
+        if register is None:
+            registered = [(job, register_job(client, job, report)) for job in checked.stack.jobs]
+        else:
+            registered = register()
     except CliError as error:
         raise CliError(
             f"{error}\nOnly the steps above were completed. Run the same command again to finish."
@@ -354,11 +361,19 @@ def _create_csi_volume(client: Client, needed: NeededVolume, report: Report) -> 
         report(ProgressEvent(f'Created CSI volume "{needed.id}"', "volume", needed.id))
 
 
-def _register(client: Client, job: JobText, report: Report) -> Row:
+def registration(job: JobText) -> Row:
+    """Return a job with its source, as the API takes them."""
     generated = {"Source": job.text, "Format": "hcl2"} if job.text else None
-    body = {"Job": job.job, "Submission": job.submission or generated}
+    return {"Job": job.job, "Submission": job.submission or generated}
+
+
+def register_job(client: Client, job: JobText, report: Report) -> Row:
+    """Register one job, and return the response. Raises CliError."""
     response = client.put(
-        "/v1/jobs", body, {"namespace": job.namespace}, doing=f'registering job "{job.id}"'
+        "/v1/jobs",
+        registration(job),
+        {"namespace": job.namespace},
+        doing=f'registering job "{job.id}"',
     )
     report(ProgressEvent(f'Registered job "{job.id}"', "job", job.id))
     return dict(response)

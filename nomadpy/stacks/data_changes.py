@@ -22,15 +22,11 @@ from nomadpy.importers.stack_storage import Backing, StackStorage, base_name
 from nomadpy.jobspec.data_mounts import data_mounts, detached_mounts
 from nomadpy.models.access.variable import Variable
 from nomadpy.models.allocations.allocation import AllocationListStub
-from nomadpy.models.allocations.written_file import (
-    WrittenFile,
-    decode_saved,
-    saved_path,
-    saved_prefix,
-)
+from nomadpy.models.allocations.written_file import WrittenFile, decode_saved, saved_path
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.stack_meta import UNSAVED_DATA_EVENT
 from nomadpy.models.replies import JobPlanResponse
+from nomadpy.models.stacks.variables import saved_prefix
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.deployed import StackState, mounts_of

@@ -13,8 +13,9 @@ from nomadpy.api_client.views import view, views
 from nomadpy.importers.stack_storage import INCOMPLETE, Backing, Deployed, base_name
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.nodes.host_volume import HostVolumeStub
+from nomadpy.models.stacks.variables import record_path
 from nomadpy.stacks.jobs import job_tasks, stack_jobs
-from nomadpy.stacks.record import Record, load_record, record_path
+from nomadpy.stacks.record import Record, load_record
 from nomadpy.stacks.requests import Row, host_volumes
 
 

@@ -2,35 +2,21 @@
 
 from __future__ import annotations
 
-import hashlib
-import json
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Mapping, Sequence
 
-from msgspec.structs import replace
-
-from nomadpy.api_client.views import view, views
-from nomadpy.models.image_pins import PIN_KEY, ImagePin, decode_pin, pin_of
+from nomadpy.api_client.views import view
+from nomadpy.models.image_pins import ImagePin
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.jobs.task import Task
-from nomadpy.stacks.record import (
+from nomadpy.models.stacks.history import (
     DEPLOYED,
-    FAILED,
-    ROLLED_BACK,
     SUBMITTED,
-    Intent,
-    JobRelease,
-    Record,
     Release,
-    drop_oldest_release,
+    digest,
+    same_jobs,
 )
-from nomadpy.stacks.requests import Row, tasks_of
-
-MAX_RELEASES = 10
-_NOT_SPECIFICATION = frozenset(
-    "Stop Status StatusDescription Stable Version VersionTag SubmitTime CreateIndex ModifyIndex "
-    "JobModifyIndex NomadTokenID".split()
-)
+from nomadpy.models.stacks.release import StackRelease
+from nomadpy.stacks.record import Intent
+from nomadpy.stacks.requests import Row
 
 
 class History:
@@ -42,7 +28,10 @@ class History:
         versions: dict[str, list[Row]],
         unfinished: Intent | None = None,
         pins: Mapping[str, ImagePin] | None = None,
+        attempts: Sequence[StackRelease] = (),
     ) -> None:
+        """attempts: the releases that the servers carried out, newest first."""
+        self._attempts = attempts
         self._pins = pins or {}
         self.unfinished = unfinished or Intent()
         self.releases = releases
@@ -55,6 +44,13 @@ class History:
     def latest(self, job_id: str) -> Job:
         """Return a job's latest version."""
         return self._specs[job_id][0][0]
+
+    def attempt_of(self, release: Release) -> StackRelease | None:
+        """Return the servers' latest attempt at a release. Numbers start over after `down`."""
+        for attempt in self._attempts:
+            if attempt.number == release.number and attempt.history_time == release.time_ns:
+                return attempt
+        return None
 
     def images_of(self, release: Release) -> dict[str, ImagePin]:
         """Return a release's pinned images, by task."""
@@ -100,8 +96,8 @@ class History:
         )
 
     def status(self, release: Release) -> str:
-        """Return a release's status. One that nobody followed is deployed once its services are stable."""
-        if release.status != SUBMITTED:
+        """Return a release's status. One that neither the servers nor a command followed is deployed once its services are stable."""
+        if release.status != SUBMITTED or self.attempt_of(release):
             return release.status
         # A rollback repeats a specification, and an earlier success proves nothing about this attempt.
         is_stable = all(
@@ -126,84 +122,3 @@ class History:
         if good and good[-1] is self.releases[-1] and self.is_current(good[-1]):
             good = [release for release in good if not same_jobs(release.jobs, good[-1].jobs)]
         return good[-1] if good else None
-
-
-def digest(job: Row) -> str:
-    """Identify a stored job's specification, apart from its counts and its deployments for changed variables."""
-    specification = {key: value for key, value in job.items() if key not in _NOT_SPECIFICATION}
-    specification["TaskGroups"] = [
-        {key: value for key, value in group.items() if key != "InputsVersion"}
-        | {"Count": 0, "Scaling": _scaling_limits(group.get("Scaling") or {})}
-        | ({"Tasks": list(map(_with_plain_pin, group["Tasks"]))} if group.get("Tasks") else {})
-        for group in job.get("TaskGroups") or ()
-    ]
-    return hashlib.sha256(json.dumps(specification, sort_keys=True).encode()).hexdigest()[:12]
-
-
-def same_jobs(first: dict[str, JobRelease], second: dict[str, JobRelease]) -> bool:
-    """Whether two releases have the same jobs with the same specifications."""
-    return first.keys() == second.keys() and not _changed(first, second)
-
-
-def add_release(record: Record, jobs: list[Row], now_ns: int, description: str = "") -> None:
-    """Append a release unless it equals the last one. The last good release is never dropped."""
-    entries = {job["ID"]: JobRelease(job["JobModifyIndex"], digest(job)) for job in jobs}
-    last = record.releases[-1] if record.releases else Release(0, 0, "", "", {})
-    images = _record_pins(record, jobs)
-    if same_jobs(last.jobs, entries):
-        last.images = images
-        return
-    parts = {
-        "added": sorted(entries.keys() - last.jobs.keys()),
-        "changed": _changed(last.jobs, entries),
-        "removed": sorted(last.jobs.keys() - entries.keys()),
-    }
-    summary = "; ".join(
-        f"{verb} {', '.join(ids) if len(ids) <= 4 else f'{len(ids)} jobs'}"
-        for verb, ids in parts.items()
-        if ids
-    )
-    record.releases.append(
-        Release(last.number + 1, now_ns, SUBMITTED, description or summary, entries, images)
-    )
-    if len(record.releases) > MAX_RELEASES:
-        drop_oldest_release(record)
-
-
-def abandon_after(record: Record, number: int) -> None:
-    """Mark the releases that a rollback to this one leaves behind."""
-    for target in (release for release in record.releases if release.number == number):
-        for release in record.releases:
-            is_later = release.number > number and not same_jobs(release.jobs, target.jobs)
-            if is_later and release.status != FAILED:
-                release.status = ROLLED_BACK
-
-
-def _record_pins(record: Record, jobs: list[Row]) -> dict[str, str]:
-    """Return the key of each task's pin. Whether the cluster keeps copies follows the newest release."""
-    tasks = views(Task, (task for job in jobs for _, task in tasks_of(job)))
-    pins = {task.name: pin for task in tasks if (pin := pin_of(task))}
-    record.pins |= {
-        pin.key: ImagePin(tag=pin.tag, digest=pin.digest, created=pin.created)
-        for pin in pins.values()
-    }
-    if pins:
-        no_copy = all(pin.no_copy for pin in pins.values())
-        record.pins = {key: replace(pin, no_copy=no_copy) for key, pin in record.pins.items()}
-    return {task: pin.key for task, pin in pins.items()}
-
-
-def _with_plain_pin(task: Row) -> Row:
-    """Only a pin's digest belongs to a release. Pinning the image that a release already runs does not start another."""
-    meta = dict(task.get("Meta") or {})
-    if (pin := decode_pin(meta.pop(PIN_KEY, ""))) is None:
-        return task
-    return task | {"Meta": (meta or None) if pin.adopted else meta | {PIN_KEY: pin.digest}}
-
-
-def _changed(old: dict[str, JobRelease], new: dict[str, JobRelease]) -> list[str]:
-    return sorted(job_id for job_id in old.keys() & new if old[job_id].digest != new[job_id].digest)
-
-
-def _scaling_limits(scaling: Row) -> list[Any]:
-    return [scaling.get(key) for key in ("Min", "Max", "Enabled", "Policy")]

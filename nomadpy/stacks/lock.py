@@ -3,16 +3,11 @@
 from __future__ import annotations
 
 from nomadpy.api_client.monitoring.command_lock import BusyError, CommandLock
-from nomadpy.stacks.record import record_path
+from nomadpy.models.stacks.variables import lock_path
 
 
 class StackBusyError(BusyError):
     """Other work on the stack did not finish in time."""
-
-
-def lock_path(stack: str) -> str:
-    """Return the path of the lock's variable."""
-    return f"{record_path(stack)}/lock"
 
 
 class DeployLock(CommandLock):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import re
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -25,8 +26,10 @@ from nomadpy.models.image_pins import PIN_KEY
 from nomadpy.models.images import PREFIX
 from nomadpy.models.jobs.diff import JobDiff
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.stack_meta import is_converted
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeStub
 from nomadpy.models.replies import JobPlanResponse
+from nomadpy.models.stacks.release import ReleaseOrigin
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import each_line
 from nomadpy.stacks.apply import CheckedStack, check_stack
@@ -44,6 +47,8 @@ from nomadpy.stacks.deployed import StackState, mounts_of, volume_sources
 from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.record import warn_of_unfinished_restore
 from nomadpy.stacks.release_files import FileChange, changed_files
+from nomadpy.stacks.releases.update_groups import update_groups
+from nomadpy.stacks.reporting.diff_summary import summarize
 from nomadpy.stacks.reporting.images import image_notes
 from nomadpy.stacks.reporting.schedules import schedule_notes
 from nomadpy.stacks.reporting.shared_volumes import overlap_notes
@@ -78,6 +83,7 @@ class Scope(NamedTuple):
     scaled: dict[str, int] | None = None
     """The new value of `Record.scaled`."""
     saved: SavedProject | None = None
+    origin: ReleaseOrigin = ReleaseOrigin()
 
     def removed(self, state: StackState, stack: Stack) -> list[str]:
         """Return the IDs of the jobs to remove."""
@@ -130,21 +136,48 @@ class StackPlan:
         """The data that is detached or deleted."""
         return [loss for change in self.changes for loss in change.losses]
 
+    @functools.cached_property
+    def update_groups(self) -> list[list[str]]:
+        """The IDs of the jobs that update one at a time, including those that this plan leaves alone."""
+        jobs = {job.id: view(Job, job.job) for job in self.checked.stack.jobs}
+        omitted = {*jobs, *self.scope.removed(self.state, self.checked.stack)}
+        return update_groups(
+            [*jobs.values(), *(job for job in self.state.specs if job.id not in omitted)]
+        )
+
+    @property
+    def ordered_updates(self) -> list[list[str]]:
+        """For each update group in which several jobs change, those jobs in order."""
+        updated = {change.job for change in self.changes if change.action == "update"}
+        groups = ([job_id for job_id in group if job_id in updated] for group in self.update_groups)
+        return [group for group in groups if len(group) > 1]
+
+    def describe_order(self) -> list[str]:
+        """Return a line for each of `ordered_updates`."""
+        prefix = f"{self.state.name}-"
+        return [
+            f"Updates one at a time: {', '.join(job_id.removeprefix(prefix) for job_id in group)}"
+            for group in self.ordered_updates
+        ]
+
     def exited_jobs(self) -> list[JobText]:
         """Return the unchanged jobs that have exited, which `up` runs again."""
         exited = {change.job for change in self.changes if change.action == "run again"}
         return [job for job in self.checked.stack.jobs if job.id in exited]
 
     def describe(self, *, verbose: bool = False) -> str:
-        """Format every job's changes."""
+        """Format every job's changes. Those of a Compose service are in Compose's terms, unless `verbose`."""
+        converted = {job.id for job in self.checked.stack.jobs if is_converted(job.job.get("Meta"))}
         lines = [f'Plan for stack "{self.checked.stack.name}":']
         for change in self.changes:
             details = [*change.notes, *map(str, change.losses)]
-            if change.diff is not None:
+            if change.diff is not None and (verbose or change.job not in converted):
                 details += diff_lines(msgspec.to_builtins(change.diff), whole=verbose)
+            elif change.diff is not None:
+                details = [*summarize(change.diff, is_compose=True), *details]
             lines.append(f"  {change.job}: {change.action}")
             lines += [f"    {line}" for line in details if line.strip()]
-        return each_line(lines)
+        return each_line([*lines, *self.describe_order()])
 
     def verify(self, settings: Settings, *, allow_data_loss: bool) -> None:
         """Raise CliError if the plan must not be applied. settings: for the commands that the error suggests."""

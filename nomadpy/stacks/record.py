@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import shlex
 from collections.abc import Callable
 
@@ -11,34 +10,17 @@ import msgspec
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.variables import read_items, update_items
-from nomadpy.importers.jobs.stack import MAX_VARIABLE_BYTES
 from nomadpy.importers.service_inputs import MountDefinition, ProjectIdentity
 from nomadpy.importers.stack_storage import Backing
 from nomadpy.jobspec.data_mounts import DataMount
 from nomadpy.models.image_pins import ImagePin
-from nomadpy.models.jobs.stack_meta import KEPT_IMAGES_ITEM, RECORD_PREFIX
 from nomadpy.models.nodes.volume_backup import BackupPolicy
-
-SUBMITTED, DEPLOYED, FAILED, ROLLED_BACK = "submitted", "deployed", "failed", "rolled back"
-_ITEM = "record"
-
-
-class JobRelease(msgspec.Struct, frozen=True, array_like=True):
-    """A job in a release. `digest` also identifies the versions that scaling or a rollback derives from it."""
-
-    job_modify_index: int
-    digest: str
-
-
-class Release(msgspec.Struct, omit_defaults=True):
-    """The jobs of a stack after one deployment. images: each pinned task's key in `Record.pins`."""
-
-    number: int
-    time_ns: int
-    status: str
-    description: str
-    jobs: dict[str, JobRelease]
-    images: dict[str, str] = {}
+from nomadpy.models.stacks.history import Release, record_items, unknown_fields
+from nomadpy.models.stacks.variables import (
+    RECORD_ITEM,
+    record_path,
+    restore_path,
+)
 
 
 class Intent(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -97,11 +79,6 @@ class Record(msgspec.Struct, omit_defaults=True):
     """The schedules of erased volumes, whose earlier backups `up -restore` can still use."""
 
 
-def record_path(stack: str) -> str:
-    """Return the variable's path. Tokens that deploy secrets already have access below nomad/jobs."""
-    return RECORD_PREFIX + stack
-
-
 def load_record(client: Client, namespace: str, stack: str) -> Record | None:
     """Return the record, or None if the stack has none. Raises CliError."""
     items = read_items(client, record_path(stack), namespace)
@@ -118,53 +95,14 @@ def update_record(
         change(record := _decode(path, items))
         if record == _decode(path, items):
             return items
-        return {} if record == Record() else _items(record)
+        return {} if record == Record() else record_items(record, unknown_fields(items, Record))
 
     return _decode(path, update_items(client, path, change_items, namespace))
 
 
-def drop_oldest_release(record: Record) -> None:
-    """Keep the last good release, which a rollback needs, unless the newest would have to go instead."""
-    good = [release for release in record.releases if release.status == DEPLOYED]
-    del record.releases[1 if len(record.releases) > 2 and good == record.releases[:1] else 0]
-
-
-def kept_images(record: Record) -> list[str]:
-    """Return the references of the images that a rollback or a returning service may need.
-
-    Those are the images of the last two good releases, and of up to two later ones whose result nobody has recorded.
-    """
-    chosen: dict[str, list[dict[str, str]]] = {DEPLOYED: [], SUBMITTED: []}
-    pins = list(record.kept_pins.values())
-    for release in reversed(record.releases):
-        # A rollback repeats an earlier release, and the two count as one.
-        jobs, peers = (
-            {name: job.digest for name, job in release.jobs.items()},
-            chosen.get(release.status),
-        )
-        if peers is not None and jobs not in peers and max(len(peers), len(chosen[DEPLOYED])) < 2:
-            peers.append(jobs)
-            pins += [record.pins[key] for key in release.images.values() if key in record.pins]
-    return sorted({pin.reference for pin in pins if not pin.no_copy})
-
-
-def _items(record: Record) -> dict[str, str]:
-    """Drop the oldest releases if a large stack's record would not fit."""
-    while True:
-        used = {key for release in record.releases for key in release.images.values()}
-        record.pins = {key: pin for key, pin in record.pins.items() if key in used}
-        items = {_ITEM: msgspec.json.encode(record, order="deterministic").decode()}
-        if references := kept_images(record):
-            items[KEPT_IMAGES_ITEM] = " ".join(references)
-        size = sum(len(f"{name}{value}".encode()) for name, value in items.items())
-        if size <= MAX_VARIABLE_BYTES or not record.releases:
-            return items
-        drop_oldest_release(record)
-
-
 def _decode(path: str, items: dict[str, str]) -> Record:
     try:
-        return msgspec.json.decode(items.get(_ITEM, ""), type=Record) if items else Record()
+        return msgspec.json.decode(items.get(RECORD_ITEM, ""), type=Record) if items else Record()
     except msgspec.DecodeError as error:
         raise CliError(
             f'The variable "{path}" is not a valid stack record: {error}. Delete it with '
@@ -172,14 +110,9 @@ def _decode(path: str, items: dict[str, str]) -> Record:
         ) from error
 
 
-def restore_key(name: str) -> str:
-    """Return the name of the variable that tracks an application's restore. A job's ID may not be a valid path."""
-    return f"~restore-{hashlib.sha256(name.encode()).hexdigest()[:16]}"
-
-
 def warn_of_unfinished_restore(client: Client, namespace: str, name: str) -> None:
     """Warn before a deployment starts services on volumes of which only some were restored."""
-    if read_items(client, f"nomad/jobs/{restore_key(name)}", namespace, optional=True):
+    if read_items(client, restore_path(name), namespace, optional=True):
         client.warn(
             f'Warning: a restore of "{name}" did not finish, so its data may be from different times. '
             "To finish it, run `nomadpy backup restore` again."

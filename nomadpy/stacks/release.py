@@ -1,56 +1,52 @@
-"""Deploy a stack as one release: apply its plan, and record it and its result."""
+"""Apply a stack's plan: prepare its storage, submit its release, and record what it was made from."""
 
 from __future__ import annotations
 
 import copy
+import functools
 from collections.abc import Callable, Sequence
-from functools import partial
 
 import msgspec
 
-from nomadpy.api_client.client import Client, Read, escaped
+from nomadpy.api_client.client import Client, Read
 from nomadpy.api_client.errors import CliError, if_interrupted
-from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.routes.jobs import deregister
-from nomadpy.api_client.routes.lookups import find
+from nomadpy.api_client.routes.releases import watch_release
 from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view, views
+from nomadpy.importers.jobs.stack import JobText
 from nomadpy.importers.service_inputs import ServiceInputs
 from nomadpy.importers.stack_storage import base_name
 from nomadpy.models.image_pins import pins_of
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.scheduling.deployment import Deployment
-from nomadpy.models.statuses import AUTO_REVERTED, NOT_PLACED
+from nomadpy.models.stacks.history import (
+    DEPLOYED,
+    SUPERSEDED,
+    abandon_after,
+    add_release,
+    digest,
+    same_jobs,
+)
+from nomadpy.models.stacks.release import StackRelease
+from nomadpy.models.stacks.variables import inputs_path, projects_path, record_path
 from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.apply import Applied, write_stack
 from nomadpy.stacks.data_changes import delete_moved_files, detached, remember_mounts
 from nomadpy.stacks.deployed import attached_volumes, volume_sources
-from nomadpy.stacks.history import History, abandon_after, add_release, digest, same_jobs
-from nomadpy.stacks.jobs import stack_jobs, task_names
+from nomadpy.stacks.history import History
+from nomadpy.stacks.jobs import task_names
 from nomadpy.stacks.operations.deletions import warn_of_empty_volumes
 from nomadpy.stacks.plan import StackPlan
 from nomadpy.stacks.prefetch import prefetch_images
-from nomadpy.stacks.record import (
-    DEPLOYED,
-    FAILED,
-    SUBMITTED,
-    Intent,
-    Record,
-    record_path,
-    update_record,
-)
+from nomadpy.stacks.record import Intent, Record, update_record
 from nomadpy.stacks.release_files import delete_unused_variables
-from nomadpy.stacks.reporting.declared_ports import closed_ports, open_ports
-from nomadpy.stacks.requests import Row, job_versions
+from nomadpy.stacks.releases import submission
+from nomadpy.stacks.releases.without_leader import DirectRelease
+from nomadpy.stacks.requests import Row
 from nomadpy.stacks.seeding import Seeding
 from nomadpy.stacks.stopping import await_migrations, stop_in_order
-from nomadpy.stacks.stored_inputs import (
-    JobInputs,
-    inputs_path,
-    projects_path,
-    save_inputs,
-    save_project,
-)
+from nomadpy.stacks.stored_inputs import JobInputs, save_inputs, save_project
 
 _MAX_FINDINGS = 200
 
@@ -67,9 +63,14 @@ class Deployer:
         self._is_overtaken = False
         # An unchanged deployment has just read the record, under the lock.
         self._record_is_current = bool(plan.scope.lock) and not plan.changed
-        self._open_ports: dict[str, set[str]] = {}
+        self.release: StackRelease | None = None
+        """The servers' release, as of `submit` or `finish`. It stays None if they cannot take it."""
         self.number = 0
         """0 until the release is recorded."""
+
+    @functools.cached_property
+    def _direct(self) -> DirectRelease:
+        return DirectRelease(self._client, self.plan)
 
     @if_interrupted(
         "Some services may already be updating, or stopped so that their data can move. Run the command again to finish."
@@ -80,11 +81,9 @@ class Deployer:
         if self._stack.volumes and not self._state.jobs:
             warn_of_empty_volumes(self._client, self._state)
         prefetch_images(self._client, self.plan)
-        self._open_ports = {
-            change.job: open_ports(self._client, self._state.namespace, change.job)
-            for change in self.plan.changes
-            if change.action == "update"
-        }
+        seeds = self._stack.storage and self._stack.storage.seeds
+        if self._state.jobs and (self._removed or seeds):
+            submission.admit(self._client, self.plan)
         if lock := self.plan.scope.lock:
             changed = {change.job for change in self.plan.changes if change.action != "unchanged"}
             await_migrations(self._client, lock, self._state.specs, changed)
@@ -113,34 +112,32 @@ class Deployer:
             self._stop_previous_writers()
 
         applied = write_stack(
-            self._client, self.plan.checked, self._client.listener, before_register
+            self._client, self.plan.checked, self._client.listener, before_register, self._register
         )
         self._record_release(applied, f"rollback to {rollback_to}" if rollback_to else "")
         return applied
 
     def finish(self, status: int, *, is_detached: bool = False) -> int:
-        """Record the rollout's result. Returns `status`, or 1 if another deployment has overtaken this one or a port has closed."""
-        if not (status or is_detached) and self._has_closed_a_port():
-            status = 1
-        replaced = [] if is_detached else self._replaced_jobs()
-        if status:
-            replaced = [job for job in replaced if not self._was_reverted(job)]
-        if replaced:
-            names = ", ".join(job.id for job in replaced)
-            self._client.warn(f"Another command changed {names} during this deployment.")
-            status, self._is_overtaken = 1, True
-        # The scheduler keeps trying, and services show by becoming stable that it has succeeded.
-        is_waiting = status == NOT_PLACED and all(
-            (view(Job, job.job).type or "service") == "service" for job in self._stack.jobs
-        )
+        """Complete the record. Returns `status`, or 1 if the release has failed for a reason that the caller did not see."""
+        result = ""
+        if self.release is None:
+            status, result = self._direct.judge(status, is_detached=is_detached)
+            self._is_overtaken = self._direct.is_overtaken
+        elif not is_detached:
+            self.release = next(
+                watch_release(self._client, self.release.namespace, self.release.id)
+            )
+            self._is_overtaken = self.release.status == SUPERSEDED
+            if self.release.failure and not status:
+                self._client.warn(one_line(f"The release failed. {self.release.failure.reason}."))
+                status = 1
 
         def record_result(record: Record) -> None:
             record.unfinished = None
             for release in record.releases:
                 # A release that once worked stays a rollback target.
-                if release.number == self.number and release.status != DEPLOYED:
-                    followed = FAILED if status else DEPLOYED
-                    release.status = SUBMITTED if is_detached or is_waiting else followed
+                if result and release.number == self.number and release.status != DEPLOYED:
+                    release.status = result
             if not status:
                 self._record_definitions(record)
 
@@ -163,43 +160,11 @@ class Deployer:
                 "Check that its node is reachable."
             )
 
-    def _has_closed_a_port(self) -> bool:
-        for job, before in self._open_ports.items():
-            closed = closed_ports(self._client, self._state.namespace, job) if before else []
-            if ports := ", ".join(port for port in closed if port in before):
-                self._client.warn(
-                    f'Job "{job}" no longer accepts connections on {ports}. Check that it listens on 0.0.0.0, '
-                    "or remove the port from the file."
-                )
-                return True
-        return False
-
-    def _replaced_jobs(self) -> list[Job]:
-        """Return the jobs whose specification is no longer the one that this command registered."""
-        reader, replaced = RetryingReader(self._client, self._client.warn), []
-        listed = reader.retry(self._listed_indexes) if len(self._registered) > 1 else {}
-        for document in self._registered:
-            job = view(Job, document)
-            if listed.get(job.id) == job.job_modify_index:
-                continue
-            read = partial(job_versions, self._client, job.namespace, job.id)
-            versions = reader.retry(read)
-            # An upgrade can add fields to stored jobs, so compare versions from the same response.
-            submitted = next((row for row in versions if row["Version"] == job.version), document)
-            if versions and digest(versions[0]) != digest(submitted):
-                replaced.append(job)
-        return replaced
-
-    def _listed_indexes(self) -> dict[str, int]:
-        stubs = stack_jobs(self._client, self._state.name, self._state.namespace)
-        return {stub.id: stub.job_modify_index for stub in stubs}
-
-    def _was_reverted(self, job: Job) -> bool:
-        path = f"/v1/job/{escaped(job.id)}/deployments"
-        return any(
-            row.job_version >= job.version and AUTO_REVERTED in row.status_description
-            for row in views(Deployment, find(self._client, path, job.namespace))
-        )
+    def _register(self) -> list[tuple[JobText, Row]]:
+        if submitted := submission.submit(self._client, self.plan):
+            self.release, registered = submitted
+            return registered
+        return self._direct.register()
 
     def save(self, change: Callable[[Record], object]) -> Record:
         """Update the record. A failure is a warning, because the deployment itself can continue."""
@@ -249,17 +214,21 @@ class Deployer:
             )
             return
         jobs = {job_id: job for job_id, job in state.jobs.items() if job_id not in self._removed}
-        for job, response in applied.registered:
-            if jobs.get(job.id, {}).get("JobModifyIndex") == response["JobModifyIndex"]:
-                continue
-            # The job may already have been reverted.
-            for version in reversed(job_versions(self._client, job.namespace, job.id)):
-                if version["JobModifyIndex"] <= response["JobModifyIndex"]:
-                    jobs[job.id] = version
-        self._registered = [jobs[job.id] for job, _ in applied.registered if job.id in jobs]
+        if self.release is None:
+            self._registered = self._direct.stored_jobs(applied)
+            digests = {job["ID"]: digest(job) for job in self._registered}
+        else:
+            # Some of the jobs may still be waiting for their turn.
+            self._registered = [
+                job.job | {"Namespace": job.namespace, "JobModifyIndex": response["JobModifyIndex"]}
+                for job, response in applied.registered
+            ]
+            digests = {step.job_id: step.digest for step in self.release.services}
+        jobs |= {job["ID"]: job for job in self._registered}
 
         def change(record: Record) -> None:
-            add_release(record, list(jobs.values()), SystemClock.now_ns(), description)
+            if self.release is None:
+                add_release(record, list(jobs.values()), SystemClock.now_ns(), description)
             remember_generations(record, [job.job for job in self._stack.jobs])
             remember_pins(
                 record,
@@ -280,7 +249,10 @@ class Deployer:
                 record.findings = sorted(self._stack.storage.findings)[:_MAX_FINDINGS]
 
         releases = self.save(change).releases
-        self.number = releases[-1].number if releases else 0
+        if self.release:
+            self.number = self.release.number
+        elif releases:
+            self.number = releases[-1].number
         scope = {"namespace": state.namespace}
         reads = [
             Read(f"/v1/var/{inputs_path(job['ID'])}", scope)
@@ -294,9 +266,9 @@ class Deployer:
             with self._client.read_ahead(reads):
                 for stored in self._registered if self._can_record else ():
                     if inputs := self._inputs_of(stored):
-                        save_inputs(self._client, stored, inputs)
+                        save_inputs(self._client, stored, inputs, digests[stored["ID"]])
                 if releases and (saved := self.plan.scope.saved):
-                    saved.job_digests = set(map(digest, self._registered))
+                    saved.job_digests = set(digests.values())
                     save_project(self._client, state, saved, releases)
                 for stored in jobs.values():
                     delete_unused_variables(self._client, stored, SystemClock.now_ns())
@@ -338,6 +310,8 @@ class Deployer:
             hint = format_command(settings, "stack ps", [state.name], namespace=state.namespace)
             return f"The return to release {target.number} has not finished. To check on it, run: {hint}"
         hint = format_command(settings, "stack rollback", [state.name], namespace=state.namespace)
+        if self.release and self.release.reverts:
+            return f"To return the other services to release {target.number} too, run: {hint}"
         return f"The failed changes are still in place.\nTo return every service to release {target.number}, run: {hint}"
 
 

@@ -14,7 +14,8 @@ from nomadpy.runtime.printable import one_line
 from nomadpy.runtime.units import SECOND
 from nomadpy.stacks.jobs import job_tasks
 from nomadpy.stacks.lock import DeployLock
-from nomadpy.stacks.rollout import STOP_TIMEOUT_S, watch_job
+from nomadpy.stacks.releases.monitoring import watch_job
+from nomadpy.stacks.rollout import STOP_TIMEOUT_S
 from nomadpy.stacks.selection import dependencies, waits_of
 
 _QUIET_NS = 5 * SECOND

@@ -16,9 +16,9 @@ from nomadpy.importers.jobs.stack import MAX_VARIABLE_BYTES
 from nomadpy.importers.saved_project import SavedProject
 from nomadpy.importers.service_inputs import NOT_STORED, ServiceInputs
 from nomadpy.models.jobs.preview import is_preview
+from nomadpy.models.stacks.history import MAX_RELEASES, Release, digest
+from nomadpy.models.stacks.variables import inputs_path, projects_path, variables_path
 from nomadpy.stacks.deployed import StackState, read_stack
-from nomadpy.stacks.history import MAX_RELEASES, digest
-from nomadpy.stacks.record import Release
 from nomadpy.stacks.requests import Row, job_versions
 
 _ITEM = "inputs"
@@ -33,11 +33,6 @@ class _Version(msgspec.Struct):
     job_modify_index: int
     digest: str
     tasks: JobInputs
-
-
-def variables_path(stack: str, *, previews: bool = False) -> str:
-    """Return where a stack's variables are. Previews have their own, so that a branch gets no production secrets."""
-    return f"nomad/jobs/~env-{stack}{'/previews' if previews else ''}"
 
 
 def read_variables(client: Client, namespace: str, path: str) -> dict[str, str]:
@@ -95,11 +90,6 @@ def variable_states(client: Client, state: StackState) -> dict[str, str]:
     return {name: state_of(name, running[name]) for name in sorted(running)}
 
 
-def projects_path(stack: str) -> str:
-    """Return where a stack's saved projects are. They contain secrets, as its variables do."""
-    return f"{variables_path(stack)}/~files"
-
-
 def read_projects(client: Client, state: StackState) -> list[SavedProject]:
     """Return the projects that a stack's releases were deployed from, oldest first. Raises CliError."""
     if not (items := read_items(client, path := projects_path(state.name), state.namespace)):
@@ -141,11 +131,6 @@ def _packed(projects: list[SavedProject]) -> str:
     return text if len(text) + len(_ITEM) <= MAX_VARIABLE_BYTES else ""
 
 
-def inputs_path(job_id: str) -> str:
-    """Return a path next to the job's other secrets, so that the same policies cover it."""
-    return f"nomad/jobs/{job_id}/~inputs"
-
-
 def read_inputs(client: Client, job: Row) -> JobInputs | None:
     """Return what a stored job was deployed with, or None if that is unknown. Raises CliError."""
     if not (stored := _versions(client, job)):
@@ -160,9 +145,13 @@ def read_inputs(client: Client, job: Row) -> JobInputs | None:
     return _without_values(stored[-1].tasks)
 
 
-def save_inputs(client: Client, job: Row, tasks: JobInputs) -> None:
-    """Record what a stored job was deployed with, unless it has never had any inputs. Raises CliError."""
-    stored, new = _versions(client, job), _Version(job["JobModifyIndex"], digest(job), tasks)
+def save_inputs(client: Client, job: Row, tasks: JobInputs, job_digest: str = "") -> None:
+    """Record what a job was deployed with, unless it has never had any inputs. Raises CliError.
+
+    job_digest: required unless `job` is the stored document.
+    """
+    stored = _versions(client, job)
+    new = _Version(job["JobModifyIndex"], job_digest or digest(job), tasks)
     if stored[-1:] == [new] or not (
         stored or any(inputs != ServiceInputs() for inputs in tasks.values())
     ):

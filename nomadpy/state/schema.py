@@ -86,6 +86,7 @@ from nomadpy.models.quotas.quota import QuotaSpec
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.precedence import waiting_place
+from nomadpy.models.stacks.release import StoredRelease
 from nomadpy.models.statuses import (
     CLIENT_TERMINAL,
     DEPLOYMENT_TERMINAL,
@@ -756,6 +757,16 @@ WEB_CERTIFICATES: TableSpec[CertificateKey, StoredCertificate] = TableSpec(
 )
 IMAGES: TableSpec[ImageKey, Image] = TableSpec(
     "images", key_type=ImageKey, row_type=Image, indexes={"namespace": attrgetter("namespace")}
+)
+RELEASES: TableSpec[str, StoredRelease] = TableSpec(
+    "releases",
+    key_type=str,
+    row_type=StoredRelease,
+    indexes={
+        "stack": lambda row: (row.release.namespace, row.release.stack),
+        "active": lambda row: row.release.phase != "done" or None,
+    },
+    first_index=1,
 )
 RUN_BLOBS: TableSpec[tuple[str, str], RunBlob] = TableSpec(
     "run_blobs",

@@ -73,6 +73,7 @@ def _stack_rollback(client: Client, request: OperationRequest) -> Row:
     from nomadpy.stacks.lock import DeployLock
     from nomadpy.stacks.operations.rollback import plan_rollback
     from nomadpy.stacks.release import Deployer
+    from nomadpy.stacks.reporting.plan_summary import describe_services
 
     # The release is required, so repeating the request cannot go further back.
     if not (release := request.query.get("release", "")).isdecimal() or len(release) > 18:
@@ -84,7 +85,7 @@ def _stack_rollback(client: Client, request: OperationRequest) -> Row:
         )
         if plan is None:
             return {}
-        client.report(plan.describe())
+        client.report(describe_services(plan))
         # Consent covers the losses that the user saw, and no others.
         consent = hashlib.sha256(repr(plan.losses).encode()).hexdigest()[:16] if plan.losses else ""
         if is_dry_run:
@@ -92,7 +93,7 @@ def _stack_rollback(client: Client, request: OperationRequest) -> Row:
             for loss in plan.losses:
                 client.warn(f"{loss.job}: the rollback {loss}.")
             client.report("This was a dry run, so no changes were made.")
-            return {"Consent": consent}
+            return {"Consent": consent, "Diff": plan.describe(verbose=True)}
         deployer = Deployer(client, plan)
         deployer.submit(allow_data_loss=bool(consent) and request.query.get("consent") == consent)
         deployer.finish(0, is_detached=True)

@@ -11,6 +11,7 @@ import msgspec
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.importers.model import slug
+from nomadpy.models.stacks.variables import variables_path
 from nomadpy.stacks.deployed import read_stack
 from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.operations.redeploy import plan_pasted, plan_redeploy, running_compose_file
@@ -19,7 +20,7 @@ from nomadpy.stacks.plan import StackPlan
 from nomadpy.stacks.release import Deployer
 from nomadpy.stacks.reporting.plan_summary import describe_services
 from nomadpy.stacks.requests import Row
-from nomadpy.stacks.stored_inputs import change_variables, variable_states, variables_path
+from nomadpy.stacks.stored_inputs import change_variables, variable_states
 from nomadpy.workers.web_operations import OperationRequest
 
 

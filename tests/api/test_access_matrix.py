@@ -22,9 +22,10 @@ from nomadpy.api.routing import Router
 from nomadpy.config.load import load_text
 from nomadpy.daemon.process import Node
 from nomadpy.models.jobs.stack_meta import STACK_KEY
+from nomadpy.models.stacks.history import add_release
+from nomadpy.models.stacks.variables import record_path
 from nomadpy.rpc.acl_guard import LOOK_AGAIN_S
-from nomadpy.stacks.history import add_release
-from nomadpy.stacks.record import Record, _items, record_path
+from nomadpy.stacks.record import Record, _items
 from nomadpy.ui_worker.operations import OPERATIONS
 from tests.support.api.access_table import (
     ANY,

@@ -10,11 +10,11 @@ from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.cluster import status as cluster_status
 from nomadpy.cli.progress.restore_report import check_complete, print_parts
+from nomadpy.models.stacks.history import DEPLOYED, FAILED, JobRelease, Release, digest
 from nomadpy.postgres import control, operations
 from nomadpy.restore import application, jobs
 from nomadpy.restore.journal import Part
-from nomadpy.stacks.history import History, digest
-from nomadpy.stacks.record import DEPLOYED, FAILED, JobRelease, Release
+from nomadpy.stacks.history import History
 from nomadpy.stacks.release import Deployer
 from tests.cli.commands.cluster.test_restore import snapshot_without_a_ca
 from tests.support.cli.faking import fake_agent, run, sequence

@@ -118,7 +118,7 @@ def test_a_release_that_closes_a_working_port_fails(default):
         deploy("80")
         printed = deploy("127.0.0.1:80", fails=True)
         assert "no longer accepts connections on port 80" in printed
-        assert "nomadpy stack rollback port" in printed
+        assert "The cluster returned port-site to release 1" in printed
         default.nomadpy("down -f port.yaml")
 
 

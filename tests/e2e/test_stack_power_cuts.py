@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from nomadpy.demo.client import until
-from nomadpy.stacks import apply
+from nomadpy.stacks.releases import submission
 from tests.support.cli import power_cut
 from tests.support.cli.faking import run
 from tests.support.compose_site import App, compose_site, service
@@ -91,24 +91,25 @@ def test_a_pruned_service_leaves_no_secret_wherever_it_was_cut(site, tmp_path):
 def test_an_up_that_another_one_overtakes_does_not_report_success(
     site, tmp_path, monkeypatch, capsys
 ):
-    app, register = App(site, tmp_path / "race"), apply._register
+    app, submit = App(site, tmp_path / "race"), submission.submit
     app.define({name: service(environment=["V"], scale=0) for name in "ab"})
     app.cli("up", V="old")
 
-    def register_late(client, job, report):
-        if job.id == "race-b":
-            app.cli("up", "-ignore-lock", V="theirs")
-        return register(client, job, report)
+    def submit_and_pause(client, plan):
+        submitted = submit(client, plan)
+        app.define({name: service(environment=["V"], scale=0) for name in "ab"})
+        app.cli("up", "-ignore-lock", V="theirs")
+        return submitted
 
-    monkeypatch.setattr(apply, "_register", register_late)
+    nowhere = {"placement": {"constraints": ["node.labels.rack==none"]}}
+    app.define({name: service(environment=["V"], deploy=nowhere) for name in "ab"})
+    monkeypatch.setattr(submission, "submit", submit_and_pause)
     monkeypatch.chdir(app.directory)
     for name, value in {**site.environment, "V": "ours"}.items():
         monkeypatch.setenv(name, value)
     status, _, err = run(capsys, "up")
-    assert (status, "Another command changed race-a during" in err) == (1, True)
-    assert statuses(app) == ["failed", "deployed", "deployed"]
-    app.cli("up")
-    assert statuses(app) == ["deployed"] * 3
+    assert (status, "Another command deployed the stack" in err) == (1, True)
+    assert statuses(app) == ["deployed", "superseded", "deployed"]
 
 
 def test_a_release_that_waits_for_a_node_is_deployed_once_it_runs(site, tmp_path):

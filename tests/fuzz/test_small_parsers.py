@@ -41,6 +41,7 @@ from nomadpy.local.job_lines import JobLines
 from nomadpy.models.access.grant import access_error
 from nomadpy.models.images import parse_reference
 from nomadpy.models.nodes.host_ports import port_range
+from nomadpy.models.stacks.history import JobRelease, record_items
 from nomadpy.pki.certificate_ids import parse_serial
 from nomadpy.postgres.changes import restore_time
 from nomadpy.postgres.status import start_error
@@ -181,9 +182,9 @@ PARSERS = {
     "shared context": (shared_context, CONTEXT, CliError),
     "SSH destination": (parse_destination, "ssh://me%40corp@[::1]:22", CliError),
     "stack record": (
-        lambda text: record._decode("a", {record._ITEM: text}),
-        record._items(
-            record.Record([record.Release(1, 2, "a", "b", {"c": record.JobRelease(3, "d")})])
+        lambda text: record._decode("a", {"record": text}),
+        record_items(
+            record.Record([record.Release(1, 2, "a", "b", {"c": JobRelease(3, "d")})]), {}
         )["record"],
         CliError,
     ),

@@ -110,8 +110,8 @@ def test_a_rollback_sends_exactly_the_fields_that_the_server_has(client, plan, m
     send, registered = Client.raw, []
 
     def as_another_version(self, method, path, **request):
-        if (method, path) == ("PUT", "/v1/jobs"):
-            registered.append(json.loads(request["data"])["Job"])
+        if (method, path) == ("PUT", "/v1/releases"):
+            registered.append(json.loads(request["data"])["Jobs"][0]["Job"])
         response = send(self, method, path, **request)
         return response._replace(body=response.body.replace(b'"KillSignal":', b'"Future":'))
 

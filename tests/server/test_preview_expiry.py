@@ -4,7 +4,8 @@ import asyncio
 
 from nomadpy.cli.core.output import stamp
 from nomadpy.models.calls.variables import VariableApply
-from nomadpy.models.jobs.preview import MARKER_PREFIX, preview_name
+from nomadpy.models.jobs.preview import preview_name
+from nomadpy.models.stacks.variables import MARKER_PREFIX
 from nomadpy.rpc.methods import variables
 from nomadpy.server.previews.expiry import INTERVAL_S
 from tests.support.server.server_world import job, running

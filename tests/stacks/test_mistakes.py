@@ -21,13 +21,14 @@ from nomadpy.api_client.roles import ensure_policy
 from nomadpy.cli.commands import project
 from nomadpy.cli.registry import COMMANDS, find
 from nomadpy.importers.jobs.volumes import VolumeSet
+from nomadpy.models.stacks.variables import lock_path
 from nomadpy.provisioning.maintenance import service_dependencies
 from nomadpy.restore import deleted_volumes
 from nomadpy.sdk.testing import dev_agent
 from nomadpy.stacks.apply import add_instance_volumes
 from nomadpy.stacks.building import local_docker
 from nomadpy.stacks.deployed import read_stack
-from nomadpy.stacks.lock import DeployLock, lock_path
+from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.operations import removal
 from nomadpy.stacks.operations.redeploy import plan_pasted
 from nomadpy.stacks.release_files import uploaded_files, with_revealed_values
@@ -628,7 +629,7 @@ def test_only_named_services_are_recreated_and_only_once(app):
 
     app.define(a={"depends_on": ["db"]}, db={})
     app.up("--force-recreate")
-    assert "forces create/destroy" in app.up("--force-recreate", "a")
+    assert "forces create/destroy" in app.up("-verbose", "--force-recreate", "a")
     app.up()
     app.cli("redeploy", "-detach")
     assert versions() == [1, 0]

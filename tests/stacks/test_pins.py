@@ -6,17 +6,17 @@ from nomadpy.jobspec.validation.hazards import hazard_warnings
 from nomadpy.models.image_pins import PIN_KEY, ImagePin, decode_pin, pin_of
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.task import Task
-from nomadpy.scheduler.reconcile.updates import needs_replacement
-from nomadpy.stacks.record import (
+from nomadpy.models.stacks.history import (
     DEPLOYED,
     FAILED,
     ROLLED_BACK,
     SUBMITTED,
     JobRelease,
-    Record,
     Release,
     kept_images,
 )
+from nomadpy.scheduler.reconcile.updates import needs_replacement
+from nomadpy.stacks.record import Record
 from tests.support.mutations import mutations
 
 STATUSES = {"+": DEPLOYED, "-": FAILED, "?": SUBMITTED, "<": ROLLED_BACK}

@@ -9,10 +9,10 @@ from nomadpy.jobspec.diff import diff_jobs
 from nomadpy.jobspec.validation.error_list import format_warnings
 from nomadpy.models.allocations.allocation import AllocationListStub, TaskEvent, TaskState
 from nomadpy.models.jobs.health import JobHealth
+from nomadpy.models.stacks.verdict import HealthWatch
 from nomadpy.runtime.units import SECOND
+from nomadpy.stacks.reporting.diff_summary import summarize
 from nomadpy.stacks.reporting.job_warnings import combined_warnings
-from nomadpy.stacks.reporting.plan_summary import summarize
-from nomadpy.stacks.reporting.verdict import HealthWatch
 from tests.support.cli.screen import TerminalProcess
 from tests.support.import_samples import imported
 

@@ -10,7 +10,7 @@ from nomadpy.cli.core.flags import Options
 from nomadpy.cli.progress.stacks import _PrintedRollout
 from nomadpy.importers.jobs.stack import JobText
 from nomadpy.models.replies import JobRegisterResponse
-from nomadpy.stacks import rollout
+from nomadpy.stacks.releases import without_leader
 from tests.support.cli.faking import fake_agent, sequence
 
 
@@ -34,7 +34,7 @@ def listed(status="running", **task):
 def test_a_task_is_up_only_if_its_node_agrees(
     monkeypatch, evaluation_index, reports, on_node, status
 ):
-    monkeypatch.setattr(rollout, "SETTLE_S", 0)
+    monkeypatch.setattr(without_leader, "SETTLE_S", 0)
     lists = ([alloc | {"ModifyTime": time.time_ns()}] for alloc in reports)
     routes = {
         "GET /v1/job/j/allocations": sequence(*lists),
@@ -43,7 +43,7 @@ def test_a_task_is_up_only_if_its_node_agrees(
     with fake_agent(routes, monkeypatch):
         call, job = Call(Options({}), []), JobText("j", "default", "", {})
         response = JobRegisterResponse(eval_create_index=evaluation_index)
-        assert rollout._started(_PrintedRollout(call), job, response, to_end=False) == status
+        assert without_leader._started(_PrintedRollout(call), job, response, to_end=False) == status
         call.client.close()
 
 

@@ -4,8 +4,9 @@ import pytest
 
 from nomadpy.acl.compiled import compile_rights
 from nomadpy.acl.workload import Workload, WorkloadRights
-from nomadpy.stacks.history import History, add_release
-from nomadpy.stacks.record import DEPLOYED, FAILED, SUBMITTED, Record, _items
+from nomadpy.models.stacks.history import DEPLOYED, FAILED, SUBMITTED, add_release, record_items
+from nomadpy.stacks.history import History
+from nomadpy.stacks.record import Record
 
 
 class Stack:
@@ -107,6 +108,6 @@ def test_the_last_good_release_outlasts_failed_ones_in_a_full_history(job_count,
         jobs = [stack.versions[0] | {"ID": f"{index:040}"} for index in range(job_count)]
         add_release(stack.record, jobs, 0)
         stack.record.releases[-1].status = FAILED if number else DEPLOYED
-        assert len(_items(stack.record)["record"]) < 64 << 10
+        assert len(record_items(stack.record, {})["record"]) < 64 << 10
     numbers = [release.number for release in stack.record.releases]
     assert (numbers[0], numbers[-1], len(numbers)) == (1, 12, kept)

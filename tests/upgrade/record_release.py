@@ -28,7 +28,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from nomadpy.demo.client import ApiClient, until
 from nomadpy.demo.leftovers import remove_folder
-from nomadpy.models.allocations.written_file import saved_prefix
+from nomadpy.models.stacks.variables import saved_prefix
 from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.pki.web import issue_from_ca
 from nomadpy.runtime.clock import SystemClock

@@ -84,6 +84,7 @@ NEVER_SUCCEEDS = (
     "/v1/framework/",
     "/v1/executor/",
     "/v1/run/{id}/output",
+    "/v1/release/",
     "/v1/sentinel/policy/",
     "/v1/recommendation/",
     "/v1/node/pool/{pool}/scaling",

@@ -32,6 +32,14 @@ class BusyError(CliError):
     """Other work did not finish in time."""
 
 
+def local_user() -> str:
+    """Return USER@HOST. A CI container's user may have no name."""
+    try:
+        return f"{getpass.getuser()}@{socket.gethostname()}"
+    except (KeyError, OSError):
+        return socket.gethostname()
+
+
 class CommandLock:
     """A context manager that releases the lock. Call `hold` before reading what it protects. Methods raise CliError."""
 
@@ -48,7 +56,7 @@ class CommandLock:
     ) -> None:
         """waits: False proceeds despite other work. origin: shown to those who wait, instead of USER@HOST."""
         self.waits = waits
-        self._client, self._timeout_s, self._origin = client, timeout_s, origin
+        self._client, self._timeout_s, self.origin = client, timeout_s, origin
         self._deadline_s = 0.0
         self._closed, self._mutex = threading.Event(), threading.Lock()
         self._sleep = sleep or self._closed.wait
@@ -201,10 +209,7 @@ class CommandLock:
         return contextlib.closing(Client(self._client.settings, answer_s=TTL_S / 3))
 
     def _holder(self) -> str:
-        origin = self._origin or socket.gethostname()
-        # A CI container's user may have no name.
-        with contextlib.suppress(KeyError, OSError):
-            origin = self._origin or f"{getpass.getuser()}@{origin}"
+        origin = self.origin or local_user()
         with contextlib.suppress(ApiError):
             token = self._client.get("/v1/acl/token/self") or {}
             if self._client.settings.token and token.get("Name"):

@@ -18,7 +18,7 @@ from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import each_line, parse_duration, say, warn
 from nomadpy.cli.files.variable_flags import variables
 from nomadpy.cli.progress.follow import Follower
-from nomadpy.cli.progress.stacks import conclude, show_stack_protection
+from nomadpy.cli.progress.stacks import conclude, follow_stack, show_stack_protection
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.model import slug
@@ -26,6 +26,7 @@ from nomadpy.importers.registry import ALIASES, FORMATS, convert
 from nomadpy.importers.report import Finding
 from nomadpy.importers.target import Cluster
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.stacks.release import StackRelease
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.apply import Applied, apply_stack, deployment_after, supply_command
@@ -335,6 +336,8 @@ def apply(call: Call, stack: Stack, lock: DeployLock | None = None) -> int:
     }
     status = 1 if 1 in statuses else max(statuses, default=0)
     if release is not None:
+        if followed and not status and _has_more_to_decide(release.release):
+            status = follow_stack(call, followed)
         status = conclude(call, release, status)
     for namespace in namespaces:
         hint = format_command(call.client.settings, "stack ps", [stack.name], namespace=namespace)
@@ -342,6 +345,12 @@ def apply(call: Call, stack: Stack, lock: DeployLock | None = None) -> int:
         if not status:
             show_stack_protection(call, namespace, stack)
     return status
+
+
+def _has_more_to_decide(release: StackRelease | None) -> bool:
+    if release is None:
+        return False
+    return bool(release.checked_urls) or any(step.state == "waiting" for step in release.services)
 
 
 def warn_about(applied: Applied) -> None:

@@ -15,14 +15,10 @@ from nomadpy.cli.core.flags import Flag, UsageError, many
 from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import each_line, say, warn
 from nomadpy.importers.model import slug
+from nomadpy.models.stacks.variables import variables_path
 from nomadpy.stacks.building.sources import read_env_files
 from nomadpy.stacks.deployed import read_stack
-from nomadpy.stacks.stored_inputs import (
-    change_variables,
-    unused_variables,
-    variable_states,
-    variables_path,
-)
+from nomadpy.stacks.stored_inputs import change_variables, unused_variables, variable_states
 
 _PREVIEWS = Flag("previews", "Use the variables of the stack's previews, which do not get its own.")
 

@@ -9,7 +9,8 @@ from nomadpy.cli.commands.stack_env import warn_of_pending
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many
 from nomadpy.cli.core.hints import format_command
-from nomadpy.cli.core.output import age, say, section, table, warn
+from nomadpy.cli.core.output import age, each_line, say, section, table, warn
+from nomadpy.cli.progress.stack_screen import wrapped
 from nomadpy.cli.progress.stacks import (
     conclude,
     follow_stack,
@@ -22,7 +23,12 @@ from nomadpy.jobspec.data_mounts import data_mounts
 from nomadpy.models.image_pins import ServiceImage
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.operations.rollback import plan_rollback
-from nomadpy.stacks.operations.status import check_images, list_releases, require_history
+from nomadpy.stacks.operations.status import (
+    ReleaseSummary,
+    check_images,
+    list_releases,
+    require_history,
+)
 from nomadpy.stacks.plan import StackPlan
 from nomadpy.stacks.release import Deployer
 
@@ -39,10 +45,13 @@ def history(call: Call) -> int:
     releases = list_releases(known)
     if not call.formatted(msgspec.to_builtins(releases)):
         rows = [
-            (row.release, row.status, age(row.submit_time), row.description) for row in releases
+            (row.release, row.status, age(row.submit_time), row.author or "-", _description(row))
+            for row in releases
         ]
         empty = "No releases are recorded. The next deployment starts the history."
-        say(table("Release|Status|Submitted|Description", rows) if rows else empty)
+        say(table("Release|Status|Submitted|By|Description", rows) if rows else empty)
+        if details := [f"{row.release}: {text}" for row in releases for text in row.details]:
+            section("Details", wrapped(each_line(details)))
         images = [
             (row.release, image.service, image.change)
             for row in releases
@@ -53,6 +62,12 @@ def history(call: Call) -> int:
             section("Images", table("Release|Service|Image", images))
         section("Services", services_table(call.client, state, known))
     return 0
+
+
+def _description(release: ReleaseSummary) -> str:
+    if not release.commit:
+        return release.description
+    return f"{release.description} ({release.commit} {release.subject})"
 
 
 @command(

@@ -38,6 +38,10 @@ from nomadpy.stacks.operations.removal import take_down
 from nomadpy.stacks.plan import StackPlan
 from nomadpy.stacks.release import Deployer
 
+_MONITOR = Flag(
+    "monitor",
+    "Also wait for the three minutes in which failing requests revert the release, and fail if they do.",
+)
 _SELECTION_FLAGS = (
     many(
         "f",
@@ -94,6 +98,7 @@ _SELECTION_FLAGS = (
             "force-recreate",
             "Replace the containers of the named services, or of all, even if nothing has changed. Volumes and image pins are kept.",
         ),
+        _MONITOR,
         Flag("no-deps", "Do not deploy the dependencies of the named services."),
         many(
             "reseed",
@@ -154,6 +159,7 @@ def up(call: Call) -> int:
         Flag("clear-missing", "Deploy without the variables that were unset."),
         Flag("dry-run", "Print the plan and exit."),
         DETACH,
+        _MONITOR,
         ALLOW_DATA_LOSS,
         *LOCKING,
         VERBOSE,
@@ -190,8 +196,14 @@ def deploy_preview(call: Call, sources: Sources, branch: str, ttl_ns: int) -> in
 
 def _deploy(call: Call, plan: StackPlan) -> int:
     stack, deployer = plan.checked.stack, Deployer(call.client, plan)
+    if call.options.on("monitor") and call.options.on("detach"):
+        raise UsageError("-monitor cannot be combined with -detach")
     show_plan(call, plan)
     applied = deployer.submit(allow_data_loss=call.options.on("allow-data-loss"))
+    if call.options.on("monitor") and deployer.release is None:
+        call.client.warn(
+            "-monitor has no effect, because the servers cannot take this release. Finalize their upgrade."
+        )
     is_brief = not (call.options.on("verbose") or plan.changes_jobs)
     # A job also looks unchanged if the servers ignored the edit, and only their warning says so.
     applied.report_warnings(call.client.warn)

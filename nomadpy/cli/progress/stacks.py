@@ -46,6 +46,7 @@ class _PrintedRollout(Rollout):
     def __init__(self, call: Call) -> None:
         super().__init__(call.client)
         self._call = call
+        self.waits_for_watch = call.options.on("monitor")
 
     def monitor(self, evaluation: Evaluation, _response: JobRegisterResponse) -> int | None:
         screen = _screen(self._call)

@@ -86,7 +86,7 @@ from nomadpy.models.nodes.node import Node as NodeFacts
 from nomadpy.rpc.acl_guard import Guard
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.dispatch import Dispatcher
-from nomadpy.rpc.methods import job_logs, requests, web_certificates
+from nomadpy.rpc.methods import job_logs, releases, requests, web_certificates
 from nomadpy.rpc.network import Network
 from nomadpy.rpc.pool import Pool
 from nomadpy.runtime.clock import Clock
@@ -325,6 +325,7 @@ class ClientParts:
             end_with_agent=settings.destroy_on_exit,
         )
         self._calls.register(web_certificates.CHALLENGE, controller.challenge_status)
+        self._calls.register(releases.PROBE, controller.probe)
         self._calls.register(requests.CLIENT_FIGURES, controller.access_log.figures)
         self._calls.register(requests.CLIENT_SEARCH, controller.access_log.search)
         self.proxy = NodeProxy(

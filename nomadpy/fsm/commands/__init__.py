@@ -26,6 +26,7 @@ from nomadpy.fsm.commands.jobs import *
 from nomadpy.fsm.commands.kv import *
 from nomadpy.fsm.commands.nodes import *
 from nomadpy.fsm.commands.overlay import *
+from nomadpy.fsm.commands.releases import *
 from nomadpy.fsm.commands.run_files import *
 from nomadpy.fsm.commands.runs import *
 from nomadpy.fsm.commands.scheduling import *
@@ -165,6 +166,8 @@ Command = (
     | RunBlobsStore
     | RunBlobsMove
     | RunBlobsDelete
+    | ReleaseWrite
+    | ReleasesDelete
 )
 
 

@@ -16,8 +16,10 @@ from nomadpy.importers.model import (
     Rule,
     Update,
     Workload,
+    slug,
 )
 from nomadpy.importers.source import Field
+from nomadpy.models.jobs.stack_meta import UPDATE_GROUP_KEY
 
 MODES: dict[str, JobType] = {
     "replicated": "service",
@@ -54,6 +56,8 @@ def add_deployment(
     if workload.type in ("service", "system"):
         group.update = update_of(deploy["update_config"])
     group.meta = deploy["labels"].mapping()
+    if name := service["x-nomadpy-update-group"].text():
+        group.meta[UPDATE_GROUP_KEY] = slug(name)
     deploy.accept(endpoint_mode="vip")
     _resources(service, group.containers[0], swarm=swarm)
     _placement(deploy["placement"], group)

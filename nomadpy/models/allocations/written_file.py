@@ -7,6 +7,7 @@ import hashlib
 import msgspec
 
 from nomadpy.models.base import Wire
+from nomadpy.models.stacks.variables import saved_prefix
 from nomadpy.runtime.errors import InvalidRequestError
 
 MAX_SAVED_BYTES = 512 * 1024
@@ -29,11 +30,6 @@ class WrittenFile(Wire, frozen=True, kw_only=True):
     def __repr__(self) -> str:
         """Return a representation that is safe to log."""
         return f"WrittenFile({self.task!r}, {self.path!r})"
-
-
-def saved_prefix(stack: str) -> str:
-    """It starts like the variables of the stack's jobs, so the same policies cover it, and it expires with a preview."""
-    return f"nomad/jobs/{stack}-~files/"
 
 
 def saved_path(stack: str, task: str, path: str) -> str:

@@ -43,6 +43,7 @@ KINDS = {
     "process-limit": "namespace:read-job",
     "disk-saturated": "namespace:read-job",
     "file-not-saved": "namespace:read-job",
+    "release-failed": "namespace:read-job",
     "deployment-failed": "namespace:read-job",
     "job-failed-over": "namespace:read-job",
     "job-unhealthy": "namespace:read-job",

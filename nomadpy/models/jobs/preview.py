@@ -8,9 +8,8 @@ from __future__ import annotations
 import hashlib
 import re
 
-MARKER_PREFIX = "nomad/jobs/~preview-"
-"""Followed by the preview's name: the variable whose EXPIRES item is its expiry time, in RFC 3339."""
 EXPIRES = "expires"
+"""The item of a preview's marker variable that is its expiry time, in RFC 3339."""
 
 
 def preview_name(project: str, branch: str) -> str:

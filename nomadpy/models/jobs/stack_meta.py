@@ -10,10 +10,8 @@ MAX_GRACE_PERIOD_S = 24 * 3600
 """The limit on an imported job's `kill_timeout`, unless the operator sets `client.max_kill_timeout`."""
 UNSAVED_DATA_EVENT = "Unsaved Data"
 """The type of the task event about data outside a container's volumes."""
-RECORD_PREFIX = "nomad/jobs/~stack-"
-"""Starts the path of the variable that holds a stack's record."""
-KEPT_IMAGES_ITEM = "images"
-"""The item of that variable that lists the registry images of earlier releases, which the servers keep."""
+UPDATE_GROUP_KEY = "nomadpy_update_group"
+"""The group meta key that names the services that update one at a time."""
 
 
 def is_converted(meta: dict[str, str] | None) -> bool:

@@ -15,7 +15,14 @@ from nomadpy.models.nodes.volume_usage import used_bytes
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
-from nomadpy.server.alerts import copy_checks, data_checks, host_checks, job_checks, request_checks
+from nomadpy.server.alerts import (
+    copy_checks,
+    data_checks,
+    host_checks,
+    job_checks,
+    release_checks,
+    request_checks,
+)
 from nomadpy.server.alerts.grace import without_expected
 from nomadpy.server.alerts.growth import Growth
 from nomadpy.server.alerts.host_poller import HostPoller
@@ -63,6 +70,7 @@ CHECKS: dict[Check, TableSpec[Any, Any] | None] = {
     data_checks.images: schema.IMAGES,
     job_checks.health: schema.JOB_HEALTH,
     job_checks.failovers: schema.SERVICES,
+    release_checks.failed_releases: schema.RELEASES,
     job_checks.deployments: schema.DEPLOYMENTS,
     job_checks.periodic_runs: schema.PERIODIC_LAUNCHES,
     job_checks.certificates: schema.WEB_CERTIFICATES,

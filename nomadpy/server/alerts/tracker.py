@@ -23,6 +23,7 @@ _DETECTION_NS = 20 * SECOND
 _CONSEQUENCES = (
     "job-failed-over",
     "job-unhealthy",
+    "release-failed",
     "deployment-failed",
     "ingress-errors",
     "ingress-slow",

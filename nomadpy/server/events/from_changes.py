@@ -32,6 +32,7 @@ TYPES = {
     "JobRegister": "JobRegistered",
     "JobDeregister": "JobDeregistered",
     "JobBatchPurge": "JobBatchDeregistered",
+    "ReleaseWrite": "JobRegistered",
     "RunStart": "JobRegistered",
     "RunCancel": "JobDeregistered",
     "JobScale": "JobRegistered",
@@ -96,6 +97,7 @@ TYPES = {
 _TYPES_OF_TOPICS = {
     # An evaluation completes in its plan's entry. In Nomad it completes in the next one, which has this type.
     ("PlanResult", "Evaluation"): "EvaluationUpdated",
+    ("JobRegistered", "Variable"): "VariableUpdated",
 }
 
 _encode = msgspec.json.Encoder().encode

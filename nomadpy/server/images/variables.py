@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 from nomadpy.models.calls.images import RegistryLogin
 from nomadpy.models.images import MAX_IMAGES
-from nomadpy.models.jobs.stack_meta import KEPT_IMAGES_ITEM, RECORD_PREFIX
 from nomadpy.models.registries import login_path, parse_image
+from nomadpy.models.stacks.variables import KEPT_IMAGES_ITEM, RECORD_PREFIX
 from nomadpy.pki.keyring import Keyring
-from nomadpy.runtime.errors import NotFoundError
 from nomadpy.server.images.releases import Origin, current_origins
+from nomadpy.server.variables.stored_items import stored_items
 from nomadpy.state.reads import Reads
 
 
 def registry_login(reads: Reads, keyring: Keyring, namespace: str, image: str) -> RegistryLogin:
     """Return the namespace's login for an image's registry. Raises NomadError if it cannot be decrypted."""
-    items = _items(reads, keyring, namespace, login_path(parse_image(image).registry))
+    items = stored_items(reads, keyring, namespace, login_path(parse_image(image).registry))
     return RegistryLogin(username=items.get("username", ""), password=items.get("password", ""))
 
 
@@ -25,16 +23,8 @@ def wanted_origins(reads: Reads, keyring: Keyring) -> set[Origin]:
     wanted = current_origins(reads)
     for namespace in reads.namespaces():
         for record in reads.variables(namespace.name, RECORD_PREFIX):
-            listed = _items(reads, keyring, namespace.name, record.path).get(KEPT_IMAGES_ITEM, "")
+            listed = stored_items(reads, keyring, namespace.name, record.path).get(
+                KEPT_IMAGES_ITEM, ""
+            )
             wanted.update((namespace.name, name) for name in listed.split()[:MAX_IMAGES])
     return wanted
-
-
-def _items(reads: Reads, keyring: Keyring, namespace: str, path: str) -> Mapping[str, str]:
-    variable = reads.variable(namespace, path)
-    if variable is None:
-        return {}
-    root = reads.root_key(variable.sealed.key_id)
-    if root is None:
-        raise NotFoundError(f'the key of variable "{path}" is missing')
-    return keyring.decrypt(keyring.open(root), namespace, path, variable.sealed)

@@ -18,6 +18,7 @@ from nomadpy.models import calls
 from nomadpy.models.allocations.allocation import DesiredTransition
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer, WriteOptions
 from nomadpy.models.jobs.job import Job, JobSubmission
+from nomadpy.models.jobs.stack_meta import is_converted
 from nomadpy.models.replies import (
     JobDeregisterResponse,
     JobRegisterResponse,
@@ -42,6 +43,7 @@ from nomadpy.server.job_admission.preserved_fields import (
 )
 from nomadpy.server.job_admission.similar_jobs import SimilarJobs
 from nomadpy.server.jobs.count_changes import scale_group
+from nomadpy.server.releases.earlier_clients import with_kept_settings
 from nomadpy.server.scheduling import new_evaluations
 from nomadpy.server.scheduling.worker import RunBlocking
 from nomadpy.state.engine.snapshot import Snapshot
@@ -73,9 +75,28 @@ class JobWrites:
 
     async def register(self, context: CallContext, request: calls.JobWrite) -> Answer:
         """Create or update a job, and queue an evaluation."""
+        snapshot = self._core.snapshot()
+        completed = with_kept_extensions(request, snapshot)
+        kept: list[str] = []
+        if is_converted(request.job.get("Meta")):
+            completed, kept = with_kept_settings(self._services, completed)
+        job, warnings = await self.prepare(context, completed, snapshot)
+        if self._changed_since(snapshot, job):
+            return await self.register(context, request)
+        return await self._put(
+            job,
+            request.options,
+            submission=request.submission,
+            enforce_index=request.enforce_index,
+            eval_priority=request.eval_priority,
+            warnings=format_warnings([*warnings, *kept]),
+        )
+
+    async def prepare(
+        self, context: CallContext, request: calls.JobWrite, snapshot: Snapshot
+    ) -> tuple[Job, list[str]]:
+        """Admit a job for registration, and return it with its warnings. Raises NomadError."""
         core = self._core
-        snapshot = core.snapshot()
-        request = with_kept_extensions(request, snapshot)
         admitted = await self._admit(context, request, snapshot, core.entropy.uuid)
         findings = await self._findings(context, request, snapshot)
         job = admitted.job
@@ -88,19 +109,8 @@ class JobWrites:
         unmet = await self._enforcement.check(
             snapshot, job, context.principal, override=request.policy_override
         )
-        if self._changed_since(snapshot, job):
-            return await self.register(context, request)
         detached = detach_warnings(snapshot.job(job.namespace, job.id), job)
-        return await self._put(
-            job,
-            request.options,
-            submission=request.submission,
-            enforce_index=request.enforce_index,
-            eval_priority=request.eval_priority,
-            warnings=format_warnings(
-                [*admitted.notes, *findings, *counted.lost, *unmet, *detached]
-            ),
-        )
+        return job, [*admitted.notes, *findings, *counted.lost, *unmet, *detached]
 
     async def _admit(
         self,

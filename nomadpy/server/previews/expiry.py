@@ -11,7 +11,8 @@ from nomadpy.fsm.commands import VariableDelete
 from nomadpy.models import calls
 from nomadpy.models.access.variable import StoredVariable
 from nomadpy.models.envelope import WriteOptions
-from nomadpy.models.jobs.preview import EXPIRES, MARKER_PREFIX, is_preview
+from nomadpy.models.jobs.preview import EXPIRES, is_preview
+from nomadpy.models.stacks.variables import MARKER_PREFIX, lock_path, record_path, services_prefix
 from nomadpy.pki.roles import Identity
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.runtime import logs
@@ -94,14 +95,14 @@ class PreviewExpiry(Duty):
             yield partial(self._jobs.deregister, self._caller, purge)
         if jobs:
             return  # Their tasks have until the next round to stop.
-        for variable in snapshot.variables(namespace, f"nomad/jobs/{prefix}"):
+        for variable in snapshot.variables(namespace, services_prefix(name)):
             yield partial(propose, VariableDelete(namespace=namespace, path=variable.path))
         for volume in snapshot.host_volumes(namespace):
             if volume.name.startswith(prefix):
                 delete = calls.Write(id=volume.id, options=options)
                 yield partial(self._volumes.delete, self._caller, delete)
-        for variable in snapshot.variables(namespace, record := f"nomad/jobs/~stack-{name}"):
-            if variable.path in (record, f"{record}/lock"):
+        for variable in snapshot.variables(namespace, record_path(name)):
+            if variable.path in (record_path(name), lock_path(name)):
                 yield partial(propose, VariableDelete(namespace=namespace, path=variable.path))
         yield partial(
             propose, VariableDelete(namespace=namespace, path=marker.path, cas=marker.modify_index)

@@ -6,8 +6,9 @@ from collections.abc import Iterable
 
 import msgspec
 
-from nomadpy.models.jobs.stack_meta import RECORD_PREFIX, STACK_KEY
+from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.network.requests import ReleaseMark
+from nomadpy.models.stacks.variables import RECORD_PREFIX
 from nomadpy.pki.keyring import Keyring
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError

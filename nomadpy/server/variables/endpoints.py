@@ -43,6 +43,7 @@ from nomadpy.models.jobs.preview import is_preview
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.network.middleware import VARIABLES as INGRESS_VARIABLES
 from nomadpy.models.registries import LOGINS
+from nomadpy.models.stacks.variables import RECORD_PREFIX
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import variables
 from nomadpy.runtime.errors import (
@@ -57,6 +58,7 @@ from nomadpy.server.nodes.endpoints import known_node
 from nomadpy.server.reads.listing import Listing
 from nomadpy.server.reads.query import Found
 from nomadpy.server.reads.visibility import visible_to
+from nomadpy.server.releases.earlier_clients import with_kept_fields
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import ROOT_KEYS
 from nomadpy.state.tables.variables import RetiredKeyError
@@ -79,6 +81,7 @@ class Variables:
     """RPC handlers."""
 
     def __init__(self, services: Services) -> None:
+        self._services = services
         self._core = services.core
         self._queries = services.queries
         self._keyring = services.keyring
@@ -140,7 +143,11 @@ class Variables:
             return await self._renew(request)
         if request.op == "set" and RELEASE_SUFFIX.search(request.path):
             self._check_release_edit(request, can_read=reads)
-        applied = await self._propose(request)
+        stored = request
+        if request.op == "set" and request.path.startswith(RECORD_PREFIX):
+            items = with_kept_fields(self._services, namespace, request.path, request.items or {})
+            check(stored := msgspec.structs.replace(request, items=items))
+        applied = await self._propose(stored)
         written = msgspec.convert(applied.value, Written)
         if written.conflict:
             return self._conflict(request, written, with_items=reads)

@@ -25,6 +25,7 @@ from nomadpy.importers.target import ImageSource
 from nomadpy.local.docker_cli import LocalImage, builder
 from nomadpy.models.image_pins import ImagePin, pin_of, registry_tag
 from nomadpy.models.jobs.preview import is_preview
+from nomadpy.models.stacks.variables import record_path, variables_path
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import each_line, one_line
@@ -47,10 +48,9 @@ from nomadpy.stacks.data_changes import replaces_allocations, written_files
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.jobs import job_tasks, task_names
 from nomadpy.stacks.lock import DeployLock
-from nomadpy.stacks.record import record_path
 from nomadpy.stacks.release_files import with_release_variables
 from nomadpy.stacks.selection import only
-from nomadpy.stacks.stored_inputs import read_variables, variables_path
+from nomadpy.stacks.stored_inputs import read_variables
 
 Provide = Callable[[ImageSource], str] | None
 

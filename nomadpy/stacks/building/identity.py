@@ -11,6 +11,7 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.importers.jobs.stack import Stack
 from nomadpy.importers.service_inputs import ProjectIdentity
+from nomadpy.models.stacks.release import ReleaseOrigin
 from nomadpy.runtime import programs
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.building.sources import Sources
@@ -61,6 +62,25 @@ def check_identity(
             )
         client.warn(f"The {problem}")
     return identity
+
+
+def origin_of(sources: Sources) -> ReleaseOrigin:
+    """Return the project's Git commit, which ends in "-dirty" if its tracked files have changed since."""
+    if sources.saved:
+        return ReleaseOrigin()
+    git = ["git", "--no-optional-locks", "-C", os.path.dirname(os.path.realpath(sources.paths[0]))]
+    with contextlib.suppress(OSError, UnicodeError):
+        line = programs.run(
+            [*git, "log", "-1", "--no-show-signature", "--format=%h %s"], _GIT_TIMEOUT_S
+        ).stdout
+        commit, _, subject = line.strip().partition(" ")
+        if (
+            commit
+            and programs.run([*git, "status", "--porcelain", "-uno", "."], _GIT_TIMEOUT_S).stdout
+        ):
+            commit += "-dirty"
+        return ReleaseOrigin(commit=commit, subject=one_line(subject))
+    return ReleaseOrigin()
 
 
 def _first_commit(directory: str) -> str:

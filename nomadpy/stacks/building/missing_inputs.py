@@ -15,12 +15,13 @@ from nomadpy.importers.model import slug
 from nomadpy.importers.service_inputs import NOT_STORED, Checkout, Fallbacks, ServiceInputs
 from nomadpy.importers.stack_storage import StackStorage
 from nomadpy.models.images import PREFIX
+from nomadpy.models.stacks.variables import inputs_path
 from nomadpy.runtime.printable import each_line, one_line
 from nomadpy.stacks.building.sources import Sources
 from nomadpy.stacks.deployed import StackState
 from nomadpy.stacks.jobs import job_tasks
 from nomadpy.stacks.release_files import uploaded_files, with_revealed_values
-from nomadpy.stacks.stored_inputs import inputs_path, read_inputs
+from nomadpy.stacks.stored_inputs import read_inputs
 
 
 def input_reads(state: StackState) -> list[Read]:

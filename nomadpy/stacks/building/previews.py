@@ -12,7 +12,8 @@ from nomadpy.api_client.routes.variables import write_items
 from nomadpy.importers.compose.project import project_name
 from nomadpy.importers.model import slug
 from nomadpy.local.application import is_compose
-from nomadpy.models.jobs.preview import EXPIRES, MARKER_PREFIX, preview_name
+from nomadpy.models.jobs.preview import EXPIRES, preview_name
+from nomadpy.models.stacks.variables import MARKER_PREFIX
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import NomadError
 from nomadpy.stacks.apply import remove

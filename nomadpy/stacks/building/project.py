@@ -31,11 +31,12 @@ from nomadpy.models.image_pins import pin_of, pins_of
 from nomadpy.models.images import architecture_constraints
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.task import Task
+from nomadpy.models.stacks.variables import variables_path
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import one_line
 from nomadpy.scheduler.operators import holds
 from nomadpy.stacks.building.conversion import ComposeConversion
-from nomadpy.stacks.building.identity import check_identity
+from nomadpy.stacks.building.identity import check_identity, origin_of
 from nomadpy.stacks.building.missing_inputs import RunningInputs
 from nomadpy.stacks.building.pins import deployed_pins
 from nomadpy.stacks.building.private_images import PrivateImages
@@ -51,7 +52,7 @@ from nomadpy.stacks.operations.scaling import keep_counts
 from nomadpy.stacks.plan import Scope, StackPlan, plan_stack
 from nomadpy.stacks.requests import create_namespace
 from nomadpy.stacks.selection import only, selected_jobs
-from nomadpy.stacks.stored_inputs import read_variables, variables_path
+from nomadpy.stacks.stored_inputs import read_variables
 
 _Provide = Callable[[ImageSource], str]
 _Built = tuple[Stack, Scope, StackState]
@@ -179,7 +180,11 @@ def _build_compose(
         if sources.is_redeployment:
             storage.findings |= known
             defined |= conversion.state.jobs.keys()
-    return stack, Scope(keep=defined, project=identity, saved=saved), conversion.state
+    return (
+        stack,
+        Scope(keep=defined, project=identity, origin=origin_of(sources), saved=saved),
+        conversion.state,
+    )
 
 
 def _build_jobs(client: Client, sources: Sources, lock: DeployLock | None) -> _Built:
@@ -206,7 +211,13 @@ def _build_jobs(client: Client, sources: Sources, lock: DeployLock | None) -> _B
     provide = images.build(client, sources, _selected(sources, full_stack), state)
     stack = _selected(sources, _job_stack(client, sources, provide))
     mark_recreated(stack, state, sources)
-    return stack, Scope(keep={job.id for job in full_stack.jobs}, project=identity), state
+    return (
+        stack,
+        Scope(
+            keep={job.id for job in full_stack.jobs}, project=identity, origin=origin_of(sources)
+        ),
+        state,
+    )
 
 
 def _selected(sources: Sources, stack: Stack) -> Stack:

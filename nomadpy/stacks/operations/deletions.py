@@ -13,8 +13,9 @@ from nomadpy.api_client.settings import format_command
 from nomadpy.importers.jobs.stack import MAX_VARIABLE_BYTES
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.nodes.host_volume import HostVolume
+from nomadpy.models.stacks.variables import deletions_path
 from nomadpy.stacks.deployed import StackState
-from nomadpy.stacks.record import Record, record_path
+from nomadpy.stacks.record import Record
 
 _MAX_DELETIONS = 10
 _ITEM = "deletions"
@@ -36,11 +37,13 @@ class Deletion(msgspec.Struct):
 
 def load_deletions(client: Client, state: StackState) -> list[Deletion]:
     """Return a stack's deletions, oldest first."""
-    items = read_items(client, _path(state), state.namespace, optional=True)
+    items = read_items(client, deletions_path(state.name), state.namespace, optional=True)
     try:
         return msgspec.json.decode(items.get(_ITEM, "[]"), type=list[Deletion])
     except msgspec.DecodeError as error:
-        raise CliError(f'The variable "{_path(state)}" is damaged ({error}). Delete it.') from error
+        raise CliError(
+            f'The variable "{deletions_path(state.name)}" is damaged ({error}). Delete it.'
+        ) from error
 
 
 def save_deletions(client: Client, state: StackState, deletions: Sequence[Deletion]) -> None:
@@ -49,7 +52,7 @@ def save_deletions(client: Client, state: StackState, deletions: Sequence[Deleti
     while len(kept) > 1 and len(msgspec.json.encode(kept)) + len(_ITEM) > MAX_VARIABLE_BYTES:
         del kept[0]
     items = {_ITEM: msgspec.json.encode(kept).decode()} if kept else {}
-    write_items(client, _path(state), items, state.namespace)
+    write_items(client, deletions_path(state.name), items, state.namespace)
 
 
 def warn_of_empty_volumes(client: Client, state: StackState) -> None:
@@ -67,7 +70,3 @@ def warn_of_empty_volumes(client: Client, state: StackState) -> None:
 def end_restore(record: Record) -> None:
     """Allow deployments again."""
     record.restoring_ns = 0
-
-
-def _path(state: StackState) -> str:
-    return f"{record_path(state.name)}/deleted"

@@ -10,6 +10,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.importers.model import slug
 from nomadpy.importers.saved_project import NEEDS_CHECKOUT, SavedProject
 from nomadpy.importers.service_inputs import ProjectIdentity
+from nomadpy.models.stacks.variables import variables_path
 from nomadpy.stacks.building.project import plan_project
 from nomadpy.stacks.building.sources import Sources
 from nomadpy.stacks.deployed import StackState
@@ -19,12 +20,7 @@ from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.operations.status import require_history
 from nomadpy.stacks.plan import StackPlan
 from nomadpy.stacks.selection import job_of_service
-from nomadpy.stacks.stored_inputs import (
-    read_projects,
-    read_variables,
-    variable_states,
-    variables_path,
-)
+from nomadpy.stacks.stored_inputs import read_projects, read_variables, variable_states
 
 
 def plan_redeploy(

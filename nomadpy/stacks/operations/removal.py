@@ -20,6 +20,7 @@ from nomadpy.jobspec.host_paths import why_not_data
 from nomadpy.models.jobs.job import JobListStub
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeStub
 from nomadpy.models.nodes.volume_backup import VolumeCopy
+from nomadpy.models.stacks.variables import projects_path
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.apply import remove
@@ -35,7 +36,6 @@ from nomadpy.stacks.record import Record, update_record
 from nomadpy.stacks.release import remember_generations, remember_pins
 from nomadpy.stacks.requests import delete_volume, host_volumes
 from nomadpy.stacks.stopping import stop_in_order
-from nomadpy.stacks.stored_inputs import projects_path
 
 _AFTER_DELETION = "This does not erase what an earlier `down -v` kept. See `nomadpy volume copy list` and `nomadpy volume backup list`."
 BackUp = Callable[[Client, list[HostVolume]], dict[str, str]]

@@ -13,21 +13,22 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.routes.variables import read_variable
 from nomadpy.api_client.settings import format_command
-from nomadpy.api_client.views import view
+from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JobText, Stack
+from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.image_pins import PIN_KEY, pin_of, pins_of, registry_tag
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.task import Task
+from nomadpy.models.stacks.history import Release
 from nomadpy.runtime.printable import each_line, one_line
 from nomadpy.stacks.deployed import StackState
 from nomadpy.stacks.history import History
 from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.operations.status import require_history
 from nomadpy.stacks.plan import Scope, StackPlan, plan_stack
-from nomadpy.stacks.record import Release
 from nomadpy.stacks.release_files import edited_variables, imported_paths
-from nomadpy.stacks.requests import Row, tasks_of
-from nomadpy.stacks.selection import dependencies, job_of_service
+from nomadpy.stacks.requests import Row, live_allocations, tasks_of
+from nomadpy.stacks.selection import dependencies, job_of_service, waits_of
 
 
 def plan_rollback(
@@ -82,7 +83,7 @@ def _jobs_to_restore(
         if not (versions := known.versions_in(target, job_id)):
             problems.append(f"{job_id}: that version has been purged")
         # Registering a job again changes nothing, but lets a rerun follow its deployment.
-        elif job_id in known.unfinished.jobs or not known.has_current(target, job_id):
+        elif job_id in known.unfinished.jobs or not _runs(client, state, known, target, job_id):
             jobs[job_id] = versions[0]
             problems += [
                 f"{job_id}: {obstacle}" for obstacle in _obstacles(client, state, versions[0])
@@ -105,6 +106,15 @@ def _jobs_to_restore(
         for job_id in order.static_order()
         if job_id in jobs
     ]
+
+
+def _runs(client: Client, state: StackState, known: History, release: Release, job_id: str) -> bool:
+    """A job can have a release's version while its instances still run another, as when its migration has failed."""
+    if not known.has_current(release, job_id):
+        return False
+    allocs = views(AllocationListStub, live_allocations(client, state.namespace, job_id))
+    running = {alloc.job_version for alloc in allocs if alloc.desired_status == "run"}
+    return running <= known.specs_in(release, job_id).keys()
 
 
 def _obstacles(client: Client, state: StackState, job: Row) -> list[str]:
@@ -147,8 +157,13 @@ def _restored(client: Client, state: StackState, version: Row) -> JobText:
     """Edit the stored document, so that fields that this version does not know are kept."""
     job, current = copy.deepcopy(version), state.jobs[version["ID"]]
     counts = {group["Name"]: group["Count"] for group in current["TaskGroups"]}
+    waits = (wait for spec in state.specs for wait in waits_of(spec))
+    is_migration = any((wait.job, wait.condition) == (job["ID"], "complete") for wait in waits)
     for group in job["TaskGroups"]:
         group["Count"] = counts.get(group["Name"], group["Count"])
+        # An earlier rollback may have skipped it by scaling it to zero.
+        if is_migration and f"{job['ID']}/{group['Name']}" not in state.record.scaled:
+            group["Count"] = group["Count"] or 1
     job |= {"Stop": False, "Stable": False, "VersionTag": None}
     path = f"/v1/job/{escaped(job['ID'])}/submission"
     submission = find(client, path, state.namespace, version=str(job["Version"]))

@@ -27,8 +27,8 @@ from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.jobs import job_tasks, listed_jobs, stack_name
 from nomadpy.stacks.one_off import Overrides, Service, exclusive_mounts, one_off_job
 from nomadpy.stacks.operations.status import require_jobs
+from nomadpy.stacks.releases.monitoring import watch_job
 from nomadpy.stacks.requests import Row, live_allocations, tasks_of
-from nomadpy.stacks.rollout import watch_job
 
 SHARING_HINT = "If a Compose volume can always have several writers, give it `x-nomadpy-shared: true` and run `nomadpy up`."
 _STOP_WAIT_NS = 120_000_000_000

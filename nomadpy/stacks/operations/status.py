@@ -10,6 +10,7 @@ import msgspec
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.api_client.routes.releases import stack_releases
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.model import slug
 from nomadpy.jobspec.children import is_parent
@@ -21,12 +22,14 @@ from nomadpy.models.gotime import from_ns
 from nomadpy.models.image_pins import ServiceImage
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import Job, JobListStub
+from nomadpy.models.stacks.history import FAILED
+from nomadpy.models.stacks.release import ReleaseOrigin
+from nomadpy.models.stacks.variables import record_path
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.stacks.data_changes import unsaved_data
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.history import History
 from nomadpy.stacks.jobs import stack_jobs
-from nomadpy.stacks.record import FAILED, record_path
 from nomadpy.stacks.reporting.images import (
     ReleaseImage,
     check_private_images,
@@ -47,6 +50,12 @@ class ReleaseSummary(Wire, frozen=True):
     description: str
     job_versions: dict[str, list[int]]
     images: list[ReleaseImage] = msgspec.field(default_factory=list)
+    author: str = ""
+    commit: str = ""
+    subject: str = ""
+    """The first line of the Git commit's message."""
+    details: list[str] = msgspec.field(default_factory=list)
+    """Why it failed, and what was reverted, as sentences."""
 
 
 class StackNotFoundError(CliError):
@@ -174,22 +183,31 @@ def read_history(client: Client, state: StackState) -> History:
         {job_id: retained for job_id, retained in versions.items() if retained},
         state.record.unfinished,
         state.record.pins,
+        stack_releases(client, state.namespace, state.name),
     )
 
 
 def list_releases(history: History) -> list[ReleaseSummary]:
     """Return the releases, newest first."""
-    return [
-        ReleaseSummary(
-            release.number,
-            history.status(release),
-            release.time_ns,
-            release.description,
-            {job_id: list(history.specs_in(release, job_id)) for job_id in release.jobs},
-            _release_images(history, position),
-        )
-        for position, release in reversed(list(enumerate(history.releases)))
-    ]
+    return [_summary(history, position) for position in reversed(range(len(history.releases)))]
+
+
+def _summary(history: History, position: int) -> ReleaseSummary:
+    release = history.releases[position]
+    attempt = history.attempt_of(release)
+    origin = attempt.origin if attempt else ReleaseOrigin()
+    return ReleaseSummary(
+        release.number,
+        history.status(release),
+        release.time_ns,
+        release.description,
+        {job_id: list(history.specs_in(release, job_id)) for job_id in release.jobs},
+        _release_images(history, position),
+        author=origin.author,
+        commit=origin.commit,
+        subject=origin.subject,
+        details=list(map(without_job_versions, attempt.details)) if attempt else [],
+    )
 
 
 def _release_images(history: History, position: int) -> list[ReleaseImage]:

@@ -164,6 +164,9 @@ RULES: dict[TableSpec[Any, Any], Rule] = {
     schema.ONE_TIME_TOKENS: _at_most("expires_ns", 600 * SECOND),
     schema.PERIODIC_LAUNCHES: min,
     schema.POOL_SCALING: _all(_pool_deadlines, _in("events", _each(_events("time")))),
+    schema.RELEASES: _in(
+        "release", _all(_period("modify_time", "watch_until"), _events("submit_time"))
+    ),
     schema.ROOT_KEYS: _all(_period("create_time", "publish_time"), _events("retired_time")),
     schema.SCALING_EVENTS: _each(_each(_events("time"))),
     schema.SERVICE_FAULTS: _in("status", _period("start_time", "end_time")),

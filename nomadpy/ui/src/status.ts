@@ -16,6 +16,7 @@ const TONES: Record<string, Tone> = {
   disabled: "ended",
   unused: "ended",
   "rolled back": "ended",
+  superseded: "ended",
   submitted: "progress",
   renewing: "progress",
   uploading: "progress",

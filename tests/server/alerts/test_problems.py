@@ -45,6 +45,7 @@ from nomadpy.server.settings import SnapshotSettings
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import IMAGES
 from tests.support import waiting
+from tests.support.server import release_world
 from tests.support.server.alert_world import Outbox, advance_clocks, alerts, obey
 from tests.support.server.backup_policy import SimulatedBucket, enable
 from tests.support.server.routed_jobs import routed_job
@@ -120,6 +121,14 @@ async def rolled_back_deployment(start, _):
     yield world
     await world.register(job(cpu=102, Update=update))
     await obey([node], 5)
+
+
+async def reverted_release(start, _):
+    app = await start(release_world.stack())
+    await app.up(release_world.migration(1), release_world.web(1, needs="migrate"))
+    await app.up(release_world.migration(2, fails=True), release_world.web(2, needs="migrate"))
+    yield app.world
+    await app.up(release_world.migration(3), release_world.web(3, needs="migrate"))
 
 
 async def _periodic(start):
@@ -363,6 +372,7 @@ CASES = [
     (degraded_job, "job-unhealthy", "warning job/web", "is degraded"),
     (failover, "job-failed-over", "warning job/web", "took over"),
     (rolled_back_deployment, "deployment-failed", "warning job/web", "rolling back"),
+    (reverted_release, "release-failed", "warning stack/app", "returned web to release 1"),
     (failed_run, "job-unhealthy", "warning job/web", "last run"),
     (stuck_run, "periodic-run-missed", "warning job/web", "earlier run has not finished"),
     (lost_node, "node-lost", "critical host/n0", "is down"),

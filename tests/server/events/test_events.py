@@ -292,6 +292,8 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (sample_command(c.KVReseal), ""),
     (sample_command(c.ClusterSettingsWrite), ""),
     (sample_command(c.RunStart), "JobRegistered: Job/etl/dispatch-1 Evaluation/e9"),
+    (sample_command(c.ReleaseWrite), "JobRegistered: Job/shop-web"),
+    (sample_command(c.ReleasesDelete), ""),
     (sample_command(c.RunCancel), ""),
     (sample_command(c.RunsDelete), ""),
     (sample_command(c.RunNoticesSent), ""),

@@ -20,10 +20,11 @@ from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.image_pins import MAX_LOOKUPS, PIN_KEY, ImagePin, TagQuery, TagResult
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE, PRESSURE_ATTRIBUTE, DriverInfo
+from nomadpy.models.stacks.history import kept_images
 from nomadpy.rpc.methods import images
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.server.images import copier, decide
-from nomadpy.stacks.record import Record, kept_images
+from nomadpy.stacks.record import Record
 from tests.server.images.test_images import FakeImage, blob_of, cluster_of
 from tests.support.server.server_world import body, job
 

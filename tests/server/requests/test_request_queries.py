@@ -14,6 +14,7 @@ from nomadpy.models.calls.services import IngressTraffic, ServiceTraffic
 from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.network.ingress import HAPROXY_ATTRIBUTE
+from nomadpy.models.stacks.verdict import HealthWatch
 from nomadpy.models.usage import UsageRead
 from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.methods import alerts as alert_methods
@@ -21,7 +22,6 @@ from nomadpy.rpc.methods import jobs, requests, scaling
 from nomadpy.runtime.errors import InvalidRequestError, PermissionDeniedError
 from nomadpy.server.events import from_changes
 from nomadpy.server.requests.figures import request_figures
-from nomadpy.stacks.reporting.verdict import HealthWatch
 from tests.support.agent.access_lines import line
 from tests.support.server.acl_world import managed
 from tests.support.server.alert_world import Outbox, alerts

@@ -71,6 +71,7 @@ from nomadpy.models.nodes.volume_backup import VolumeOperation
 from nomadpy.models.nodes.volume_replica import ReplicaGeneration, ReplicationPolicy, VolumeReplica
 from nomadpy.models.quotas.quota import QuotaLimit, QuotaResources, QuotaSpec, QuotaStorage
 from nomadpy.models.scheduling.plan import AllocStop, DeploymentStatusUpdate
+from nomadpy.models.stacks.release import ServiceRollout, StackRelease, StoredRelease
 from tests.support.fsm.fsm_samples import alloc, deployment, evaluation, job, node, plan
 
 CASES = Path(__file__).parents[2] / "fsm/cases"
@@ -772,6 +773,20 @@ COMMANDS: list[c.Command] = [
     ),
     c.RunBlobsMove(namespace="default", digests=["sha256:c"], nodes=["n1", "n2"]),
     c.RunBlobsDelete(keys=[("default", "sha256:c")], unused_index=2),
+    c.ReleaseWrite(
+        row=StoredRelease(
+            release=StackRelease(
+                id="l1",
+                namespace="default",
+                stack="shop",
+                number=1,
+                services=(ServiceRollout(job_id="shop-web", state="started"),),
+            )
+        ),
+        registrations=[c.JobRegister(job=job("shop-web"), enforce_index=0)],
+        withdrawn=[("shop-web", 3)],
+    ),
+    c.ReleasesDelete(release_ids=["l1"]),
 ]
 
 

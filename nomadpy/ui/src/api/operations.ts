@@ -3,6 +3,7 @@ import { path, withQuery } from "./client.ts";
 
 /** Every response includes what the operation printed. */
 export interface Printed {
+  Diff?: string;
   Output: string;
   Warnings: string;
   /** From a dry run that detaches or deletes data. Send it back to accept that. */

@@ -22,6 +22,14 @@ export function PlannedAction({ planUrl, planBody, describe = (plan) => plan.Out
       <pre class="block after" tabIndex={0} role="region" aria-label="Plan">
         {plan.value && describe(plan.value)}
       </pre>
+      {plan.value?.Diff && (
+        <details class="after">
+          <summary>Job diff</summary>
+          <pre class="block after" tabIndex={0} role="region" aria-label="Job diff">
+            {plan.value.Diff}
+          </pre>
+        </details>
+      )}
     </Action>
   );
 }

@@ -35,8 +35,22 @@ interface Release {
   Status: string;
   SubmitTime: number;
   Description: string;
+  Author: string;
+  Commit: string;
+  Subject: string;
+  /** Why it failed, and what was reverted. */
+  Details: string[];
   /** `Change` is empty if the previous release had the same image. */
   Images?: { Service: string; Change: string }[];
+}
+
+function ReleaseResult({ release }: { release: Release }) {
+  return (
+    <>
+      <Status status={release.Status} />
+      {release.Details.length > 0 && <div class="hint wrap">{release.Details.join(" ")}</div>}
+    </>
+  );
 }
 
 function ImageChanges({ release }: { release: Release }) {
@@ -188,12 +202,14 @@ export default function Application({ params }: PageProps) {
                 rowKey={(release) => String(release.Release)}
                 columns={[
                   { title: "Release", cell: (release) => <b>{release.Release}</b> },
-                  { title: "Status", cell: (release) => <Status status={release.Status} /> },
+                  { title: "Status", cell: (release) => <ReleaseResult release={release} /> },
                   {
                     title: "Changes",
                     cell: (release) => (
                       <>
                         <span class="wrap">{sentence(release.Description)}</span>
+                        {release.Commit && <div class="hint wrap"><code>{release.Commit}</code> {release.Subject}</div>}
+                        {release.Author && <div class="hint wrap">By {release.Author}</div>}
                         <ImageChanges release={release} />
                       </>
                     ),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Literal
 
-from nomadpy.models.allocations.allocation import AllocationListStub
+from nomadpy.models.allocations.allocation import Allocation, AllocationListStub
 from nomadpy.models.allocations.task_failure import last_failure
 from nomadpy.models.jobs import health as states
 from nomadpy.models.jobs.health import JobHealth
@@ -14,6 +14,13 @@ from nomadpy.runtime.units import SECOND
 
 RECOVERY_S = 90
 """How long a job gets to recover. After a crash, the servers list it as failing for a minute."""
+SETTLE_S = 3
+"""How long a new task without a deployment is watched, so that one that crashes on startup is reported."""
+MAX_RESTARTS = 5
+VOLUME_CHOICE_S = 10
+"""How long a task gets to notice that its volume's conflict has just been resolved."""
+REPORT_TIMEOUT_S = 30
+"""How long the servers get to learn about an exit that the task's node already knows about."""
 _MAX_CRASHES = 2
 """A service may crash once more while a dependency that was just replaced is starting."""
 _CRASH_LOOP_S = 60
@@ -24,12 +31,13 @@ Verdict = Literal["works", "warn", "wait", "fails"]
 class HealthWatch:
     """Follows one job after its rollout. since_index: when this deployment registered it."""
 
-    def __init__(self, since_index: int) -> None:
+    def __init__(self, since_index: int, first_restarts: dict[str, int] | None = None) -> None:
+        """first_restarts: by allocation. It defaults to the counts at the first observation."""
         self._since_index = since_index
-        self._first_restarts: dict[str, int] = {}
+        self._first_restarts = first_restarts or {}
 
     def observe(
-        self, health: JobHealth, allocs: Sequence[AllocationListStub], elapsed_s: float
+        self, health: JobHealth, allocs: Sequence[Allocation | AllocationListStub], elapsed_s: float
     ) -> Verdict:
         """Return the verdict so far. `warn` is a problem that the job's own tasks do not cause."""
         crashes = max(map(self._new_restarts, allocs), default=0)
@@ -46,12 +54,23 @@ class HealthWatch:
             return "fails"
         return "wait" if elapsed_s < RECOVERY_S else "fails"
 
-    def _new_restarts(self, alloc: AllocationListStub) -> int:
-        restarts = max((task.restarts for task in (alloc.task_states or {}).values()), default=0)
+    def _new_restarts(self, alloc: Allocation | AllocationListStub) -> int:
+        restarts = restarts_of(alloc)
         return restarts - self._first_restarts.setdefault(alloc.id, restarts)
 
 
-def _probation_s(allocs: Sequence[AllocationListStub], since_index: int) -> float:
+def restarts_of(alloc: Allocation | AllocationListStub) -> int:
+    """Return the most restarts of any of an allocation's tasks."""
+    return max((task.restarts for task in (alloc.task_states or {}).values()), default=0)
+
+
+def describe_health(job_id: str, health: JobHealth) -> str:
+    """Return a sentence, without a period."""
+    verb = "has" if health.state == states.FAILED else "is"
+    return f'Job "{job_id}" {verb} {health.state}: {health.reason}'.removesuffix(": ")
+
+
+def _probation_s(allocs: Sequence[Allocation | AllocationListStub], since_index: int) -> float:
     """Return how long to watch the replacement for a crash loop: longer than its predecessor used to last."""
     updated = [alloc.modify_time for alloc in allocs if alloc.modify_index >= since_index]
     if not updated:

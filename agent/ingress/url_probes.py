@@ -1,0 +1,69 @@
+"""Request a stack's URLs through this node's own ingress and published ports, for the leader that judges its release."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from urllib.parse import urlsplit
+
+import aiohttp
+
+from nomadpy.agent.ingress.configuration import Site
+from nomadpy.models.stacks.calls import UrlProbe, UrlStatuses
+
+REQUESTS = 3
+"""Several, so that an occasional error does not decide."""
+_ROUTE_TIMEOUT_S = 2.0
+_PORT_TIMEOUT_S = 1.0
+"""Shorter, because a port that does not speak HTTP delays each release by this much."""
+_UPDATE_POLLS = 100
+_NO_HEAD = (405, 501)
+_LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - nothing is bound
+
+
+async def probe_urls(served: Callable[[], Site], request: UrlProbe) -> UrlStatuses:
+    """Requests never leave the node by name: they follow no redirect, and carry no credentials."""
+    for _ in range(_UPDATE_POLLS):
+        site = served()
+        routed = {instance.alloc_id for route in site.routes for instance in route.instances}
+        if routed.isdisjoint(request.retired):
+            break
+        await asyncio.sleep(0.02)
+    urls = request.urls
+    async with aiohttp.ClientSession(
+        connector=aiohttp.TCPConnector(force_close=True), cookie_jar=aiohttp.DummyCookieJar()
+    ) as session:
+        statuses = await asyncio.gather(*(_statuses(session, site, url) for url in urls))
+    return UrlStatuses(statuses=dict(zip(urls, statuses, strict=True)))
+
+
+async def _statuses(session: aiohttp.ClientSession, site: Site, url: str) -> list[int]:
+    parts = urlsplit(url)
+    places = site.https if parts.scheme == "https" else site.http
+    if parts.port:
+        places = [("127.0.0.1", parts.port)]
+    if not places:
+        return []
+    address, port = places[0]
+    address = _LOOPBACK.get(address, address)
+    target = f"{parts.scheme}://{f'[{address}]' if ':' in address else address}:{port}{parts.path}"
+
+    async def send(method: str) -> int:
+        async with session.request(
+            method,
+            target,
+            headers={"Host": parts.netloc, "User-Agent": "nomadpy-release-check"},
+            allow_redirects=False,
+            ssl=False,
+            server_hostname=parts.hostname if parts.scheme == "https" else None,
+        ) as response:
+            return response.status
+
+    statuses: list[int] = []
+    with contextlib.suppress(aiohttp.ClientError, OSError, ValueError):
+        async with asyncio.timeout(_PORT_TIMEOUT_S if parts.port else _ROUTE_TIMEOUT_S):
+            for _ in range(REQUESTS):
+                status = await send("HEAD")
+                statuses.append(await send("GET") if status in _NO_HEAD else status)
+    return statuses

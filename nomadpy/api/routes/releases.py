@@ -1,0 +1,60 @@
+"""/v1/releases and /v1/release/:id."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from nomadpy.api.bodies import ReleaseJob, ReleaseRequest
+from nomadpy.api.context import Api, Route
+from nomadpy.api.messages import Reply, Request
+from nomadpy.api.request import as_struct, raw_body, write_options
+from nomadpy.api.response import write_response
+from nomadpy.api.rpc_handlers import reader
+from nomadpy.models import calls
+from nomadpy.models.envelope import WriteOptions
+from nomadpy.models.stacks.calls import ReleaseSubmit
+from nomadpy.models.stacks.release import ReleaseOrigin
+from nomadpy.rpc.methods import releases
+from nomadpy.runtime.errors import InvalidRequestError, UnsupportedError
+
+
+async def _submit(api: Api, request: Request) -> Reply:
+    raw = await raw_body(api, request, ReleaseRequest)
+    entries = raw.pop("Jobs", None) or ()
+    body = as_struct(raw, ReleaseRequest)
+    options = write_options(api, request)
+    region = options.region or api.local.region
+    call = ReleaseSubmit(
+        stack=body.stack,
+        jobs=tuple(_job_write(entry or {}, options.namespace, region) for entry in entries),
+        update_groups=tuple(map(tuple, body.update_groups or ())),
+        rollback_to=body.rollback_to,
+        origin=body.origin or ReleaseOrigin(),
+        dry_run=body.dry_run,
+        removed=tuple(body.removed or ()),
+        options=options,
+    )
+    return await write_response(request, await api.caller.call(releases.SUBMIT, call))
+
+
+def _job_write(entry: dict[str, Any], namespace: str, region: str) -> calls.JobWrite:
+    """The job stays undecoded, because the server applies defaults to the fields that it omits."""
+    job = entry.pop("Job", None)
+    if not (job and job.get("ID")):
+        raise InvalidRequestError("each entry of Jobs must have a Job with an ID")
+    if job.get("Multiregion") or (job.get("Region") or region) not in (region, "global"):
+        raise UnsupportedError(
+            "a release cannot include jobs in other regions; register them one by one", status=501
+        )
+    return calls.JobWrite(
+        job=job | {"Namespace": namespace, "Region": region},
+        submission=as_struct(entry, ReleaseJob).submission,
+        options=WriteOptions(namespace=namespace),
+    )
+
+
+ROUTES = [
+    Route("GET", "/v1/releases", reader(releases.LIST, words=("stack",))),
+    Route("PUT POST", "/v1/releases", _submit),
+    Route("GET", "/v1/release/{id}", reader(releases.GET)),
+]

@@ -1,0 +1,44 @@
+"""The routes for the releases of stacks. Functions raise CliError."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import ignoring_status
+from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
+from nomadpy.api_client.views import view, views
+from nomadpy.models.stacks.release import ReleaseResponse, StackRelease
+
+_UNSUPPORTED = (404, 405, 501)
+
+
+def submit_release(client: Client, namespace: str, body: dict[str, Any]) -> ReleaseResponse | None:
+    """Return None if the servers cannot take this release: they are too old, or it is too large or spans regions."""
+    with ignoring_status(*_UNSUPPORTED, 413):
+        response = client.put(
+            "/v1/releases", body, {"namespace": namespace}, doing="submitting the release"
+        )
+        return view(ReleaseResponse, response)
+    return None
+
+
+def stack_releases(client: Client, namespace: str, stack: str) -> list[StackRelease]:
+    """Return the releases that the servers carried out, newest first."""
+    with ignoring_status(*_UNSUPPORTED, 403):
+        query = {"namespace": namespace, "stack": stack}
+        return views(StackRelease, client.get("/v1/releases", query, doing="listing releases"))
+    return []
+
+
+def watch_release(client: Client, namespace: str, release_id: str) -> Iterator[StackRelease]:
+    """Yield a release now, after each change, and at least once a second."""
+    reader = RetryingReader(client, client.warn)
+    index = 0
+    while True:
+        query = {"namespace": namespace, "index": index, "wait": "1s"}
+        document, index = reader.get_indexed(
+            f"/v1/release/{release_id}", query, doing="reading the release"
+        )
+        yield view(StackRelease, document)

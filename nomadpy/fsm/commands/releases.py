@@ -1,0 +1,29 @@
+"""Commands for the releases of stacks."""
+
+from __future__ import annotations
+
+import msgspec
+
+from nomadpy.fsm.commands.jobs import JobRegister
+from nomadpy.fsm.commands.variables import VariableSet
+from nomadpy.models.stacks.release import StoredRelease
+
+
+class ReleaseWrite(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=140):
+    """Store a release together with the jobs that it starts and its stack's history. Value: the release's ID.
+
+    replaces: the required ModifyIndex of the stack's newest release, or 0 if it has none. withdrawn: the job IDs and
+    versions that are no longer stable.
+    """
+
+    row: StoredRelease
+    replaces: int = 0
+    registrations: list[JobRegister] = []
+    withdrawn: list[tuple[str, int]] = []
+    record: VariableSet | None = None
+
+
+class ReleasesDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=141):
+    """Delete releases."""
+
+    release_ids: list[str]

@@ -1,0 +1,1 @@
+"""Stacks: their releases, their history, and where their other state is stored."""

@@ -1,0 +1,42 @@
+"""The requests of the RPC methods for releases."""
+
+from __future__ import annotations
+
+from nomadpy.models.calls import JobWrite
+from nomadpy.models.calls.base import Call
+from nomadpy.models.envelope import WriteOptions
+from nomadpy.models.stacks.release import ReleaseOrigin
+
+
+class ReleaseSubmit(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Release.Submit.
+
+    jobs: in dependency order. update_groups: the IDs of jobs that update one at a time. removed: for a dry run, the jobs that
+    the submitter removes first.
+    """
+
+    stack: str
+    jobs: tuple[JobWrite, ...] = ()
+    update_groups: tuple[tuple[str, ...], ...] = ()
+    rollback_to: int = 0
+    origin: ReleaseOrigin = ReleaseOrigin()
+    dry_run: bool = False
+    removed: tuple[str, ...] = ()
+    options: WriteOptions = WriteOptions()
+
+
+class UrlProbe(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Request URLs from a node's own ingress. One with a port goes to that port of the node's proxy.
+
+    retired: the allocations that must not respond. The node waits briefly until its routes no longer have them.
+    """
+
+    node_id: str
+    urls: tuple[str, ...]
+    retired: tuple[str, ...] = ()
+
+
+class UrlStatuses(Call, frozen=True, kw_only=True):
+    """The HTTP statuses of a few requests to each URL. A request without a response has none."""
+
+    statuses: dict[str, list[int]]

@@ -1,0 +1,187 @@
+"""A release: one deployment of a stack, which the leader carries out. server/releases/ has its rules."""
+
+from __future__ import annotations
+
+from typing import Any, Literal
+
+import msgspec
+
+from nomadpy.models.base import Wire
+from nomadpy.models.jobs.health import JobHealth
+from nomadpy.models.jobs.job import Job, JobSubmission
+from nomadpy.models.stacks.history import SUBMITTED
+
+MAX_JOBS = 500
+MAX_TEXT = 200
+"""Characters, for each part of a release's origin."""
+WATCH_S = 180
+"""How long the requests of a deployed release can still fail it."""
+
+Phase = Literal["rollout", "verify", "watch", "revert", "done"]
+Cause = Literal["", "service", "requests", "replaced"]
+
+
+def _empty() -> Any:
+    return msgspec.field(default_factory=dict)
+
+
+class ReleaseOrigin(Wire, frozen=True, kw_only=True):
+    """Who deployed a release, and from which Git commit. The servers fill in `token`, and the submitter states the rest."""
+
+    token: str = ""
+    user: str = ""
+    commit: str = ""
+    subject: str = ""
+
+    @property
+    def author(self) -> str:
+        """The user and the token's name."""
+        if self.token and self.user:
+            return f"{self.user} ({self.token})"
+        return self.user or self.token
+
+
+class ServiceRollout(Wire, frozen=True, kw_only=True):
+    """One job's progress.
+
+    It is registered once the jobs in `after` are ready and its `peers` are serving. `index` is the log entry that registered
+    it. A migration is a job that others need to complete, and a rollback can skip it.
+    """
+
+    job_id: str
+    digest: str = ""
+    changed: bool = False
+    state: Literal["waiting", "started", "ready", "failed"] = "waiting"
+    after: tuple[str, ...] = ()
+    peers: tuple[str, ...] = ()
+    is_migration: bool = False
+    skipped: bool = False
+    index: int = 0
+    job_modify_index: int = 0
+    eval_id: str = ""
+
+
+class ReleaseFailure(Wire, frozen=True, kw_only=True):
+    """Why a release failed. `health` is that of the job at the time, because a revert makes it good again."""
+
+    cause: Cause = ""
+    reason: str = ""
+    job_id: str = ""
+    health: JobHealth | None = None
+
+
+class StackRelease(Wire, frozen=True, kw_only=True):
+    """Times are Unix nanoseconds. Deploying an unchanged stack repeats `number` under a new `id`.
+
+    - number: 0 if the token cannot write the stack's history.
+    - history_time: when that number was assigned.
+    - rollback_to: the release that a person chose to return to.
+    - reverts: the jobs that the leader returns to release `reverts_to` after a failure.
+    - notes: sentences on what a rollback did, and what it left alone.
+    - checked_urls: the URLs that worked before, and so must keep working.
+    """
+
+    id: str
+    namespace: str
+    stack: str
+    number: int = 0
+    status: str = SUBMITTED
+    phase: Phase = "rollout"
+    origin: ReleaseOrigin = ReleaseOrigin()
+    rollback_to: int = 0
+    services: tuple[ServiceRollout, ...] = ()
+    checked_urls: tuple[str, ...] = msgspec.field(default=(), name="CheckedURLs")
+    failure: ReleaseFailure | None = None
+    reverts_to: int = 0
+    reverts: tuple[ServiceRollout, ...] = ()
+    notes: tuple[str, ...] = ()
+    history_time: int = 0
+    submit_time: int = 0
+    modify_time: int = 0
+    watch_until: int = 0
+    create_index: int = 0
+    modify_index: int = 0
+
+    @property
+    def has_result(self) -> bool:
+        """Whether a command that deploys can return."""
+        return self.phase in ("watch", "done")
+
+    @property
+    def steps(self) -> tuple[ServiceRollout, ...]:
+        """The jobs that are being rolled out or, after a failure, reverted."""
+        return self.reverts or self.services
+
+    @property
+    def details(self) -> list[str]:
+        """Why it failed, and what was reverted, as sentences."""
+        sentences = [f"{self.failure.reason}."] if self.failure else []
+        if self.phase == "revert":
+            sentences.append(f"The cluster is returning to release {self.reverts_to}.")
+        return [*sentences, *self.notes]
+
+    def with_steps(self, steps: tuple[ServiceRollout, ...]) -> StackRelease:
+        """Replace `steps`."""
+        if self.reverts:
+            return msgspec.structs.replace(self, reverts=steps)
+        return msgspec.structs.replace(self, services=steps)
+
+
+class StagedJob(Wire, frozen=True, kw_only=True):
+    """An admitted job that waits for its turn."""
+
+    job: Job
+    submission: JobSubmission | None = None
+
+
+class TrafficBaseline(Wire, frozen=True, kw_only=True):
+    """A routed service's requests before a release."""
+
+    requests: int = 0
+    error_ratio: float = 0.0
+    working_paths: tuple[str, ...] = ()
+    failing_paths: tuple[str, ...] = ()
+
+
+class Baseline(Wire, frozen=True, kw_only=True):
+    """What worked before a release. bystanders: the healthy jobs that it does not change. open_ports: by job."""
+
+    traffic: dict[str, TrafficBaseline] = _empty()
+    open_ports: dict[str, tuple[str, ...]] = _empty()
+    bystanders: tuple[str, ...] = ()
+
+
+class Fallback(Wire, frozen=True, kw_only=True):
+    """The last good release. digests: of the jobs that differ, or "" for one that it lacks. obstacle: why it is out of reach."""
+
+    number: int = 0
+    digests: dict[str, str] = _empty()
+    obstacle: str = ""
+
+
+class StoredRelease(Wire, frozen=True, kw_only=True):
+    """A release, with what only the leader needs.
+
+    was_deployed: an earlier attempt with this number succeeded. restarts: by allocation, when verification began.
+    """
+
+    release: StackRelease
+    was_deployed: bool = False
+    update_groups: tuple[tuple[str, ...], ...] = ()
+    staged: dict[str, StagedJob] = _empty()
+    fallback: Fallback = Fallback()
+    baseline: Baseline = Baseline()
+    restarts: dict[str, int] = _empty()
+
+    def updated(self, **fields: Any) -> StoredRelease:
+        """Replace fields of `release`."""
+        return msgspec.structs.replace(
+            self, release=msgspec.structs.replace(self.release, **fields)
+        )
+
+
+class ReleaseResponse(Wire, frozen=True, kw_only=True):
+    """The result of a submission. warnings: by job. A dry run has no release."""
+
+    release: StackRelease | None = None
+    warnings: dict[str, str] = _empty()

@@ -1,0 +1,21 @@
+"""Release.*: the releases of stacks."""
+
+from __future__ import annotations
+
+from nomadpy.models.stacks.calls import ReleaseSubmit, UrlProbe, UrlStatuses
+from nomadpy.rpc.authorization import of_release
+from nomadpy.rpc.method import SERVERS, Method, read, write
+
+LIST = read("Release.List", "namespace:read-job")
+GET = read("Release.Get", "namespace:read-job")
+SUBMIT = write(
+    "Release.Submit",
+    ReleaseSubmit,
+    "namespace:submit-job",
+    "namespace:register-job",
+    authorize=of_release,
+    slow=True,
+)
+PROBE = Method(
+    name="ClientIngress.Probe", request=UrlProbe, reply=UrlStatuses, where="node", roles=SERVERS
+)

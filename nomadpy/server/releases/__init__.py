@@ -1,0 +1,1 @@
+"""Releases of stacks, which the leader admits, rolls out, judges and undoes."""

@@ -1,0 +1,127 @@
+"""Query nodes for what the state does not show about a stack. A node that does not respond gives no evidence."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Collection, Sequence
+from typing import Any
+
+import msgspec
+
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.calls import NodeRead
+from nomadpy.models.envelope import Answer
+from nomadpy.models.jobs.job import Job, proxied_services_of
+from nomadpy.models.jobs.service import AllocCheckStatus
+from nomadpy.models.network.ingress import EXACT, HAPROXY_ATTRIBUTE, Route
+from nomadpy.models.network.requests import RequestFigures
+from nomadpy.models.nodes.node import is_suspect
+from nomadpy.models.stacks.calls import UrlProbe
+from nomadpy.models.stacks.ports import port_gates, scheme_of
+from nomadpy.rpc.method import Method
+from nomadpy.rpc.methods import client, releases
+from nomadpy.runtime.errors import NomadError
+from nomadpy.server.endpoint_base import Services
+from nomadpy.server.ingress.route_table import claimed_routes
+from nomadpy.server.releases.progress import current_allocations
+from nomadpy.server.requests.figures import request_figures
+
+MAX_URLS = 20
+_TIMEOUT_S = 3.0
+_PROBED_NODES = 2
+
+
+class NodeQueries:
+    """Methods raise no errors."""
+
+    def __init__(self, services: Services) -> None:
+        self._core = services.core
+        self._router = services.router
+
+    def routes(self, jobs: Sequence[Job]) -> list[Route]:
+        """Return the ingress routes that these jobs serve."""
+        keys = {(job.namespace, job.id) for job in jobs}
+        claimed = claimed_routes(self._core.snapshot(), self._core.settings.ingress_tags)
+        return [
+            route
+            for route, _ in claimed
+            if not route.problem and any((route.namespace, job_id) in keys for job_id in route.jobs)
+        ]
+
+    def urls(self, jobs: Sequence[Job]) -> list[str]:
+        """Return the first URLs of these jobs: their routes, and then the published ports that may serve HTTP."""
+        urls = [
+            f"{'http' if route.certificate is None or not route.redirect else 'https'}://{prefix.removesuffix(EXACT)}"
+            for route in self.routes(jobs)
+            for prefix in route.prefixes
+            if not prefix.startswith(("*", "/"))
+        ]
+        for service in (service for job in jobs for service in proxied_services_of(job)):
+            proxy = service.proxy
+            is_published = proxy is not None and proxy.publish and proxy.protocol != "udp"
+            if proxy and is_published and scheme_of(service.port_label.removeprefix("p")) == "http":
+                urls.append(f"http://localhost:{proxy.port}/")
+        return list(dict.fromkeys(urls))[:MAX_URLS]
+
+    async def statuses(
+        self, urls: Sequence[str], retired: Sequence[str] = ()
+    ) -> dict[str, list[int]]:
+        """Request URLs from a node, preferably one with an ingress."""
+        if not urls:
+            return {}
+        nodes = [
+            n for n in self._core.snapshot().nodes() if n.status == "ready" and not is_suspect(n)
+        ]
+        nodes.sort(key=lambda node: HAPROXY_ATTRIBUTE not in (node.attributes or ()))
+        for node in nodes[:_PROBED_NODES]:
+            with contextlib.suppress(NomadError):
+                probe = UrlProbe(node_id=node.id, urls=tuple(urls), retired=tuple(retired))
+                reply = await self._router.call_node(
+                    node.id, releases.PROBE, probe, timeout_s=2 * _TIMEOUT_S
+                )
+                return reply.statuses
+        return {}
+
+    async def traffic(
+        self, namespace: str, services: Collection[str], since_s: int
+    ) -> RequestFigures:
+        """Return the figures of routed services, from a Unix time until now."""
+        return await request_figures(
+            self._core,
+            self._router,
+            namespace,
+            services=services,
+            since_s=since_s,
+            timeout_s=_TIMEOUT_S,
+        )
+
+    async def ports(self, job: Job) -> dict[str, bool]:
+        """Return whether one of a job's instances has opened each port that it declares."""
+        for alloc in current_allocations(self._core.snapshot(), job):
+            if alloc.client_status == "running":
+                checks = await self._read(alloc, client.ALLOC_CHECKS) or {}
+                return port_gates(msgspec.convert(list(checks.values()), list[AllocCheckStatus]))
+        return {}
+
+    async def has_unreported_exit(self, allocs: Sequence[Allocation]) -> bool:
+        """Whether a task that the state lists as running has exited. A busy node reports that seconds later."""
+        replies = await asyncio.gather(*(self._read(alloc, client.ALLOC_STATS) for alloc in allocs))
+        return any(
+            task.state == "running" and name not in (reply.get("Tasks") or ())
+            for alloc, reply in zip(allocs, replies, strict=True)
+            if reply
+            for name, task in (alloc.task_states or {}).items()
+        )
+
+    async def _read(
+        self, alloc: Allocation, method: Method[NodeRead, Answer]
+    ) -> dict[str, Any] | None:
+        request = NodeRead(alloc_id=alloc.id, namespace=alloc.namespace)
+        try:
+            reply = await self._router.call_node(
+                alloc.node_id, method, request, timeout_s=_TIMEOUT_S
+            )
+            return msgspec.json.decode(reply.body, type=dict[str, Any])
+        except (NomadError, msgspec.DecodeError):
+            return None

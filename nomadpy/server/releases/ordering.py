@@ -1,0 +1,73 @@
+"""Decide which jobs of a release wait for which. Pure.
+
+Most jobs are registered at once, and the scheduler applies their dependencies.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from msgspec.structs import replace
+
+from nomadpy.jobspec.dependencies import COMPLETE
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.stacks.release import ServiceRollout
+from nomadpy.server.releases.progress import is_serving
+from nomadpy.state.engine.snapshot import Snapshot
+
+
+def migrations_of(job: Job) -> list[str]:
+    """Return the other jobs in its namespace that a job needs to complete."""
+    lists = (job.depends_on, *(group.depends_on for group in job.task_groups or ()))
+    waits = (wait for waits in lists for wait in waits or ())
+    return [
+        wait.job
+        for wait in waits
+        if wait.condition == COMPLETE and wait.namespace in ("", job.namespace)
+        if wait.job not in ("", job.id)
+    ]
+
+
+def after_migrations(
+    steps: Sequence[ServiceRollout], jobs: Mapping[str, Job]
+) -> list[ServiceRollout]:
+    """Hold a rollback's jobs until their migrations have finished or been skipped. The scheduler would fail them instead."""
+    earlier: set[str] = set()
+    ordered = []
+    for step in steps:
+        needed = migrations_of(jobs[step.job_id]) if step.job_id in jobs else []
+        ordered.append(replace(step, after=tuple(sorted(earlier.intersection(needed)))))
+        earlier.add(step.job_id)
+    return ordered
+
+
+def one_at_a_time(
+    steps: Sequence[ServiceRollout],
+    groups: Iterable[Sequence[str]],
+    state: Snapshot,
+    namespace: str,
+) -> tuple[ServiceRollout, ...]:
+    """Make each serving member of a group wait for the one before it, and until all the others are serving.
+
+    A member that is new or down has nothing to lose, so it starts at once. So does a group that has lost its majority, because
+    its members may need each other's update to recover.
+    """
+    by_job = {step.job_id: step for step in steps}
+    for group in groups:
+        members = [job_id for job_id in group if _has_instances(state.job(namespace, job_id))]
+        serving = {job_id for job_id in members if is_serving(state, namespace, job_id)}
+        if 2 * len(serving) < len(members):
+            continue
+        # An unchanged member can still be in the middle of an earlier release's update.
+        included = [step for step in steps if step.job_id in members]
+        queue = [step for step in included if step.changed and step.job_id in serving]
+        before = tuple(step.job_id for step in included if step not in queue and not step.after)
+        for step in queue:
+            peers = tuple(job_id for job_id in members if job_id != step.job_id)
+            by_job[step.job_id] = replace(step, after=(*step.after, *before), peers=peers)
+            before = (step.job_id,)
+    return tuple(by_job.values())
+
+
+def _has_instances(job: Job | None) -> bool:
+    return job is not None and not job.stop and any(group.count for group in job.task_groups or ())

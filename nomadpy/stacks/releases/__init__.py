@@ -1,0 +1,1 @@
+"""Hand a release to the servers, and follow it."""
