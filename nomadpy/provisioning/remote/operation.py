@@ -85,9 +85,11 @@ def indented(title: str, steps: Iterable[str]) -> list[str]:
     return [title, *(f"  {one_line(step)}" for step in steps)]
 
 
-def lasting_problem(find_problem: Callable[[], str], timeout_s: float) -> str:
+def lasting_problem(
+    find_problem: Callable[[], str], timeout_s: float, poll_s: float = _POLL_S
+) -> str:
     """Poll until there is no problem and return "", or return the last one on timeout. API failures count as problems."""
-    for _ in poll(timeout_s, _POLL_S):
+    for _ in poll(timeout_s, poll_s):
         try:
             problem = find_problem()
         except CliError as error:

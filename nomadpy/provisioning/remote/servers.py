@@ -13,6 +13,7 @@ from nomadpy.provisioning.remote.hosts import Host
 from nomadpy.provisioning.remote.operation import lasting_problem
 
 _TRANSFER_S = 60
+_VOTER_POLL_S = 0.2
 READY_S = 120
 
 
@@ -84,7 +85,7 @@ def wait_for_voters(client: Client, hosts: Sequence[Host]) -> None:
         return ", ".join(host.destination for host in hosts if voters.isdisjoint(host.ids))
 
     client.report("Waiting for the new servers to become voters")
-    if problem := lasting_problem(waiting, READY_S):
+    if problem := lasting_problem(waiting, READY_S, _VOTER_POLL_S):
         raise CliError(
             f"Not every new server is a voter yet: {problem}. "
             "Check that the servers can reach each other on TCP port 4647, and rerun this command."

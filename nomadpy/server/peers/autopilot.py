@@ -1,9 +1,9 @@
 """Manage Raft membership: add new servers, promote them to voters, and remove dead ones.
 
 A server that sends a hello and is not in the configuration joins as a learner. It becomes a
-voter after keeping up with the log for `ServerStabilizationTime`. A server ID that an operator
-removed is never readmitted. Each step makes at most one change, and never one that would lose
-quorum.
+voter after keeping up with the log for `ServerStabilizationTime`, or sooner if that adds fault
+tolerance. A server ID that an operator removed is never readmitted. Changes are committed one at
+a time, and never one that would lose quorum.
 """
 
 from __future__ import annotations
@@ -31,6 +31,8 @@ DEAD_AFTER_S = 60.0
 """
 ANSWER_S = 5.0
 DEFAULT_STABLE_S = 10.0
+EARLY_STABLE_S = 1.5
+"""Three consecutive steps must find the servers healthy."""
 DEFAULT_TRAILING = 250
 
 
@@ -45,6 +47,7 @@ class Autopilot(Duty):
         self._formats = formats
         self._healthy_since: dict[str, float] = {}
         self._dead_since: dict[str, float] = {}
+        self._index_at_last_step = 0
         self._logged: dict[str, str] = {}
 
     async def run(self) -> None:
@@ -55,10 +58,11 @@ class Autopilot(Duty):
             await next_tick(STEP_S)
             if self._core.raft.is_leader:
                 await self.step()
+                self._index_at_last_step = self._core.raft.last_index
 
     @counted
     async def step(self) -> None:
-        """Check the servers once, and make at most one change."""
+        """Check the servers once, and make at most one kind of change."""
         config = self._core.snapshot().autopilot_config()
         self._observe(config)
         if await self._formats.step():
@@ -131,14 +135,36 @@ class Autopilot(Duty):
 
     async def _promote(self, config: AutopilotConfiguration) -> bool:
         stable_s = _seconds(config.server_stabilization_time, DEFAULT_STABLE_S)
-        for peer, votes in self._core.raft.peers():
+        raft = self._core.raft
+        learners = [peer for peer, votes in raft.peers() if not votes]
+        is_default = config.modify_index == config.create_index and stable_s == DEFAULT_STABLE_S
+        if learners and is_default and self._can_promote_early():
+            stable_s = EARLY_STABLE_S
+        has_promoted = False
+        for peer in learners:
             healthy_s = self.healthy_for(peer.id)
-            if votes or healthy_s is None or healthy_s < stable_s:
+            if healthy_s is None or healthy_s < stable_s or (peer, False) not in raft.peers():
                 continue
-            return await self._try(
-                "server promoted to voter", peer, self._core.raft.add_server(peer)
-            )
-        return False
+            if not await self._try("server promoted to voter", peer, raft.add_server(peer)):
+                break
+            has_promoted = True
+        return has_promoted
+
+    def _can_promote_early(self) -> bool:
+        """Whether the learners complete an odd number of servers that are all current.
+
+        If any one of them then fails, the cluster still tolerates as many failures as it does now.
+        """
+        peers = self._core.raft.peers()
+        others = [peer.id for peer, _ in peers if peer.id != self._core.settings.id]
+        return len(peers) % 2 == 1 and all(map(self._is_current, others))
+
+    def _is_current(self, server_id: str) -> bool:
+        progress = self._core.raft.progress(server_id)
+        if progress is None or (self.healthy_for(server_id) or 0) < EARLY_STABLE_S:
+            return False
+        match, silent_s = progress
+        return match >= self._index_at_last_step and silent_s < STEP_S
 
     async def _clean_up(self, config: AutopilotConfiguration) -> bool:
         raft, now = self._core.raft, self._core.clock.monotonic()
@@ -176,6 +202,8 @@ class Autopilot(Duty):
                 self._log_once(peer, too_old)
                 continue
             if await self._try("server joined as a learner", peer, raft.add_learner(peer)):
+                # Servers that were started together join in the same step.
+                await self._admit(_config)
                 return True
         return False
 
