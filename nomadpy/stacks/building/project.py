@@ -176,6 +176,8 @@ def _build_compose(
         for task, pin in storage.pins.items():
             if pin.upload:
                 saved.images.setdefault(slug(stack.name, task), {})[pin.tag] = pin.upload
+                if pin.volumes is not None:
+                    saved.image_volumes[pin.tag] = list(pin.volumes)
         storage.findings = {finding.key for finding in report}
         if sources.is_redeployment:
             storage.findings |= known
