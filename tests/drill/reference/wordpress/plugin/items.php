@@ -1,6 +1,7 @@
 <?php
 // POST /items?number=N stores a post and an upload. GET /items lists the numbers that have both.
 add_filter('pre_option_uploads_use_yearmonth_folders', '__return_zero');
+add_filter('pre_http_request', fn () => new WP_Error('offline', 'Tests have no route out.'));
 add_action('wp_loaded', function () {
     global $wpdb;
     if (strtok($_SERVER['REQUEST_URI'] ?? '', '?') !== '/items') {
