@@ -131,6 +131,11 @@ def test_a_service_behind_the_projects_proxy_gets_advice_and_a_database_does_not
     assert "/media" in advice
 
 
+def test_a_mounted_directory_cannot_have_the_key_so_its_advice_is_start_first():
+    web = WEB | {"volumes": ["./uploads:/media"], "x-nomadpy-expose": "shop.example"}
+    assert "order to start-first" in "".join(map(str, convert(web=web).report))
+
+
 def test_a_new_decision_replaces_no_container():
     assert not needs_replacement(job(convert(web=WEB)), job(convert(SHARED, web=WEB)), "web")
 

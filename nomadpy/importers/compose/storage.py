@@ -131,6 +131,12 @@ def named_volumes(project: Project) -> set[str]:
     }
 
 
+def has_bind_at(service: Field, target: str) -> bool:
+    """Return whether the file mounts a directory or file at a container path, whatever backs it in the cluster."""
+    mounts = map(_parse, _last_at_each_path(service, "volumes"))
+    return any(kind == "bind" and mount.target == target for kind, mount in mounts)
+
+
 def anonymous_volume(stack: str, task: str, target: str) -> str:
     """Return the name of the volume that keeps a task's data at a normalized container path."""
     return slug(stack, "anon", identifier(task + target))

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from nomadpy.importers.compose.ports import image_name
 from nomadpy.importers.compose.runs import DISPATCH, SCHEDULE
-from nomadpy.importers.compose.storage import SHARED
+from nomadpy.importers.compose.storage import SHARED, has_bind_at
 from nomadpy.importers.model import Container, Mount, Workload
 from nomadpy.importers.source import Field
 from nomadpy.jobspec.host_paths import why_not_data
@@ -92,7 +92,7 @@ def advise_sharing(workload: Workload, workloads: list[Workload]) -> None:
     is_routed = any(endpoint.routes for endpoint in workload.groups[0].endpoints)
     if not (is_routed or any(_is_proxy_for(other, workload) for other in workloads)):
         return
-    if all(use.mount.original for use in uses):
+    if not any(has_bind_at(workload.origin, use.mount.target) for use in uses):
         remedy = f"set `{SHARED}: true` on the volume"
     else:
         remedy = "set deploy.update_config.order to start-first"
