@@ -28,9 +28,10 @@ from nomadpy.models.stacks.release import (
     StagedJob,
     StoredRelease,
 )
-from nomadpy.server.releases.ordering import after_migrations, migrations_of, one_at_a_time
+from nomadpy.server.releases.ordering import after_migrations, one_at_a_time
 from nomadpy.server.releases.progress import runs_other_version
 from nomadpy.server.releases.record import ReleaseList, stack_jobs
+from nomadpy.server.releases.roles import migrations_of
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.jobs import same_spec
 

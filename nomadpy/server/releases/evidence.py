@@ -26,6 +26,8 @@ from nomadpy.server.releases.judging import (
 from nomadpy.server.releases.node_queries import NodeQueries
 from nomadpy.server.releases.progress import current_allocations, is_serving
 from nomadpy.server.releases.record import stack_jobs
+from nomadpy.server.releases.roles import workers_among
+from nomadpy.state.engine.snapshot import Snapshot
 
 BASELINE_S = 300
 _RECENT_S = 20
@@ -71,10 +73,11 @@ async def with_baseline(
         urls += inherited.release.checked_urls
         traffic |= inherited.baseline.traffic
     databases = [job for job in state.jobs(release.namespace) if DATABASE_META in (job.meta or ())]
+    excluded = changed | workers_among(jobs)
     bystanders = tuple(
         job.id
         for job in (*serving, *databases)
-        if job.type == "service" and job.id not in changed and not job.stop
+        if job.type == "service" and job.id not in excluded and not job.stop
         if (health := services.health.of(state, job)).running >= health.desired > 0
         if health.state != states.FAILING
     )
@@ -127,8 +130,7 @@ class EvidenceCollector:
     async def collect(self, row: StoredRelease) -> Evidence:
         """Query the nodes if that is due."""
         release = row.release
-        # During a rollout, errors can come from a restart, or from old code on a new schema.
-        if release.phase not in ("verify", "watch"):
+        if release.phase == "revert" or _is_still_updating(row, self._core.snapshot()):
             return Evidence()
         if release.phase == "verify":
             failure, has_exit = await asyncio.gather(
@@ -158,7 +160,7 @@ class EvidenceCollector:
     async def _await_handover(self, row: StoredRelease) -> None:
         """Wait until the replaced instances get no new requests, or they would vouch for the release."""
         release = row.release
-        if release.phase != "verify" or not release.checked_urls:
+        if release.phase == "watch" or not release.checked_urls:
             return
         retired = [
             alloc
@@ -248,3 +250,13 @@ class EvidenceCollector:
             if alloc.client_status == "running"
         ]
         return await self._nodes.has_unreported_exit(unconfirmed)
+
+
+def _is_still_updating(row: StoredRelease, state: Snapshot) -> bool:
+    """Until then, errors can come from a restart, or from old code on a new schema. A worker can take hours to stop."""
+    release = row.release
+    unfinished = {step.job_id for step in release.services if step.state != "ready"}
+    return bool(
+        unfinished
+        and unfinished - workers_among(stack_jobs(state, release.namespace, release.stack))
+    )

@@ -9,23 +9,11 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from nomadpy.jobspec.dependencies import COMPLETE
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.stacks.release import ServiceRollout
 from nomadpy.server.releases.progress import is_serving
+from nomadpy.server.releases.roles import migrations_of
 from nomadpy.state.engine.snapshot import Snapshot
-
-
-def migrations_of(job: Job) -> list[str]:
-    """Return the other jobs in its namespace that a job needs to complete."""
-    lists = (job.depends_on, *(group.depends_on for group in job.task_groups or ()))
-    waits = (wait for waits in lists for wait in waits or ())
-    return [
-        wait.job
-        for wait in waits
-        if wait.condition == COMPLETE and wait.namespace in ("", job.namespace)
-        if wait.job not in ("", job.id)
-    ]
 
 
 def after_migrations(

@@ -136,7 +136,7 @@ def _scheduling(
 ) -> Progress | None:
     """Return None once the scheduler has nothing left to place."""
     evaluations = state.evals_by_job(job.namespace, job.id)
-    works = health.state in (states.HEALTHY, states.SUCCEEDED, states.STOPPED)
+    works = health.has_healthy_tasks or health.state in (states.SUCCEEDED, states.STOPPED)
     for evaluation in evaluations:
         is_queued = evaluation.status == "pending" and evaluation.wait_until == ZERO_TIME
         if is_queued or (evaluation.status == "blocked" and not works):

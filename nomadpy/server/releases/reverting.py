@@ -7,17 +7,17 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from nomadpy.jobspec.children import is_parent
-from nomadpy.jobspec.data_mounts import DataMount, data_mounts
+from nomadpy.jobspec.data_mounts import data_mounts
 from nomadpy.jobspec.dependencies import BATCH_TYPES
 from nomadpy.jobspec.releases import with_current_counts
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.run import SUCCEEDED
-from nomadpy.models.jobs.shared_mounts import SHARED_KEY
 from nomadpy.models.jobs.stack_meta import is_converted
 from nomadpy.models.stacks.history import job_digest
 from nomadpy.models.stacks.release import ServiceRollout, StagedJob, StoredRelease
-from nomadpy.server.releases.ordering import after_migrations, migrations_of, one_at_a_time
+from nomadpy.server.releases.ordering import after_migrations, one_at_a_time
+from nomadpy.server.releases.roles import migrations_of, own_data
 from nomadpy.state.engine.snapshot import Snapshot
 
 _OWN_DATA = "it may have migrated the data in its volume"
@@ -108,7 +108,7 @@ def _targets(
                 f'The changes of "{job.id}" were not undone, so the schema stays as it is.'
             )
         elif not (step.is_migration or digests[job.id]):
-            if stops_added and not (_written(job) or _is_paused_on_failure(job)):
+            if stops_added and not (own_data(job) or _is_paused_on_failure(job)):
                 targets[job.id] = replace(job, stop=True)
                 notes.append(f'The revert stops "{job.id}", which this release added.')
             elif targets:
@@ -120,7 +120,7 @@ def _staying(
     services: list[Job], earlier: dict[str, Job | None], stack: list[Job], state: Snapshot
 ) -> dict[str, str]:
     """Return why each job that must not go back stays."""
-    shared = {mount.source for job in stack if _overlaps_itself(job) for mount in _written(job)}
+    shared = {mount.source for job in stack if _overlaps_itself(job) for mount in own_data(job)}
     reasons = {
         job.id: reason
         for job in services
@@ -161,29 +161,13 @@ def _why_stay(job: Job, old: Job | None, shared: set[str], state: Snapshot) -> s
         mount.location for mount in data_mounts(old)
     }:
         return "its volumes have changed"
-    has_own_data = any(mount.source not in shared for mount in _written(job))
-    return _OWN_DATA if has_own_data and not _reverts_itself(job) else ""
+    has_data = any(mount.source not in shared for mount in own_data(job))
+    return _OWN_DATA if has_data and not _reverts_itself(job) else ""
 
 
 def _version(state: Snapshot, job: Job, digest: str) -> Job | None:
     versions = state.job_versions(job.namespace, job.id)
     return next((version for version in versions if job_digest(version) == digest), None)
-
-
-def _written(job: Job) -> list[DataMount]:
-    """Return the mounts with data, except those that the Compose file shows to be shared, such as uploads."""
-    shared = {
-        (task.name, path)
-        for group in job.task_groups or ()
-        for task in group.tasks or ()
-        for path in (task.meta or {}).get(SHARED_KEY, "").split(":")
-    }
-    return [
-        mount
-        for mount in data_mounts(job)
-        if not (mount.read_only or mount.source.endswith((".sock", "/localtime")))
-        if (mount.task, mount.target) not in shared
-    ]
 
 
 def _reverts_itself(job: Job) -> bool:

@@ -8,22 +8,15 @@ import msgspec
 
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.network.requests import ReleaseMark
-from nomadpy.models.stacks.variables import RECORD_PREFIX
+from nomadpy.models.stacks.variables import RECORD_ITEM, record_path
 from nomadpy.pki.keyring import Keyring
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
+from nomadpy.server.releases.record import ReleaseList
+from nomadpy.server.variables.stored_items import stored_items
 from nomadpy.state.reads import Reads
 
 log = logs.get(__name__)
-
-
-class _Release(msgspec.Struct):
-    number: int
-    time_ns: int
-
-
-class _Record(msgspec.Struct):
-    releases: list[_Release] = []
 
 
 def release_marks(
@@ -45,12 +38,9 @@ def release_marks(
 def _stack_releases(
     keyring: Keyring, reads: Reads, namespace: str, stack: str
 ) -> list[ReleaseMark]:
-    variable = reads.variable(namespace, RECORD_PREFIX + stack)
-    if variable is None or (root := reads.root_key(variable.sealed.key_id)) is None:
-        return []
     try:
-        items = keyring.decrypt(keyring.open(root), namespace, variable.path, variable.sealed)
-        record = msgspec.json.decode(items.get("record", "{}"), type=_Record)
+        items = stored_items(reads, keyring, namespace, record_path(stack))
+        record = msgspec.json.decode(items.get(RECORD_ITEM, "{}"), type=ReleaseList)
     except (NomadError, msgspec.DecodeError, RecursionError):
         log.debug("failed to read a stack's releases", namespace=namespace, stack=stack)
         return []

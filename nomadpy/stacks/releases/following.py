@@ -134,7 +134,7 @@ class ReleaseFollower:
             step.job_id: one_line(describe_health(step.job_id, health))
             for step in release.services
             if step.eval_id and (health := job_health(self._client, self._job(step.job_id)))
-            if health.state in UNHEALTHY
+            if health.state in UNHEALTHY and not health.has_healthy_tasks
         }
 
     def _job(self, job_id: str) -> JobText:

@@ -12,7 +12,15 @@ from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, Permissio
 from nomadpy.server.releases.node_queries import NodeQueries
 from nomadpy.state.schema import RELEASES
 from tests.support.server.acl_world import Operator, managed
-from tests.support.server.release_world import app_in, migration, service, stack, submission, web
+from tests.support.server.release_world import (
+    App,
+    app_in,
+    migration,
+    service,
+    stack,
+    submission,
+    web,
+)
 from tests.support.server.server_world import SECOND
 
 RING = {"update_groups": (("a", "b", "c"),)}
@@ -267,3 +275,25 @@ async def test_errors_with_another_cause_do_not_revert_a_release(monkeypatch, tr
         site.status = {}
         await site.node.register()
         assert await watched(site) == ("deployed", 2)
+
+
+async def test_a_worker_that_cannot_start_does_not_keep_a_broken_site_in_place(monkeypatch):
+    async with routed(monkeypatch) as site:
+        site.status = {2: 500}
+        await site.up(web(2), service("worker", 2) | {"Datacenters": ["nowhere"]})
+        assert site.running() == [("db", 1), ("web", 1)]
+
+
+async def test_a_new_leader_finishes_a_revert_and_keeps_the_scaled_count():
+    async with stack(servers=3) as app:
+        await app.up(web(1), service("worker", 1))
+        await app.submit(web(2), service("worker", 2, fails=True) | {"Datacenters": ["nowhere"]})
+        await app.world.sync_until([app], lambda: app.release.services[0].state == "ready")
+        await app.world.call(jobs.SCALE, JobScale(job_id="web", group="group", count=2))
+        former = app.world.leader
+        await app.world.leading.crash(power=True)
+        await app.world.has_leader(not_=former)
+        other = App(app.world, await app.world.node("n1", datacenter="nowhere"))
+        await app.world.sync_until([app, other], lambda: app.release.has_result)
+        await app.obey()
+        assert app.running() == [("web", 1), ("web", 1), ("worker", 1)]

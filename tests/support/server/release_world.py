@@ -18,6 +18,8 @@ OVERLAPS = {"Canary": 1, "AutoPromote": True, "AutoRevert": True}
 def service(name, version, *, fails=False, volume="", needs="", image="", **update):
     """Return a job as the Compose importer writes it."""
     group = {"Update": {"MaxParallel": 1, "MinHealthyTime": SECOND, "ProgressDeadline": 0} | update}
+    if name in ("web", "db"):
+        group["Networks"] = [{"DynamicPorts": [{"Label": "main"}]}]
     if needs:
         group["DependsOn"] = [{"Job": needs, "Condition": "complete"}]
     config = {"version": version, "fails": fails, "image": image or name}
