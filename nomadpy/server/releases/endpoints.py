@@ -54,7 +54,7 @@ from nomadpy.state.engine.table import values
 from nomadpy.state.schema import RELEASES
 from nomadpy.state.tables import jobs, releases
 
-MAX_BYTES = 8 << 20
+MAX_BYTES = 3 << 20
 """For a release's jobs and their sources, which share one log entry."""
 _ATTEMPTS = 5
 
