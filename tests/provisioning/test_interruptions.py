@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import resolve_settings
 from nomadpy.provisioning.operations.add import Add, AddOptions
 from nomadpy.provisioning.operations.address import AddressChange, AddressOptions
@@ -146,3 +147,28 @@ def test_a_rerun_finishes_an_operation_that_stopped_after_any_step(
         run(name)
         assert hosts.summary() == expected, hosts.steps[:count]
     assert capsys.readouterr() == ("", "")
+
+
+def test_a_server_is_not_rebooted_if_another_died_during_its_drain(monkeypatch, tmp_path):
+    hosts = hosts_for("reboot", monkeypatch, tmp_path)
+
+    def kill_the_other_follower(step):
+        if step.startswith("upgrade_packages"):
+            hosts.hosts["h2" if step.endswith("h3") else "h3"].is_on = False
+
+    hosts.after_step = kill_the_other_follower
+    with pytest.raises(CliError):
+        run("reboot")
+    assert sum(host.is_on for host in hosts.hosts.values()) == 2
+    assert not any(host.boots for host in hosts.hosts.values())
+
+
+def test_a_host_that_still_answers_ssh_is_not_replaced(monkeypatch, tmp_path):
+    hosts = hosts_for("replace", monkeypatch, tmp_path)
+    old = hosts.hosts["h3"]
+    old.is_on = True
+    old.node = {"Status": "down"}
+    old.server = {"Status": "failed", "Healthy": False}
+    with pytest.raises(CliError, match="still responds at"):
+        run("replace")
+    assert hosts.steps == []

@@ -1,0 +1,24 @@
+"""The guard reads from a job which of its tasks write to a volume, and so are killed last."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from nomadpy.agent.protection import guard
+from nomadpy.agent.runner.task_machine import LIVE
+from tests.support.server.release_world import service, stack
+
+
+@pytest.mark.parametrize("read_only", [False, True])
+async def test_only_a_writer_ranks_below_a_stateless_task(monkeypatch, read_only):
+    monkeypatch.setattr(guard.CgroupCounters, "find", Mock())
+    database = service("db", 1, volume="a")
+    database["TaskGroups"][0]["Tasks"][0]["VolumeMounts"][0]["ReadOnly"] = read_only
+    memory = guard.MemoryGuard(Mock(), None)
+    async with stack() as app:
+        await app.up(database, service("worker", 1))
+        for alloc in app.node.allocs():
+            task = alloc.job.task_groups[0].tasks[0]
+            memory.task_changed(Mock(alloc=alloc, task=task, phase=next(iter(LIVE)), cgroups=list))
+    scores = {task.job_id: task.score for task in memory._tasks.values()}
+    assert (scores["db"] < scores["worker"]) != read_only
