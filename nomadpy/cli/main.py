@@ -12,7 +12,7 @@ import sys
 from collections.abc import Sequence
 
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.core.command_list import overview
+from nomadpy.cli.core.command_list import introduction, overview
 from nomadpy.cli.core.output import say, warn
 from nomadpy.cli.core.unsupported import REASONS, reason
 from nomadpy.cli.registry import COMMANDS, find
@@ -95,7 +95,7 @@ def _dispatch(line: list[str]) -> int:
         raise CliError(f"`nomadpy {' '.join(words[:length])}` is not supported. {explanation}")
     group = " ".join(_longest_group(words))
     if len(words) == len(group.split()):
-        say(overview(group))
+        say(overview(group) if line else introduction())
         return 0 if line else 127
     from nomadpy.cli.core.unknown_command import unknown_command
 

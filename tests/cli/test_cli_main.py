@@ -59,7 +59,8 @@ def test_the_longest_command_wins() -> None:
 
 
 def test_no_arguments_lists_the_commands(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(capsys)[0] == 127
+    status, out, _ = run(capsys)
+    assert (status, len(out.splitlines())) == (127, 17)
     status, out, _ = run(capsys, "-help")
     assert status == 0
     assert "Common commands:" in out

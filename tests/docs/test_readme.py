@@ -1,4 +1,4 @@
-"""The README's figures and its Compose file match their sources."""
+"""The README's figures and the guide's Compose files match their sources."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_the_readme_compares_no_figure_that_goes_unchecked() -> None:
 
 @pytest.mark.parametrize(
     ("page", "example"),
-    [("README.md", "shop"), ("docs/guide/deploy.md", "shop"), ("docs/guide/postgres.md", "visits")],
+    [("docs/guide/deploy.md", "shop"), ("docs/guide/postgres.md", "visits")],
 )
 def test_the_compose_file_on_a_page_is_the_one_that_gets_deployed(page: str, example: str) -> None:
     shown = next(block.text for block in blocks_of(ROOT / page) if block.language == "yaml")

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from nomadpy.cli.registry import ALIASES, COMMANDS
 
+_USAGE = "Usage: nomadpy [-version] [-help] <command> [args]"
 COMMON = ("up", "ps", "status", "logs", "exec", "ui", "down", "run", "plan", "stop")
+FIRST_COMMANDS = "demo cluster agent up ps logs rollback down run status chaos ui".split()
 
 # In the order in which people need them. A top-level command that no section names is listed under "Other commands".
 SECTIONS = {
@@ -66,13 +68,21 @@ def overview(group: str = "") -> str:
     return _subcommands(group) if group else _top_level()
 
 
+def introduction() -> str:
+    """Return the commands that people start with, for plain `nomadpy`."""
+    width = max(map(len, FIRST_COMMANDS))
+    commands = [f"    {name:{width}}  {_summary(name)}" for name in FIRST_COMMANDS]
+    more = "Run 'nomadpy -help' for all commands, or 'nomadpy <command> -help' for one."
+    return "\n".join([_USAGE, "", "Common commands:", *commands, "", more])
+
+
 def _top_level() -> str:
     sections = {"Common commands": list(COMMON)}
     sections |= {title: names.split() for title, names in SECTIONS.items()}
     listed = {name for names in sections.values() for name in names}
     sections["Other commands"] = sorted({name.split()[0] for name in COMMANDS} - listed)
     width = max(len(name) for names in sections.values() for name in names)
-    lines = ["Usage: nomadpy [-version] [-help] <command> [args]"]
+    lines = [_USAGE]
     for title, names in sections.items():
         lines += ["", f"{title}:", *(f"    {name:{width}}  {_summary(name)}" for name in names)]
     return "\n".join([*lines, "", "Run 'nomadpy <command> -help' for details and examples."])
