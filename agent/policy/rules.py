@@ -111,7 +111,11 @@ class _Builder:
     def add_policies(self, local: list[AllocEndpoint]) -> None:
         names = {endpoint.profile: _name(endpoint.profile) for endpoint in local}
         for profile, name in names.items():
-            self.chains["ip", f"out_{name}"] = Chain(self._outbound(profile, f"peers_{name}"))
+            peers = f"peers_{name}"
+            if profile.is_sandboxed:
+                self.chains["ip", f"sandbox_{name}"] = Chain(self._sandbox(profile, peers))
+                peers = f"sandbox_{name}"
+            self.chains["ip", f"out_{name}"] = Chain(self._outbound(profile, peers))
             self.chains["ip", f"peers_{name}"] = Chain(self._peers(profile))
             self.chains["ip", f"in_{name}"] = Chain(self._inbound(profile))
         for name, prefix in (("sources", "out"), ("destinations", "in")):
@@ -153,7 +157,7 @@ class _Builder:
         other_gateways = [f"{_DIALED} {self._any_gateway} drop"]
         rules = [
             *self._closed_ports(profile),
-            f"{_DIALED} {self._gateway} return",
+            *self._own_gateway(profile),
             *(other_gateways if self._view.closed_mark else ()),
             f"{_DIALED} {config.cidr} goto {peers}",
             f"{_DIALED} {config.service_cidr} goto {peers}",
@@ -163,6 +167,22 @@ class _Builder:
         if profile.egress:
             rules.append(f"{_DIALED} {{ {', '.join(profile.egress)} }} return")
         return [*rules, "goto refuse"]
+
+    def _own_gateway(self, profile: Profile) -> list[str]:
+        """The gateway serves DNS, and also every job's proxy ports and routes."""
+        gateway = f"{_DIALED} {self._gateway}"
+        if not profile.is_sandboxed:
+            return [f"{gateway} return"]
+        dns = [
+            f"{gateway} meta l4proto {protocol} ct original proto-dst 53 return"
+            for protocol in ("tcp", "udp")
+        ]
+        return [*dns, f"{gateway} goto refuse"]
+
+    def _sandbox(self, profile: Profile, peers: str) -> list[str]:
+        entries = dict.fromkeys((profile.names[0], *profile.allow_from))
+        allowed = [f"{_SERVER} {self._set(('named', entry))} goto {peers}" for entry in entries]
+        return [*allowed, "drop"]
 
     def _closed_ports(self, profile: Profile) -> list[str]:
         """After DNAT, a mapped port has the allocation's address on this node, and still the node's address elsewhere."""

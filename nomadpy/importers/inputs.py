@@ -21,6 +21,27 @@ MAX_FILE_BYTES = 4 * 1024 * 1024
 MAX_FILES = 2000
 
 
+@dataclass(kw_only=True)
+class Sandbox:
+    """The limits of a preview that is deployed for a fault test.
+
+    egress, jobs: the CIDR blocks and other jobs that it may connect to. is_open: whether it may connect to anything.
+    The import fills in the project's original `host_names`, and the `ports` that replace its published ones.
+    """
+
+    first_port: int
+    egress: list[str] = field(default_factory=list)
+    jobs: list[str] = field(default_factory=list)
+    is_open: bool = False
+    trusts_commands: bool = False
+    host_names: set[str] = field(default_factory=set)
+    ports: dict[int, int] = field(default_factory=dict)
+
+    def port_for(self, published: int) -> int:
+        """Return the preview's replacement for a published port."""
+        return self.ports.setdefault(published, self.first_port + len(self.ports))
+
+
 @dataclass
 class Inputs:
     """The inputs to one import.
@@ -60,6 +81,7 @@ class Inputs:
     fallbacks: Fallbacks = field(default_factory=Fallbacks, repr=False)
     on_read: Callable[[str, bytes, bool], None] = lambda _path, _data, _is_env_file: None
     """Called for each file whose contents are used."""
+    sandbox: Sandbox | None = None
 
     def stack_name(self, first_job: str) -> str:
         """Return the stack's name, which defaults to that of the first file or job."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 
 from msgspec.structs import replace
 
@@ -19,7 +19,7 @@ from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.resilience.health import HealthWatch
 from nomadpy.resilience.plan import DEPLOY, PlannedFault
 from nomadpy.resilience.probes import Probes
-from nomadpy.resilience.services import Services, allocations, is_running
+from nomadpy.resilience.services import Service, Services, allocations, is_running
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.units import SECOND
 from nomadpy.stacks.jobs import job_tasks
@@ -31,6 +31,7 @@ SILENCE_S = 120.0
 _POLL_S = 0.5
 _READ_S = 5.0
 _REQUEST_S = 60.0
+_STOP_S = 300.0
 _MAX_LOGS = 3
 _CLOCK = SystemClock()
 
@@ -87,6 +88,25 @@ class DeployedApplication:
             current = [alloc for alloc in allocs if alloc.desired_status == "run"]
             tasks = [(a.id, task) for a in current or allocs for task in a.task_states or ()]
             return [line for pair in tasks[:_MAX_LOGS] for line in self._log_tail(client, *pair)]
+
+    def running_tasks(self) -> list[tuple[str, str]]:
+        """Return the allocation ID and name of each running task. Raises CliError."""
+        return [
+            (alloc.id, task)
+            for service in self.services.by_name.values()
+            for alloc in filter(is_running, allocations(self.services.client, service))
+            for task in alloc.task_states or ()
+        ]
+
+    def repair(self, names: Sequence[str], halt: threading.Event) -> str:
+        """See `run.Settings`."""
+        with self._connection(_REQUEST_S) as client:
+            try:
+                for name in names:
+                    _replace_all(client, self.services.by_name[name], halt)
+            except CliError as error:
+                return str(error)
+        return ""
 
     def inject(
         self, name: str, for_s: float, halt: threading.Event, report: Callable[[FaultEvent], object]
@@ -183,3 +203,22 @@ class DeployedApplication:
 
     def _connection(self, timeout_s: float) -> contextlib.closing[Client]:
         return contextlib.closing(Client(self.services.client.settings, answer_s=timeout_s))
+
+
+def _replace_all(client: Client, service: Service, halt: threading.Event) -> None:
+    """Stop a service's allocations, and have them and any failed ones replaced. Raises CliError."""
+
+    def live_ids() -> set[str]:
+        return {
+            a.id for a in allocations(client, service) if a.client_status not in CLIENT_TERMINAL
+        }
+
+    old_ids = live_ids()
+    for alloc_id in old_ids:
+        client.put(f"/v1/allocation/{alloc_id}/stop", doing="stopping the allocation")
+    deadline_s = _CLOCK.monotonic() + _STOP_S
+    while not halt.wait(_POLL_S) and old_ids & live_ids():
+        if _CLOCK.monotonic() > deadline_s:
+            raise CliError(f"{service.name} did not stop within {_STOP_S:g}s")
+    body = {"JobID": service.job.id, "EvalOptions": {"ForceReschedule": True}}
+    client.put(f"/v1/job/{escaped(service.job.id)}/evaluate", body, doing="evaluating the job")

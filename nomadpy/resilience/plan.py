@@ -33,11 +33,18 @@ class PlannedFault(NamedTuple):
 
     spec: ServiceFaultSpec
     service: Service
+    caller: str = ""
 
     @property
     def subject(self) -> Subject:
         """What the findings need to know."""
-        return Subject(self.spec.fault, self.service.name, self.service.replicas)
+        return Subject(
+            self.spec.fault,
+            self.service.name,
+            self.service.replicas,
+            self.caller,
+            bool(self.spec.replica),
+        )
 
 
 def is_service_fault(name: str) -> bool:
@@ -60,8 +67,12 @@ def resolve(name: str, services: Services) -> PlannedFault:
     """Return the fault that a name stands for. Raises CliError."""
     spec = parse_service_fault(name)
     service = services.find(spec.job)
-    caller = services.find(spec.caller).job.id if spec.caller else ""
-    return PlannedFault(replace(spec, job=service.job.id, caller=caller), service)
+    if not spec.caller:
+        return PlannedFault(replace(spec, job=service.job.id), service)
+    caller = services.find(spec.caller)
+    return PlannedFault(
+        replace(spec, job=service.job.id, caller=caller.job.id), service, caller.name
+    )
 
 
 def survey(services: Services, selected: Sequence[str], entropy: Entropy) -> list[Round]:

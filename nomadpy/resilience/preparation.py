@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import functools
 import math
 import re
+import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
@@ -17,22 +20,35 @@ from nomadpy.faults.chaos.guardian import Fault
 from nomadpy.faults.chaos.ledger import MAX_RUNNING, WRITE, CommandLedger, command_failure
 from nomadpy.faults.chaos.objectives import Objective
 from nomadpy.faults.chaos.outcome import Criteria
-from nomadpy.faults.chaos.probe import MAX_OPEN, OTHER_HOST, Target, allow_files, ledger_request
+from nomadpy.faults.chaos.probe import (
+    MAX_OPEN,
+    OTHER_HOST,
+    UNEXPECTED_BODY,
+    Target,
+    allow_files,
+    ledger_request,
+)
 from nomadpy.faults.chaos.run import Settings, not_answering
 from nomadpy.faults.chaos.summary import NOT_INJECTED
-from nomadpy.faults.chaos.verdict import STEADY
+from nomadpy.faults.chaos.verdict import STEADY, TRAFFIC
 from nomadpy.faults.schedule import Step
+from nomadpy.models.faults import ServiceFaultSpec
 from nomadpy.models.jobs.health import DEGRADED
 from nomadpy.resilience.application import DeployedApplication
+from nomadpy.resilience.busiest_paths import busiest_requests
 from nomadpy.resilience.health import is_fully_running, job_health, subject_of
 from nomadpy.resilience.plan import DEPLOY, KINDS, Round, is_service_fault, resolve, survey
 from nomadpy.resilience.probes import Probes, Request, is_request, parse_request
+from nomadpy.resilience.sandbox import check_commands, check_variables
+from nomadpy.resilience.services import Services
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SeededEntropy
 
 MAX_REQUESTS = 500_000
 MAX_PROBES = 20
 BASELINE_S = 2.0
+SETTLE_S = 30.0
+TRAFFIC_TIMEOUT_S = 600.0
 _USUAL_RECOVERY_S = 5.0
 
 
@@ -41,7 +57,8 @@ class Options:
     """The options of `nomadpy chaos`. template: the timeout, statuses and CAs of every probe.
 
     commands: the probe commands, by name. faults: the custom and node faults. selected: the faults to run in turn if
-    there are no `steps`.
+    there are no `steps`. expected: each path, and a text that its response must contain. is_subset: whether the
+    objectives were written for more faults than are selected.
     """
 
     template: Target
@@ -59,6 +76,41 @@ class Options:
     seed: int = 0
     conditions: Sequence[Condition] = ()
     objectives: Sequence[Objective] = ()
+    settle_s: float = SETTLE_S
+    traffic: str = ""
+    expected: Sequence[tuple[str, str]] = ()
+    is_subset: bool = False
+
+    @property
+    def shell_commands(self) -> dict[str, str]:
+        """The user's shell commands, by the flag that sets each one."""
+        ledger = {"-write": self.write, "-verify": self.verify}
+        commands = {flag: line for flag, line in ledger.items() if not is_request(line)}
+        commands["-traffic"] = self.traffic
+        commands |= {f"-probe-command {name}": line for name, line in self.commands.items()}
+        for name, fault in self.faults.items():
+            commands[f"-fault-start {name}"] = fault.start
+            commands[f"-fault-stop {name}"] = fault.stop
+        return {flag: line for flag, line in commands.items() if line}
+
+    def with_variables(self, variables: Mapping[str, str]) -> Options:
+        """Return options whose shell commands get these environment variables."""
+        exports = shlex.join(["export", *(f"{name}={value}" for name, value in variables.items())])
+
+        def exported(line: str) -> str:
+            return f"{exports}; {line}" if line and not is_request(line) else line
+
+        return dataclasses.replace(
+            self,
+            write=exported(self.write),
+            verify=exported(self.verify),
+            traffic=exported(self.traffic),
+            commands={name: exported(line) for name, line in self.commands.items()},
+            faults={
+                name: replace(fault, start=exported(fault.start), stop=exported(fault.stop))
+                for name, fault in self.faults.items()
+            },
+        )
 
 
 @dataclass(frozen=True)
@@ -106,15 +158,22 @@ def plan_application(options: Options, application: DeployedApplication) -> Plan
     }
     notes = _check_health(application)
     is_survey = not options.steps and all(name in KINDS for name in selected)
+    _check_overlaps(application, options.steps)
     _accepted(application, [tuple(options.steps)], None)
     rounds = _accepted(application, rounds, notes if is_survey else None)
     if not (rounds or options.steps):
         raise CliError("\n".join([*notes, "None of the faults applies."]), status=NOT_INJECTED)
 
     probes = application.probes = Probes(services, options.template)
+    if services.sandbox:
+        check_commands(options.shell_commands, services.sandbox)
+        check_variables(options.shell_commands, probes.variables())
+    options = options.with_variables(probes.variables())
     own = [probes.target(request) for request in options.requests]
+    if probes.has_urls and not (own or options.commands or options.write or options.traffic):
+        own = _busiest(services, probes)
     automatic = [t for t in probes.automatic() if t.name not in {target.name for target in own}]
-    room = max(0, MAX_PROBES - len(own) - len(options.commands))
+    room = max(0, MAX_PROBES - len(own) - len(options.commands) - bool(options.traffic))
     notes += [
         *probes.notes,
         *(f"{t.name} is not probed: the limit is {MAX_PROBES}." for t in automatic[room:]),
@@ -127,7 +186,9 @@ def plan_application(options: Options, application: DeployedApplication) -> Plan
             raise CliError(
                 "\n".join([*probes.notes, "Add a path that works, such as -probe /health."])
             )
-        notes.append("There is no HTTP route or published port, so only job health is checked.")
+        notes.append(
+            "There is no HTTP route or published port, so only job health is checked, and the test cannot pass. Add -probe-command, or -write and -verify."
+        )
     if any(fault.spec.fault in ("kill", DEPLOY) for fault in application.faults.values()):
         notes.append("kill and deploy discard whatever a container holds outside its volumes.")
     criteria = replace(
@@ -135,15 +196,62 @@ def plan_application(options: Options, application: DeployedApplication) -> Plan
         title=f"Resilience test of {services.title}",
         subjects={name: fault.subject for name, fault in application.faults.items()},
         is_survey=is_survey,
+        members=tuple(services.by_name),
+        links=services.links(),
     )
     settings = replace(
         settings,
         application=application,
         criteria=criteria,
         rounds=tuple(rounds),
+        repair=application.repair if services.sandbox else None,
         time_limit_s=options.time_limit_s or BASELINE_S,
     )
-    return _checked(Plan(settings, notes))
+    return _checked(Plan(settings, notes), is_subset=options.is_subset)
+
+
+def _busiest(services: Services, probes: Probes) -> list[Target]:
+    """Probe the busiest paths on a preview. Elsewhere only propose them, because a GET can have effects."""
+    try:
+        requests = busiest_requests(services)
+    except CliError as error:
+        probes.notes.append(f"Cannot propose probes from the ingress's traffic: {error}")
+        return []
+    if services.sandbox:
+        return probes.working(requests)
+    if flags := " ".join(f"-probe {request.service}{request.location}" for request in requests):
+        probes.notes.append(f"If the busiest GET paths are safe to repeat, add: {flags}")
+    return []
+
+
+def _check_overlaps(application: DeployedApplication, steps: Sequence[Step]) -> None:
+    """Raise CliError for faults that the servers accept one by one, but would reject together."""
+    active: list[Step] = []
+    for step in steps:
+        fault = application.faults.get(step.nemesis)
+        if fault is None or fault.spec.fault not in ("slow", "loss", "cut", "reset", "dns"):
+            continue
+        active = [other for other in active if other.end_s > step.start_s]
+        for other in active:
+            if _share_traffic(fault.spec, application.faults[other.nemesis].spec):
+                raise CliError(
+                    f"{other.nemesis} and {step.nemesis} overlap, but a replica takes one network fault at a "
+                    "time, or one for each link. Change the schedule.\nNo faults were started.",
+                    status=NOT_INJECTED,
+                )
+        active.append(step)
+
+
+def _share_traffic(first: ServiceFaultSpec, second: ServiceFaultSpec) -> bool:
+    if (first.caller and second.caller) or (first.replica and second.replica):
+        return first.target == second.target
+    return first.injected_job == second.injected_job
+
+
+def without_effects(settings: Settings) -> Settings:
+    """Return the settings with only the probes that a dry run may send."""
+    reads = (t for t in settings.targets if not t.command and t.method in ("GET", "HEAD"))
+    return replace(settings, targets=tuple(reads), ledger=None)
 
 
 async def check_baseline(settings: Settings) -> None:
@@ -159,6 +267,8 @@ async def check_baseline(settings: Settings) -> None:
     # One request would miss a replica that is already broken, and the first fault would be blamed for it.
     count = settings.criteria.steady // 4 if settings.criteria.subjects else 1
     if problem := max(await asyncio.gather(*(not_answering(requests) for _ in range(count or 1)))):
+        if problem.endswith(UNEXPECTED_BODY):
+            raise CliError(f"{problem} before any fault was injected. Check -expect-body")
         remedy = "Probe the final URL" if problem.endswith(OTHER_HOST) else "Start the service"
         raise CliError(
             f"{problem} before any fault was injected. {remedy}, or list its expected status codes with -expect"
@@ -177,11 +287,16 @@ def _settings(
         replace(options.template, label=name, command=line)
         for name, line in options.commands.items()
     ]
+    requests = _with_expected_bodies(requests, options.expected)
     targets: dict[str, Target] = {}
     for number, target in enumerate([*requests, *commands], 1):
         # Names omit the query and the body.
         name = f"{target.name} ({number})" if target.name in (*targets, WRITE) else target.name
         targets[name] = replace(target, label=name)
+    if options.traffic:
+        targets[TRAFFIC] = Target(
+            url="", label=TRAFFIC, command=options.traffic, timeout_s=TRAFFIC_TIMEOUT_S
+        )
     services = {name: target.service for name, target in targets.items()}
     write, verify = (
         probes.target(parse_request(text)) if probes and is_request(text) else None
@@ -207,6 +322,7 @@ def _settings(
         time_limit_s=options.time_limit_s,
         recovery_timeout_s=options.recovery_timeout_s,
         faults=options.faults,
+        settle_s=options.settle_s,
         steps=tuple(options.steps),
         conditions=tuple(options.conditions),
         criteria=Criteria(
@@ -216,6 +332,21 @@ def _settings(
             services=services | ({WRITE: write.service} if write else {}),
         ),
     )
+
+
+def _with_expected_bodies(
+    targets: list[Target], expected: Sequence[tuple[str, str]]
+) -> list[Target]:
+    paths = [urlsplit(target.url).path or "/" for target in targets]
+    for path, _ in expected:
+        if path not in paths:
+            raise UsageError(
+                f'-expect-body "{path[:80]}" matches no probe. Add a -probe for that path.'
+            )
+    return [
+        replace(target, expected=tuple(text for path, text in expected if path == own_path))
+        for target, own_path in zip(targets, paths, strict=True)
+    ]
 
 
 def _check_health(application: DeployedApplication) -> list[str]:
@@ -257,7 +388,7 @@ def _accepted(
     return accepted
 
 
-def _checked(plan: Plan) -> Plan:
+def _checked(plan: Plan, *, is_subset: bool = False) -> Plan:
     settings, subjects = plan.settings, plan.settings.criteria.subjects
     if len(settings.targets) > MAX_PROBES:
         raise UsageError(f"Too many probes: {len(settings.targets)} (the limit is {MAX_PROBES})")
@@ -267,7 +398,9 @@ def _checked(plan: Plan) -> Plan:
             f"This run would send {requests:.0f} requests, but the limit is "
             f"{MAX_REQUESTS}. Lower -rate or -time-limit."
         )
-    waiting = settings.rate * sum(target.timeout_s for target in settings.targets)
+    waiting = settings.rate * sum(
+        target.timeout_s for target in settings.targets if target.name != TRAFFIC
+    )
     if waiting > MAX_OPEN:
         raise UsageError(
             f"Up to {waiting:.0f} requests could be in flight, but the limit is {MAX_OPEN}. "
@@ -279,13 +412,17 @@ def _checked(plan: Plan) -> Plan:
         raise CliError(str(error)) from error
     names = list(dict.fromkeys(step.nemesis for step in settings.all_steps))
     for objective in settings.criteria.objectives:
-        if not any(
+        if not is_subset and not any(
             objective.applies_to(n, subjects[n].service if n in subjects else "") for n in names
         ):
             raise UsageError(
                 f'-require "{objective.text}" matches no fault. The faults are: {", ".join(names) or "none"}'
             )
-        if objective.metric != "recovery" and not settings.probes:
+        # The duration of -traffic is not a latency.
+        measured = [
+            name for name in settings.probes if name != TRAFFIC or objective.metric == "errors"
+        ]
+        if objective.metric != "recovery" and not measured:
             raise UsageError(
                 f'-require "{objective.text}" needs a probe. Add -probe or -probe-command.'
             )

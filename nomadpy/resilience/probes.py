@@ -15,7 +15,14 @@ from msgspec.structs import replace
 
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError, UsageError
-from nomadpy.faults.chaos.probe import TLS_FAILED, Target, checked_url, send_probe, session
+from nomadpy.faults.chaos.probe import (
+    TLS_FAILED,
+    Target,
+    checked_url,
+    send_probe,
+    session,
+    shown_url,
+)
 from nomadpy.importers.jobs.stack import JOB_FILE_KEY
 from nomadpy.pki.pem import plain_path, verifying_context
 from nomadpy.resilience.services import Service, Services
@@ -106,6 +113,7 @@ class Probes:
         self._services, self._template = services, template
         self._moving: list[tuple[Service, _Rotation]] = []
         self.notes: list[str] = []
+        self._published: dict[int, str] = {}
         self._sites = [site for s in services.by_name.values() for site in self._sites_of(s)]
 
     def automatic(self) -> list[Target]:
@@ -126,6 +134,8 @@ class Probes:
 
     def target(self, request: Request) -> Target:
         """Return the probe for one of the user's requests."""
+        if self._services.sandbox and not request.is_path:
+            request = request._replace(location=self._in_preview(request.location))
         parts = urlsplit(request.location)
         if request.is_path:
             name = self._services.find(request.service).name if request.service else ""
@@ -137,7 +147,7 @@ class Probes:
         prefixes = [urlsplit(site.url).path.rstrip("/") for site in sites]
         longest = max((p for p in prefixes if parts.path.startswith(p)), key=len, default=None)
         sites = [site for site, prefix in zip(sites, prefixes, strict=True) if prefix == longest]
-        if not request.is_path:
+        if not request.is_path and (sites or not self._services.sandbox):
             return self._target(sites[0] if sites else _Site("", ""), request)
         if not sites:
             raise UsageError(
@@ -149,6 +159,53 @@ class Probes:
             )
         origin = urlsplit(sites[0].url)._replace(path="").geturl()
         return self._target(sites[0], request._replace(location=origin + request.location))
+
+    def working(self, requests: Sequence[Request]) -> list[Target]:
+        """Return a probe for each of these optional requests that succeeds now."""
+        targets = []
+        for request in requests:
+            try:
+                targets.append(self.target(request))
+            except UsageError:
+                self.notes.append(f"{request.location} is not probed: it has no route.")
+        failures = list(zip(targets, asyncio.run(_failures(targets)), strict=True))
+        self.notes += [f"{t.name} is not probed: {failure}." for t, failure in failures if failure]
+        return [target for target, failure in failures if not failure]
+
+    def variables(self) -> dict[str, str]:
+        """Return the environment variables that give the user's commands the application's addresses."""
+        sandbox = self._services.sandbox
+        variables = {"CHAOS_STACK": self._services.stack}
+        if sandbox:
+            variables["COMPOSE_PROJECT_NAME"] = self._services.stack
+        originals = {moved: port for port, moved in sandbox.ports.items()} if sandbox else {}
+        for port, host in self._published.items():
+            variables.setdefault("CHAOS_HOST", host)
+            variables[f"CHAOS_PORT_{originals.get(port, port)}"] = str(port)
+        for site in self._sites:
+            origin = urlsplit(site.url)._replace(path="").geturl()
+            suffix = re.sub(r"[^A-Z0-9]", "_", site.service.upper())
+            variables.setdefault("CHAOS_URL", origin)
+            variables.setdefault(f"CHAOS_URL_{suffix}", origin)
+            if site.rotation:
+                variables.setdefault("CHAOS_HOST", site.rotation.addresses[0])
+        return variables
+
+    def _in_preview(self, url: str) -> str:
+        """Return the preview's counterpart of one of the project's URLs."""
+        assert self._services.sandbox is not None
+        parts = urlsplit(url)
+        port = parts.port or (443 if parts.scheme == "https" else 80)
+        moved_port = self._services.sandbox.ports.get(port, -1)
+        moved_host = f"{self._services.stack}.{parts.hostname}" if port in (80, 443) else ""
+        for site in (urlsplit(site.url) for site in self._sites):
+            if site.hostname == moved_host or site.port == moved_port:
+                user, at, _ = parts.netloc.rpartition("@")
+                return parts._replace(netloc=user + at + site.netloc).geturl()
+        raise UsageError(
+            f"{shown_url(url)} is not one of the project's routes or published ports, and -preview "
+            "sends requests only to the copy. Write the probe as /PATH or SERVICE/PATH."
+        )
 
     def refresh(self, client: Client) -> None:
         """Follow the ports of allocations that were replaced."""
@@ -162,6 +219,9 @@ class Probes:
                 rotation.addresses = addresses
 
     def _target(self, site: _Site, request: Request) -> Target:
+        if self._services.sandbox and not site.rotation:
+            # A redirect may name the project's own port, where production listens.
+            site = site._replace(rotation=_Rotation([urlsplit(site.url).netloc]))
         return replace(
             self._template,
             url=request.location,
@@ -179,6 +239,8 @@ class Probes:
         for listed in job_urls(client, service.document, service.job.namespace):
             url = listed.partition(" ")[0]
             host = urlsplit(url).hostname or ""
+            if (port := urlsplit(url).port) and (is_local(client) or not is_loopback(host)):
+                self._published[port] = host
             if (
                 url.startswith("http")
                 and "*" not in host

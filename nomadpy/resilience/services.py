@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -10,15 +11,17 @@ from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.routes.jobs import job_allocations
 from nomadpy.api_client.routes.lookups import readable
 from nomadpy.api_client.views import view, views
+from nomadpy.importers.inputs import Sandbox
 from nomadpy.importers.model import slug
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.jobs.health import STOPPED, SUCCEEDED
 from nomadpy.models.jobs.job import Job, JobListStub
 from nomadpy.models.jobs.preview import is_preview
-from nomadpy.stacks.jobs import listed_jobs, stack_name, task_names
+from nomadpy.stacks.jobs import job_tasks, listed_jobs, stack_name, task_names
 from nomadpy.stacks.requests import Row
 
 MAX_SERVICES = 100
+_ADDRESS = re.compile(r"(?:://|@)([\w-]++)(?![.@]|:\D)|(?<![\w./-])([\w-]++):\d{2,5}\b")
 
 
 class Service(NamedTuple):
@@ -37,9 +40,16 @@ class Service(NamedTuple):
 
 
 class Services:
-    """The services under test, which start as those of the stack or job `name`, if any. Methods raise CliError."""
+    """The services under test, which start as those of the stack or job `name`, if any. Methods raise CliError.
 
-    def __init__(self, client: Client, name: str = "") -> None:
+    sandbox, original: for a temporary preview, its limits and the name of the stack that it copies.
+    """
+
+    def __init__(
+        self, client: Client, name: str = "", sandbox: Sandbox | None = None, original: str = ""
+    ) -> None:
+        self.sandbox = sandbox
+        self.original = original
         if client.settings.namespace == "*":
             raise UsageError("Specify a single namespace instead of *")
         self.client, self.by_name = client, dict[str, Service]()
@@ -61,6 +71,18 @@ class Services:
     def title(self) -> str:
         """What is being tested, for headings."""
         return f'stack "{self.stack}"' if self.stack else ", ".join(self.by_name)
+
+    def links(self) -> tuple[tuple[str, str], ...]:
+        """Return each (caller, service) that `depends_on`, or an address in a variable or a command, declares."""
+        links = []
+        for caller in self.by_name.values():
+            named = {*caller.dependencies, *_mentioned_hosts(caller.job)}
+            links += [
+                (caller.name, service.name)
+                for service in self.by_name.values()
+                if service is not caller and named & {service.name, service.job.id}
+            ]
+        return tuple(links)
 
     def include(self, job_ids: Iterable[str]) -> None:
         """Add jobs, except those that are stopped, finished or scheduled."""
@@ -117,6 +139,16 @@ class Services:
             )
             raise CliError(f'No service or job "{name[:80]}" is running. {hint}')
         return service
+
+
+def _mentioned_hosts(job: Job) -> set[str]:
+    hosts = set[str]()
+    for _, task in job_tasks(job):
+        env = task.env or {}
+        hosts.update(value for name, value in env.items() if name.endswith("HOST"))
+        text = " ".join(map(str, [*env.values(), *((task.config or {}).get("args") or ())]))
+        hosts.update(in_url or with_port for in_url, with_port in _ADDRESS.findall(text))
+    return {host.lower().replace("_", "-") for host in hosts}
 
 
 def allocations(client: Client, service: Service) -> list[AllocationListStub]:

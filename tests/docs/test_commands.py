@@ -27,6 +27,7 @@ NOT_RUN = {
     "CONTRIBUTING.md": 1,
     "README.md": 5,
     "config/README.md": 1,
+    "docs/guide/chaos.md": 1,
     "docs/guide/domains.md": 2,
     "docs/guide/hosts.md": 2,
     "docs/guide/install.md": 1,

@@ -66,7 +66,7 @@ def test_the_default_run_passes_within_five_minutes(shop, attempt, tmp_path):
     seconds = time.monotonic() - started
     report = shutil.copy(shop.laptop.host.home / "report.html", tmp_path)
     print(f"The {attempt} run took {seconds:.0f}s. Its report is {report}")
-    results = re.findall(r"^(\w+=\S+) +(\w+|no effect) +\d+ of", printed, re.MULTILINE)
+    results = re.findall(r"^(\w+=\S+) +(\w+|no effect|not tested) +\d+ of", printed, re.MULTILINE)
     assert len(results) == 18
     assert [row for row in results if row[1] != "passed"] == [("dns=redis", "no effect")]
     assert seconds < 300

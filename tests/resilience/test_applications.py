@@ -35,6 +35,8 @@ def test_nothing_happens_without_confirmation(shop):
         ("cut=db@0s, deploy=web#7@9s", 2, "No faults were started"),
         ("slow=fast:db@1s", 2, "No faults were started"),
         ("dns=db@0s+1s", 2, "dns=db had no effect"),
+        ("freeze=worker@0s+3s", 2, "no request was seen to depend on worker"),
+        ("cut=db@0s+9s, reset=db@1s", 2, "No faults were started"),
     ],
 )
 def test_a_fault_that_tests_nothing_does_not_pass(shop, schedule, status, text):
@@ -105,7 +107,7 @@ def test_a_migration_that_finishes_during_the_run_is_not_accused(project):
         app.sh("migrate", "echo > /done")
         assert "migrate exited with code 0 during the test" in process.stdout.read()
         assert process.wait() == 3
-    app.cli(*words)
+    assert "not tested" in app.cli(*words, status=2)
 
 
 def test_a_route_whose_certificate_cannot_be_issued_is_still_tested(project):

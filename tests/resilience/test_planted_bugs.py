@@ -9,7 +9,7 @@ import pytest
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
-ORDERS = "-write 'POST /orders $CHAOS_ID' -verify 'GET /orders' -verify-timeout 10s"
+ORDERS = "-write 'POST /orders $CHAOS_ID' -verify 'GET /orders' -verify-timeout 10s -settle 1s"
 
 
 class Bug(NamedTuple):

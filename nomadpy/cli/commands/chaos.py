@@ -14,7 +14,8 @@ NO_VERDICT = 3
     "Inject faults while sending requests to your application. For each fault, report the failed requests, "
     "the latency, the recovery time, and what seems to be wrong.\n\n"
     "By default, this tests the project in the current directory, or the named stack or job. It probes the routes "
-    "and published ports, and runs every fault on every service, after showing the plan.\n\n"
+    "and published ports, and runs every fault on every service, after showing the plan. It finds only what "
+    "its requests exercise. Options can be saved in nomadpy-chaos.yaml, next to the Compose file.\n\n"
     "The service faults are kill=TARGET, freeze=TARGET, slow=200ms:TARGET, loss=30%:TARGET, cut=TARGET, "
     "reset=TARGET, dns=TARGET and deploy=TARGET. TARGET is a service or job (db), one replica (web#0), or one "
     "caller's link (web/db).\n\n"
@@ -22,16 +23,40 @@ NO_VERDICT = 3
     "The stop command always runs, even if you press Ctrl-C or this command is killed.\n\n"
     f"If the cluster allows it, nodes can also inject {FORMS}.\n\n"
     "Exit codes:\n\n"
-    "  0  The application recovered from every fault.\n"
+    "  0  The application recovered from every fault that was tested.\n"
     "  1  It did not recover, missed an objective, dropped requests in a deploy,\n"
     "     or was inconsistent, or -abort-if stopped the run.\n"
-    "  2  A fault failed to start, had no effect, or may still be active.\n"
+    "  2  A fault failed to start, tested nothing, or may still be active.\n"
     "  3  No verdict: invalid options, no response before the first fault, an\n"
     "     inconclusive workload, or an interrupted run.",
     flags=(
         Flag("yes", "Do not ask for confirmation."),
-        Flag("dry-run", "Show the plan and exit."),
+        Flag("dry-run", "Show the plan, try the GET probes, and exit."),
         Flag("preview", "Deploy a temporary copy of the Compose project, test it, and remove it."),
+        many(
+            "allow-outside",
+            'A job, host name or CIDR block that the preview may connect to, or "network" for all of them. '
+            '"commands" accepts shell commands that do not use the preview\'s address. Can be repeated.',
+            "destination",
+        ),
+        many("header", "A header for every request. Can be repeated.", "name: value"),
+        many("cookie", "A cookie for every request. Can be repeated.", "name=value"),
+        many(
+            "expect-body",
+            "Text that the responses to a probed path must contain. Can be repeated.",
+            "/path: text",
+        ),
+        text(
+            "traffic",
+            "A test suite or load tool to run repeatedly against $CHAOS_URL, for up to 10m each time. "
+            "Each run counts as a request, which fails unless it exits with 0.",
+            "command",
+        ),
+        text(
+            "settle",
+            "How long replicas get to converge before -verify runs again. Defaults to 30s.",
+            "duration",
+        ),
         many("f", "A Compose file or job file, as for `up`. Can be repeated.", "path"),
         many(
             "require",

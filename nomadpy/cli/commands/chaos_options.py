@@ -18,7 +18,7 @@ from nomadpy.faults.chaos.probe import Target
 from nomadpy.faults.schedule import GRACE_S, Step, parse_schedule, schedule, scheduled_names
 from nomadpy.models.faults import KINDS
 from nomadpy.resilience import plan
-from nomadpy.resilience.preparation import Options
+from nomadpy.resilience.preparation import SETTLE_S, Options
 from nomadpy.resilience.probes import Request, is_request, parse_request, trusted_cas
 from nomadpy.runtime.entropy import SystemEntropy
 
@@ -30,6 +30,7 @@ MAX_RATE = 1000.0
 MAX_COMMAND = 100_000
 MAX_SEED = 10**9
 
+_HEADER = re.compile(r"([\w.-]{1,100}):([ -~]{1,8000})", re.ASCII)
 _NAMED = re.compile(r"([A-Za-z0-9][\w.-]{0,63}):\s+(.+)", re.ASCII | re.DOTALL)
 
 
@@ -40,6 +41,7 @@ def tests_application(call: Call) -> bool:
         call.operands
         or options.on("preview")
         or options.many("f")
+        or options.text("traffic")
         or options.given.keys().isdisjoint(("probe", "probe-command", "write", "verify"))
         or any(request.is_path for request in _requests(call))
         or any(is_request(options.text(flag)) for flag in ("write", "verify"))
@@ -111,6 +113,9 @@ def options_of(call: Call) -> Options:
         seed=_new_seed() if seed is None else seed,
         conditions=conditions,
         objectives=objectives,
+        settle_s=_seconds(call, "settle", SETTLE_S),
+        traffic=_traffic(call),
+        expected=list(map(_expected_body, options.many("expect-body"))),
     )
 
 
@@ -119,6 +124,7 @@ def _template(call: Call, default_timeout_s: float) -> Target:
         url="",
         timeout_s=_seconds(call, "timeout", default_timeout_s),
         statuses=_statuses(call.options.text("expect")),
+        headers=_headers(call),
     )
     try:
         return replace(target, tls=trusted_cas(call.client.settings))
@@ -126,6 +132,42 @@ def _template(call: Call, default_timeout_s: float) -> Target:
         # The service under test may have nothing to do with the cluster.
         warn(f"{error}\nProbes trust only the system's CAs.")
         return target
+
+
+def _headers(call: Call) -> tuple[tuple[str, str], ...]:
+    """Errors omit the values, which are often credentials."""
+    lines = call.options.many("header")
+    if cookies := call.options.many("cookie"):
+        if not all("=" in cookie for cookie in cookies):
+            raise UsageError("Write each -cookie as NAME=VALUE")
+        lines.append(f"Cookie: {'; '.join(cookies)}")
+    headers: dict[str, str] = {}
+    for line in lines:
+        if (match := _HEADER.fullmatch(line.strip())) is None:
+            raise UsageError(
+                "Write each -header as 'NAME: VALUE'. Headers and cookies take up to 8,000 printable ASCII characters."
+            )
+        name = match[1].title()
+        if name in ("Host", "Content-Length", "Transfer-Encoding"):
+            raise UsageError(f"-header cannot set {name}, which follows from the probe")
+        if name in headers:
+            raise UsageError(f"The header {name} is specified more than once")
+        headers[name] = match[2].strip()
+    return tuple(headers.items())
+
+
+def _expected_body(value: str) -> tuple[str, str]:
+    path, _, text = value.partition(": ")
+    if not (path.startswith("/") and text):
+        raise UsageError("Write each -expect-body as '/PATH: TEXT'")
+    return path, text
+
+
+def _traffic(call: Call) -> str:
+    command = call.options.text("traffic").strip()
+    if "traffic" in call.options.given and not 0 < len(command) <= MAX_COMMAND:
+        raise UsageError(f"-traffic must be a shell command of up to {MAX_COMMAND} characters")
+    return command
 
 
 def _requests(call: Call) -> list[Request]:

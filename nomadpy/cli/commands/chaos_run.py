@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
+import os
 import sys
 from collections.abc import Iterator
 
@@ -18,7 +20,7 @@ from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.core.output import agreed, warn
 from nomadpy.cli.core.terminal import wants_color
 from nomadpy.cli.progress.chaos import show_plan, show_results, watched_run
-from nomadpy.cli.progress.stderr_tail import stderr_tail
+from nomadpy.cli.progress.stderr_tail import NewLogLines
 from nomadpy.faults.chaos.findings import assess
 from nomadpy.faults.chaos.outcome import Outcome
 from nomadpy.faults.chaos.report import html
@@ -34,7 +36,10 @@ from nomadpy.resilience.preparation import (
     check_baseline,
     plan_application,
     plan_probes,
+    without_effects,
 )
+from nomadpy.resilience.sandbox import check_commands, new_sandbox
+from nomadpy.resilience.saved_options import FILE_NAME, SELECTION, read_saved_options
 from nomadpy.resilience.services import Services
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.event_loop.timeouts import repair_timeouts
@@ -45,7 +50,8 @@ PREVIEW_TTL_S = 4 * 3600
 
 def run(call: Call) -> int:
     """Run the test that the flags describe, and return its exit code."""
-    options = options_of(call)
+    options = _with_saved_options(call)
+    logs = NewLogLines()
     for flag in ("report", "junit"):
         _write(call, flag, "", mode="a")
     repair_timeouts()
@@ -56,18 +62,22 @@ def run(call: Call) -> int:
         application: DeployedApplication | None
         if tests_application(call):
             services = cleanup.enter_context(_services(call, options))
-            application = DeployedApplication(services, stderr_tail, options.recovery_timeout_s)
+            application = DeployedApplication(services, logs.tail, options.recovery_timeout_s)
             plan = plan_application(options, application)
         else:
-            application = _touched_by_nodes(call, options)
+            application = _touched_by_nodes(call, options, logs)
             plan = plan_probes(options, application)
         if rejected := chaos_cluster.refusals(call, plan.settings):
             raise CliError("\n".join([*rejected, "No faults were started."]), status=NOT_INJECTED)
-        if not _is_confirmed(call, plan):
-            return 0
+        _confirm(call, plan)
         settings = chaos_cluster.with_cluster(call, plan.settings, call.options.number("seed") or 0)
+        if call.options.on("dry-run"):
+            _try_reads(settings)
+            return 0
         asyncio.run(check_baseline(settings))
         if application:
+            for alloc_id, task in application.running_tasks():
+                logs.mark(application.services.client, alloc_id, task)
             cleanup.enter_context(application.expecting_failures())
         with watched_run(settings, color=wants_color(call.options, sys.stderr)) as chaos_run:
             outcome = asyncio.run(chaos_run.run())
@@ -75,6 +85,26 @@ def run(call: Call) -> int:
     if application and not call.options.on("preview"):
         _suggest_repair(application.services, outcome)
     return status
+
+
+def _with_saved_options(call: Call) -> Options:
+    """Add the project's saved options to the flags, if the command tests that project."""
+    given = call.options.given
+    paths = []
+    if not call.operands and tests_application(call):
+        # Faults can name jobs, without any project.
+        with contextlib.suppress(UsageError):
+            paths = application_files(call.options.many("f"))
+    is_subset = False
+    has_exceptions = "allow-outside" in given
+    if paths and os.path.lexists(path := os.path.join(os.path.dirname(paths[0]), FILE_NAME)):
+        saved = read_saved_options(path, given)
+        warn(f"Options from {path}: {', '.join(saved) or 'none'}")
+        is_subset = "require" in saved and not SELECTION.isdisjoint(given)
+        given.update(saved, f=paths)
+    if has_exceptions and not call.options.on("preview"):
+        raise UsageError("-allow-outside requires -preview")
+    return dataclasses.replace(options_of(call), is_subset=is_subset)
 
 
 @contextlib.contextmanager
@@ -86,8 +116,8 @@ def _services(call: Call, options: Options) -> Iterator[Services]:
     if call.operands:
         yield Services(call.client, call.operand())
     elif call.options.on("preview"):
-        with _preview(call, options) as stack:
-            yield Services(call.client, stack)
+        with _preview(call, options) as services:
+            yield services
     else:
         yield _project_services(call)
 
@@ -115,10 +145,10 @@ def _project_services(call: Call) -> Services:
 
 
 @contextlib.contextmanager
-def _preview(call: Call, options: Options) -> Iterator[str]:
+def _preview(call: Call, options: Options) -> Iterator[Services]:
     from nomadpy.cli.commands.importing import sources_of
     from nomadpy.cli.commands.up import deploy_preview
-    from nomadpy.stacks.building.previews import preview_stack, remove_preview
+    from nomadpy.stacks.building.previews import original_stack, preview_stack, remove_preview
 
     if call.options.on("dry-run"):
         raise UsageError("-dry-run cannot plan a -preview, which would have to be deployed first")
@@ -126,12 +156,17 @@ def _preview(call: Call, options: Options) -> Iterator[str]:
         raise UsageError("-preview takes no node faults, because they affect more than the copy")
     branch = f"chaos-{SystemEntropy().uuid()[:8]}"
     sources = sources_of(call, application_files(call.options.many("f")), "")
+    sandbox = new_sandbox(call.options.many("allow-outside"), SystemEntropy())
+    check_commands(options.shell_commands, sandbox)
+    sources = dataclasses.replace(sources, sandbox=sandbox)
     stack = preview_stack(sources, branch)
     length_s = max([options.time_limit_s, *(step.end_s for step in options.steps)])
     try:
         if deploy_preview(call, sources, branch, round(PREVIEW_TTL_S + length_s) * 10**9):
-            raise CliError("The preview did not deploy, so no faults were started.")
-        yield stack
+            raise CliError(
+                "The preview did not deploy, so no faults were started. If it needs something outside the project, add -allow-outside."
+            )
+        yield Services(call.client, stack, sandbox, original_stack(sources))
     finally:
         try:
             remove_preview(call.client, stack, branch)
@@ -140,7 +175,9 @@ def _preview(call: Call, options: Options) -> Iterator[str]:
             warn(f'{error}\nThe servers delete preview "{stack}" when it expires.')
 
 
-def _touched_by_nodes(call: Call, options: Options) -> DeployedApplication | None:
+def _touched_by_nodes(
+    call: Call, options: Options, logs: NewLogLines
+) -> DeployedApplication | None:
     """Return the jobs in this namespace that the node faults touch, which must be healthy afterward."""
     faults = [parse_fault(name) for name, fault in options.faults.items() if fault.own_timer]
     if not faults:
@@ -157,20 +194,25 @@ def _touched_by_nodes(call: Call, options: Options) -> DeployedApplication | Non
         return None
     if not services.by_name:
         return None
-    return DeployedApplication(services, stderr_tail, options.recovery_timeout_s)
+    return DeployedApplication(services, logs.tail, options.recovery_timeout_s)
 
 
-def _is_confirmed(call: Call, plan: Plan) -> bool:
-    """Return False for a dry run. Raises CliError if the user declines."""
+def _try_reads(settings: Settings) -> None:
+    reads = without_effects(settings)
+    asyncio.run(check_baseline(reads))
+    if untried := [name for name in settings.probes if name not in reads.probes]:
+        warn(f"Not tried in a dry run, because they may change data: {', '.join(untried)}")
+
+
+def _confirm(call: Call, plan: Plan) -> None:
+    """Show the plan. Raises CliError if the user declines."""
     if call.options.on("dry-run"):
         show_plan(plan)
-        return False
-    if tests_application(call):
+    elif tests_application(call):
         show_plan(plan)
         audience = "the preview" if call.options.on("preview") else "real users"
         if not (call.options.on("yes") or agreed(f"These faults affect {audience}. Continue?")):
             raise CliError("Canceled. No faults were started. To skip this prompt, pass -yes.")
-    return True
 
 
 def _report(call: Call, settings: Settings, outcome: Outcome) -> int:

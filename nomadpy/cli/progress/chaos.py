@@ -10,12 +10,13 @@ from collections.abc import Iterator, Sequence
 
 from nomadpy.cli.core.output import say, table, warn
 from nomadpy.cli.core.terminal import Line, LiveBlock, Span, is_terminal, painted, size_of
+from nomadpy.faults.chaos.coverage import link_lines
 from nomadpy.faults.chaos.findings import FaultResult, assess
 from nomadpy.faults.chaos.objectives import duration_text
 from nomadpy.faults.chaos.outcome import Outcome
 from nomadpy.faults.chaos.report import RESULT_COLUMNS, reasons, result_cells
 from nomadpy.faults.chaos.run import ChaosRun, Progress, Settings
-from nomadpy.faults.chaos.verdict import Row
+from nomadpy.faults.chaos.verdict import TRAFFIC, Row
 from nomadpy.faults.checkers.result import VERDICTS
 from nomadpy.faults.schedule import Step
 from nomadpy.resilience.preparation import Plan
@@ -26,6 +27,7 @@ _COLORS = {
     "failed": "red",
     "error": "red",
     "warning": "yellow",
+    "not tested": "yellow",
     "no effect": "dim",
     "skipped": "dim",
 }
@@ -36,9 +38,11 @@ def show_plan(plan: Plan) -> None:
     """Print what a run will do."""
     settings = plan.settings
     say(one_line(settings.criteria.title))
-    if settings.probes:
+    if paced := [probe for probe in settings.probes if probe != TRAFFIC]:
         say(f"\nProbes, {settings.rate:g} per second each:")
-        say(each_line(f"  {probe}" for probe in settings.probes))
+        say(each_line(f"  {probe}" for probe in paced))
+    if TRAFFIC in settings.probes:
+        say("\nThe -traffic command runs repeatedly, one copy at a time.")
     length = (
         f"{plan.estimate_s / 60:.0f} minutes"
         if plan.estimate_s > 90
@@ -143,6 +147,10 @@ def show_results(outcome: Outcome, rows: Sequence[Row], verdict: str, *, color: 
                 [f"{VERDICTS[check.valid]}  {check.checker}: {check.summary}", *check.offending]
             )
         )
+    if links := link_lines(outcome):
+        say("\nLinks")
+        for line in links:
+            _wrapped(line)
     say()
     _wrapped(verdict, hanging="")
 

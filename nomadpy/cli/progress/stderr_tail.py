@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 
-from nomadpy.api_client.client import Client
+from nomadpy.api_client.client import Client, Response
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.output import short
 from nomadpy.runtime.printable import one_line
@@ -15,6 +16,7 @@ TAIL_BYTES = 4096
 TIMEOUT_S = 5.0
 """An unreachable node must not hold up the rest of the output."""
 
+_STREAMS = ("stderr", "stdout")
 _COLOR = re.compile(r"\x1b\[[0-9;:]{0,64}m")
 
 
@@ -27,16 +29,39 @@ def stderr_tail(client: Client, alloc_id: str, task: str) -> list[str]:
     return _tail(client, alloc_id, task, "stderr") or _tail(client, alloc_id, task, "stdout")
 
 
-def _tail(client: Client, alloc_id: str, task: str, stream: str) -> list[str]:
-    source = one_line(f'task "{task}" (allocation {short(alloc_id)})')
+class NewLogLines:
+    """Like `stderr_tail`, without what a task had already written when it was marked."""
+
+    def __init__(self) -> None:
+        self._earlier: dict[tuple[str, str, str], bytes] = {}
+
+    def mark(self, client: Client, alloc_id: str, task: str) -> None:
+        """Remember where a task's logs end. If they cannot be read, `tail` reports that or shows them in full."""
+        with contextlib.suppress(CliError):
+            for stream in _STREAMS:
+                self._earlier[alloc_id, task, stream] = _read(client, alloc_id, task, stream).body
+
+    def tail(self, client: Client, alloc_id: str, task: str) -> list[str]:
+        """Return a heading and the last new lines."""
+        for stream in _STREAMS:
+            earlier = self._earlier.get((alloc_id, task, stream), b"")
+            if lines := _tail(client, alloc_id, task, stream, earlier):
+                return lines
+        return [one_line(f'Task "{task}" (allocation {short(alloc_id)}) logged nothing new.')]
+
+
+def _read(client: Client, alloc_id: str, task: str, stream: str) -> Response:
     query = {"task": task, "type": stream, "origin": "end", "offset": TAIL_BYTES, "plain": True}
-    reader = Client(client.settings, answer_s=TIMEOUT_S)
+    with contextlib.closing(Client(client.settings, answer_s=TIMEOUT_S)) as reader:
+        return reader.raw("GET", f"/v1/client/fs/logs/{alloc_id}", query=query)
+
+
+def _tail(client: Client, alloc_id: str, task: str, stream: str, earlier: bytes = b"") -> list[str]:
+    source = one_line(f'task "{task}" (allocation {short(alloc_id)})')
     try:
-        response = reader.raw("GET", f"/v1/client/fs/logs/{alloc_id}", query=query)
+        response = _read(client, alloc_id, task, stream)
     except CliError:
         return [f"Cannot show the {stream} of {source}: the node did not respond"]
-    finally:
-        reader.close()
     text = response.body.decode("utf-8", "backslashreplace")
     if response.status == 403:
         return [f"Cannot show the {stream} of {source}: your token needs the read-logs capability"]
@@ -46,8 +71,12 @@ def _tail(client: Client, alloc_id: str, task: str, stream: str) -> list[str]:
         ]
     if response.status != 200:
         return [f"Cannot show the {stream} of {source}: {_clipped(text.strip())}"]
+    while not response.body.startswith(earlier):
+        earlier = earlier[1:]
+    body = response.body.removeprefix(earlier)
+    text = body.decode("utf-8", "backslashreplace")
     lines = [line for line in re.split(r"[\r\n]", _COLOR.sub("", text)) if line.strip()]
-    if len(response.body) >= TAIL_BYTES and len(lines) > 1:
+    if len(body) >= TAIL_BYTES and len(lines) > 1:
         del lines[0]  # The read began in the middle of this line.
     if not lines:
         return []

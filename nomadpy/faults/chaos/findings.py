@@ -9,14 +9,15 @@ from typing import Literal, NamedTuple, get_args
 
 import msgspec
 
+from nomadpy.faults.chaos.coverage import Coverage, call_paths
 from nomadpy.faults.chaos.ledger import WRITE
 from nomadpy.faults.chaos.objectives import duration_text
 from nomadpy.faults.chaos.outcome import FINISHED, Outcome, Subject
 from nomadpy.faults.chaos.verdict import (
     STEADY,
+    TRAFFIC,
     Impact,
     Strike,
-    impacts,
     joint_end_ns,
     latency_ns,
     next_fault_ns,
@@ -26,8 +27,11 @@ from nomadpy.faults.history import FOREVER, Call
 from nomadpy.faults.reports.statistics import quantile
 from nomadpy.runtime.units import SECOND
 
-Grade = Literal["failed", "error", "skipped", "no effect", "warning", "unverified", "passed"]
+Grade = Literal[
+    "failed", "error", "skipped", "no effect", "warning", "not tested", "unverified", "passed"
+]
 """A fault's result. Earlier ones take precedence."""
+_MAX_NAMED = 3
 _DROPPED = ("status 502", "connection lost")
 _SHORTEST_HANG_S = {"freeze": 2.5, "cut": 9.5}
 """How long a fault must last before waiting for all of it suggests that a timeout is missing."""
@@ -58,18 +62,16 @@ class _Finding(NamedTuple):
     grade: Grade
     text: str
     service: str = ""
+    other_suspects: Sequence[str] = ()
 
 
 def assess(outcome: Outcome) -> list[FaultResult]:
     """Return a result for each of the outcome's strikes, followed by the faults that were skipped."""
-    by_probe = [
-        impacts(outcome.calls, outcome.strikes, probe, outcome.criteria.steady)
-        for probe in sorted({call.invoke.key for call in outcome.calls})
-    ]
+    coverage = Coverage(outcome)
     ledger = next((c for c in outcome.checks if c.checker == "ledger" and c.valid is False), None)
     bad_writes = _by_closest_fault(outcome, ledger.moments if ledger else [])
     results = [
-        _Evidence(outcome, strike, [listed[index] for listed in by_probe]).result(
+        _Evidence(outcome, strike, coverage.impacts[index], coverage).result(
             ledger, bad_writes[index]
         )
         for index, strike in enumerate(outcome.strikes)
@@ -99,13 +101,21 @@ def _by_closest_fault(outcome: Outcome, moments: Sequence[int]) -> list[set[int]
 class _Evidence:
     """What was observed from one fault's start until the next one's."""
 
-    def __init__(self, outcome: Outcome, strike: Strike, probe_impacts: Sequence[Impact]) -> None:
+    def __init__(
+        self, outcome: Outcome, strike: Strike, probe_impacts: Sequence[Impact], coverage: Coverage
+    ) -> None:
+        self._coverage = coverage
         self._outcome, self._strike, self._impacts = outcome, strike, probe_impacts
         self._subject = outcome.criteria.subjects.get(strike.fault, Subject("", ""))
         self._until_ns = next_fault_ns(strike, outcome.strikes)
         self._outages = [
             o for o in outcome.outages if strike.begin_ns <= o.begin_ns < self._until_ns
         ]
+        if strike.repair_ns:
+            self._outages = [
+                msgspec.structs.replace(o, end_ns=None) if (o.end_ns or 0) > strike.repair_ns else o
+                for o in self._outages
+            ]
 
     def result(self, ledger: Result | None, bad_writes: set[int]) -> FaultResult:
         """Combine the findings and the numbers. bad_writes: this fault's share of a refuted ledger's moments."""
@@ -114,10 +124,16 @@ class _Evidence:
             *self._findings(),
             *(self._writes(ledger, bad_writes) if ledger and bad_writes else ()),
         ]
+        if all(finding.grade == "passed" for finding in findings):
+            findings += self._unreached()
         findings.sort(key=lambda f: get_args(Grade).index(f.grade))
         calls = [call for impact in self._impacts for call in impact.calls]
+        latencies = sorted(latency_ns(call) for call in calls if call.invoke.key != TRAFFIC)
         suspects = [
-            f.service or self._subject.service for f in findings if f.grade in ("failed", "warning")
+            name
+            for finding in findings
+            if finding.grade in ("failed", "warning")
+            for name in (finding.service or self._subject.service, *finding.other_suspects)
         ]
         return FaultResult(
             fault=strike.fault,
@@ -127,7 +143,7 @@ class _Evidence:
             effect=strike.effect,
             requests=len(calls),
             failed=sum(call.done.type != "ok" for call in calls),
-            p99_ms=round(quantile(sorted(map(latency_ns, calls)), 0.99) / 1e6, 1),
+            p99_ms=round(quantile(latencies, 0.99) / 1e6, 1),
             recovery_s=self._recovery_s(),
             findings=list(dict.fromkeys(finding.text for finding in findings)),
             suspects=list(dict.fromkeys(filter(None, suspects))),
@@ -162,12 +178,14 @@ class _Evidence:
                 yield _Finding("failed", text, outage.service)
         if self._until_ns == FOREVER and outcome.unobserved:
             yield _Finding("unverified", "the jobs' health could not be read afterward")
+        if self._strike.repair_ns:
+            yield _Finding("failed", "the preview did not recover in time, and needed a repair")
         yield from self._late_restart()
         yield from self._objectives()
 
     def _recovery_s(self) -> float | None:
         times = [i.recovered_ns for i in self._impacts] + [o.end_ns for o in self._outages]
-        if None in times:
+        if None in times or self._strike.repair_ns:
             return None
         end_ns = joint_end_ns(self._strike, self._outcome.strikes)
         return round((max([end_ns, *filter(None, times)]) - end_ns) / SECOND, 2)
@@ -186,6 +204,68 @@ class _Evidence:
             )
         if strike.cut_short and not strike.trouble:
             yield _Finding("passed", "its start command was still running, and was terminated")
+
+    def _unreached(self) -> Iterator[_Finding]:
+        subject = self._subject
+        if not subject.kind or self._coverage.reaches(subject):
+            return
+        target = subject.service
+        if subject.caller:
+            target = f"the link from {subject.caller} to {target}"
+        if any(check.checker == "ledger" for check in self._outcome.checks):
+            yield _Finding(
+                "unverified",
+                f"no request waited for {target}, so only the stored writes were checked",
+            )
+            return
+        callers = [subject.caller] if subject.caller else self._outcome.criteria.callers(target)
+        if callers:
+            advice = (
+                f"Add a -probe for a path that makes {' or '.join(callers)} call {subject.service}"
+            )
+        else:
+            advice = "Add a -probe for a path that uses it or, for a worker, -write and -verify"
+        subjects = self._outcome.criteria.subjects.values()
+        if not any(other.is_outage and other.service == subject.service for other in subjects):
+            advice += f". If one already does, add the fault freeze={subject.service} to show that"
+        yield _Finding("not tested", f"no request was seen to depend on {target}. {advice}")
+
+    def _callers(self, impact: Impact) -> list[str]:
+        """Return the services that had to handle the fault for a probe. The probed one may only be a proxy."""
+        subject = self._subject
+        entry = self._service(impact)
+        if subject.caller:
+            return [subject.caller]
+        if subject.kind == "dns" or self._missing_at_start(subject.service):
+            return [subject.service]
+        if not entry:
+            return []
+        if subject.service in ("", entry):
+            return [entry]
+        criteria = self._outcome.criteria
+        declared = criteria.callers(subject.service)
+        paths = call_paths(criteria, entry)
+        if on_path := [name for name in declared if name in paths]:
+            return on_path
+        others = declared or [name for name in criteria.members if name != subject.service]
+        return list(dict.fromkeys([*others, entry]))
+
+    def _blamed(self, grade: Grade, impact: Impact, callers: Sequence[str], text: str) -> _Finding:
+        """Return a finding that starts with the callers, and ends with the request and its path."""
+        if not callers:
+            return _Finding(grade, f"{self._name(impact)} {text}")
+        entry = self._service(impact)
+        target = self._subject.service
+        details = [impact.probe] if impact.probe != entry else []
+        path = call_paths(self._outcome.criteria, entry).get(callers[0], [])
+        if len(callers) > 1:
+            details.append(f"to tell which, run -fault cut={callers[0]}/{target}")
+        elif len(path) > 1:
+            details.append(" -> ".join(dict.fromkeys([*path, target])))
+        if details:
+            text += f" ({'; '.join(details)})"
+        name = " or ".join(callers) if len(callers) <= _MAX_NAMED else f"a caller of {target}"
+        return _Finding(grade, f"{name} {text}", callers[0], callers[1:_MAX_NAMED])
 
     def _service(self, impact: Impact) -> str:
         return self._outcome.criteria.services.get(impact.probe, "")
@@ -233,7 +313,13 @@ class _Evidence:
             yield _Finding("warning", text)
 
     def _no_recovery(self, impact: Impact) -> _Finding:
-        text = f"{self._name(impact)} did not recover {self._after(self._service(impact))}"
+        callers = self._callers(impact)
+        subject = self._subject
+        has_links = any(caller == subject.service for caller, _ in self._outcome.criteria.links)
+        if callers and has_links and not subject.caller and subject.service not in callers:
+            # The fault also broke the target's own connections.
+            callers.append(subject.service)
+        text = f"did not recover {self._after(callers[0] if callers else '')}"
         later = [call for call in impact.calls if call.start_ns >= self._strike.end_ns]
         last = later[-2 * self._outcome.criteria.steady :]
         if failed := [call for call in last if call.done.type != "ok"]:
@@ -243,10 +329,10 @@ class _Evidence:
         relapses = sum(a.done.type == "ok" != b.done.type for a, b in itertools.pairwise(last))
         if relapses >= 3:
             text += ", so only some replicas or connections seem to have recovered"
-        if self._until_ns != FOREVER:
+        if self._until_ns != FOREVER and not self._strike.repair_ns:
             pause = duration_text((self._until_ns - self._strike.end_ns) / SECOND)
             text += f"; the next fault began {pause} later"
-        return _Finding("failed", text, self._service(impact))
+        return self._blamed("failed", impact, callers, text)
 
     def _hang(self, impact: Impact) -> Iterator[_Finding]:
         strike, kind = self._strike, self._subject.kind
@@ -256,7 +342,7 @@ class _Evidence:
         almost_over_ns = strike.begin_ns + length_ns * 0.9
         early = [call for call in impact.stalled if call.start_ns < begin_ns + length_ns / 4]
         responded = [call for call in early if call.done.error != "timeout"]
-        if not early:
+        if not early or impact.probe == TRAFFIC:
             return
         name, service = self._name(impact), self._service(impact)
         has_hung = any(call.done.time >= almost_over_ns for call in early)
@@ -269,15 +355,18 @@ class _Evidence:
             if max(map(latency_ns, early)) >= length_ns * 0.9:
                 yield _Finding("passed", f"some requests to {name} waited for the whole {kind}")
             return
+        callers = self._callers(impact)
+        if any(map(self._is_target, callers)):
+            return
         if not has_hung:
             waited = duration_text(max(map(latency_ns, early)) / SECOND)
-            text = f"{name} did not respond within {waited}, so its timeout is longer or missing"
+            text = f"did not respond within {waited}, so its timeout is longer or missing"
         else:
-            text = f"{name} waited for the whole {kind}"
+            text = f"waited for the whole {kind}"
             # An unknown probe may lead straight to the fault's target.
-            text += ", so it seems to have no timeout" if service else ""
-        if service or has_hung:
-            yield _Finding("warning" if service else "passed", text, service)
+            text += ", so it seems to have no timeout" if callers else ""
+        if callers or has_hung:
+            yield self._blamed("warning" if callers else "passed", impact, callers, text)
 
     def _is_target(self, service: str) -> bool:
         """Whether this fault or a concurrent one hit the service itself."""
@@ -323,11 +412,22 @@ class _Evidence:
         outcome, moments = self._outcome, set(check.moments)
         service = outcome.criteria.services.get(WRITE, "")
         name = service or "the application"
+        if check.facts.get("discarded"):
+            text = f"{len(own)} acknowledged writes were readable at first and then discarded, as when a former primary rejoins"
+            yield _Finding("failed", text, self._subject.caller)
+            return
+        if check.facts["lost"] and any(strike.repair_ns > max(own) for strike in outcome.strikes):
+            text = f"{len(own)} acknowledged writes went missing, either in this fault or in a later repair"
+            yield _Finding("unverified", text)
+            return
         if not check.facts["lost"]:
+            impact = next(impact for impact in self._impacts if impact.probe == WRITE)
+            callers = self._callers(impact) or [service]
+            name = " or ".join(callers) or name
             text = (
                 f"writes were stored twice, so {name} seems to retry a write that is not idempotent"
             )
-            yield _Finding("failed", text, service)
+            yield _Finding("failed", text, callers[0], callers[1:])
             return
         writes = [c.start_ns for c in outcome.calls if c.invoke.f == WRITE and c.outcome == "ok"]
         last_stored_ns = max(set(writes) - moments, default=0)
@@ -351,8 +451,11 @@ class _Evidence:
                     yield _Finding("failed", text)
                 continue
             for impact in self._impacts:
+                if impact.probe == TRAFFIC and objective.metric != "errors":
+                    continue
                 if text := objective.violation(objective.measure(impact.calls)):
-                    yield _Finding("failed", f"{text} for {impact.probe}", self._service(impact))
+                    callers = self._callers(impact) or [""]
+                    yield _Finding("failed", f"{text} for {impact.probe}", callers[0], callers[1:])
 
 
 def _main_reason(failed: Sequence[Call]) -> str:

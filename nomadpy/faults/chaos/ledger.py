@@ -106,6 +106,16 @@ class CommandLedger:
             return result
         return Result(checker="ledger", valid=None, summary=summary)
 
+    async def recheck(self, calls: Sequence[Call], after_s: float) -> Result:
+        """Repeat a check that passed. A former primary serves its writes until it learns that it was replaced."""
+        await asyncio.sleep(after_s)
+        result = await self.check(calls)
+        if result.valid:
+            summary = f"{result.summary}, and still were {after_s:g}s later"
+            return msgspec.structs.replace(result, summary=summary)
+        facts = result.facts | {"discarded": result.facts.get("lost", 0)}
+        return msgspec.structs.replace(result, facts=facts)
+
     async def _read(self, *, quiet: bool) -> list[int]:
         output = await _run(self._verify, {}, quiet=quiet, capture=True)
         lines = [line.strip() for line in output.decode("utf-8-sig", "replace").splitlines()]

@@ -14,17 +14,28 @@ FINISHED = "it exited with code 0"
 
 
 class Subject(msgspec.Struct, frozen=True):
-    """What a service fault does, and to which service. `replicas` is how many that service has."""
+    """What a service fault does, and to which service. `replicas` is how many that service has.
+
+    caller: the calling service, if only its link has the fault. is_partial: whether only one replica has it.
+    """
 
     kind: str
     service: str
     replicas: int = 1
+    caller: str = ""
+    is_partial: bool = False
+
+    @property
+    def is_outage(self) -> bool:
+        """Whether every request that depends on the target has to notice the fault."""
+        return self.kind in ("cut", "freeze") and not self.is_partial
 
 
 class Criteria(msgspec.Struct, frozen=True, kw_only=True):
     """subjects: the service faults, by name. services: the service behind each probe, where known.
 
     is_survey: whether the faults were chosen automatically, so that some may not apply to the application.
+    members: all services. links: each declared (caller, service).
     """
 
     title: str = "Resilience test"
@@ -33,6 +44,12 @@ class Criteria(msgspec.Struct, frozen=True, kw_only=True):
     subjects: dict[str, Subject] = {}
     services: dict[str, str] = {}
     is_survey: bool = False
+    members: tuple[str, ...] = ()
+    links: tuple[tuple[str, str], ...] = ()
+
+    def callers(self, service: str) -> list[str]:
+        """Return the services that declare a link to this one."""
+        return [caller for caller, called in self.links if called == service]
 
 
 class TaskChange(msgspec.Struct, frozen=True):

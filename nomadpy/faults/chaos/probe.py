@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import os
 import resource
 import ssl
 from collections.abc import Awaitable, Callable, Collection
@@ -18,6 +19,7 @@ import aiohttp
 import msgspec
 
 from nomadpy.faults.chaos.ledger import WRITE, CommandLedger, command_failure
+from nomadpy.faults.chaos.verdict import TRAFFIC
 from nomadpy.faults.history import FOREVER, Call, Op
 from nomadpy.pki.pem import system_context
 from nomadpy.runtime.clock import Clock
@@ -29,8 +31,10 @@ MAX_LAG_S = 1.0
 """A request that is later than this is skipped, because its latency would measure this machine instead of the service."""
 MAX_REDIRECTS = 5
 OTHER_HOST = "redirect to another host"
+UNEXPECTED_BODY = "unexpected body"
 TLS_FAILED = "TLS failed"
 _CHUNK = 1 << 16
+_MAX_BODY_BYTES = 1 << 20
 
 _Send = Callable[[], Awaitable[tuple[int | None, str]]]
 """Sends one request. Returns the ID that it wrote, if any, and why it failed if it did."""
@@ -40,7 +44,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     """A probe: an HTTP request, or else a shell `command`. An empty `statuses` accepts anything below 400.
 
     service: the service that responds, if known. tls: the trusted CAs, which default to the system's, or False for any.
-    locate: returns the HOST or HOST:PORT for the next connection, instead of DNS.
+    locate: returns the HOST or HOST:PORT for the next connection, instead of DNS. expected: texts that the response must contain.
     """
 
     url: str
@@ -53,6 +57,8 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     service: str = ""
     tls: ssl.SSLContext | bool = True
     locate: Callable[[], str] | None = None
+    headers: tuple[tuple[str, str], ...] = ()
+    expected: tuple[str, ...] = ()
 
     @property
     def name(self) -> str:
@@ -110,7 +116,10 @@ async def send_probe(client: aiohttp.ClientSession, target: Target) -> str:
     """Probe once. Return a short failure reason, or ""."""
     if target.command:
         return await command_failure(target.command, target.timeout_s)
-    return (await _fetch(client, target, 0))[0]
+    failure, body = await _fetch(client, target, _MAX_BODY_BYTES if target.expected else 0)
+    if not failure and any(os.fsencode(text) not in body for text in target.expected):
+        return UNEXPECTED_BODY
+    return failure
 
 
 async def ledger_request(target: Target, write_id: str, max_bytes: int) -> tuple[str, bytes]:
@@ -162,7 +171,7 @@ async def _send(client: aiohttp.ClientSession, target: Target) -> aiohttp.Client
         target.method,
         url,
         data=target.body or None,
-        headers=headers,
+        headers=headers | dict(target.headers),
         allow_redirects=False,
         timeout=aiohttp.ClientTimeout(total=None),
         ssl=target.tls,
@@ -216,6 +225,11 @@ class Prober:
         """Probe each target `rate` times per second until the run ends, then wait for pending requests."""
         async with session() as client, asyncio.TaskGroup() as tasks:
             for position, target in enumerate(targets):
+                if target.name == TRAFFIC:
+                    tasks.create_task(
+                        self._repeat(partial(_get, client, target), rate, over), name=TRAFFIC
+                    )
+                    continue
                 # Stagger the probes, so that they do not all send at the same moment.
                 first = position / len(targets) / rate
                 pacing = self._pace(target.name, partial(_get, client, target), rate, first, over)
@@ -224,6 +238,19 @@ class Prober:
     async def write(self, ledger: CommandLedger, rate: float, over: asyncio.Event) -> None:
         """Like `run`, for the user's write command."""
         await self._pace(WRITE, ledger.write, rate, 0.0, over)
+
+    async def _repeat(self, send: _Send, rate: float, stopping: asyncio.Event) -> None:
+        """Run one copy at a time. The last one is stopped with the run, and does not count."""
+
+        async def repeat() -> None:
+            while True:
+                await self._send_and_record(TRAFFIC, send, self._clock.monotonic())
+                await asyncio.sleep(1 / rate)
+
+        async with asyncio.TaskGroup() as tasks:
+            repeating = tasks.create_task(repeat(), name=TRAFFIC)
+            await stopping.wait()
+            repeating.cancel()
 
     async def _pace(
         self, name: str, send: _Send, rate: float, first: float, stopping: asyncio.Event

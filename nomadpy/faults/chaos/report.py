@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from html import escape
 
+from nomadpy.faults.chaos.coverage import link_lines
 from nomadpy.faults.chaos.findings import FaultResult, assess
 from nomadpy.faults.chaos.objectives import duration_text
 from nomadpy.faults.chaos.outcome import Outcome
@@ -82,6 +83,7 @@ def html(outcome: Outcome, rows: Sequence[Row], verdict: str) -> str:
         *(f"<p>Required: <code>{escape(o.text)}</code></p>" for o in outcome.criteria.objectives),
         _results(results) if results else "",
         _checks(outcome.checks),
+        _links(link_lines(outcome)),
         "<h2>Faults</h2>",
         fault_lanes(axis) or "<p>No faults were injected.</p>",
     ]
@@ -164,3 +166,8 @@ def _checks(checks: Sequence[Result]) -> str:
         if check.offending:
             parts.append("<pre>" + escape("\n".join(check.offending)) + "</pre>")
     return "".join(parts)
+
+
+def _links(lines: Sequence[str]) -> str:
+    heading = "<h2>Links</h2>" if lines else ""
+    return heading + "".join(f"<p>{escape(line)}</p>" for line in lines)

@@ -20,9 +20,17 @@ from nomadpy.faults.chaos.findings import assess
 from nomadpy.faults.chaos.guardian import Fault, FaultEvent
 from nomadpy.faults.chaos.guardian_client import GuardianClient
 from nomadpy.faults.chaos.ledger import WRITE, CommandLedger
-from nomadpy.faults.chaos.outcome import Criteria, Observation, Outage, Outcome, TaskChange
+from nomadpy.faults.chaos.outcome import (
+    FINISHED,
+    Criteria,
+    Observation,
+    Outage,
+    Outcome,
+    TaskChange,
+)
 from nomadpy.faults.chaos.probe import Prober, Target, send_probe, session
-from nomadpy.faults.chaos.verdict import PAUSE_S, Strike, next_fault_ns
+from nomadpy.faults.chaos.verdict import PAUSE_S, TRAFFIC, Strike, next_fault_ns
+from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import Call
 from nomadpy.faults.schedule import MAX_S, Step
 from nomadpy.runtime.clock import Clock
@@ -38,6 +46,8 @@ CONFIRMATION_S = 90.0
 _REPORT_DELAY_NS = 1_500_000_000
 """How long after a fault the servers may still be unaware of a task's exit."""
 _MAX_THREADS = 128
+_REPAIR_S = 60.0
+"""The least time that replaced services get to start."""
 
 
 class Application(Protocol):
@@ -59,6 +69,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """A run's settings. `rate` is requests per second per target, and `cleaning` is the command that removes the workload's data.
 
     `rounds` follow `steps`. Each waits until the application has recovered, and has times that start at zero.
+    settle_s: how long after a successful verification it is repeated. repair: replaces the given services of a
+    disposable application unless the event is set, and returns an error or "".
     """
 
     targets: tuple[Target, ...]
@@ -74,6 +86,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     rounds: tuple[tuple[Step, ...], ...] = ()
     recovery_timeout_s: float = 0.0
     criteria: Criteria = Criteria()
+    settle_s: float = 0.0
+    repair: Callable[[Sequence[str], threading.Event], str] | None = None
 
     @property
     def probes(self) -> list[str]:
@@ -165,12 +179,21 @@ class ChaosRun:
         self._activity = "verifying the writes"
         self._report(f"{self._now()}  {self._activity}")
         async with asyncio.TaskGroup() as tasks:
-            check = tasks.create_task(self._settings.ledger.check(outcome.calls), name="verify")
+            check = tasks.create_task(self._check(self._settings.ledger, outcome), name="verify")
             while not (check.done() or self._interrupted):
                 await asyncio.wait([check], timeout=JUDGED_EVERY_S)
             if check.cancel():
                 return msgspec.structs.replace(outcome, interrupted=True)
         return msgspec.structs.replace(outcome, checks=[*outcome.checks, check.result()])
+
+    async def _check(self, ledger: CommandLedger, outcome: Outcome) -> Result:
+        result = await ledger.check(outcome.calls)
+        settle_s = self._settings.settle_s
+        if not (result.valid and outcome.strikes and settle_s):
+            return result
+        self._activity = f"waiting {settle_s:g}s for replicas to converge, then verifying again"
+        self._report(f"{self._now()}  {self._activity}")
+        return await ledger.recheck(outcome.calls, settle_s)
 
     async def _run_with_workload(self) -> Outcome:
         consistency = self._settings.consistency
@@ -256,11 +279,48 @@ class ChaosRun:
         """Wait for recovery. Further faults would prove nothing about an application that is already broken."""
         await self._await_ends()
         if self._past:
-            if not await self._await_recovery() or any(strike.stuck for strike in self._past):
+            has_recovered = await self._await_recovery()
+            if self._halt.is_set() or any(strike.stuck for strike in self._past):
                 return False
-            await asyncio.to_thread(self._collect_logs, self._outcome(self._recovered_ns))
+            if has_recovered:
+                await asyncio.to_thread(self._collect_logs, self._outcome(self._recovered_ns))
+            elif not await self._repair():
+                return False
         self._recovered_ns = self._now_ns()
         return True
+
+    async def _repair(self) -> bool:
+        """Replace the suspects and, if that is not enough, every service. Return whether the application works again."""
+        repair = self._settings.repair
+        health = self._observation
+        if repair is None or health.error or FINISHED in health.unhealthy.values():
+            return False
+        outcome = self._outcome(self._recovered_ns)
+        await asyncio.to_thread(self._collect_logs, outcome)
+        now_ns = self._now_ns()
+        for index, strike in enumerate(self._past):
+            if strike.begin_ns >= self._recovered_ns:
+                self._past[index] = msgspec.structs.replace(strike, repair_ns=now_ns)
+        members = self._settings.criteria.members
+        suspects = {name for result in assess(outcome) for name in result.suspects}
+        for names in filter(None, ([name for name in members if name in suspects], members)):
+            self._activity = f"no recovery: replacing {', '.join(names)} to repair the preview"
+            self._report(f"{self._now()}  {self._activity}")
+            async with asyncio.TaskGroup() as tasks:
+                replacing = tasks.create_task(
+                    asyncio.to_thread(repair, names, self._halt_threads), name="repair"
+                )
+                while not replacing.done():
+                    if not await self._pause():
+                        self._halt_threads.set()
+                        return False
+            if error := replacing.result():
+                self._report(f"{self._now()}  the repair failed: {error}")
+            elif await self._await_recovery(repaired_ns=self._now_ns()):
+                return True
+            if self._halt.is_set():
+                break
+        return False
 
     async def _await_ends(self) -> None:
         while self._active and await self._pause():
@@ -321,10 +381,11 @@ class ChaosRun:
             if other.end_s <= step.start_s
         )
 
-    async def _await_recovery(self, *, is_final: bool = False) -> bool:
+    async def _await_recovery(self, *, is_final: bool = False, repaired_ns: int = 0) -> bool:
         """Wait until every probe is steady and every job is healthy. Past the timeout, any failure ends the wait."""
-        ended_ns = max((strike.end_ns for strike in self._past), default=0)
-        deadline_ns = max(self._now_ns(), ended_ns + self._settings.recovery_timeout_s * 1e9)
+        ended_ns = max([repaired_ns, *(strike.end_ns for strike in self._past)])
+        timeout_s = max(self._settings.recovery_timeout_s, _REPAIR_S if repaired_ns else 0.0)
+        deadline_ns = max(self._now_ns(), ended_ns + timeout_s * 1e9)
         while await self._pause():
             health, now_ns = self._observation, self._now_ns()
             healthy_ns = max([ended_ns, *(outage.end_ns or 0 for outage in self._outages)])
@@ -357,7 +418,7 @@ class ChaosRun:
         )
         failed_ns = max([since_ns, *(c.start_ns for c in calls if c.done.type != "ok")])
         successes = sum(failed_ns < call.start_ns < pending_ns for call in calls)
-        return successes >= self._settings.criteria.steady
+        return successes >= (1 if probe == TRAFFIC else self._settings.criteria.steady)
 
     def _has_just_failed(self, probe: str, ended_ns: int, deadline_ns: float) -> bool:
         calls = itertools.takewhile(
@@ -424,7 +485,8 @@ class ChaosRun:
         self._calls.append(call)
         self._by_probe[call.invoke.key].append(call)
         for watch in self._watches:
-            watch.add(call)
+            if call.invoke.key != TRAFFIC or watch.condition.quantile is None:
+                watch.add(call)
 
     def _on_fault_event(self, fault_event: FaultEvent) -> None:
         at = int((fault_event.at - self._started_at) * 1e9)

@@ -10,6 +10,7 @@ from xml.etree import ElementTree
 
 import msgspec
 
+from nomadpy.faults.chaos.coverage import Coverage
 from nomadpy.faults.chaos.findings import FaultResult, assess
 from nomadpy.faults.chaos.outcome import FINISHED, Outcome
 from nomadpy.faults.chaos.verdict import Row
@@ -81,9 +82,22 @@ def _verdict(outcome: Outcome, results: Sequence[FaultResult]) -> tuple[int, str
     if undecided := [check.summary for check in outcome.checks if check.valid is None]:
         return NO_VERDICT, f"The consistency check was inconclusive: {undecided[0]}."
     if not results:
-        return 0, "No faults were injected."
+        if outcome.checks:
+            return 0, "No faults were injected."
+        return NOT_INJECTED, "No faults were injected, so nothing was tested."
+    tested = grades["passed"] + grades["warning"]
+    if grades["not tested"] and not (outcome.criteria.is_survey and tested):
+        return NOT_INJECTED, f"Not tested: {names('not tested')}. Add a probe that uses the target."
+    if not (tested or outcome.checks or outcome.criteria.objectives):
+        advice = "If requests are not meant to notice, add -require 'errors = 0'."
+        return NOT_INJECTED, f"No effect of {names('unverified')} was observed. {advice}"
     sentences = []
-    if grades["passed"] or grades["warning"]:
+    if grades["not tested"]:
+        sentences.append(
+            f"The {subject} recovered, but only {tested} of {len(results)} faults were tested. "
+            "The findings explain how to test the others."
+        )
+    elif tested:
         scope = " that had an effect" if grades["no effect"] or grades["unverified"] else ""
         sentences.append(f"The {subject} recovered from every fault{scope}.")
     if grades["unverified"]:
@@ -102,6 +116,7 @@ def as_json(outcome: Outcome, rows: Sequence[Row]) -> dict[str, Any]:
         "GivenUp": outcome.given_up,
         "Interrupted": outcome.interrupted,
         "Faults": msgspec.to_builtins(assess(outcome)),
+        "Links": msgspec.to_builtins(Coverage(outcome).links()),
         "Rows": msgspec.to_builtins(rows),
         "Checks": [
             {"Checker": c.checker, "Valid": c.valid, "Summary": c.summary, "Offending": c.offending}

@@ -17,6 +17,8 @@ STEADY = 10
 PAUSE_S = 0.5
 """Faults that follow each other more closely than this are judged together."""
 S = SECOND
+TRAFFIC = "-traffic"
+"""The probe that is the user's test suite or load tool. Each run counts as a request, and one success as a recovery."""
 
 
 class Strike(msgspec.Struct, frozen=True, kw_only=True):
@@ -26,6 +28,7 @@ class Strike(msgspec.Struct, frozen=True, kw_only=True):
     when it was definitely active, which can take a node a few seconds. `effect` is a count with its unit, or "" if it was
     not measured. `cut_short` is whether its start command was terminated, and `is_concurrent` whether it was scheduled
     to begin without a pause after an earlier fault. `healthy_ns` is when the jobs that it made unhealthy were back.
+    `repair_ns` is when the run stopped waiting for a recovery and began a repair, or 0.
     """
 
     fault: str
@@ -38,6 +41,7 @@ class Strike(msgspec.Struct, frozen=True, kw_only=True):
     cut_short: bool = False
     is_concurrent: bool = False
     healthy_ns: int = 0
+    repair_ns: int = 0
 
     @property
     def had_no_effect(self) -> bool:
@@ -95,6 +99,7 @@ def impacts(
     A fault's window lasts until it ends or the service recovers, whichever is later. A request belongs to every window
     in which it was sent, or otherwise to a fault that started before its response.
     """
+    steady = 1 if probe == TRAFFIC else steady
     probe_calls = sorted((c for c in calls if c.invoke.key == probe), key=lambda c: c.start_ns)
     usual_ns = quantile(sorted(latency_ns(c) for c in probe_calls if c.done.type == "ok"), 0.1)
     spans: list[tuple[int, int]] = []
@@ -141,6 +146,10 @@ def rows(
     """Return a row per fault and probe, by start time, followed by the baseline rows."""
     fault_rows: list[Row] = []
     baseline_rows: list[Row] = []
+    repairs = [
+        (at, min((s.begin_ns for s in strikes if s.begin_ns > at), default=FOREVER))
+        for at in {strike.repair_ns for strike in strikes if strike.repair_ns}
+    ]
     for probe in probes:
         attributed = set[int]()
         for impact in impacts(calls, strikes, probe, steady):
@@ -157,13 +166,16 @@ def rows(
                 )
             )
         others = [c for c in calls if c.invoke.key == probe and id(c) not in attributed]
+        others = [call for call in others if not _sent_in(call, repairs)]
         baseline_rows.append(_row(others, "", probe))
     fault_rows.sort(key=lambda row: row.begin_s)
     return [*fault_rows, *baseline_rows]
 
 
 def next_fault_ns(strike: Strike, strikes: Sequence[Strike]) -> int:
-    """Return when the next fault began after a pause, or FOREVER. Faults without a pause between them recover together."""
+    """Return when a repair or, after a pause, the next fault began, or FOREVER. Faults without a pause between them recover together."""
+    if strike.repair_ns:
+        return strike.repair_ns
     end_ns = strike.end_ns
     for other in sorted(strikes, key=lambda other: other.begin_ns):
         if other.begin_ns >= end_ns + PAUSE_S * S and not other.is_concurrent:

@@ -3,18 +3,29 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 
-from nomadpy.importers.model import Container, Workload
+from nomadpy.importers.compose.project import Project
+from nomadpy.importers.inputs import Sandbox
+from nomadpy.importers.model import Container, Rule, Workload
+from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE, SANDBOXED_PREVIEWS
+from nomadpy.runtime.errors import InvalidRequestError
 
 _OVERRIDE = "Change that in an override file for previews"
+_ENFORCING_NODE = Rule(f"attr.{FEATURES_ATTRIBUTE}", "set_contains", SANDBOXED_PREVIEWS)
 _DATA_URL = re.compile(
     r"(?:jdbc:)?(?:postgres(?:ql)?|mysql|mariadb|mssql|sqlserver|mongodb|rediss?|amqps?)(?:\+\w+)?://(?:[^/]*@)?([\w.-]+)"
 )
 _DATA_HOST_NAME = re.compile(r"(?:\w+_)?(?:DB|DATABASE|PG|POSTGRES|MYSQL|MONGO|REDIS)_?HOST")
 
 
-def isolate(stack: str, workload: Workload) -> None:
-    """Move a service's routes below the preview's name, and unpublish its ports. Raises InvalidRequestError."""
+def isolate(
+    stack: str, workload: Workload, own_names: Collection[str] = (), sandbox: Sandbox | None = None
+) -> None:
+    """Move a service's routes below the preview's name, and unpublish or move its ports. Raises InvalidRequestError.
+
+    own_names: the host names of the project's services, in lowercase.
+    """
     group, service = workload.groups[0], workload.origin
     if group.network == "host":
         raise service["network_mode"].error(
@@ -25,7 +36,12 @@ def isolate(stack: str, workload: Workload) -> None:
             raise service["volumes"].error(
                 f'would let a preview write to "{mount.source}", which other copies use. {_OVERRIDE}'
             )
-    if names := [name for task in group.containers for name in _outside_databases(task)]:
+    names = [name for task in group.containers for name in _outside_databases(task, own_names)]
+    if names and sandbox and not sandbox.is_open:
+        service.differs(
+            f"the database in {', '.join(names)} is outside this project, so the preview reaches it only with -allow-outside"
+        )
+    elif names:
         service.differs(
             f"the preview uses the database outside this project in {', '.join(names)}, and can change its data. "
             "If that is production, set another value for previews"
@@ -33,25 +49,53 @@ def isolate(stack: str, workload: Workload) -> None:
     if service["ports"]:
         service["ports"].remarks.clear()
         service["ports"].differs(
-            "a preview publishes no ports; use its host name or `nomadpy port-forward`"
+            "the preview is published on other ports"
+            if sandbox
+            else "a preview publishes no ports; use its host name or `nomadpy port-forward`"
         )
     for port in group.ports.values():
-        port.static = 0
+        port.static = sandbox.port_for(port.static) if sandbox and port.static else 0
     for endpoint in group.endpoints:
-        endpoint.published = 0
+        published = endpoint.published
+        endpoint.published = sandbox.port_for(published) if sandbox and published else 0
+        if sandbox:
+            sandbox.host_names.update(
+                host for route in endpoint.routes for host in route.host_names
+            )
         endpoint.routes = [
             route._replace(host_names=tuple(_host_name(stack, host) for host in route.host_names))
             for route in endpoint.routes
         ]
 
 
-def _outside_databases(container: Container) -> list[str]:
-    """Return the variables that name a database or queue by a qualified host name or an IP address."""
+def confine(project: Project, workloads: list[Workload], sandbox: Sandbox) -> None:
+    """Let the services connect only to each other and to the sandbox's exceptions. See `Profile.is_sandboxed`."""
+    if not project.in_cluster_network:
+        raise InvalidRequestError(
+            "only the cluster network can keep the preview from connecting to production. "
+            "Run `nomadpy network enable`, or accept that risk with -allow-outside network"
+        )
+    namespace = project.inputs.namespace or "default"
+    members = tuple(f"{namespace}/{workload.id}" for workload in workloads)
+    outside = [job if "/" in job else f"{namespace}/{job}" for job in sandbox.jobs]
+    for workload in workloads:
+        if policy := workload.policy:
+            workload.groups[0].rules.append(_ENFORCING_NODE)
+            peers = members if f"{namespace}/*" in policy.allow_from else policy.allow_from
+            workload.policy = policy._replace(
+                allow_from=(*peers, *outside),
+                egress=tuple(sandbox.egress) if policy.egress is None else policy.egress,
+            )
+
+
+def _outside_databases(container: Container, own_names: Collection[str]) -> list[str]:
+    """Return the variables that name a database or queue that is not one of the project's services."""
     names = []
     for name, value in container.env.items():
         url = _DATA_URL.match(value)
         host = url[1] if url else value if _DATA_HOST_NAME.fullmatch(name) else ""
-        if re.fullmatch(r"[\w-]+\.[\w.-]+", host) and not host.startswith(("127.", "0.")):
+        is_own = host.lower() in (*own_names, "localhost") or host.startswith(("127.", "0."))
+        if re.fullmatch(r"[\w.-]+", host) and not is_own:
             names.append(name)
     return names
 

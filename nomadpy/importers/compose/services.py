@@ -116,6 +116,8 @@ def read(inputs: Inputs) -> list[Workload]:
         join_network(project, workloads)
     else:
         stay_outside_network(project, workloads)
+    if inputs.sandbox and not inputs.sandbox.is_open:
+        preview.confine(project, list(workloads.values()), inputs.sandbox)
     for workload in workloads.values() if inputs.compose_semantics else ():
         gate_ports(project, workload)
     hide_values(project, workloads)
@@ -131,8 +133,11 @@ def _as_in_compose(project: Project, workloads: dict[str, Workload]) -> None:
     converted = add_routes(workloads)
     expose_services(project.services, workloads)
     refuse_unconverted(project.services, workloads, converted)
-    for workload in workloads.values() if is_preview(project.inputs.name) else ():
-        preview.isolate(project.inputs.name, workload)
+    if is_preview(project.inputs.name):
+        own_names = {name.lower() for w in workloads.values() for name in w.groups[0].own_names}
+        own_names.update(name.lower() for name in project.services)
+        for workload in workloads.values():
+            preview.isolate(project.inputs.name, workload, own_names, project.inputs.sandbox)
     semantics.set_lifecycle(workloads)
     share_gpus(project, workloads)
     semantics.limit_memory(project, workloads)

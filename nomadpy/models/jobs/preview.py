@@ -10,6 +10,7 @@ import re
 
 EXPIRES = "expires"
 """The item of a preview's marker variable that is its expiry time, in RFC 3339."""
+_CHAOS_JOB = re.compile(r"([a-z0-9-]{1,10}-)?chaos-[0-9a-f]{3,8}-pv[0-9a-f]{8}-")
 
 
 def preview_name(project: str, branch: str) -> str:
@@ -22,3 +23,8 @@ def preview_name(project: str, branch: str) -> str:
 def is_preview(stack: str) -> bool:
     """Return whether `preview_name` could have produced this name."""
     return re.fullmatch(r"[a-z0-9-]{1,20}-pv[0-9a-f]{8}", stack) is not None
+
+
+def is_chaos_preview_job(job_id: str) -> bool:
+    """Return whether a job is named like one of `chaos -preview`, whose branch is `chaos-` and some hex digits."""
+    return _CHAOS_JOB.match(job_id) is not None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.models.base import Wire
+from nomadpy.models.jobs.preview import is_chaos_preview_job
 
 EVERYONE = "*"
 VIRTUAL_ZONE = "virtual"
@@ -52,6 +53,11 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def implied_entry(self) -> str:
         """The `allow_from` entry that it has without listing it: its namespace or, with `isolate`, only itself."""
         return self.names[0 if self.isolate else 1]
+
+    @property
+    def is_sandboxed(self) -> bool:
+        """Whether it may connect only to itself and the jobs in its own `allow_from`, and not to the node's proxy."""
+        return self.egress is not None and is_chaos_preview_job(self.job)
 
 
 class AllocEndpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -126,6 +132,8 @@ def matching_entry(source: Profile, destination: Profile) -> str:
 
 def may_connect(source: Profile, destination: Profile, *, isolated: bool) -> bool:
     """Whether policy allows a connection. isolated: whether the cluster isolates namespaces by default."""
+    if source.is_sandboxed and {source.names[0], *source.allow_from}.isdisjoint(destination.names):
+        return False
     return (
         destination.implied_entry in source.names
         or not is_isolated(destination, by_default=isolated)

@@ -214,6 +214,10 @@ class _Tracer:
 
     def _policy(self, source: policy.Profile, destination: policy.Profile) -> CheckStep:
         if not policy.may_connect(source, destination, isolated=self._config.isolate_namespaces):
+            if source.is_sandboxed and not policy.matching_entry(destination, source):
+                return _blocked(
+                    "policy", "a chaos preview reaches other jobs only with -allow-outside"
+                )
             caller = (
                 f'job "{source.job}"' if destination.isolate else f'namespace "{source.namespace}"'
             )
@@ -272,6 +276,8 @@ class _Tracer:
                     )
 
     def _gateway(self, source: policy.Profile) -> CheckStep:
+        if source.is_sandboxed and self._port != 53:
+            return _blocked("policy", "a chaos preview reaches only DNS at the node's gateway")
         services = table_of(self._reads) if self._strict and self._port else []
         listening = [service for service in services if service.port == self._port]
         instances = [

@@ -35,6 +35,11 @@ def check_branch(branch: str) -> None:
 def preview_stack(sources: Sources, branch: str) -> str:
     """Return the name of a branch's stack. Raises CliError."""
     check_branch(branch)
+    return preview_name(original_stack(sources), branch)
+
+
+def original_stack(sources: Sources) -> str:
+    """Return the name of the stack that a preview copies. Raises CliError."""
     project = sources.name
     if not project:
         require_compose(sources.paths)
@@ -42,7 +47,7 @@ def preview_stack(sources: Sources, branch: str) -> str:
             project = project_name(sources.inputs())
         except NomadError as error:
             raise CliError(f"Error: {error.message}") from error
-    return preview_name(slug(project), branch)
+    return slug(project)
 
 
 def require_compose(paths: list[str]) -> None:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.importers.compose.variables import read_env
-from nomadpy.importers.inputs import MAX_FILE_BYTES, Inputs
+from nomadpy.importers.inputs import MAX_FILE_BYTES, Inputs, Sandbox
 from nomadpy.importers.report import NOT_TAKEN, Finding, condensed, findings
 from nomadpy.importers.saved_project import SavedProject
 from nomadpy.importers.stack_storage import StackStorage
@@ -52,6 +52,7 @@ class Sources:
     """Replaces this machine's files, environment and Docker."""
     repeat_findings: bool = True
     """Whether to report what the last deployment already did."""
+    sandbox: Sandbox | None = None
 
     def __post_init__(self) -> None:
         if self.services and (self.reseed or self.copy_volumes):
@@ -85,6 +86,7 @@ class Sources:
             storage=lambda _: StackStorage(map_host_dirs=self.map_host_dirs),
             env_files=list(self.env_files),
             profiles=list(self.profiles),
+            sandbox=self.sandbox,
         )
         return self.saved.replaying(inputs) if self.saved else inputs
 

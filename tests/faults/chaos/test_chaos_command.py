@@ -27,6 +27,12 @@ import http.server
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         location = self.path.partition("/redirect?")[2]
+        credentials = self.headers["X-Key"], self.headers["Cookie"]
+        if self.path == "/account":
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(b"Hello, Ada" if credentials == ("secret", "a=1; b=2") else b"Log in")
+            return
         self.send_response(308 if location else 204 if self.path == "/" else 503)
         self.send_header("Location", location)
         self.end_headers()
@@ -129,6 +135,7 @@ def test_a_start_command_is_never_terminated_silently(
     monkeypatch.setattr("nomadpy.faults.schedule.LENGTH_S", 0.2)
     start = f"-fault-start=up: sleep {1 if length == '+done' else 60}; touch '{tmp_path}/deployed'"
     command = ["chaos", "-probe", service.url, "-rate=40", "-time-limit=300ms", start]
+    command.append("-require=errors = 0")
     assert main([*command, f"-schedule=up@0s{length}"]) == status
     assert text in capfd.readouterr().out
     assert (tmp_path / "deployed").exists() == (length == "+done")
@@ -147,14 +154,28 @@ def test_an_https_probe_trusts_the_clusters_ca_and_no_other(tmp_path, capfd) -> 
         command = ["chaos", "-probe", url, "-expect=501", "-time-limit=200ms"]
         statuses = main(command), main([*command, f"-ca-cert={certificate}"])
         server.shutdown()
-    assert statuses == (3, 0)
+    assert statuses == (3, 2)
     assert "TLS failed" in capfd.readouterr().err
+
+
+def test_a_probe_sends_headers_and_cookies_and_checks_the_body(service, capfd) -> None:
+    command = ["chaos", "-dry-run", f"-probe={service.url}account", "-expect-body=/account: Ada"]
+    assert main([*command, "-header=X-Key: secret", "-cookie=a=1", "-cookie=b=2"]) == 0
+    assert main(command) == 3
+    assert "unexpected body" in capfd.readouterr().err
+
+
+def test_a_dry_run_runs_no_command(tmp_path) -> None:
+    touch = f"touch {tmp_path}/ran"
+    commands = [f"-probe-command=a: {touch}", f"-write={touch}", f"-verify={touch}"]
+    assert main(["chaos", "-dry-run", *commands]) == 0
+    assert not (tmp_path / "ran").exists()
 
 
 def test_a_stall_of_this_machine_is_reported(service) -> None:
     stall = '-fault-start="stall: kill -STOP $$; sleep 2; kill -CONT $$" -schedule stall@0s+done'
     line = f"exec {sys.executable} -m nomadpy chaos -probe {service.url} {stall} -time-limit 5s"
-    assert "too busy to send" in subprocess.check_output(line, shell=True, text=True)
+    assert "too busy to send" in subprocess.getoutput(line)
 
 
 @pytest.mark.parametrize("killed", ["tool", "keeper", "tool, softly"])
@@ -216,6 +237,13 @@ def test_the_fault_is_undone_when_a_process_is_killed(
         (["-schedule", "cut=db@1s+done", "shop"], "only to custom faults"),
         (["-fault", "cut=", "shop"], "is not a valid fault"),
         (["-fault", "cutt=db", "shop"], "The service faults are"),
+        (["-probe", "URL", "-header", "X-Key: secret\r\nHost: a"], "printable ASCII"),
+        (["-probe", "URL", "-header", "host: shop"], "cannot set Host"),
+        (["-probe", "URL", "-cookie", "secret"], "NAME=VALUE"),
+        (["-probe", "URL", "-expect-body", "/cart: tea"], "matches no probe"),
+        (["-probe", "URL", "-allow-outside", "db"], "requires -preview"),
+        (["-probe", "URLdown", "-dry-run"], "status 503 before any fault"),
+        (["-traffic", ""], "must be a shell command"),
         (["-preview", "shop"], "take no stack name"),
         (["-write", "POST /orders", "-verify", "GET /orders"], "must contain $CHAOS_ID"),
         (["-probe", "URLmissing?token=secret"], "missing?...: status 503 before any fault"),

@@ -5,6 +5,7 @@ from xml.etree import ElementTree
 import pytest
 from msgspec.structs import replace
 
+from nomadpy.faults.chaos.coverage import link_lines
 from nomadpy.faults.chaos.findings import assess
 from nomadpy.faults.chaos.objectives import parse_objective
 from nomadpy.faults.chaos.outcome import FINISHED, Criteria, Outage, Outcome, Subject, TaskChange
@@ -113,7 +114,7 @@ def test_replacing_the_only_replica_may_cause_an_outage():
 
 
 def test_a_fault_without_an_effect_never_passes():
-    outcome = run()
+    outcome = run(failing(1000, 5000))
     idle = Strike(fault="dns=db", begin_ns=8000 * MS, end_ns=9000 * MS, effect="0 lookups failed")
     scheduled = replace(outcome, strikes=[*outcome.strikes, idle])
     assert cells(rows(outcome.calls, [idle], ["web"])[0])[-1] == "not tested"
@@ -180,12 +181,12 @@ def test_a_task_that_finishes_is_neither_accused_nor_passed():
         ({"left_behind": "no leader"}, 2, "was not removed"),
         ({"skipped": ["kill=db"]}, 1, "-recovery-timeout"),
         ({"outages": [Outage("db", "crashed", 0)]}, 3, "before the first fault"),
-        ({"strikes": []}, 0, "No faults were injected"),
-        ({"strikes": [Strike(fault="own", begin_ns=MS, end_ns=2 * MS)]}, 0, "No effect of own"),
+        ({"strikes": []}, 2, "No faults were injected"),
+        ({"strikes": [Strike(fault="own", begin_ns=MS, end_ns=2 * MS)]}, 2, "No effect of own"),
     ],
 )
 def test_an_incomplete_run_never_claims_a_recovery(fields, status, text):
-    assert "recovered" in judged(run())[1]
+    assert "recovered" in judged(run(failing(1000, 5000)))[1]
     code, verdict = judged(replace(run(), **fields))
     assert (code, text in verdict, "recovered" in verdict) == (status, True, False)
 
@@ -204,3 +205,49 @@ def test_an_incomplete_run_never_claims_a_recovery(fields, status, text):
 def test_a_recovery_with_avoidable_failures_gets_a_warning(outcome, text):
     assert text in assess(outcome)[0].findings[0]
     assert "See the warnings" in judged(outcome)[1]
+
+
+def behind_proxy(outcome, links=(("nginx", "api"), ("api", "db"))):
+    members = ("nginx", "api", "db")
+    criteria = replace(outcome.criteria, services={"web": "nginx"}, members=members, links=links)
+    return replace(outcome, criteria=criteria)
+
+
+@pytest.mark.parametrize("is_survey", [False, True])
+def test_a_fault_that_no_request_depended_on_is_not_tested(is_survey):
+    outcome = behind_proxy(run(require=["errors = 0"]))
+    outcome = replace(outcome, criteria=replace(outcome.criteria, is_survey=is_survey))
+    (result,) = assess(outcome)
+    assert (result.result, judged(outcome)[0]) == ("not tested", 2)
+    assert "makes api call db" in result.findings[0]
+    assert "Not exercised: api -> db" in link_lines(outcome)
+
+
+def test_a_quick_fallback_shows_that_the_link_was_exercised():
+    outcome = behind_proxy(run(lambda at: make_call(at, 110 if 1000 <= at < 5000 else 10)))
+    assert assess(outcome)[0].result == "passed"
+    assert link_lines(outcome) == ["Exercised: api -> db, nginx -> api"]
+
+
+def test_an_unnoticed_fault_passes_if_another_shows_that_its_target_is_used():
+    outcome = run(failing(1000, 5000))
+    kill = Strike(fault="kill=db#0", begin_ns=8000 * MS, end_ns=8100 * MS, effect="1 task killed")
+    outcome.strikes.append(kill)
+    outcome.criteria.subjects[kill.fault] = Subject("kill", "db", 2, is_partial=True)
+    assert [result.result for result in assess(outcome)] == ["passed", "passed"]
+
+
+@pytest.mark.parametrize("respond", [hanging, failing(1000, 99_000)])
+def test_the_caller_of_the_faulted_service_is_blamed_instead_of_the_proxy(respond):
+    (result,) = assess(behind_proxy(run(respond)))
+    assert result.suspects == ["api"]
+    assert result.findings[0].startswith("api ")
+    assert "nginx -> api -> db" in result.findings[0]
+    assert assess(behind_proxy(run(respond), links=()))[0].suspects == ["nginx", "api"]
+
+
+def test_a_repair_does_not_count_as_a_recovery():
+    outcome = run(failing(1000, 9000))
+    outcome = replace(outcome, strikes=[replace(outcome.strikes[0], repair_ns=8000 * MS)])
+    assert judged(outcome)[1].startswith("The application did not recover from freeze=db")
+    assert rows(outcome.calls, outcome.strikes, ["web"])[-1].failed == 0

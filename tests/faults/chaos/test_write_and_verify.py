@@ -43,6 +43,13 @@ def test_writes_that_a_worker_stores_later_are_not_lost(chaos):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+def test_writes_that_disappear_after_the_first_verification_are_lost(chaos):
+    fault = "-fault-start=split: touch split", "-schedule=split@0s+100ms"
+    done = chaos(APPEND, "cat db; [ ! -e split ] || : >db", *fault, "-settle=10ms")
+    assert done.returncode == 1
+    assert "readable at first and then discarded" in done.stdout
+
+
 def test_a_queue_that_is_still_draining_gives_no_verdict(chaos):
     done = chaos(APPEND, "echo >>reads; head -n $(wc -l <reads) db", "-time-limit=2s")
     assert done.returncode == 3

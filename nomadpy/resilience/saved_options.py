@@ -1,0 +1,69 @@
+"""Read the options of `chaos` that a project keeps next to its Compose file."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Mapping
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.importers.source import Field
+from nomadpy.runtime.errors import NomadError
+from nomadpy.stacks.building.sources import Sources
+
+FILE_NAME = "nomadpy-chaos.yaml"
+SELECTION = frozenset(("fault", "schedule", "seed", "time-limit"))
+"""These choose the faults together, so one of them on the command line replaces them all."""
+_LISTS = (
+    "abort-if", "allow-outside", "cookie", "expect-body", "fault", "header", "probe", "probe-command", "require",
+)  # fmt: skip
+_TEXTS = (
+    "expect", "rate", "recovery-timeout", "schedule", "settle", "time-limit", "timeout", "traffic", "verify",
+    "verify-timeout", "write",
+)  # fmt: skip
+
+
+def read_saved_options(path: str, given: Mapping[str, object]) -> dict[str, object]:
+    """Return the file's values for the flags that were not `given`. Raises CliError."""
+    try:
+        root, *others = Sources(paths=[path]).inputs().parse(path)
+        if others:
+            raise CliError(f"{path} must have a single YAML document")
+        saved = {name: _value(name, field) for name, field in root.entries().items()}
+    except NomadError as error:
+        raise CliError(error.message) from error
+    replaced = set(given) if SELECTION.isdisjoint(given) else {*given, *SELECTION}
+    return {name: value for name, value in saved.items() if name not in replaced}
+
+
+def _value(name: str, field: Field) -> object:
+    if name in ("header", "cookie"):
+        return [_with_environment(item) for item in field.each()]
+    if name in _LISTS:
+        return [_text(item) for item in field.each()]
+    if name in _TEXTS:
+        return _text(field)
+    if name == "preview":
+        field.required()
+        return field.flag()
+    if name == "seed":
+        return field.integer()
+    known = ", ".join(sorted((*_LISTS, *_TEXTS, "preview", "seed")))
+    raise field.error(f"is not an option of this file. The options are: {known}")
+
+
+def _text(field: Field) -> str:
+    if isinstance(field.value, dict):
+        raise field.error("contains a colon, so it must be in quotes")
+    return field.required()
+
+
+def _with_environment(field: Field) -> str:
+    """Expand ${NAME}, so that credentials stay out of the repository."""
+
+    def lookup(match: re.Match[str]) -> str:
+        if match[1] not in os.environ:
+            raise field.error(f"needs the environment variable {match[1]}")
+        return os.environ[match[1]]
+
+    return re.sub(r"\$\{(\w+)\}", lookup, _text(field))
