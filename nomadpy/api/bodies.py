@@ -287,7 +287,7 @@ class ReleaseRequest(Wire, frozen=True, kw_only=True):
     """The body of PUT /v1/releases.
 
     Jobs are in dependency order. The jobs of each of the UpdateGroups update one at a time. A DryRun only admits the jobs, as
-    if those in Removed were gone.
+    if those in Removed were gone. With IgnoreRequests, server errors do not fail the release.
     """
 
     stack: str = ""
@@ -295,5 +295,6 @@ class ReleaseRequest(Wire, frozen=True, kw_only=True):
     update_groups: list[list[str]] | None = None
     rollback_to: int = 0
     origin: ReleaseOrigin | None = None
+    ignore_requests: bool = False
     dry_run: bool = False
     removed: list[str] | None = None

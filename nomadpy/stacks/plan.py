@@ -84,6 +84,7 @@ class Scope(NamedTuple):
     """The new value of `Record.scaled`."""
     saved: SavedProject | None = None
     origin: ReleaseOrigin = ReleaseOrigin()
+    ignore_requests: bool = False
 
     def removed(self, state: StackState, stack: Stack) -> list[str]:
         """Return the IDs of the jobs to remove."""

@@ -122,6 +122,36 @@ def test_a_release_that_closes_a_working_port_fails(default):
         default.nomadpy("down -f port.yaml")
 
 
+def test_a_release_of_server_errors_is_undone(default):
+    def deploy(status, **expected):
+        page = "/tmp/cgi-bin/index.cgi"
+        script = (
+            f"mkdir /tmp/cgi-bin; printf '#!/bin/sh\necho Status: {status} X; echo' > {page}; "
+            f"chmod +x {page}; exec httpd -f -h /tmp"
+        )
+        web = {
+            "build": ".",
+            "init": True,
+            "ports": ["7002:80"],
+            "command": ["sh", "-c", script],
+        }
+        (default.project / "errors.yaml").write_text(
+            yaml.safe_dump({"name": "errors", "services": {"site": web}})
+        )
+        return default.nomadpy("up -f errors.yaml", **expected)
+
+    with default.step("Another stack's release of server errors"):
+        deploy(200)
+        assert "returned status 500" in deploy(500, fails=True)
+        for host in default.hosts:
+            host.run("curl -fsS --retry 3 http://127.0.0.1:7002/")
+        wait(
+            lambda: "release-failed" in {alert["Kind"] for alert in default.get("/v1/alerts")},
+            "the alert",
+        )
+        default.nomadpy("down -f errors.yaml")
+
+
 def test_a_checkout_without_the_password_changes_nothing(default):
     dotenv = default.project / ".env"
     with default.step("Deploy without .env"):

@@ -30,6 +30,7 @@ async def _submit(api: Api, request: Request) -> Reply:
         update_groups=tuple(map(tuple, body.update_groups or ())),
         rollback_to=body.rollback_to,
         origin=body.origin or ReleaseOrigin(),
+        ignore_requests=body.ignore_requests,
         dry_run=body.dry_run,
         removed=tuple(body.removed or ()),
         options=options,

@@ -42,6 +42,10 @@ _MONITOR = Flag(
     "monitor",
     "Also wait for the three minutes in which failing requests revert the release, and fail if they do.",
 )
+_IGNORE_REQUESTS = Flag(
+    "ignore-requests",
+    "Keep the release even if it returns server errors, as a maintenance page does.",
+)
 _SELECTION_FLAGS = (
     many(
         "f",
@@ -99,6 +103,7 @@ _SELECTION_FLAGS = (
             "Replace the containers of the named services, or of all, even if nothing has changed. Volumes and image pins are kept.",
         ),
         _MONITOR,
+        _IGNORE_REQUESTS,
         Flag("no-deps", "Do not deploy the dependencies of the named services."),
         many(
             "reseed",
@@ -160,6 +165,7 @@ def up(call: Call) -> int:
         Flag("dry-run", "Print the plan and exit."),
         DETACH,
         _MONITOR,
+        _IGNORE_REQUESTS,
         ALLOW_DATA_LOSS,
         *LOCKING,
         VERBOSE,
@@ -195,6 +201,8 @@ def deploy_preview(call: Call, sources: Sources, branch: str, ttl_ns: int) -> in
 
 
 def _deploy(call: Call, plan: StackPlan) -> int:
+    scope = plan.scope._replace(ignore_requests=call.options.on("ignore-requests"))
+    plan = dataclasses.replace(plan, scope=scope)
     stack, deployer = plan.checked.stack, Deployer(call.client, plan)
     if call.options.on("monitor") and call.options.on("detach"):
         raise UsageError("-monitor cannot be combined with -detach")

@@ -20,6 +20,7 @@ class ReleaseSubmit(Call, frozen=True, kw_only=True, omit_defaults=True):
     update_groups: tuple[tuple[str, ...], ...] = ()
     rollback_to: int = 0
     origin: ReleaseOrigin = ReleaseOrigin()
+    ignore_requests: bool = False
     dry_run: bool = False
     removed: tuple[str, ...] = ()
     options: WriteOptions = WriteOptions()

@@ -150,7 +150,8 @@ class Releases:
             row = numbered(row, editor.history, previous, state)
             row = await self._with_admitted_fallback(context, row, state)
             record = editor.write()
-        row = await with_baseline(self._services, row, previous)
+        if not request.ignore_requests:
+            row = await with_baseline(self._services, row, previous)
         health = functools.partial(self._services.health.of, state)
         step = start_jobs(row, Observed(state, core.clock.now_ns(), health))
         applied = await core.propose(command_for(core, state, step, record), request_id=request_id)

@@ -84,7 +84,7 @@ def _targets(
     services = [
         jobs[step.job_id] for step in steps if not step.is_migration and digests[step.job_id]
     ]
-    staying = _staying(services, earlier, list(jobs.values()), state)
+    staying = _staying(services, earlier, state)
     notes = [f'"{job_id}" was not reverted, because {why}.' for job_id, why in staying.items()]
     targets = {
         job.id: with_current_counts(old, job)[0]
@@ -117,14 +117,11 @@ def _targets(
 
 
 def _staying(
-    services: list[Job], earlier: dict[str, Job | None], stack: list[Job], state: Snapshot
+    services: list[Job], earlier: dict[str, Job | None], state: Snapshot
 ) -> dict[str, str]:
     """Return why each job that must not go back stays."""
-    shared = {mount.source for job in stack if _overlaps_itself(job) for mount in own_data(job)}
     reasons = {
-        job.id: reason
-        for job in services
-        if (reason := _why_stay(job, earlier[job.id], shared, state))
+        job.id: reason for job in services if (reason := _why_stay(job, earlier[job.id], state))
     }
     # A worker must keep matching the web service that it was built with.
     holders = {
@@ -141,7 +138,7 @@ def _staying(
     return reasons
 
 
-def _why_stay(job: Job, old: Job | None, shared: set[str], state: Snapshot) -> str:
+def _why_stay(job: Job, old: Job | None, state: Snapshot) -> str:
     if old is None:
         return "its earlier version has been purged"
     if job_digest(job) == job_digest(old):
@@ -161,8 +158,7 @@ def _why_stay(job: Job, old: Job | None, shared: set[str], state: Snapshot) -> s
         mount.location for mount in data_mounts(old)
     }:
         return "its volumes have changed"
-    has_data = any(mount.source not in shared for mount in own_data(job))
-    return _OWN_DATA if has_data and not _reverts_itself(job) else ""
+    return _OWN_DATA if own_data(job) and not _reverts_itself(job) else ""
 
 
 def _version(state: Snapshot, job: Job, digest: str) -> Job | None:
@@ -172,13 +168,6 @@ def _version(state: Snapshot, job: Job, digest: str) -> Job | None:
 
 def _reverts_itself(job: Job) -> bool:
     return all(group.update and group.update.auto_revert for group in job.task_groups or ())
-
-
-def _overlaps_itself(job: Job) -> bool:
-    """Whether its versions use its volumes at the same time, which shows that an update does not migrate them."""
-    return _reverts_itself(job) and all(
-        group.update and group.update.canary for group in job.task_groups or ()
-    )
 
 
 def _is_paused_on_failure(job: Job) -> bool:

@@ -22,6 +22,7 @@ from nomadpy.models.stacks.release import (
 )
 from nomadpy.models.stacks.verdict import RECOVERY_S, HealthWatch, describe_health, restarts_of
 from nomadpy.runtime.units import SECOND
+from nomadpy.server.releases.judging import STARTING_S
 from nomadpy.server.releases.progress import (
     Observed,
     current_allocations,
@@ -47,6 +48,9 @@ def next_step(row: StoredRelease, observed: Observed) -> Step:
     replaced = [step.job_id for step in release.steps if is_replaced(observed.state, release, step)]
     if replaced:
         return _give_way(row, replaced)
+    # After a restore or a long outage, errors say nothing about the release.
+    if release.phase == "watch" and observed.now_ns > release.watch_until + STARTING_S * SECOND:
+        return Step(row.updated(phase="done"))
     if release.phase != "revert" and observed.evidence.failure:
         return fail(row, observed.evidence.failure, observed)
     if release.phase == "verify":
@@ -202,7 +206,7 @@ def _verify(row: StoredRelease, observed: Observed) -> Step:
         and elapsed_s > RECOVERY_S
     ):
         reason = f"The stack's URLs returned server errors while {observed.evidence.disturbance}"
-        failure = ReleaseFailure(cause="requests", reason=reason)
+        failure = ReleaseFailure(cause="service", reason=reason)
         return Step(row.updated(phase="done", status=FAILED, failure=failure))
     if not is_verified:
         return Step(row)

@@ -62,8 +62,9 @@ def plan_rollback(
             f"Release {target.number} does not have {', '.join(added)}. To remove them, add -prune."
         )
     if not (jobs or known.unfinished.rollback_to or (added and prune)):
+        exception = f", not counting {', '.join(sorted(skipped))}" if skipped else ""
         client.report(
-            f'Stack "{state.name}" is already on release {target.number}. To choose an earlier one, '
+            f'Stack "{state.name}" is already on release {target.number}{exception}. To choose an earlier one, '
             f"run: {_history_hint(client, state)}"
         )
         return None

@@ -102,6 +102,8 @@ class ReleaseFollower:
         if failure.health and failure.health.state in UNHEALTHY and not is_shown:
             self._rollout.explain(self._job(failure.job_id), failure.health)
         self._client.warn(one_line(f"The release failed. {without_job_versions(failure.reason)}."))
+        if failure.cause == "requests" and not release.rollback_to:
+            self._client.report("If these errors are intended, deploy with `up -ignore-requests`.")
         if waiting := [step.job_id for step in release.services if step.state == "waiting"]:
             self._client.report(one_line(f"These jobs were not updated: {', '.join(waiting)}."))
         if release.phase == "revert":

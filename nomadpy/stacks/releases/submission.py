@@ -59,5 +59,6 @@ def _request(plan: StackPlan) -> Row:
         "Jobs": list(map(registration, plan.checked.stack.jobs)),
         "UpdateGroups": plan.update_groups,
         "RollbackTo": plan.scope.rollback_to,
+        "IgnoreRequests": plan.scope.ignore_requests,
         "Origin": msgspec.to_builtins(origin),
     }

@@ -47,8 +47,8 @@ async def test_a_failed_release_goes_back_as_a_whole(broken):
 @pytest.mark.parametrize(
     ("options", "web_volume", "version", "note"),
     [
-        ({"volume": "a"}, "", 2, "may have migrated"),
-        ({"volume": "a"}, "a", 1, "returned"),
+        ({"volume": "a"}, "a", 2, "may have migrated"),
+        ({"volume": "a", "shared": True}, "a", 1, "returned"),
         ({"volume": "a", "AutoRevert": True}, "", 1, "returned"),
         ({"ProgressDeadline": 600 * SECOND}, "", 2, "failure_action"),
     ],
@@ -297,3 +297,11 @@ async def test_a_new_leader_finishes_a_revert_and_keeps_the_scaled_count():
         await app.world.sync_until([app, other], lambda: app.release.has_result)
         await app.obey()
         assert app.running() == [("web", 1), ("web", 1), ("worker", 1)]
+
+
+async def test_a_maintenance_page_can_be_deployed_on_request(monkeypatch):
+    async with routed(monkeypatch) as site:
+        site.status = {2: 503}
+        assert (await site.up(web(2))).status == "failed"
+        await site.up(web(2), ignore_requests=True)
+        assert await watched(site) == ("deployed", 2)

@@ -6,6 +6,7 @@ import json
 from nomadpy.models.allocations.allocation import TaskState
 from nomadpy.models.allocations.handover import is_unreplaced
 from nomadpy.models.calls import JobWrite
+from nomadpy.models.jobs.shared_mounts import SHARED_KEY
 from nomadpy.models.nodes.node import HostVolumeInfo
 from nomadpy.models.stacks.calls import ReleaseSubmit
 from nomadpy.rpc.methods import releases, variables
@@ -15,7 +16,7 @@ from tests.support.server.server_world import SECOND, job, running
 OVERLAPS = {"Canary": 1, "AutoPromote": True, "AutoRevert": True}
 
 
-def service(name, version, *, fails=False, volume="", needs="", image="", **update):
+def service(name, version, *, fails=False, volume="", shared=False, needs="", image="", **update):
     """Return a job as the Compose importer writes it."""
     group = {"Update": {"MaxParallel": 1, "MinHealthyTime": SECOND, "ProgressDeadline": 0} | update}
     if name in ("web", "db"):
@@ -24,6 +25,8 @@ def service(name, version, *, fails=False, volume="", needs="", image="", **upda
         group["DependsOn"] = [{"Job": needs, "Condition": "complete"}]
     config = {"version": version, "fails": fails, "image": image or name}
     spec = job(name, Meta={"nomadpy_stack": "app"}, Update=None, group=group, config=config)
+    if shared:
+        spec["TaskGroups"][0]["Tasks"][0]["Meta"] = {SHARED_KEY: "/data"}
     if volume:
         spec["TaskGroups"][0]["Volumes"] = {"v": {"Name": "v", "Type": "host", "Source": volume}}
         spec["TaskGroups"][0]["Tasks"][0]["VolumeMounts"] = [
