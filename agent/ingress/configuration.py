@@ -66,6 +66,8 @@ _NOT_HTTPS = "!{ req.hdr(x-forwarded-proto) -m str https }"
 _REWRITE_KB = 16
 """The part of each buffer that is reserved for added headers."""
 
+PROBE_SOURCE = "127.0.0.77"
+"""The address of the requests that check a release, which are not part of an application's figures."""
 Place = tuple[str, int]
 """An address and a port."""
 
@@ -269,6 +271,7 @@ class _Writer:
         """X-Real-IP must be final by now."""
         if self._settings.access_log:
             yield from ("log global", "option dontlognull", f"log-format '{_LOG_FORMAT}'")
+            yield f"http-request set-log-level silent if {{ src {PROBE_SOURCE} }}"
             if self._settings.trusted_proxies:
                 yield "http-request set-var(txn.real_ip) req.hdr_ip(x-real-ip)"
 

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
-from nomadpy.agent.ingress.configuration import Site
+from nomadpy.agent.ingress.configuration import PROBE_SOURCE, Site
 from nomadpy.models.stacks.calls import UrlProbe, UrlStatuses
 
 REQUESTS = 3
@@ -31,14 +31,11 @@ async def probe_urls(served: Callable[[], Site], request: UrlProbe) -> UrlStatus
             break
         await asyncio.sleep(0.02)
     urls = request.urls
-    async with aiohttp.ClientSession(
-        connector=aiohttp.TCPConnector(force_close=True), cookie_jar=aiohttp.DummyCookieJar()
-    ) as session:
-        statuses = await asyncio.gather(*(_statuses(session, site, url) for url in urls))
+    statuses = await asyncio.gather(*(_statuses(site, url) for url in urls))
     return UrlStatuses(statuses=dict(zip(urls, statuses, strict=True)))
 
 
-async def _statuses(session: aiohttp.ClientSession, site: Site, url: str) -> list[int]:
+async def _statuses(site: Site, url: str) -> list[int]:
     parts = urlsplit(url)
     places = site.https if parts.scheme == "https" else site.http
     if parts.port:
@@ -48,6 +45,9 @@ async def _statuses(session: aiohttp.ClientSession, site: Site, url: str) -> lis
     address, port = places[0]
     address = _LOOPBACK.get(address, address)
     target = f"{parts.scheme}://{f'[{address}]' if ':' in address else address}:{port}{parts.path}"
+    source = (PROBE_SOURCE, 0) if ":" not in address and not parts.port else None
+    connector = aiohttp.TCPConnector(force_close=True, local_addr=source)
+    session = aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
 
     async def send(method: str) -> int:
         async with session.request(
@@ -62,7 +62,7 @@ async def _statuses(session: aiohttp.ClientSession, site: Site, url: str) -> lis
 
     statuses: list[int] = []
     with contextlib.suppress(aiohttp.ClientError, OSError, ValueError):
-        async with asyncio.timeout(_PORT_TIMEOUT_S if parts.port else _ROUTE_TIMEOUT_S):
+        async with session, asyncio.timeout(_PORT_TIMEOUT_S if parts.port else _ROUTE_TIMEOUT_S):
             for _ in range(REQUESTS):
                 status = await send("HEAD")
                 statuses.append(await send("GET") if status in _NO_HEAD else status)

@@ -305,6 +305,8 @@ class Deployer:
             return ""
         settings = self._client.settings
         if history.is_current(target):
+            if self.release and self.release.reverts and self.release.phase == "done":
+                return ""  # The release's notes say how its revert ended.
             if not history.is_reverting(target):
                 return f"Every service of release {target.number} is back on that release."
             hint = format_command(settings, "stack ps", [state.name], namespace=state.namespace)

@@ -144,6 +144,7 @@ def test_a_release_of_errors_is_undone_with_no_command_attached(site, tmp_path, 
         seconds=90,
         what="the alert",
     )
+    assert "HEAD" not in app.cli("requests", "-status", "5xx")
     assert "is up" not in app.cli("up", "-monitor", VERSION="3", BROKEN="all", status=1)
     app.cli("down")
 

@@ -239,7 +239,7 @@ def test_a_quota_counts_all_the_memory_of_a_service_without_a_limit(site):
     assert "reserves 1024 MiB" in nomadpy(site, "greedy", "up", "-namespace=team")
     file.write_text(text % (2, "new-s3cret"))
     output = nomadpy(site, "greedy", "up", "-namespace=team", status=2)
-    assert ("quota" in output.lower(), "Env[KEY]" in output, "s3cret" in output) == (
+    assert ("quota" in output.lower(), "environment KEY" in output, "s3cret" in output) == (
         True,
         True,
         False,

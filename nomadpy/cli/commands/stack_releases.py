@@ -176,11 +176,13 @@ def _roll_back(call: Call, plan: StackPlan) -> int:
         say(
             f'\nStack "{state.name}" {verb} back to release {plan.scope.rollback_to}. Your local files are unchanged.'
         )
+        if deployer.number not in (0, plan.scope.rollback_to):
+            say(f"The history lists this rollback as release {deployer.number}.")
         if any(
             m.kind == "volume" and not m.read_only for job in state.specs for m in data_mounts(job)
         ):
             say(
-                "Its volumes keep their current data. To restore that too, see `nomadpy backup restore`."
+                "Its volumes keep their current data.\nTo restore that too, see `nomadpy backup restore`."
             )
     # A rollback also reverts a rotated password.
     warn_of_pending(call, state.name)

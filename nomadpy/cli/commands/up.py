@@ -220,10 +220,14 @@ def _deploy(call: Call, plan: StackPlan) -> int:
         call.client.settings, "stack ps", [stack.name], namespace=plan.state.namespace
     )
     if status := conclude(call, deployer, status):
+        advice = f"To list its allocations, run: {hint}"
+        if deployer.release and deployer.release.failure and status == 1:
+            logs = format_command(
+                call.client.settings, "stack logs", [stack.name], namespace=plan.state.namespace
+            )
+            advice = f"To read its logs, run: {logs}"
         label = f" release {deployer.number}" if deployer.number else ""
-        call.client.warn(
-            f'\nStack "{stack.name}" did not deploy{label}. To list its allocations, run: {hint}'
-        )
+        call.client.warn(f'\nStack "{stack.name}" did not deploy{label}. {advice}')
         return status
     say(f'\nStack "{stack.name}" is {"submitted" if call.options.on("detach") else "up"}.')
     show_urls(call, plan)

@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.output import each_line, say, table, warn
 from nomadpy.cli.core.terminal import is_terminal, wants_color
@@ -23,6 +24,7 @@ from nomadpy.models.statuses import NOT_PLACED
 from nomadpy.stacks.addresses import addresses_of
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.history import History
+from nomadpy.stacks.jobs import stack_name
 from nomadpy.stacks.operations.status import read_history, running_releases, without_job_versions
 from nomadpy.stacks.plan import StackPlan
 from nomadpy.stacks.release import Deployer
@@ -143,8 +145,16 @@ def follow_stack(call: Call, registered: list[tuple[JobText, Row]]) -> int:
     try:
         with screen.watching(job_ids) if screen else contextlib.nullcontext():
             return _PrintedRollout(call).follow(registered)
-    except KeyboardInterrupt as cause:
-        raise CliError("Stopped monitoring. The rollout continues.", status=INTERRUPTED) from cause
+    except (KeyboardInterrupt, CliError) as cause:
+        # A job's monitor has its own message for an interrupt, which knows nothing of the stack.
+        if isinstance(cause, CliError) and cause.status != INTERRUPTED:
+            raise
+        job = registered[0][0]
+        hint = format_command(
+            call.client.settings, "stack history", [stack_name(job.job)], namespace=job.namespace
+        )
+        text = f"Stopped monitoring. The rollout continues.\nFor its result, run: {hint}"
+        raise CliError(text, status=INTERRUPTED) from cause
 
 
 def conclude(call: Call, deployer: Deployer, status: int) -> int:

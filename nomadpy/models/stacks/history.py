@@ -91,12 +91,19 @@ def same_jobs(first: dict[str, JobRelease], second: dict[str, JobRelease]) -> bo
     return first.keys() == second.keys() and not _changed(first, second)
 
 
-def add_release(record: HasReleases, jobs: list[Row], now_ns: int, description: str = "") -> None:
-    """Append a release unless it equals the last one. The last good release is never dropped."""
+def add_release(
+    record: HasReleases,
+    jobs: list[Row],
+    now_ns: int,
+    description: str = "",
+    *,
+    may_repeat: bool = False,
+) -> None:
+    """Append a release, if it differs from the last one or `may_repeat`. The last good release is never dropped."""
     entries = {job["ID"]: JobRelease(job["JobModifyIndex"], digest(job)) for job in jobs}
     last = record.releases[-1] if record.releases else Release(0, 0, "", "", {})
     images = _record_pins(record, jobs)
-    if same_jobs(last.jobs, entries):
+    if same_jobs(last.jobs, entries) and not may_repeat:
         last.images = images
         return
     parts = {
@@ -109,6 +116,7 @@ def add_release(record: HasReleases, jobs: list[Row], now_ns: int, description: 
         for verb, ids in parts.items()
         if ids
     )
+    summary = summary or f"retry of {last.number}"
     record.releases.append(
         Release(last.number + 1, now_ns, SUBMITTED, description or summary, entries, images)
     )

@@ -117,7 +117,7 @@ class StackRelease(Wire, frozen=True, kw_only=True):
         """Why it failed, and what was reverted, as sentences."""
         sentences = [f"{self.failure.reason}."] if self.failure else []
         if self.phase == "revert":
-            sentences.append(f"The cluster is returning to release {self.reverts_to}.")
+            sentences.append(f"The cluster began returning to release {self.reverts_to}.")
         return [*sentences, *self.notes]
 
     def with_steps(self, steps: tuple[ServiceRollout, ...]) -> StackRelease:

@@ -12,6 +12,7 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.models.stacks.calls import ReleaseSubmit
 from nomadpy.models.stacks.history import (
     DEPLOYED,
+    FAILED,
     SUBMITTED,
     SUPERSEDED,
     JobRelease,
@@ -28,7 +29,7 @@ from nomadpy.models.stacks.release import (
     StagedJob,
     StoredRelease,
 )
-from nomadpy.server.releases.ordering import after_migrations, one_at_a_time
+from nomadpy.server.releases.ordering import one_at_a_time
 from nomadpy.server.releases.progress import runs_other_version
 from nomadpy.server.releases.record import ReleaseList, stack_jobs
 from nomadpy.server.releases.roles import migrations_of
@@ -52,7 +53,7 @@ def draft(
         watched = [
             replace(_step(job, state, is_migration=True), state="started") for job in unchanged
         ]
-        steps = after_migrations([*watched, *steps], jobs)
+        steps = [*watched, *steps]
     services = one_at_a_time(steps, request.update_groups, state, release.namespace)
     return StoredRelease(
         release=replace(release, services=services),
@@ -74,9 +75,17 @@ def numbered(
             jobs[job_id] = replace(staged.job, job_modify_index=state.index + 1)
     abandon_after(history, release.rollback_to)
     description = f"rollback to {release.rollback_to}" if release.rollback_to else ""
-    add_release(history, list(map(job_document, jobs.values())), release.submit_time, description)
-    entry = history.releases[-1]
     is_changed = any(step.changed for step in release.services)
+    # Deploying a reverted release again changes what runs, so it gets a line of its own.
+    may_repeat = is_changed and any(entry.status == FAILED for entry in history.releases[-1:])
+    add_release(
+        history,
+        list(map(job_document, jobs.values())),
+        release.submit_time,
+        description,
+        may_repeat=may_repeat,
+    )
+    entry = history.releases[-1]
     was_deployed = entry.status == DEPLOYED
     if not was_deployed:
         entry.status = SUBMITTED

@@ -5,28 +5,14 @@ Most jobs are registered at once, and the scheduler applies their dependencies.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.stacks.release import ServiceRollout
 from nomadpy.server.releases.progress import is_serving
-from nomadpy.server.releases.roles import migrations_of
 from nomadpy.state.engine.snapshot import Snapshot
-
-
-def after_migrations(
-    steps: Sequence[ServiceRollout], jobs: Mapping[str, Job]
-) -> list[ServiceRollout]:
-    """Hold a rollback's jobs until their migrations have finished or been skipped. The scheduler would fail them instead."""
-    earlier: set[str] = set()
-    ordered = []
-    for step in steps:
-        needed = migrations_of(jobs[step.job_id]) if step.job_id in jobs else []
-        ordered.append(replace(step, after=tuple(sorted(earlier.intersection(needed)))))
-        earlier.add(step.job_id)
-    return ordered
 
 
 def one_at_a_time(
@@ -49,10 +35,10 @@ def one_at_a_time(
         # An unchanged member can still be in the middle of an earlier release's update.
         included = [step for step in steps if step.job_id in members]
         queue = [step for step in included if step.changed and step.job_id in serving]
-        before = tuple(step.job_id for step in included if step not in queue and not step.after)
+        before = tuple(step.job_id for step in included if step not in queue)
         for step in queue:
             peers = tuple(job_id for job_id in members if job_id != step.job_id)
-            by_job[step.job_id] = replace(step, after=(*step.after, *before), peers=peers)
+            by_job[step.job_id] = replace(step, after=before, peers=peers)
             before = (step.job_id,)
     return tuple(by_job.values())
 

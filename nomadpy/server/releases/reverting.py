@@ -16,7 +16,7 @@ from nomadpy.models.jobs.run import SUCCEEDED
 from nomadpy.models.jobs.stack_meta import is_converted
 from nomadpy.models.stacks.history import job_digest
 from nomadpy.models.stacks.release import ServiceRollout, StagedJob, StoredRelease
-from nomadpy.server.releases.ordering import after_migrations, one_at_a_time
+from nomadpy.server.releases.ordering import one_at_a_time
 from nomadpy.server.releases.roles import migrations_of, own_data
 from nomadpy.state.engine.snapshot import Snapshot
 
@@ -54,9 +54,7 @@ def plan_revert(row: StoredRelease, state: Snapshot) -> StoredRelease:
     row = row.updated(notes=(*release.notes, *notes))
     if not reverts:
         return row
-    ordered = one_at_a_time(
-        after_migrations(reverts, targets), row.update_groups, state, release.namespace
-    )
+    ordered = one_at_a_time(reverts, row.update_groups, state, release.namespace)
     staged = {
         job.id: StagedJob(
             job=job, submission=state.job_submission(job.namespace, job.id, job.version)
@@ -93,26 +91,31 @@ def _targets(
     }
     fails_requests = row.release.failure is not None and row.release.failure.cause == "requests"
     stops_added = not staying and (bool(targets) or fails_requests)
-    awaited = {
-        migration
-        for job in jobs.values()
-        if job.id not in staying
-        for migration in migrations_of(targets.get(job.id, job))
+    added = [jobs[step.job_id] for step in steps if not (step.is_migration or digests[step.job_id])]
+    for job in added:
+        if stops_added and not (own_data(job) or _is_paused_on_failure(job)):
+            targets[job.id] = replace(job, stop=True)
+            notes.append(f'The revert stops "{job.id}", which this release added.')
+        elif targets:
+            notes.append(f'"{job.id}", which this release added, was not stopped.')
+    # Skipping a migration would start the new code of any job that stays and waits for it.
+    needed = {
+        job_id
+        for job in (*services, *added)
+        if job.id not in targets
+        for job_id in migrations_of(job)
     }
-    for step in steps:
+    for step in reversed(steps):
         job = jobs[step.job_id]
-        if step.is_migration and job.id in awaited:
+        if step.is_migration and job.id in needed:
+            needed.update(migrations_of(job))
+        elif step.is_migration:
             # Running the old version could drop the new columns, along with their data.
             targets[job.id] = without_instances(earlier[job.id] or job)
+        if step.is_migration and targets:
             notes.append(
                 f'The changes of "{job.id}" were not undone, so the schema stays as it is.'
             )
-        elif not (step.is_migration or digests[job.id]):
-            if stops_added and not (own_data(job) or _is_paused_on_failure(job)):
-                targets[job.id] = replace(job, stop=True)
-                notes.append(f'The revert stops "{job.id}", which this release added.')
-            elif targets:
-                notes.append(f'"{job.id}", which this release added, was not stopped.')
     return targets, notes
 
 

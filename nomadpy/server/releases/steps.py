@@ -32,6 +32,7 @@ from nomadpy.server.releases.progress import (
     progress_of,
 )
 from nomadpy.server.releases.reverting import plan_revert, without_instances
+from nomadpy.server.releases.roles import migrations_of
 
 
 class Step(NamedTuple):
@@ -79,6 +80,7 @@ def start_jobs(row: StoredRelease, observed: Observed) -> Step:
             starts.append(_with_later_scaling(staged.pop(step.job_id), step, observed))
         else:
             steps.append(step)
+    starts += _dependents(row, {start.job.id for start in starts}, observed)
     return Step(replace(row, release=release.with_steps(tuple(steps)), staged=staged), starts)
 
 
@@ -127,6 +129,9 @@ def _roll_out(row: StoredRelease, observed: Observed) -> Step:
     for job, step in _jobs(row, release.steps, observed):
         if step.state != "started":
             continue
+        # A migration that fails, or is about to be skipped, speaks for the jobs that wait for it.
+        if any(steps[job_id].state != "ready" for job_id in migrations_of(job) if job_id in steps):
+            continue
         progress = progress_of(release, step, observed)
         if progress.state == "failed":
             if step.is_migration and release.rollback_to and not step.skipped:
@@ -157,8 +162,20 @@ def _skip_migration(row: StoredRelease, job: Job, reason: str, observed: Observe
     submission = observed.state.job_submission(job.namespace, job.id, job.version)
     return Step(
         row.updated(services=steps, notes=(*row.release.notes, note)),
-        [StagedJob(job=without_instances(job), submission=submission)],
+        [
+            StagedJob(job=without_instances(job), submission=submission),
+            *_dependents(row, {job.id}, observed),
+        ],
     )
+
+
+def _dependents(row: StoredRelease, migrations: set[str], observed: Observed) -> list[StagedJob]:
+    """Return the started jobs that need these migrations. Registering one again retries an evaluation that has failed."""
+    return [
+        StagedJob(job=job)
+        for job, step in _jobs(row, row.release.steps, observed)
+        if step.state == "started" and step.index and not migrations.isdisjoint(migrations_of(job))
+    ]
 
 
 def _finish_rollout(row: StoredRelease, observed: Observed) -> Step:

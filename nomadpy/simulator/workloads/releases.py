@@ -28,7 +28,7 @@ from nomadpy.simulator.cluster import SimClient, SimCluster, SimServer
 from nomadpy.simulator.invariants import ViolationError
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.schema import RELEASES
+from nomadpy.state.schema import ALLOCS, RELEASES
 from nomadpy.state.tables import releases
 
 STACK = "app"
@@ -48,6 +48,7 @@ class ReleaseWorkload:
         self._violations = violations
         self._broken: list[str] = []
         """By version, the job that fails."""
+        self._unmigrated: set[int] = set()
         self._checked: set[tuple[str, int]] = set()
 
     def attach(self, server: SimServer) -> None:
@@ -57,6 +58,15 @@ class ReleaseWorkload:
 
         def check(changes: ChangeSet) -> None:
             for change in changes.changes:
+                alloc = change.after if change.table == ALLOCS.name and not change.before else None
+                if (
+                    alloc
+                    and alloc.job_id in SERVICES[:2]
+                    and task_config(alloc)["version"] in self._unmigrated
+                ):
+                    self._violations.append(
+                        f"{alloc.job_id} was placed although its migration failed"
+                    )
                 key = (change.key, changes.index)
                 if change.table == RELEASES.name and change.after and key not in self._checked:
                     self._checked.add(key)
@@ -64,7 +74,7 @@ class ReleaseWorkload:
                     if problem := self._problem(store.snapshot(), before, change.after.release):
                         self._violations.append(f"release {change.after.release.number} {problem}")
 
-        store.subscribe(check, (RELEASES.name,))
+        store.subscribe(check, (RELEASES.name, ALLOCS.name))
 
     async def run(self, stop: asyncio.Event) -> None:
         """Send requests until `stop` is set."""
@@ -161,6 +171,8 @@ class ReleaseWorkload:
     async def _submit(self, broken: str, rollback_to: int = 0) -> bool:
         version = len(self._broken)
         self._broken.append(broken)
+        if broken == MIGRATION and not rollback_to:
+            self._unmigrated.add(version)
         request = ReleaseSubmit(
             stack=STACK,
             jobs=tuple(
@@ -200,5 +212,5 @@ def _job(job_id: str, version: int, *, is_broken: bool) -> dict[str, Any]:
     if job_id == "app-web":
         group["Update"] |= {"Canary": 1, "AutoPromote": True, "AutoRevert": True}
     if job_id not in MEMBERS:
-        group["DependsOn"] = [{"Job": MIGRATION, "Condition": "complete"}]
+        group["DependsOn"] = [{"Job": MIGRATION, "Condition": "complete", "OnFailure": "wait"}]
     return job

@@ -82,9 +82,14 @@ class ServiceStatus(Wire, frozen=True, kw_only=True):
 def service_statuses(client: Client, name: str) -> list[ServiceStatus]:
     """Describe a stack's jobs by their service names. Raises CliError."""
     state, rows = _require_stack(client, name), []
-    for job, release in running_releases(client, state, read_history(client, state)):
+    history = read_history(client, state)
+    attempt = history.attempt_of(history.releases[-1]) if history.releases else None
+    skipped = {step.job_id for step in attempt.steps if step.skipped} if attempt else set()
+    for job, release in running_releases(client, state, history):
         health = job.health or JobHealth(state=job.status)
         details = [without_job_versions(health.reason)] if health.reason else []
+        if job.id in skipped and health.state == "stopped":
+            details = ["Left out by the rollback, until the next `up`"]
         details += unsaved_data(
             views(AllocationListStub, live_allocations(client, state.namespace, job.id))
         )

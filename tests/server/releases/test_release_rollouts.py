@@ -305,3 +305,37 @@ async def test_a_maintenance_page_can_be_deployed_on_request(monkeypatch):
         assert (await site.up(web(2))).status == "failed"
         await site.up(web(2), ignore_requests=True)
         assert await watched(site) == ("deployed", 2)
+
+
+@pytest.mark.parametrize("on_failure", ["wait", "fail"])
+@pytest.mark.parametrize("is_paused", [False, True])
+async def test_going_back_after_a_failed_migration_never_starts_the_new_code(on_failure, is_paused):
+    def release(version, **options):
+        waits = {"needs": "migrate", "on_failure": on_failure}
+        deadline = 600 * SECOND if is_paused else 0
+        return (
+            migration(version, **options),
+            web(version, **waits),
+            service("worker", version, ProgressDeadline=deadline, **waits),
+        )
+
+    def instances():
+        return {
+            (alloc.id, alloc.desired_status)
+            for alloc in app.node.allocs()
+            if alloc.job_id != "migrate"
+        }
+
+    async with stack() as app:
+        await app.up(*release(1))
+        before = instances()
+        await app.up(*release(2, fails=True))
+        assert (await app.up(*release(1, fails=True), rollback_to=1)).status == "deployed"
+        assert instances() == before
+
+
+async def test_deploying_a_reverted_release_again_gets_its_own_line_in_the_history():
+    async with stack() as app:
+        for spec in (web(1), web(2, fails=True), web(2, fails=True)):
+            await app.up(spec)
+        assert await app.history() == ["deployed", "failed", "failed"]

@@ -16,13 +16,24 @@ from tests.support.server.server_world import SECOND, job, running
 OVERLAPS = {"Canary": 1, "AutoPromote": True, "AutoRevert": True}
 
 
-def service(name, version, *, fails=False, volume="", shared=False, needs="", image="", **update):
+def service(
+    name,
+    version,
+    *,
+    fails=False,
+    volume="",
+    shared=False,
+    needs="",
+    on_failure="fail",
+    image="",
+    **update,
+):
     """Return a job as the Compose importer writes it."""
     group = {"Update": {"MaxParallel": 1, "MinHealthyTime": SECOND, "ProgressDeadline": 0} | update}
     if name in ("web", "db"):
         group["Networks"] = [{"DynamicPorts": [{"Label": "main"}]}]
     if needs:
-        group["DependsOn"] = [{"Job": needs, "Condition": "complete"}]
+        group["DependsOn"] = [{"Job": needs, "Condition": "complete", "OnFailure": on_failure}]
     config = {"version": version, "fails": fails, "image": image or name}
     spec = job(name, Meta={"nomadpy_stack": "app"}, Update=None, group=group, config=config)
     if shared:
