@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from nomadpy.api_client.errors import ApiError, CliError, UsageError
 from nomadpy.faults.chaos.abort_conditions import Condition
@@ -32,7 +32,7 @@ from nomadpy.faults.chaos.run import Settings, not_answering
 from nomadpy.faults.chaos.summary import NOT_INJECTED
 from nomadpy.faults.chaos.verdict import STEADY, TRAFFIC
 from nomadpy.faults.schedule import Step
-from nomadpy.models.faults import ServiceFaultSpec
+from nomadpy.models.faults import SERVICE_KINDS, ServiceFault, ServiceFaultSpec, StoredFault
 from nomadpy.models.jobs.health import DEGRADED
 from nomadpy.resilience.application import DeployedApplication
 from nomadpy.resilience.busiest_paths import busiest_requests
@@ -43,6 +43,7 @@ from nomadpy.resilience.sandbox import check_commands, check_variables
 from nomadpy.resilience.services import Services
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.state.tables.service_faults import would_mask
 
 MAX_REQUESTS = 500_000
 MAX_PROBES = 20
@@ -226,26 +227,27 @@ def _busiest(services: Services, probes: Probes) -> list[Target]:
 
 def _check_overlaps(application: DeployedApplication, steps: Sequence[Step]) -> None:
     """Raise CliError for faults that the servers accept one by one, but would reject together."""
-    active: list[Step] = []
+    active: list[tuple[Step, StoredFault]] = []
     for step in steps:
         fault = application.faults.get(step.nemesis)
-        if fault is None or fault.spec.fault not in ("slow", "loss", "cut", "reset", "dns"):
+        if fault is None or fault.spec.fault == DEPLOY:
             continue
-        active = [other for other in active if other.end_s > step.start_s]
-        for other in active:
-            if _share_traffic(fault.spec, application.faults[other.nemesis].spec):
+        row = _as_stored(fault.spec)
+        active = [(other, other_row) for other, other_row in active if other.end_s > step.start_s]
+        for other, other_row in active:
+            if would_mask(row, other_row):
                 raise CliError(
-                    f"{other.nemesis} and {step.nemesis} overlap, but a replica takes one network fault at a "
-                    "time, or one for each link. Change the schedule.\nNo faults were started.",
+                    f"{other.nemesis} and {step.nemesis} overlap, and act on the same processes or "
+                    "packets. Change the schedule.\nNo faults were started.",
                     status=NOT_INJECTED,
                 )
-        active.append(step)
+        # The other faults on tasks end immediately.
+        if fault.spec.fault == "freeze" or SERVICE_KINDS[fault.spec.fault].family == "network":
+            active.append((step, row))
 
 
-def _share_traffic(first: ServiceFaultSpec, second: ServiceFaultSpec) -> bool:
-    if (first.caller and second.caller) or (first.replica and second.replica):
-        return first.target == second.target
-    return first.injected_job == second.injected_job
+def _as_stored(spec: ServiceFaultSpec) -> StoredFault:
+    return StoredFault(status=ServiceFault(**asdict(spec)), replica=(spec.replica, ""))
 
 
 def without_effects(settings: Settings) -> Settings:

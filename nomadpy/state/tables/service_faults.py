@@ -42,7 +42,7 @@ def _admit(tx: Transaction, row: StoredFault) -> None:
     if len(active) >= MAX_ACTIVE:
         raise ConflictError(f"a namespace can have {MAX_ACTIVE} active faults; stop one first")
     for other in active:
-        if (fault := other.status).end_time > tx.now_ns and _would_mask(row, other):
+        if (fault := other.status).end_time > tx.now_ns and would_mask(row, other):
             raise ConflictError(
                 f"{fault.fault} is already active on {fault.target}; wait for it to end, or run "
                 f"`nomadpy operator fault stop {fault.id[:8]}`"
@@ -52,7 +52,7 @@ def _admit(tx: Transaction, row: StoredFault) -> None:
             tx.delete(SERVICE_FAULTS, ended.key)
 
 
-def _would_mask(row: StoredFault, other: StoredFault) -> bool:
+def would_mask(row: StoredFault, other: StoredFault) -> bool:
     """Whether two faults act on the same processes or packets, so that only one of them would have an effect."""
     first, second = row.status, other.status
     if first.injected_job != second.injected_job:
