@@ -9,7 +9,7 @@ from nomadpy.api_client.views import view
 from nomadpy.faults.chaos.outcome import FINISHED, Observation, TaskChange
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.allocations.task_failure import last_failure
-from nomadpy.models.jobs.health import HEALTHY, SUCCEEDED, JobHealth
+from nomadpy.models.jobs.health import SUCCEEDED, JobHealth
 from nomadpy.resilience.services import Service, Services, allocations, is_running
 
 
@@ -42,7 +42,7 @@ class HealthWatch:
 
     def is_healthy(self, service: Service, health: JobHealth) -> bool:
         """A batch job may finish, except in a stack, where it may be a worker without a `restart` setting."""
-        if health.state == HEALTHY or (health.state == SUCCEEDED and not self._services.stack):
+        if health.has_healthy_tasks or (health.state == SUCCEEDED and not self._services.stack):
             return True
         # Without a DNS record, as for most previews, a certificate order can fail at any time.
         is_unrelated = health.reason.startswith("certificate for ")

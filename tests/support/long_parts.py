@@ -65,6 +65,7 @@ PARTS = {
     "e2e-versions": "e2e/test_current_versions.py e2e/test_installed_*.py e2e/test_upgrade_*.py upgrade/*",
     "e2e-other": "e2e/*",
     "agent": "agent/*",
+    "resilience-previews": "resilience/test_celery.py resilience/test_previews.py",
     "resilience": "resilience/*",
     "faults": "faults/* jepsen/*",
     "clients": "clients/* compare/* consul/* sdk/* vault/* wire/*",

@@ -71,6 +71,9 @@ def _tail(client: Client, alloc_id: str, task: str, stream: str, earlier: bytes 
         ]
     if response.status != 200:
         return [f"Cannot show the {stream} of {source}: {_clipped(text.strip())}"]
+    if len(earlier) >= TAIL_BYTES and earlier[TAIL_BYTES // 2 :] in earlier[:-1]:
+        # The log repeats itself, so new lines look like the old ones.
+        earlier = b""
     while not response.body.startswith(earlier):
         earlier = earlier[1:]
     body = response.body.removeprefix(earlier)

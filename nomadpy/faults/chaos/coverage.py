@@ -15,6 +15,7 @@ from nomadpy.faults.chaos.verdict import Impact, Strike, impacts, latency_ns
 from nomadpy.faults.reports.statistics import quantile
 
 _SLOWDOWN_NS = 50_000_000
+_STARTUP_NS = 3_000_000_000
 _STALLED_SHARE = 0.1
 """Fewer stalled requests than this may be noise."""
 
@@ -48,14 +49,18 @@ class Coverage:
         # Both hold (caller, service), where the caller is "" for a fault on the service itself.
         self._needed = set[tuple[str, str]]()
         self._unneeded = set[tuple[str, str]]()
+        shared = set[tuple[str, str]]()
         for strike, listed in zip(outcome.strikes, self.impacts, strict=True):
             subject = criteria.subjects.get(strike.fault)
             if subject is None or strike.trouble:
                 continue
             if strike in noticed and not strike.had_no_effect:
-                self._needed.add((subject.caller, subject.service))
+                evidence = shared if _concurrent(strike, outcome) else self._needed
+                evidence.add((subject.caller, subject.service))
             elif subject.is_outage and not any(i.failed or i.stalled for i in listed):
                 self._unneeded.add((subject.caller, subject.service))
+        # Requests may have noticed only one of several concurrent faults, so an unnoticed outage outweighs them.
+        self._needed |= {pair for pair in shared - self._unneeded if not self._is_idle(pair[1])}
         self._add_only_callers()
 
     def _add_only_callers(self) -> None:
@@ -145,14 +150,22 @@ def _was_noticed(impact: Impact, usual_ns: float) -> bool:
     return len(during) >= 3 and quantile(during, 0.25) > usual_ns + _SLOWDOWN_NS
 
 
+def _concurrent(own: Strike, outcome: Outcome) -> list[Strike]:
+    return [
+        other
+        for other in outcome.strikes
+        if other is not own and own.begin_ns <= other.end_ns and other.begin_ns <= own.end_ns
+    ]
+
+
 def _is_masked(impact: Impact, outcome: Outcome) -> bool:
     """Whether a concurrent fault on the probed service itself explains everything that its requests saw."""
-    own = impact.strike
     entry = outcome.criteria.services.get(impact.probe)
-    first_ns = min((c.start_ns for c in (*impact.failed, *impact.stalled)), default=own.begin_ns)
-    for other in outcome.strikes:
+    affected = [*impact.failed, *impact.stalled]
+    for other in _concurrent(impact.strike, outcome):
         subject = outcome.criteria.subjects.get(other.fault)
-        hits_entry = subject is not None and (subject.caller, subject.service) == ("", entry)
-        if other is not own and hits_entry and own.begin_ns <= other.end_ns:
-            return other.begin_ns <= first_ns
+        if subject is not None and (subject.caller, subject.service) == ("", entry):
+            end_ns = max(other.end_ns, other.healthy_ns) + _STARTUP_NS
+            if all(other.begin_ns <= c.done.time and c.start_ns <= end_ns for c in affected):
+                return True
     return False

@@ -251,3 +251,12 @@ def test_a_repair_does_not_count_as_a_recovery():
     outcome = replace(outcome, strikes=[replace(outcome.strikes[0], repair_ns=8000 * MS)])
     assert judged(outcome)[1].startswith("The application did not recover from freeze=db")
     assert rows(outcome.calls, outcome.strikes, ["web"])[-1].failed == 0
+
+
+@pytest.mark.parametrize(("first_ms", "result"), [(1000, "passed"), (2000, "not tested")])
+def test_failures_from_a_concurrent_kill_do_not_show_that_a_dependency_is_used(first_ms, result):
+    outcome = run(failing(first_ms, 4000))
+    kill = Strike(fault="kill=web", begin_ns=2000 * MS, end_ns=2100 * MS, effect="1 task killed")
+    outcome.strikes.append(kill)
+    outcome.criteria.subjects[kill.fault] = Subject("kill", "web")
+    assert assess(outcome)[0].result == result
