@@ -437,7 +437,7 @@ class _Evidence:
             if self._subject.kind in ("kill", "deploy") and self._subject.service != service:
                 name = f"{self._subject.service} or its caller"
             text = f"{len(own)} of the acknowledged writes went missing, so {name} seems to acknowledge a write before it is durable"
-            yield _Finding("failed", text, service)
+            yield _Finding("failed", text, self._subject.service, [service])
         elif min(tail) in own:
             text = f"none of the last {len(tail)} acknowledged writes was stored, so a worker seems not to have come back"
             yield _Finding("failed", text)
