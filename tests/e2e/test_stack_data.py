@@ -64,7 +64,7 @@ def test_an_update_and_its_rollback_change_the_files_and_keep_the_data(app):
 
 
 @pytest.mark.long
-def test_a_bad_file_fails_one_service_and_a_rollback_restores_the_others(app):
+def test_a_bad_file_fails_one_service_and_reverts_the_others(app):
     def deploy(version, conf, status=0):
         app.write("app.conf", conf)
         command = ["sh", "-c", "sh /app.conf && exec sleep 3600"]
@@ -91,17 +91,18 @@ def test_a_bad_file_fails_one_service_and_a_rollback_restores_the_others(app):
     allocations = app.site.api.get(f"/v1/job/{app.name}-web/allocations")
     [canary] = (alloc for alloc in allocations if alloc["ID"] not in web)
     assert 5 <= canary["TaskStates"]["web"]["Restarts"] < 10, "it must not wait for the deadline"
-    assert f"{app.name}-api 3 healthy" in printed
+    assert f"{app.name}-api 2 healthy" in printed
+    assert app.sh("api", "echo $V") == "2"
     assert f"{app.name}-web 2 " in printed
     assert (app.allocations("web"), app.sh("web", "cat /app.conf")) == (web, "true")
     app.cli("job", "scale", f"{app.name}-api", "2")
     app.cli("var", "put", "-force", f"nomad/jobs/{app.name}-api", "token=new")
-    app.cli("stack", "rollback", "-dry-run", app.name)
+    app.cli("stack", "rollback", "-dry-run", app.name, "1")
     assert history() == [(3, "failed"), (2, "deployed"), (1, "deployed")]
-    for version in "21":
-        app.cli("stack", "rollback", app.name)
-        assert app.sh("api", "echo $V $(cat /run/secrets/token)", index=1) == f"{version} new"
-    assert history()[:2] == [(5, "deployed"), (4, "rolled back")]
+    assert "already on release 2" in app.cli("stack", "rollback", app.name)
+    app.cli("stack", "rollback", app.name, "1")
+    assert app.sh("api", "echo $V $(cat /run/secrets/token)", index=1) == "1 new"
+    assert history()[:3] == [(4, "deployed"), (3, "failed"), (2, "rolled back")]
     assert "already on release 1" in app.cli("stack", "rollback", app.name, "1")
     wait(lambda: app.cli("stack", "ls").split()[-1] == "healthy", "a healthy stack")
     assert "healthy 2/2" in " ".join(app.cli("stack", "ps", app.name).split())

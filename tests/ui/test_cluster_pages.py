@@ -272,7 +272,10 @@ def test_operations_have_only_the_callers_permissions(stage, tmp_path):
     assert "dry run" in deployer.get(rollback)["Output"]
     assert stage.api.get("/v1/job/paint")["Meta"]["color"] == "green"
     deployer.put(rollback)
-    assert "already on release 1" in deployer.put(rollback)["Output"]
+    wait(
+        lambda: "already on release 1" in deployer.put(rollback)["Output"],
+        "the instances to change",
+    )
     assert stage.api.get("/v1/job/paint")["Meta"]["color"] == "blue"
     stage.api.delete("/v1/job/paint", purge="true")
 
