@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import ipaddress
+import re
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
-from nomadpy.models.base import Duration, Wire
+from nomadpy.models.base import Duration, Wire, always
 
 if TYPE_CHECKING:
     from nomadpy.models.allocations.allocation import Allocation
@@ -13,6 +15,8 @@ LONGEST_S = 300.0
 KILL_TASK = "kill-task"
 NODE_FAULTS_SETTING = "chaos.node_faults"
 SERVICE_FAULTS_FORMAT = 13
+EXTENDED_FAULTS_FORMAT = 14
+SPLIT = "split"
 SERVICE_START_S = 12.0
 """The timeout for a node to start or undo a service fault."""
 
@@ -53,7 +57,48 @@ SERVICE_KINDS = {
     "cut": Kind("network", unit="packets dropped"),
     "reset": Kind("network", unit="resets sent"),
     "dns": Kind("network", unit="lookups rejected"),
+    SPLIT: Kind("network", unit="packets dropped"),
 }
+
+
+def is_address(host: str) -> bool:
+    """Whether a host is an IP address, as opposed to a name."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+def parse_endpoint(text: str) -> tuple[str, int] | None:
+    """Parse NAME:PORT, IPV4:PORT or [IPV6]:PORT, or return None."""
+    match = re.fullmatch(r"([a-z0-9_.-]{1,253}|\[[0-9a-f:]{2,39}\]):([0-9]{1,5})", text.lower())
+    if match is None or not 0 < int(match[2]) < 65536:
+        return None
+    host = match[1].strip("[]")
+    if is_address(host):
+        return str(ipaddress.ip_address(host)), int(match[2])
+    is_name = re.fullmatch(r"([\w-]{1,63}\.)*[a-z][\w-]{0,62}", match[1])
+    return (host, int(match[2])) if is_name else None
+
+
+def parse_groups(text: str) -> list[list[tuple[str, str]]]:
+    """Parse a split's groups, such as web+db#0/db#1, into each member's job and replica. Return [] if they are malformed."""
+    groups = []
+    for group in text.split("/"):
+        matches = [re.fullmatch(r"([^#]+)(?:#([^#]+))?", member) for member in group.split("+")]
+        if not all(matches):
+            return []
+        groups.append([(match[1], match[2] or "") for match in matches if match])
+    return groups if len(groups) > 1 else []
+
+
+def groups_text(groups: list[list[tuple[str, str]]]) -> str:
+    """Return the text that `parse_groups` parses."""
+    return "/".join(
+        "+".join(f"{job}#{replica}" if replica else job for job, replica in group)
+        for group in groups
+    )
 
 
 class FaultEffect(Wire, frozen=True, kw_only=True):
@@ -91,6 +136,7 @@ class ServiceFaultSpec(Wire, frozen=True, kw_only=True):
     """A fault to inject into a job.
 
     Replica, an index or an allocation ID, limits it to one replica. Caller, a job ID, limits it to that job's link to Job.
+    With a Caller, Job can be the HOST:PORT of an outside dependency. For a split, Job lists the groups, as in web+db#0/db#1.
     """
 
     fault: str = ""
@@ -104,6 +150,13 @@ class ServiceFaultSpec(Wire, frozen=True, kw_only=True):
     def injected_job(self) -> str:
         """The job whose allocations get the fault. Behind a proxy, only the caller can tell which connections are its own."""
         return self.caller or self.job
+
+    @property
+    def injected_jobs(self) -> frozenset[str]:
+        """Like `injected_job`, but with all the members of a split."""
+        if self.fault == SPLIT:
+            return frozenset(job for group in parse_groups(self.job) for job, _ in group)
+        return frozenset([self.injected_job])
 
     @property
     def target(self) -> str:
@@ -125,16 +178,38 @@ class ServiceFault(ServiceFaultSpec, frozen=True, kw_only=True):
     errors: tuple[str, ...] = ()
 
 
-class StoredFault(Wire, frozen=True, kw_only=True):
+class FaultMember(Wire, frozen=True, kw_only=True):
+    """A job, or one of its replicas as in StoredFault."""
+
+    job: str = ""
+    replica: tuple[str, str] = ("", "")
+
+    def covers(self, alloc: Allocation) -> bool:
+        """Whether an allocation of the fault's namespace belongs to this member."""
+        name, node_id = self.replica
+        return (
+            alloc.job_id == self.job and name in ("", alloc.name) and node_id in ("", alloc.node_id)
+        )
+
+
+class StoredFault(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """A service fault in the state.
 
     replica: the allocation name, which replacements inherit, and for a system job the node ID. "" matches any.
     node_ids: the nodes that may have been told to inject it.
+    outside: the host and port of an outside dependency. groups: the sides of a split.
     """
 
-    status: ServiceFault = ServiceFault()
-    replica: tuple[str, str] = ("", "")
-    node_ids: tuple[str, ...] = ()
+    status: ServiceFault = always(ServiceFault)
+    replica: tuple[str, str] = always(lambda: ("", ""))
+    node_ids: tuple[str, ...] = always(tuple)
+    outside: tuple[str, int] | None = None
+    groups: tuple[tuple[FaultMember, ...], ...] = ()
+
+    @property
+    def is_extended(self) -> bool:
+        """Whether the fault needs EXTENDED_FAULTS_FORMAT, and nodes with the matching feature."""
+        return bool(self.outside or self.groups)
 
     @property
     def key(self) -> FaultKey:
@@ -143,9 +218,8 @@ class StoredFault(Wire, frozen=True, kw_only=True):
 
     def covers(self, alloc: Allocation) -> bool:
         """Whether the fault is injected into an allocation."""
-        name, node_id = self.replica
-        return (
-            (alloc.namespace, alloc.job_id) == (self.status.namespace, self.status.injected_job)
-            and name in ("", alloc.name)
-            and node_id in ("", alloc.node_id)
-        )
+        if alloc.namespace != self.status.namespace:
+            return False
+        if self.groups:
+            return any(member.covers(alloc) for group in self.groups for member in group)
+        return FaultMember(job=self.status.injected_job, replica=self.replica).covers(alloc)

@@ -11,14 +11,18 @@ from nomadpy.api_client import faults
 from nomadpy.api_client.errors import UsageError
 from nomadpy.faults.chaos.outcome import Subject
 from nomadpy.faults.schedule import LENGTH_S, Step
-from nomadpy.models.faults import SERVICE_KINDS, ServiceFaultSpec
+from nomadpy.models.faults import SERVICE_KINDS, SPLIT, ServiceFaultSpec, groups_text, parse_groups
 from nomadpy.resilience.services import Service, Services
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.units import SECOND
 
 DEPLOY = "deploy"
-KINDS = ("slow", "loss", "dns", "reset", "cut", "freeze", "kill", DEPLOY)
+DEFAULT_KINDS = ("slow", "loss", "dns", "reset", "cut", "freeze", "kill", DEPLOY)
 """In the order of a default run: the mildest first, because a run ends at the first fault without a recovery."""
+KINDS = (*DEFAULT_KINDS, SPLIT)
+RANDOM_KINDS = ("slow", "loss", "reset", "cut", "freeze", "kill", SPLIT)
+"""The default for a random schedule."""
+_RANDOM_SPLITS = 3
 FREEZE_S = 10.0
 """Longer than most timeouts, and shorter than the probes' own."""
 _STARTUP_S = 8.0
@@ -29,21 +33,24 @@ Round = tuple[Step, ...]
 
 
 class PlannedFault(NamedTuple):
-    """A fault whose `spec` has job IDs, and no duration yet."""
+    """A fault whose `spec` has job IDs, and no duration yet. label, members: see `service` and `members` of Subject."""
 
     spec: ServiceFaultSpec
     service: Service
     caller: str = ""
+    label: str = ""
+    members: tuple[str, ...] = ()
 
     @property
     def subject(self) -> Subject:
         """What the findings need to know."""
         return Subject(
             self.spec.fault,
-            self.service.name,
+            self.label or self.service.name,
             self.service.replicas,
             self.caller,
             bool(self.spec.replica),
+            self.members,
         )
 
 
@@ -57,8 +64,9 @@ def parse_service_fault(name: str) -> ServiceFaultSpec:
     kind, _, target = name.partition("=")
     spec = faults.parse(f"kill={target}" if kind == DEPLOY else name, 0)
     if spec is None or (kind == DEPLOY and spec.caller):
+        form = "SERVICE+SERVICE/SERVICE" if kind == SPLIT else "SERVICE"
         raise UsageError(
-            f'"{name[:80]}" is not a valid fault. Write it as {_name(kind[:20], "SERVICE")}'
+            f'"{name[:80]}" is not a valid fault. Write it as {_name(kind[:20], form)}'
         )
     return replace(spec, fault=kind)
 
@@ -66,6 +74,12 @@ def parse_service_fault(name: str) -> ServiceFaultSpec:
 def resolve(name: str, services: Services) -> PlannedFault:
     """Return the fault that a name stands for. Raises CliError."""
     spec = parse_service_fault(name)
+    if spec.fault == SPLIT:
+        return _resolve_split(spec, services)
+    if spec.caller and ":" in spec.job and not services.of_job(spec.job):
+        caller = services.find(spec.caller)
+        spec = replace(spec, caller=caller.job.id)
+        return PlannedFault(spec, caller, caller.name, label=spec.job, members=(caller.name,))
     service = services.find(spec.job)
     if not spec.caller:
         return PlannedFault(replace(spec, job=service.job.id), service)
@@ -75,12 +89,44 @@ def resolve(name: str, services: Services) -> PlannedFault:
     )
 
 
+def _resolve_split(spec: ServiceFaultSpec, services: Services) -> PlannedFault:
+    groups = parse_groups(spec.job)
+    members = {name: services.find(name) for group in groups for name, _ in group}
+    jobs = [[(members[name].job.id, replica) for name, replica in group] for group in groups]
+    return PlannedFault(
+        replace(spec, job=groups_text(jobs)),
+        next(iter(members.values())),
+        label=spec.job,
+        members=tuple(service.name for service in members.values()),
+    )
+
+
+def _random_splits(services: Services, entropy: Entropy) -> list[str]:
+    """Return a few ways to divide the replicas into two groups."""
+    members: list[tuple[str, str]] = []
+    for service in services.by_name.values():
+        replicas = map(str, range(service.replicas)) if _has_indexes(service) else [""]
+        members += [(service.name, replica) for replica in replicas]
+    if len(members) < 2:
+        return []
+    names = set()
+    for _ in range(_RANDOM_SPLITS):
+        members.sort(key=lambda _: entropy.uniform(0, 1))
+        size = round(entropy.uniform(1, len(members) // 2))
+        groups = sorted([sorted(members[:size]), sorted(members[size:])])
+        names.add(_name(SPLIT, groups_text(groups)))
+    return sorted(names)
+
+
 def survey(services: Services, selected: Sequence[str], entropy: Entropy) -> list[Round]:
-    """Return a round for each selected fault. A bare kind stands for every service, and no selection for every kind."""
+    """Return a round for each selected fault. A bare kind stands for every service, and no selection for DEFAULT_KINDS."""
     rounds: list[Round] = []
-    for entry in dict.fromkeys(selected or KINDS):
+    for entry in dict.fromkeys(selected or DEFAULT_KINDS):
         if entry not in KINDS:
             rounds.append((_step(entry),))
+            continue
+        if entry == SPLIT:
+            rounds += [(_step(name),) for name in _random_splits(services, entropy)]
             continue
         for service in services.by_name.values():
             if entry != DEPLOY or service.job.type in ("service", "system"):
@@ -106,12 +152,13 @@ def _starts_without_dependencies(services: Services, entropy: Entropy) -> Iterat
                 )
 
 
+def _has_indexes(service: Service) -> bool:
+    job = service.job
+    return service.replicas > 1 and job.type == "service" and len(job.task_groups or ()) <= 1
+
+
 def _one_replica(service: Service, entropy: Entropy) -> str:
-    if (
-        service.replicas < 2
-        or service.job.type != "service"
-        or len(service.job.task_groups or ()) > 1
-    ):
+    if not _has_indexes(service):
         return service.name
     return f"{service.name}#{int(entropy.uniform(0, service.replicas)) % service.replicas}"
 

@@ -37,8 +37,17 @@ from nomadpy.models.jobs.health import DEGRADED
 from nomadpy.resilience.application import DeployedApplication
 from nomadpy.resilience.busiest_paths import busiest_requests
 from nomadpy.resilience.health import is_fully_running, job_health, subject_of
-from nomadpy.resilience.plan import DEPLOY, KINDS, Round, is_service_fault, resolve, survey
+from nomadpy.resilience.plan import (
+    DEPLOY,
+    KINDS,
+    RANDOM_KINDS,
+    Round,
+    is_service_fault,
+    resolve,
+    survey,
+)
 from nomadpy.resilience.probes import Probes, Request, is_request, parse_request
+from nomadpy.resilience.random_schedule import draw_schedule, schedule_text
 from nomadpy.resilience.sandbox import check_commands, check_variables
 from nomadpy.resilience.services import Services
 from nomadpy.runtime.clock import SystemClock
@@ -120,6 +129,7 @@ class Plan:
 
     settings: Settings
     notes: Sequence[str] = ()
+    replay: str = ""
 
     @property
     def estimate_s(self) -> float:
@@ -150,6 +160,9 @@ def plan_application(options: Options, application: DeployedApplication) -> Plan
         *options.selected,
         *(name for name in options.faults if name not in options.selected),
     ]
+    is_random = bool(options.time_limit_s) and not options.steps
+    if is_random and not selected:
+        selected = list(RANDOM_KINDS)
     rounds = [] if options.steps else survey(services, selected, SeededEntropy(str(options.seed)))
     names = (step.nemesis for steps in (options.steps, *rounds) for step in steps)
     application.faults = {
@@ -162,6 +175,12 @@ def plan_application(options: Options, application: DeployedApplication) -> Plan
     _check_overlaps(application, options.steps)
     _accepted(application, [tuple(options.steps)], None)
     rounds = _accepted(application, rounds, notes if is_survey else None)
+    replay = ""
+    if is_random:
+        options = dataclasses.replace(options, steps=_draw_steps(options, application, rounds))
+        rounds = []
+        flag = f"-schedule {shlex.quote(schedule_text(options.steps))}"
+        replay = f"To replay the faults of -seed {options.seed}, pass {flag}"
     if not (rounds or options.steps):
         raise CliError("\n".join([*notes, "None of the faults applies."]), status=NOT_INJECTED)
 
@@ -208,7 +227,7 @@ def plan_application(options: Options, application: DeployedApplication) -> Plan
         repair=application.repair if services.sandbox else None,
         time_limit_s=options.time_limit_s or BASELINE_S,
     )
-    return _checked(Plan(settings, notes), is_subset=options.is_subset)
+    return _checked(Plan(settings, notes, replay), is_subset=options.is_subset)
 
 
 def _busiest(services: Services, probes: Probes) -> list[Target]:
@@ -223,6 +242,28 @@ def _busiest(services: Services, probes: Probes) -> list[Target]:
     if flags := " ".join(f"-probe {request.service}{request.location}" for request in requests):
         probes.notes.append(f"If the busiest GET paths are safe to repeat, add: {flags}")
     return []
+
+
+def _draw_steps(
+    options: Options, application: DeployedApplication, rounds: list[Round]
+) -> list[Step]:
+    """Draw a schedule from the rounds' faults, and leave the application with only those that were drawn."""
+    faults = application.faults
+    rows = {name: _as_stored(f.spec) for name, f in faults.items() if f.spec.fault != DEPLOY}
+
+    def conflict(first: str, second: str) -> bool:
+        # A deploy or a node fault runs alone, because it can take away another fault's target.
+        if first not in rows or second not in rows:
+            return True
+        return would_mask(rows[first], rows[second]) or (
+            rows[second].status.fault == "kill"
+            and rows[second].status.job in rows[first].status.injected_jobs
+        )
+
+    names = [step.nemesis for steps in rounds for step in steps]
+    steps = draw_schedule(options.seed, names, options.time_limit_s, conflict)
+    application.faults = {s.nemesis: faults[s.nemesis] for s in steps if s.nemesis in faults}
+    return steps
 
 
 def _check_overlaps(application: DeployedApplication, steps: Sequence[Step]) -> None:

@@ -574,7 +574,7 @@ class Client(BaseClient):
 
     def fault(
         self,
-        kind: Literal["kill", "freeze", "slow", "loss", "cut", "reset", "dns"],
+        kind: Literal["kill", "freeze", "slow", "loss", "cut", "reset", "dns", "split"],
         job_id: str,
         *,
         amount: str = "",

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from nomadpy.models.faults import SERVICE_KINDS, ServiceFaultSpec
+from nomadpy.models.faults import SERVICE_KINDS, SPLIT, ServiceFaultSpec, parse_groups
 
 
 def parse(text: str, duration_ns: int) -> ServiceFaultSpec | None:
-    """Parse KIND=[AMOUNT:][CALLER/]JOB[#REPLICA], or return None. The servers validate the parts."""
+    """Parse KIND=[AMOUNT:][CALLER/]JOB[#REPLICA] or split=GROUPS, or return None. The servers validate the parts."""
     kind, _, target = text.partition("=")
     if kind not in SERVICE_KINDS:
         return None
+    if kind == SPLIT:
+        spec = ServiceFaultSpec(fault=kind, job=target, duration=duration_ns)
+        return spec if parse_groups(target) else None
     amount = ""
     if SERVICE_KINDS[kind].example:
         amount, _, target = target.partition(":")

@@ -18,7 +18,8 @@ NO_VERDICT = 3
     "its requests exercise. Options can be saved in nomadpy-chaos.yaml, next to the Compose file.\n\n"
     "The service faults are kill=TARGET, freeze=TARGET, slow=200ms:TARGET, loss=30%:TARGET, cut=TARGET, "
     "reset=TARGET, dns=TARGET and deploy=TARGET. TARGET is a service or job (db), one replica (web#0), or one "
-    "caller's link (web/db).\n\n"
+    "caller's link (web/db), which can lead outside the cluster (web/api.example.com:443). "
+    "split=web+db#0/db#1 partitions services or replicas into groups.\n\n"
     "A custom fault is a pair of shell commands: one starts it and one stops it. "
     "The stop command always runs, even if you press Ctrl-C or this command is killed.\n\n"
     f"If the cluster allows it, nodes can also inject {FORMS}.\n\n"
@@ -144,7 +145,7 @@ NO_VERDICT = 3
         text(
             "time-limit",
             "The duration of the run. Defaults to 10s longer than the schedule, or 1m without a schedule. "
-            "The test of a stack or job ends once it has recovered.",
+            "For a stack or job without -schedule, this draws overlapping faults from -seed.",
             "duration",
         ),
         many(

@@ -20,6 +20,7 @@ from nomadpy.models.faults import KINDS
 from nomadpy.resilience import plan
 from nomadpy.resilience.preparation import SETTLE_S, Options
 from nomadpy.resilience.probes import Request, is_request, parse_request, trusted_cas
+from nomadpy.resilience.random_schedule import check_time_limit
 from nomadpy.runtime.entropy import SystemEntropy
 
 AFTER_LAST_S = 10.0
@@ -193,9 +194,11 @@ def _check_selection(call: Call, faults: dict[str, Fault]) -> None:
         raise UsageError(
             "-schedule is empty. Write it as cut=db@5s+10s, or omit it to run every fault."
         )
-    if "time-limit" in call.options.given or not all(fault.own_timer for fault in faults.values()):
+    if "time-limit" in call.options.given:
+        check_time_limit(_seconds(call, "time-limit", 0.0))
+    if not all(fault.own_timer for fault in faults.values()):
         raise UsageError(
-            "With a stack or a job, -time-limit and -fault-start require -schedule. "
+            "With a stack or a job, -fault-start requires -schedule. "
             "To run fewer faults, use -fault."
         )
     for name in service_faults(call):

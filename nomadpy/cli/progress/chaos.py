@@ -60,6 +60,8 @@ def show_plan(plan: Plan) -> None:
     say()
     for note in (*(f"Required: {o.text}" for o in settings.criteria.objectives), *plan.notes):
         _wrapped(note)
+    if plan.replay:
+        say(one_line(plan.replay))
 
 
 def _length(step: Step) -> str:

@@ -129,11 +129,15 @@ class _Evidence:
         findings.sort(key=lambda f: get_args(Grade).index(f.grade))
         calls = [call for impact in self._impacts for call in impact.calls]
         latencies = sorted(latency_ns(call) for call in calls if call.invoke.key != TRAFFIC)
+        targets = self._subject.members or [self._subject.service]
         suspects = [
             name
             for finding in findings
             if finding.grade in ("failed", "warning")
-            for name in (finding.service or self._subject.service, *finding.other_suspects)
+            for name in (
+                *([finding.service] if finding.service else targets),
+                *finding.other_suspects,
+            )
         ]
         return FaultResult(
             fault=strike.fault,
@@ -212,6 +216,8 @@ class _Evidence:
         target = subject.service
         if subject.caller:
             target = f"the link from {subject.caller} to {target}"
+        elif subject.members:
+            target = "a link between the groups"
         if any(check.checker == "ledger" for check in self._outcome.checks):
             yield _Finding(
                 "unverified",
@@ -226,7 +232,8 @@ class _Evidence:
         else:
             advice = "Add a -probe for a path that uses it or, for a worker, -write and -verify"
         subjects = self._outcome.criteria.subjects.values()
-        if not any(other.is_outage and other.service == subject.service for other in subjects):
+        has_outage = any(other.is_outage and other.service == subject.service for other in subjects)
+        if not (has_outage or subject.members):
             advice += f". If one already does, add the fault freeze={subject.service} to show that"
         yield _Finding("not tested", f"no request was seen to depend on {target}. {advice}")
 
@@ -240,7 +247,7 @@ class _Evidence:
             return [subject.service]
         if not entry:
             return []
-        if subject.service in ("", entry):
+        if subject.members or subject.service in ("", entry):
             return [entry]
         criteria = self._outcome.criteria
         declared = criteria.callers(subject.service)

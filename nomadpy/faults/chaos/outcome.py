@@ -17,6 +17,7 @@ class Subject(msgspec.Struct, frozen=True):
     """What a service fault does, and to which service. `replicas` is how many that service has.
 
     caller: the calling service, if only its link has the fault. is_partial: whether only one replica has it.
+    members: the services involved, if `service` is an outside dependency or the groups of a split.
     """
 
     kind: str
@@ -24,6 +25,7 @@ class Subject(msgspec.Struct, frozen=True):
     replicas: int = 1
     caller: str = ""
     is_partial: bool = False
+    members: tuple[str, ...] = ()
 
     @property
     def is_outage(self) -> bool:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from nomadpy.faults.control.outside_addresses import OutsideAddresses
 from nomadpy.faults.control.service_processes import TIMEOUT_S, TargetProcess
 from nomadpy.faults.control.service_targets import Target, targets_of, traffic_of
 from nomadpy.models.calls.service_faults import ServiceFaultOrder, ServiceFaultProgress
@@ -41,6 +42,7 @@ class LocalFault:
         self._ends_at = self._now_s() + order.remaining_s
         self._processes: list[tuple[Target, TargetProcess]] = []
         self._current: dict[Target, TargetProcess] = {}
+        self._outside = OutsideAddresses(*order.stored.outside) if order.stored.outside else None
         self._killed: list[str] = []
         self._begun, self._ended = asyncio.Event(), asyncio.Event()
         self.errors: set[str] = set()
@@ -76,6 +78,8 @@ class LocalFault:
             self._ended.set()
 
     async def _hold(self, tasks: asyncio.TaskGroup, directory: Path, leases: Path) -> None:
+        outside = self._outside
+        lookups = tasks.create_task(outside.follow(), name="fault-lookups") if outside else None
         while (remaining_s := self._ends_at - self._now_s()) > 0:
             targets = await self._targets()
             for target in sorted(self._current.keys() - targets.keys()):
@@ -88,7 +92,9 @@ class LocalFault:
                     self._processes.append((target, process))
                     tasks.create_task(process.run(remaining_s + SERVICE_START_S), name="fault")
                     self._announce(runner)
-                if self._fault.fault != "freeze":
+                if outside:
+                    self._current[target].select(outside.traffic_of(runner.alloc))
+                elif self._fault.fault != "freeze":
                     self._current[target].select(traffic_of(self._order, runner.alloc))
             if all(process.settled.is_set() for process in self._current.values()):
                 self._begun.set()
@@ -96,6 +102,8 @@ class LocalFault:
         for process in self._current.values():
             process.release()
         self._current.clear()
+        if lookups:
+            lookups.cancel()
 
     async def _targets(self) -> dict[Target, AllocRunner]:
         targets: dict[Target, AllocRunner] = {}
@@ -103,6 +111,8 @@ class LocalFault:
         known = {(target.alloc_id, target.inode): target for target in self._current}
         for runner in self._allocations():
             try:
+                if self._outside and self._fault.fault != "dns":
+                    await self._outside.require(runner.alloc)
                 for target in await targets_of(self._fault.fault, runner):
                     targets[known.get((target.alloc_id, target.inode), target)] = runner
             except InvalidRequestError as error:

@@ -19,7 +19,7 @@ from nomadpy.agent.volumes.capture import freezer
 from nomadpy.faults.control.service_targets import Target, inode_of
 from nomadpy.faults.injector import alloc_network
 from nomadpy.faults.injector.traffic import Traffic
-from nomadpy.models.faults import ServiceFault
+from nomadpy.models.faults import SPLIT, ServiceFault
 from nomadpy.runtime import programs
 from nomadpy.server.faults.amounts import parse_amount
 
@@ -143,7 +143,7 @@ class TargetProcess:
             return [sys.executable, "-I", "-S", freezer.__file__, argument]
         settings = alloc_network.Settings(
             fault_id=fault.id,
-            kind=fault.fault,
+            kind="cut" if fault.fault == SPLIT else fault.fault,
             amount=parse_amount(fault.fault, fault.amount),
             limit_s=limit_s,
             namespace=target.path,

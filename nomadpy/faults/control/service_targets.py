@@ -17,7 +17,7 @@ from nomadpy.faults.injector.instructions import Link
 from nomadpy.faults.injector.iptables_rules import program_for
 from nomadpy.faults.injector.traffic import Traffic
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.calls.service_faults import ServiceFaultOrder
+from nomadpy.models.calls.service_faults import FaultDestination, ServiceFaultOrder
 from nomadpy.runtime.errors import InvalidRequestError
 
 if TYPE_CHECKING:
@@ -61,7 +61,8 @@ async def targets_of(kind: str, runner: AllocRunner) -> list[Target]:
 
 def traffic_of(order: ServiceFaultOrder, alloc: Allocation) -> Traffic:
     """Return the allocation's traffic that a network fault applies to. Pure."""
-    destination, is_link = order.destination, bool(order.stored.status.caller)
+    destination = _other_groups(order, alloc) if order.members else order.destination
+    is_link = bool(order.stored.status.caller or order.members)
     alloc = local_allocations.with_resolved_services(alloc, {})
     resident = local_allocations.resident_of(alloc, "", "", [], [])
     dialed = {listener: port for _, port, listener in local_allocations.redirects(alloc)}
@@ -82,6 +83,18 @@ def traffic_of(order: ServiceFaultOrder, alloc: Allocation) -> Traffic:
         peers=(*peers, *destination.endpoints),
         gateway_ports=destination.proxy_ports,
         names=destination.names,
+    )
+
+
+def _other_groups(order: ServiceFaultOrder, alloc: Allocation) -> FaultDestination:
+    others: list[FaultDestination] = []
+    for group, destinations in zip(order.stored.groups, order.members, strict=True):
+        if not any(member.covers(alloc) for member in group):
+            others += destinations
+    return FaultDestination(
+        endpoints=tuple(endpoint for other in others for endpoint in other.endpoints),
+        proxy_ports=tuple(port for other in others for port in other.proxy_ports),
+        services=tuple(name for other in others for name in other.services),
     )
 
 

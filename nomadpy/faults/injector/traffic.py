@@ -24,6 +24,7 @@ class Traffic(msgspec.Struct, frozen=True, kw_only=True):
 
     external: all that leaves the network namespace. gateway_ports: more peers, at the default gateway. mesh_ports: where
     the proxy connects to tasks over loopback. names: the DNS labels to fail, unless `external` fails all.
+    host_name: a whole name to fail instead, with or without a search domain.
     """
 
     external: bool = False
@@ -31,6 +32,7 @@ class Traffic(msgspec.Struct, frozen=True, kw_only=True):
     gateway_ports: tuple[int, ...] = ()
     mesh_ports: tuple[int, ...] = ()
     names: tuple[str, ...] = ()
+    host_name: str = ""
 
     def has_connection(self, local: Endpoint, peer: Endpoint) -> bool:
         """Whether a TCP connection is selected."""
@@ -44,6 +46,8 @@ class Traffic(msgspec.Struct, frozen=True, kw_only=True):
         if self.external:
             return True
         labels = query_labels(packet)
+        if self.host_name:
+            return ".".join([*labels, ""]).startswith(f"{self.host_name}.")
         candidates = labels[:2] if {"service", "alloc"}.intersection(labels) else labels[:1]
         return not set(map(_normalized, candidates)).isdisjoint(map(_normalized, self.names))
 

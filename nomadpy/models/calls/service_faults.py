@@ -29,7 +29,7 @@ class FaultDestination(Call, frozen=True, kw_only=True, omit_defaults=True):
 class ServiceFaultOrder(Call, frozen=True, kw_only=True, omit_defaults=True):
     """Tells a node to keep a fault in effect for `remaining_s`. With 0, the node undoes it permanently. It is idempotent.
 
-    is_repeated: the node has confirmed the fault before.
+    is_repeated: the node has confirmed the fault before. members: for a split, how to reach each member of each group.
     """
 
     node_id: str = ""
@@ -37,6 +37,7 @@ class ServiceFaultOrder(Call, frozen=True, kw_only=True, omit_defaults=True):
     remaining_s: float = 0.0
     is_repeated: bool = False
     destination: FaultDestination = FaultDestination()
+    members: tuple[tuple[FaultDestination, ...], ...] = ()
 
 
 class ServiceFaultProgress(Call, frozen=True, kw_only=True, omit_defaults=True):

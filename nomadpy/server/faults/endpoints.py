@@ -11,7 +11,13 @@ from nomadpy.models.calls.diagnostics import NodeFaultNotice, NodeFaultPolicy
 from nomadpy.models.calls.service_faults import ServiceFaultWrite
 from nomadpy.models.cluster.alerts import ALERTS_FORMAT, FAULT, SETTLE_S, AlertSilence
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer
-from nomadpy.models.faults import NODE_FAULTS_SETTING, SERVICE_FAULTS_FORMAT, NodeFault, StoredFault
+from nomadpy.models.faults import (
+    EXTENDED_FAULTS_FORMAT,
+    NODE_FAULTS_SETTING,
+    SERVICE_FAULTS_FORMAT,
+    NodeFault,
+    StoredFault,
+)
 from nomadpy.rpc.authorization import namespace_of
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import faults as methods
@@ -125,7 +131,10 @@ class FaultEndpoints:
 
     def _new_fault(self, request: ServiceFaultWrite, fault_id: str) -> StoredFault:
         require_format("a fault on a service", SERVICE_FAULTS_FORMAT, self._core.log_format())
-        return new_fault(self._core.snapshot(), namespace_of(request), request.spec, fault_id)
+        row = new_fault(self._core.snapshot(), namespace_of(request), request.spec, fault_id)
+        if row.is_extended:
+            require_format("this fault", EXTENDED_FAULTS_FORMAT, self._core.log_format())
+        return row
 
 
 async def shorten_announcement(core: Core, fault: NodeFault) -> None:

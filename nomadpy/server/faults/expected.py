@@ -21,7 +21,7 @@ def jobs_under_test(state: Reads, now_ns: int) -> set[tuple[str, str]]:
         (row.status.namespace, job_id)
         for row in values(state.rows(SERVICE_FAULTS))
         if row.status.end_time + SETTLE_S * SECOND > now_ns
-        for job_id in (row.status.job, row.status.injected_job)
+        for job_id in (row.status.job, *row.status.injected_jobs)
     }
     stacks = {
         (job.namespace, stack)

@@ -16,7 +16,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.errors import DeadlineError, InvalidRequestError, NomadError, NotFoundError
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.endpoint_base import Services
-from nomadpy.server.faults.targets import destination_of, nodes_of
+from nomadpy.server.faults.targets import can_inject, destination_of, member_destinations, nodes_of
 from nomadpy.server.leader.duty import Duty
 from nomadpy.server.leader.duty_activity import counted
 from nomadpy.state.engine.changes import ChangeSet
@@ -141,12 +141,17 @@ class FaultKeeper(Duty):
 
         async def call(node_id: str) -> None:
             name = node.name if (node := state.node(node_id)) else node_id
+            if node and not can_inject(node, row):
+                errors.append(f"node {name} needs an upgrade for this fault")
+                reports.append(ServiceFaultProgress())
+                return
             order = ServiceFaultOrder(
                 node_id=node_id,
                 stored=row,
                 remaining_s=remaining_s,
                 is_repeated=node_id in confirmed,
                 destination=destination_of(state, row.status, node_id),
+                members=member_destinations(state, row, node_id),
             )
             try:
                 report = await self._router.call(method, order, timeout_s=SERVICE_START_S)

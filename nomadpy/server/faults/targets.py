@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import re
 
 from msgspec.structs import asdict
@@ -11,14 +12,20 @@ from nomadpy.models.allocations.allocation import Allocation, alloc_index
 from nomadpy.models.calls.service_faults import FaultDestination
 from nomadpy.models.faults import (
     SERVICE_KINDS,
+    SPLIT,
     FaultEffect,
+    FaultMember,
     ServiceFault,
     ServiceFaultSpec,
     StoredFault,
+    is_address,
+    parse_endpoint,
+    parse_groups,
 )
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.service import Service
 from nomadpy.models.jobs.stack_meta import STACK_KEY
+from nomadpy.models.nodes.node import EXTENDED_FAULTS, FEATURES_ATTRIBUTE, Node
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 from nomadpy.server.faults.amounts import check_duration, parse_amount
 from nomadpy.state.reads import Reads
@@ -27,11 +34,67 @@ from nomadpy.state.tables.instance_addresses import scope_of
 from nomadpy.state.tables.virtual_addresses import virtual_address
 
 MAX_ALLOCATIONS = 100
+MAX_MEMBERS = 16
 
 
 def new_fault(state: Reads, namespace: str, spec: ServiceFaultSpec, fault_id: str) -> StoredFault:
     """Validate a request, and return its row without times. Raises InvalidRequestError and NotFoundError."""
     _validate(spec)
+    effect = FaultEffect(unit=SERVICE_KINDS[spec.fault].unit)
+    status = ServiceFault(**asdict(spec), id=fault_id, namespace=namespace, effect=effect)
+    if spec.fault == SPLIT:
+        return StoredFault(status=status, groups=_groups(state, namespace, spec))
+    if ":" in spec.job and state.job(namespace, spec.job) is None:
+        outside = _outside(spec)
+        _member(state, namespace, ServiceFaultSpec(job=spec.caller))
+        return StoredFault(status=status, outside=outside)
+    return StoredFault(status=status, replica=_member(state, namespace, spec).replica)
+
+
+def _outside(spec: ServiceFaultSpec) -> tuple[str, int]:
+    endpoint = parse_endpoint(spec.job)
+    if endpoint is None or not spec.caller:
+        raise InvalidRequestError(
+            f"write an outside dependency as CALLER/HOST:PORT, such as web/api.example.com:443; got {spec.target[:128]!r}"
+        )
+    if spec.fault == "dns" and is_address(endpoint[0]):
+        raise InvalidRequestError(f"dns does not apply to the address {endpoint[0]}; use its name")
+    return endpoint
+
+
+def _groups(
+    state: Reads, namespace: str, spec: ServiceFaultSpec
+) -> tuple[tuple[FaultMember, ...], ...]:
+    parsed = parse_groups(spec.job)
+    if spec.caller or spec.replica or not 0 < sum(map(len, parsed)) <= MAX_MEMBERS:
+        raise InvalidRequestError(
+            f"a split takes two or more groups with up to {MAX_MEMBERS} members in all, such as web+db#0/db#1; "
+            f"got {spec.target[:128]!r}"
+        )
+    groups = tuple(
+        tuple(
+            _member(state, namespace, ServiceFaultSpec(job=job, replica=replica))
+            for job, replica in group
+        )
+        for group in parsed
+    )
+    seen = set[str]()
+    for member in itertools.chain.from_iterable(groups):
+        for alloc in filter(member.covers, _live(state, namespace, member.job)):
+            if alloc.id in seen:
+                raise InvalidRequestError(f"{alloc.name} is in the split twice; list it once")
+            seen.add(alloc.id)
+            # Elsewhere, NAT and proxies hide which replica a packet belongs to.
+            if any(member.replica) and not endpoint_of(state, alloc.id):
+                raise InvalidRequestError(
+                    f"{alloc.name} has no address in the cluster network, which a split between replicas requires; "
+                    "see `nomadpy network enable`"
+                )
+    return groups
+
+
+def _member(state: Reads, namespace: str, spec: ServiceFaultSpec) -> FaultMember:
+    """Check the jobs that a request names, and return where the fault is injected."""
     for job_id in filter(None, (spec.job, spec.caller)):
         if state.job(namespace, job_id) is None:
             raise NotFoundError(
@@ -46,16 +109,20 @@ def new_fault(state: Reads, namespace: str, spec: ServiceFaultSpec, fault_id: st
         raise InvalidRequestError(
             f'job "{spec.injected_job}" has no running allocations; see `nomadpy job status`'
         )
-    effect = FaultEffect(unit=SERVICE_KINDS[spec.fault].unit)
-    return StoredFault(
-        status=ServiceFault(**asdict(spec), id=fault_id, namespace=namespace, effect=effect),
-        replica=_replica(spec, allocs) if spec.replica else ("", ""),
-    )
+    replica = _replica(spec, allocs) if spec.replica else ("", "")
+    return FaultMember(job=spec.injected_job, replica=replica)
+
+
+def can_inject(node: Node, row: StoredFault) -> bool:
+    """Whether a node understands a fault. An older one would confirm it without injecting it."""
+    features = (node.attributes or {}).get(FEATURES_ATTRIBUTE, "").split(",")
+    return not row.is_extended or EXTENDED_FAULTS in features
 
 
 def nodes_of(state: Reads, row: StoredFault) -> tuple[str, ...]:
     """Return the nodes that have had the fault, or need it now."""
-    allocs = _live(state, row.status.namespace, row.status.injected_job)
+    fault = row.status
+    allocs = [alloc for job in fault.injected_jobs for alloc in _live(state, fault.namespace, job)]
     return tuple(sorted({*row.node_ids, *(alloc.node_id for alloc in allocs if row.covers(alloc))}))
 
 
@@ -64,6 +131,38 @@ def destination_of(state: Reads, fault: ServiceFault, node_id: str) -> FaultDest
     job = state.job(fault.namespace, fault.job)
     if job is None or not fault.caller:
         return FaultDestination()
+    return _job_destination(state, job, node_id)
+
+
+def member_destinations(
+    state: Reads, row: StoredFault, node_id: str
+) -> tuple[tuple[FaultDestination, ...], ...]:
+    """Return how the members of a split's groups are reached from one node."""
+
+    def destination(member: FaultMember) -> FaultDestination:
+        job = state.job(row.status.namespace, member.job)
+        if job and not any(member.replica):
+            return _job_destination(state, job, node_id)
+        # Replicas share a virtual address. It preserves the sender's, so the receiving side drops those packets.
+        allocs = filter(member.covers, _live(state, row.status.namespace, member.job))
+        endpoints = {pair for alloc in allocs for pair in _alloc_endpoints(state, alloc, node_id)}
+        return FaultDestination(endpoints=tuple(sorted(endpoints)))
+
+    return tuple(tuple(map(destination, group)) for group in row.groups)
+
+
+def _alloc_endpoints(state: Reads, alloc: Allocation, node_id: str) -> set[tuple[str, int]]:
+    endpoints = set[tuple[str, int]]()
+    if endpoint := endpoint_of(state, alloc.id):
+        endpoints.add((endpoint.address, 0))
+    if alloc.node_id == node_id and (network := alloc.network_status):
+        endpoints |= {(network.address, 0), (network.address_ipv6, 0)}
+    if resources := alloc.allocated_resources:
+        endpoints |= {(port.host_ip, port.value) for port in resources.shared.ports or ()}
+    return {(address, port) for address, port in endpoints if address}
+
+
+def _job_destination(state: Reads, job: Job, node_id: str) -> FaultDestination:
     blocks, registrations = services_of(job), state.services_by_job(job.namespace, job.id)
     services = {block.name for block in blocks} | {row.service_name for row in registrations}
     endpoints = {(virtual_address(state, job.namespace, name), 0) for name in services}
@@ -74,12 +173,7 @@ def destination_of(state: Reads, fault: ServiceFault, node_id: str) -> FaultDest
         if row.port and (row.node_id == node_id or scope_of(state, row) != "node")
     }
     for alloc in _live(state, job.namespace, job.id):
-        if endpoint := endpoint_of(state, alloc.id):
-            endpoints.add((endpoint.address, 0))
-        if alloc.node_id == node_id and (network := alloc.network_status):
-            endpoints |= {(network.address, 0), (network.address_ipv6, 0)}
-        if resources := alloc.allocated_resources:
-            endpoints |= {(port.host_ip, port.value) for port in resources.shared.ports or ()}
+        endpoints |= _alloc_endpoints(state, alloc, node_id)
     proxies = [block.proxy for block in blocks if block.proxy and block.proxy.port]
     endpoints |= {
         ((node.attributes or {}).get("unique.network.ip-address", ""), proxy.port)

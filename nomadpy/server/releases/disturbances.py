@@ -49,7 +49,7 @@ def stopped_service(row: StoredRelease, state: Snapshot, now_ns: int) -> str:
 def _has_fault(state: Snapshot, namespace: str, job_ids: set[str], now_ns: int) -> bool:
     for row in select(state.rows(schema.SERVICE_FAULTS), "namespace", namespace):
         fault = row.status
-        if fault.injected_job in job_ids and (
+        if fault.injected_jobs.intersection(job_ids) and (
             not fault.ended or fault.end_time > now_ns - RECOVERY_NS
         ):
             return True

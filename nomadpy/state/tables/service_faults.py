@@ -55,7 +55,7 @@ def _admit(tx: Transaction, row: StoredFault) -> None:
 def would_mask(row: StoredFault, other: StoredFault) -> bool:
     """Whether two faults act on the same processes or packets, so that only one of them would have an effect."""
     first, second = row.status, other.status
-    if first.injected_job != second.injected_job:
+    if first.injected_jobs.isdisjoint(second.injected_jobs):
         return False
     if SERVICE_KINDS[first.fault].family != SERVICE_KINDS[second.fault].family:
         return False

@@ -5,6 +5,7 @@ import contextlib
 import random
 
 import pytest
+from msgspec.structs import replace
 
 from nomadpy.api_client.faults import parse
 from nomadpy.models.calls import Write
@@ -13,6 +14,7 @@ from nomadpy.models.calls.service_faults import ServiceFaultProgress, ServiceFau
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.models.faults import NodeFault
 from nomadpy.models.jobs.stack_meta import STACK_KEY
+from nomadpy.models.nodes.node import FEATURES, FEATURES_ATTRIBUTE
 from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.methods import faults
 from nomadpy.runtime.errors import (
@@ -220,3 +222,55 @@ async def test_the_number_of_faults_and_of_their_allocations_is_limited(monkeypa
         await start(world, "cut=web#0")
         with pytest.raises(ConflictError, match="stop one first"):
             await start(world, "cut=db")
+
+
+async def upgrade_nodes(world):
+    for node in world.nodes:
+        attributes = {**node.node.attributes, FEATURES_ATTRIBUTE: FEATURES}
+        node.node = replace(node.node, attributes=attributes)
+        await node.register("ready")
+
+
+@pytest.mark.parametrize("text", ["cut=web/pay.example:443", "split=web/db"])
+async def test_the_newer_faults_need_format_14_and_upgraded_nodes(text):
+    async with cluster(log_formats=(1, 13)) as world:
+        with pytest.raises(InvalidRequestError, match="requires log format 14"):
+            await start(world, text)
+    async with cluster() as world:
+        with pytest.raises(InvalidRequestError, match="needs an upgrade for this fault"):
+            await start(world, text)
+        assert holders(world) == []
+        await upgrade_nodes(world)
+        await start(world, text)
+        assert sum(bool(injector.started) for injector in world.injectors) >= 2
+
+
+async def test_a_split_outlives_its_leader_and_excludes_other_network_faults_on_its_members():
+    async with cluster(3) as world:
+        await upgrade_nodes(world)
+        await start(world, "split=web/db")
+        await world.leading.crash(power=True)
+        await world.has_leader()
+        with pytest.raises(ConflictError, match="split is already active on web/db"):
+            await start(world, "cut=db")
+        await asyncio.sleep(35)
+        assert holders(world) == []
+
+
+async def test_malformed_groups_and_outside_dependencies_are_rejected():
+    async with cluster() as world:
+        for text, message in {
+            "split=web/db+web": "in the split twice",
+            "split=web#0/web#1": "cluster network",
+            "split=web#7/db": "0 running replicas",
+            "split=web/nothing": "not found",
+            "split=web" + "/db" * 16: "up to 16 members",
+            "cut=pay.example:443": "CALLER/HOST:PORT",
+            "cut=web/pay.example:0": "CALLER/HOST:PORT",
+            "cut=web/pay..example:443": "CALLER/HOST:PORT",
+            "cut=web/192.0.2.999:443": "CALLER/HOST:PORT",
+            "dns=web/[2001:db8::1]:443": "use its name",
+            "kill=web/pay.example:443": "does not apply to a link",
+        }.items():
+            with pytest.raises((InvalidRequestError, NotFoundError), match=message):
+                await start(world, text)

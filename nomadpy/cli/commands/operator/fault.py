@@ -35,7 +35,8 @@ _STOPS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     "operator fault [options] <fault>",
     "Inject a temporary fault into a service or node. The node reverts the fault when its timer expires.\n\n"
     f"A service fault is one of {_SERVICE_FORMS}. Use JOB#INDEX for one replica, or CALLER/JOB for "
-    "one job's link to it. Your token needs the alloc-lifecycle capability.\n\n"
+    "one job's link to it. CALLER/HOST:PORT is a link to an outside dependency, and split=A+B/C partitions "
+    "jobs or replicas into groups. Your token needs the alloc-lifecycle capability.\n\n"
     f"A node fault is one of {FORMS}. NODE can be `leader`. The cluster setting chaos.node_faults "
     "or the node's chaos block must allow it, and your token needs the inject-faults capability.",
     flags=(
