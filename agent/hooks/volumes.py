@@ -9,6 +9,7 @@ from collections.abc import Callable
 from nomadpy.agent.csi.mounts import NodeMounts
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook
 from nomadpy.agent.task_env import group_of
+from nomadpy.agent.volumes.preview_disks import wait_for_power
 from nomadpy.agent.volumes.volume_mounts import task_volumes
 from nomadpy.models.nodes.node import Node
 
@@ -37,6 +38,7 @@ class VolumesHook(TaskHook):
         volumes = task_volumes(subject.alloc, subject.task, on_node, resolve, mounted)
         verified = {path for path, _ in mounted.values()}
         for volume in volumes:
+            await wait_for_power(volume.path)
             if volume.path not in verified and not await asyncio.to_thread(
                 os.path.exists, volume.path
             ):

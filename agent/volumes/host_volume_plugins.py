@@ -1,4 +1,4 @@
-"""Dynamic host volume plugins: the built-in `mkdir`, and executables that implement Nomad's plugin protocol.
+"""Dynamic host volume plugins: the built-in ones, and executables that implement Nomad's plugin protocol.
 
 An executable in the plugin directory is run with one argument (`fingerprint`, `create` or `delete`) and DHV_*
 environment variables. It prints JSON to stdout: {"version"}, {"path", "bytes"} or {"error"}. If it times out or
@@ -23,6 +23,8 @@ import msgspec
 
 from nomadpy.agent.alloc_dir.safe_directories import remove_tree
 from nomadpy.agent.state.local_state import VolumeRecord
+from nomadpy.agent.volumes.preview_disks import PreviewDisk
+from nomadpy.models.jobs.preview import PREVIEW_DISK_PLUGIN, is_chaos_preview_job
 from nomadpy.runtime import logs
 from nomadpy.runtime.atomic_file import sync_path
 from nomadpy.runtime.errors import DefiniteError, InvalidRequestError
@@ -131,6 +133,51 @@ class MkdirPlugin:
             raise VolumePluginError(f"mkdir: cannot remove: {cause}") from cause
 
 
+class PreviewDiskPlugin:
+    """Like `mkdir`, but inside a PreviewDisk. It accepts only the volumes of `chaos -preview`."""
+
+    version = "0.0.1"
+
+    def __init__(self, volumes_dir: Path) -> None:
+        self._volumes_dir = volumes_dir
+
+    async def create(self, volume: VolumeRecord, node_id: str, *, is_new: bool) -> Made:
+        """See VolumePlugin."""
+        # A preview's volumes have the same prefix as its jobs.
+        if not is_chaos_preview_job(volume.name):
+            raise InvalidRequestError(
+                f"plugin {PREVIEW_DISK_PLUGIN} is reserved for `nomadpy chaos -preview`; use {MKDIR} for {volume.name!r}"
+            )
+        parsed = MkdirParameters.parse(volume.parameters)
+        disk = PreviewDisk(self._volumes_dir / volume.id)
+        try:
+            await asyncio.to_thread(disk.directory.mkdir, mode=0o711, exist_ok=True)
+            async with disk.locked():
+                if is_new:
+                    await asyncio.to_thread(disk.format)
+                await asyncio.to_thread(disk.power_on)
+                await asyncio.to_thread(_create_directory if is_new else _find, disk.data, parsed)
+        except OSError as cause:
+            if not volume.path:
+                await self.delete(volume, node_id)
+            raise VolumePluginError(
+                f"{PREVIEW_DISK_PLUGIN}: {cause}. It requires mkfs.ext4, loop devices and an agent that runs as root"
+            ) from cause
+        return Made(path=str(disk.data))
+
+    async def delete(self, volume: VolumeRecord, node_id: str) -> None:  # noqa: ARG002
+        """See VolumePlugin."""
+        disk = PreviewDisk(self._volumes_dir / volume.id)
+        if not await asyncio.to_thread(disk.directory.exists):
+            return
+        try:
+            async with disk.locked():
+                await asyncio.to_thread(disk.power_off)
+                await asyncio.to_thread(_remove, self._volumes_dir, volume.id)
+        except OSError as cause:
+            raise VolumePluginError(f"{PREVIEW_DISK_PLUGIN}: cannot remove: {cause}") from cause
+
+
 class ExternalPlugin:
     """A plugin executable. The caller must serialize operations on each volume."""
 
@@ -195,8 +242,11 @@ class _Failed(msgspec.Struct):
 async def find_plugins(
     volumes_dir: Path, plugin_dir: Path, node_pool: str
 ) -> dict[str, VolumePlugin]:
-    """Return the plugins by ID: `mkdir`, and every executable that responds to `fingerprint`."""
-    plugins: dict[str, VolumePlugin] = {MKDIR: MkdirPlugin(volumes_dir)}
+    """Return the plugins by ID: the built-in ones, and every executable that responds to `fingerprint`."""
+    plugins: dict[str, VolumePlugin] = {
+        MKDIR: MkdirPlugin(volumes_dir),
+        PREVIEW_DISK_PLUGIN: PreviewDiskPlugin(volumes_dir),
+    }
     paths = await asyncio.to_thread(_executables, plugin_dir)
     versions = await asyncio.gather(*(_fingerprint(path) for path in paths))
     for path, version in zip(paths, versions, strict=True):
@@ -307,7 +357,7 @@ def _executables(plugin_dir: Path) -> list[Path]:
     for path in entries:
         if not path.is_file() or not os.access(path, os.X_OK):
             continue
-        if path.name == MKDIR or not _NAME.fullmatch(path.name):
+        if path.name in (MKDIR, PREVIEW_DISK_PLUGIN) or not _NAME.fullmatch(path.name):
             log.warning("host volume plugin has an invalid name", path=path)
             continue
         executables.append(path)

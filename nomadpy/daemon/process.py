@@ -292,7 +292,7 @@ class Node:
         if agent is not None:
             faults.serve_node(self._agent_calls)
             self._service_faults = ServiceFaults(
-                config.data_dir, lambda: agent.sync.runners, self._agent_calls
+                config.data_dir, lambda: agent.sync.runners, self._agent_calls, agent.volumes.ready
             )
 
     def server_addresses(self) -> list[str]:

@@ -33,6 +33,7 @@ class Sandbox:
     egress: list[str] = field(default_factory=list)
     jobs: list[str] = field(default_factory=list)
     is_open: bool = False
+    cuts_power: bool = False
     trusts_commands: bool = False
     host_names: set[str] = field(default_factory=set)
     ports: dict[int, int] = field(default_factory=dict)

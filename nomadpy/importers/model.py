@@ -472,3 +472,4 @@ class Workload:
     """Whether it belongs to a Kubernetes or Swarm stack that uses the cluster network."""
     dispatch: Dispatch | None = None
     run_policy: RunPolicy = field(default_factory=RunPolicy)
+    needs_preview_disks: bool = False

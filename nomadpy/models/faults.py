@@ -16,6 +16,9 @@ KILL_TASK = "kill-task"
 NODE_FAULTS_SETTING = "chaos.node_faults"
 SERVICE_FAULTS_FORMAT = 13
 EXTENDED_FAULTS_FORMAT = 14
+POWER_CUT = "power-cut"
+INSTANT_KINDS = ("kill", POWER_CUT)
+"""The service faults without a duration."""
 SPLIT = "split"
 SERVICE_START_S = 12.0
 """The timeout for a node to start or undo a service fault."""
@@ -57,6 +60,7 @@ SERVICE_KINDS = {
     "cut": Kind("network", unit="packets dropped"),
     "reset": Kind("network", unit="resets sent"),
     "dns": Kind("network", unit="lookups rejected"),
+    POWER_CUT: Kind("task", unit="volumes cut off"),
     SPLIT: Kind("network", unit="packets dropped"),
 }
 
@@ -209,7 +213,7 @@ class StoredFault(Wire, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def is_extended(self) -> bool:
         """Whether the fault needs EXTENDED_FAULTS_FORMAT, and nodes with the matching feature."""
-        return bool(self.outside or self.groups)
+        return bool(self.outside or self.groups) or self.status.fault == POWER_CUT
 
     @property
     def key(self) -> FaultKey:

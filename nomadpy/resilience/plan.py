@@ -11,7 +11,14 @@ from nomadpy.api_client import faults
 from nomadpy.api_client.errors import UsageError
 from nomadpy.faults.chaos.outcome import Subject
 from nomadpy.faults.schedule import LENGTH_S, Step
-from nomadpy.models.faults import SERVICE_KINDS, SPLIT, ServiceFaultSpec, groups_text, parse_groups
+from nomadpy.models.faults import (
+    POWER_CUT,
+    SERVICE_KINDS,
+    SPLIT,
+    ServiceFaultSpec,
+    groups_text,
+    parse_groups,
+)
 from nomadpy.resilience.services import Service, Services
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.units import SECOND
@@ -19,7 +26,7 @@ from nomadpy.runtime.units import SECOND
 DEPLOY = "deploy"
 DEFAULT_KINDS = ("slow", "loss", "dns", "reset", "cut", "freeze", "kill", DEPLOY)
 """In the order of a default run: the mildest first, because a run ends at the first fault without a recovery."""
-KINDS = (*DEFAULT_KINDS, SPLIT)
+KINDS = (*DEFAULT_KINDS, SPLIT, POWER_CUT)
 RANDOM_KINDS = ("slow", "loss", "reset", "cut", "freeze", "kill", SPLIT)
 """The default for a random schedule."""
 _RANDOM_SPLITS = 3

@@ -32,7 +32,13 @@ from nomadpy.faults.chaos.run import Settings, not_answering
 from nomadpy.faults.chaos.summary import NOT_INJECTED
 from nomadpy.faults.chaos.verdict import STEADY, TRAFFIC
 from nomadpy.faults.schedule import Step
-from nomadpy.models.faults import SERVICE_KINDS, ServiceFault, ServiceFaultSpec, StoredFault
+from nomadpy.models.faults import (
+    INSTANT_KINDS,
+    SERVICE_KINDS,
+    ServiceFault,
+    ServiceFaultSpec,
+    StoredFault,
+)
 from nomadpy.models.jobs.health import DEGRADED
 from nomadpy.resilience.application import DeployedApplication
 from nomadpy.resilience.busiest_paths import busiest_requests
@@ -256,7 +262,7 @@ def _draw_steps(
         if first not in rows or second not in rows:
             return True
         return would_mask(rows[first], rows[second]) or (
-            rows[second].status.fault == "kill"
+            rows[second].status.fault in INSTANT_KINDS
             and rows[second].status.job in rows[first].status.injected_jobs
         )
 
@@ -422,7 +428,7 @@ def _accepted(
                     f"{step.nemesis}: {error}\nNo faults were started.", status=NOT_INJECTED
                 ) from error
             # Without the name of the fault, those with the same cause share a note.
-            reason = re.sub(r"^cannot inject \w+ into \S+ ", "", str(error).partition(": ")[2])
+            reason = re.sub(r"^cannot inject \S+ into \S+ ", "", str(error).partition(": ")[2])
             omitted.setdefault(reason, []).append(step.nemesis)
         else:
             accepted.append(steps)

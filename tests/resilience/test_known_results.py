@@ -175,3 +175,70 @@ def test_etcd_loses_no_write_in_a_partition(site, tmp_path):
             printed = app.cli("chaos", "-yes", "-rate=3", "-settle=5s", *LEDGER, schedule)
             assert STORED in printed
             assert "status 503" in printed
+
+
+def on_volume(site, directory, store, script, mounts=("data:/data",), **fields):
+    app = App(site, directory)
+    db = service(script, *mounts, **fields)
+    web = front_end(app, store, depends_on={"db": {"condition": "service_healthy"}})
+    app.define({"db": db, "web": web}, volumes={"data": {}})
+    return app
+
+
+def health_check(command):
+    return {"test": command, "interval": "2s", "retries": 90}
+
+
+def redis_on_volume(site, directory, fsync):
+    script = f"{LINK_REDIS}; exec /redis-server --protected-mode no --dir /data --appendonly yes --appendfsync {fsync}"
+    check = health_check("/usr/bin/redis-cli ping")
+    return on_volume(site, directory, "redis", script, expose=[6379], healthcheck=check)
+
+
+def check_power_cut(app, rate, verdict):
+    flags = ("-yes", "-preview", f"-rate={rate}", "-settle=1s", "-schedule=power-cut=db@4s")
+    printed = app.cli("chaos", *flags, *LEDGER, status=1 if verdict == LOST else 0)
+    assert "1 volume cut off" in printed
+    assert verdict in printed
+
+
+@pytest.mark.parametrize(("fsync", "verdict"), [("no", LOST), ("always", STORED)])
+def test_redis_survives_a_power_cut_only_if_it_syncs(site, tmp_path, fsync, verdict):
+    check_power_cut(redis_on_volume(site, tmp_path / "redis", fsync), 5, verdict)
+
+
+def test_a_node_rejects_a_power_cut_outside_a_preview_where_a_kill_loses_nothing(site, tmp_path):
+    app = redis_on_volume(site, tmp_path / "live", "no")
+    with deployed(app):
+        assert "is not in a preview" in app.cli("operator", "fault", "power-cut=live-db", status=1)
+        assert STORED in app.cli(
+            "chaos", "-yes", "-rate=5", "-settle=1s", "-schedule=kill=db@4s", *LEDGER
+        )
+
+
+@pytest.mark.parametrize(("flags", "verdict"), [("-c synchronous_commit=off", LOST), ("", STORED)])
+def test_postgres_survives_a_power_cut_only_with_synchronous_commit(site, tmp_path, flags, verdict):
+    programs = max(Path("/usr/lib/postgresql").glob("*/bin/initdb")).parent
+    setup = (
+        f"{programs}/initdb -N -U postgres /data/pg && echo host all all all trust >> /data/pg/pg_hba.conf && "
+        f"echo 'CREATE TABLE ids (id bigint)' | {programs}/postgres --single -D /data/pg postgres && /usr/bin/sync -f /data"
+    )
+    script = (
+        f"[ -d /data/pg ] || ({setup}); rm -f /data/pg/postmaster.pid; "
+        f"exec {programs}/postgres -D /data/pg -h 0.0.0.0 -k '' -c shared_buffers=16MB {flags}"
+    )
+    check = health_check(f"{programs}/pg_isready -h 127.0.0.1")
+    mounts = ["data:/data", "./passwd:/etc/passwd:ro"]
+    app = on_volume(
+        site,
+        tmp_path / "pg",
+        "postgres",
+        script,
+        mounts,
+        user="70",
+        expose=[5432],
+        healthcheck=check,
+    )
+    app.write("passwd", "postgres:x:70:70::/data:/bin/sh\n")
+    for _ in RUNS:
+        check_power_cut(app, 50, verdict)

@@ -21,6 +21,7 @@ from nomadpy.agent.volumes.host_volumes import HostVolumes
 from nomadpy.agent.volumes.volume_mounts import may_write, uses
 from nomadpy.models.calls import Empty
 from nomadpy.models.cluster.machines import Machine
+from nomadpy.models.jobs.preview import PREVIEW_DISK_PLUGIN
 from nomadpy.models.nodes.volume_backup import VolumeBackup
 from nomadpy.models.nodes.volume_conflict import (
     CONFLICT_ATTRIBUTE,
@@ -274,6 +275,8 @@ class VolumeGuard:
     def _find_conflict(
         self, volume: VolumeRecord, now_ns: int, *, has_writers: bool
     ) -> VolumeConflict | None:
+        if volume.plugin_id == PREVIEW_DISK_PLUGIN:
+            return None  # It gets a new device at each power cut, and has no copies.
         is_plain = volume.plugin_id in ("", MKDIR)
         if not self._directories.is_displaced(
             volume.id, volume.path, has_writers=has_writers, is_plain=is_plain

@@ -28,7 +28,7 @@ from nomadpy.faults.chaos.run import Settings
 from nomadpy.faults.chaos.summary import NOT_INJECTED, as_json, judged, junit
 from nomadpy.faults.chaos.verdict import rows
 from nomadpy.local.application import application_files
-from nomadpy.models.faults import KILL_TASK
+from nomadpy.models.faults import KILL_TASK, POWER_CUT
 from nomadpy.resilience.application import DeployedApplication
 from nomadpy.resilience.preparation import (
     Options,
@@ -157,6 +157,7 @@ def _preview(call: Call, options: Options) -> Iterator[Services]:
     branch = f"chaos-{SystemEntropy().uuid()[:8]}"
     sources = sources_of(call, application_files(call.options.many("f")), "")
     sandbox = new_sandbox(call.options.many("allow-outside"), SystemEntropy())
+    sandbox.cuts_power = any(name.startswith(POWER_CUT) for name in service_faults(call))
     check_commands(options.shell_commands, sandbox)
     sources = dataclasses.replace(sources, sandbox=sandbox)
     stack = preview_stack(sources, branch)

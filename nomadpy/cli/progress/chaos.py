@@ -65,7 +65,7 @@ def show_plan(plan: Plan) -> None:
 
 
 def _length(step: Step) -> str:
-    if step.length == "done" or step.nemesis.startswith(("kill=", "deploy=")):
+    if step.length == "done" or step.nemesis.startswith(("kill=", "power-cut=", "deploy=")):
         return ""
     return f" ({step.end_s - step.start_s:g}s)"
 

@@ -441,7 +441,8 @@ class _Evidence:
         tail = {moment for moment in moments if moment > last_stored_ns}
         if len(tail) < STEADY:
             # Either the service that responded or the one that crashed may have held the write in memory.
-            if self._subject.kind in ("kill", "deploy") and self._subject.service != service:
+            is_crash = self._subject.kind in ("kill", "power-cut", "deploy")
+            if is_crash and self._subject.service != service:
                 name = f"{self._subject.service} or its caller"
             text = f"{len(own)} of the acknowledged writes went missing, so {name} seems to acknowledge a write before it is durable"
             yield _Finding("failed", text, self._subject.service, [service])

@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from nomadpy.faults.control.outside_addresses import OutsideAddresses
+from nomadpy.faults.control.power_cut import PowerCut, plan_power_cut
 from nomadpy.faults.control.service_processes import TIMEOUT_S, TargetProcess
 from nomadpy.faults.control.service_targets import Target, targets_of, traffic_of
 from nomadpy.models.calls.service_faults import ServiceFaultOrder, ServiceFaultProgress
-from nomadpy.models.faults import SERVICE_START_S
+from nomadpy.models.faults import INSTANT_KINDS, POWER_CUT, SERVICE_START_S
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NomadError
 
 if TYPE_CHECKING:
     from nomadpy.agent.runner.alloc_runner import AllocRunner
     from nomadpy.agent.runner.task_runner import TaskRunner
+    from nomadpy.agent.state.local_state import VolumeRecord
 
 log = logs.get(__name__)
 
@@ -34,9 +37,12 @@ class LocalFault:
         order: ServiceFaultOrder,
         runners: Callable[[], Mapping[str, AllocRunner]],
         neighbors: Iterable[LocalFault],
+        volumes: Callable[[], list[VolumeRecord]] = list,
     ) -> None:
         """neighbors: a live view of the node's faults."""
         self._neighbors = neighbors
+        self._volumes = volumes
+        self._disks_cut = 0
         self._order, self._fault, self._runners = order, order.stored.status, runners
         self._now_s = asyncio.get_running_loop().time
         self._ends_at = self._now_s() + order.remaining_s
@@ -49,7 +55,10 @@ class LocalFault:
 
     async def check(self) -> ServiceFaultProgress:
         """Report what would prevent the fault."""
-        await self._targets()
+        if self._fault.fault == POWER_CUT:
+            self._plan_power_cut()
+        else:
+            await self._targets()
         return self._progress()
 
     async def update(self, order: ServiceFaultOrder) -> ServiceFaultProgress:
@@ -63,8 +72,10 @@ class LocalFault:
         """Inject the fault, and undo it when the timer expires."""
         try:
             async with asyncio.TaskGroup() as tasks:
-                if self._fault.fault != "kill":
+                if self._fault.fault not in INSTANT_KINDS:
                     await self._hold(tasks, directory, leases)
+                elif self._order.remaining_s and self._fault.fault == POWER_CUT:
+                    await self._cut_power()
                 elif self._order.remaining_s:
                     for runner in self._allocations():
                         for task in runner.tasks.values():
@@ -128,6 +139,37 @@ class LocalFault:
             )
         return dict(list(targets.items())[:room])
 
+    def _plan_power_cut(self) -> PowerCut:
+        targets = [runner.alloc for runner in self._allocations()]
+        on_node = [runner.alloc for runner in self._runners().values() if not runner.is_terminal]
+        try:
+            return plan_power_cut(targets, on_node, self._volumes())
+        except InvalidRequestError as error:
+            self.errors.add(error.message)
+            return PowerCut([], [])
+
+    async def _cut_power(self) -> None:
+        """Kill the tasks first, because in a real power cut they never see an I/O error."""
+        plan = self._plan_power_cut()
+        runners = [self._runners()[alloc_id] for alloc_id in plan.alloc_ids]
+        tasks = [(runner, task) for runner in runners for task in runner.tasks.values()]
+        try:
+            async with contextlib.AsyncExitStack() as locks:
+                for disk in plan.disks:
+                    await locks.enter_async_context(disk.locked())
+                await asyncio.gather(*(self._kill(runner, task) for runner, task in tasks))
+                if any(t.may_have_workload and t.hooked.task.volume_mounts for _, t in tasks):
+                    self.errors.add(
+                        "a task was still using the volumes, so they were not cut off; try again"
+                    )
+                    return
+                for disk in plan.disks:
+                    await asyncio.to_thread(disk.power_off)
+                    await asyncio.to_thread(disk.power_on)
+                    self._disks_cut += 1
+        except OSError as error:
+            self.errors.add(f"the power cut failed: {error}")
+
     async def _kill(self, runner: AllocRunner, task: TaskRunner) -> None:
         if not task.is_running:
             return
@@ -163,8 +205,9 @@ class LocalFault:
             for target, process in self._processes
             if process.error
         }
+        count = self._disks_cut if self._fault.fault == POWER_CUT else len(self._killed)
         return ServiceFaultProgress(
             allocations=tuple(sorted(started.union(self._killed))),
-            count=len(self._killed) + sum(process.count for _, process in self._processes),
+            count=count + sum(process.count for _, process in self._processes),
             errors=tuple(sorted(self.errors | failures)),
         )

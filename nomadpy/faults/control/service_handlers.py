@@ -15,6 +15,7 @@ from nomadpy.runtime import logs
 
 if TYPE_CHECKING:
     from nomadpy.agent.runner.alloc_runner import AllocRunner
+    from nomadpy.agent.state.local_state import VolumeRecord
     from nomadpy.faults.control.service_fault import LocalFault
 
 log = logs.get(__name__)
@@ -26,10 +27,15 @@ class ServiceFaults:
     """The handlers of one client."""
 
     def __init__(
-        self, data_dir: str, runners: Callable[[], Mapping[str, AllocRunner]], calls: Dispatcher
+        self,
+        data_dir: str,
+        runners: Callable[[], Mapping[str, AllocRunner]],
+        calls: Dispatcher,
+        volumes: Callable[[], list[VolumeRecord]] = list,
     ) -> None:
         self._directory = Path(data_dir, "faults").absolute()
         self._runners = runners
+        self._volumes = volumes
         self._faults: dict[FaultKey, LocalFault] = {}
         self._new: asyncio.Queue[FaultKey] = asyncio.Queue()
         calls.register(faults.APPLY, self._apply)
@@ -68,7 +74,7 @@ class ServiceFaults:
     def _fault_for(self, order: ServiceFaultOrder) -> LocalFault:
         from nomadpy.faults.control.service_fault import LocalFault
 
-        return LocalFault(order, self._runners, self._faults.values())
+        return LocalFault(order, self._runners, self._faults.values(), self._volumes)
 
     def _leftovers(self) -> list[Path]:
         return sorted(self._directory.glob("*"))

@@ -21,7 +21,7 @@ from nomadpy.jobspec.hcl.job import parse_job
 from nomadpy.jobspec.parsing.decode import decode
 from nomadpy.jobspec.validation.job import check
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.jobs.preview import is_preview
+from nomadpy.models.jobs.preview import PREVIEW_DISK_PLUGIN, is_preview
 from nomadpy.models.jobs.run import RunPolicy
 from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY, STACK_KEY
 from nomadpy.runtime.errors import InvalidRequestError, NomadError
@@ -75,6 +75,8 @@ def stack_of(name: str, workloads: list[Workload]) -> Stack:
     _check_published(workloads)
     routes = routes_of(workloads)
     volumes = [needed._replace(is_disposable=is_preview(name)) for needed in volume_sets(workloads)]
+    if any(workload.needs_preview_disks for workload in workloads):
+        volumes = [needed._replace(plugin_id=PREVIEW_DISK_PLUGIN) for needed in volumes]
     stack = Stack(name, [], [], volumes, csi_volumes(workloads))
     ordered = _ordered(workloads)
     check_names(workloads)

@@ -29,6 +29,7 @@ class VolumeSet(NamedTuple):
     policies: frozenset[tuple[str, ReplicationPolicy]] = frozenset()
     """The replication settings that the files declare, by volume name."""
     is_disposable: bool = False
+    plugin_id: str = "mkdir"
 
     def declared_policy(self, name: str) -> ReplicationPolicy | None:
         """Return what the files ask for. The volumes are copied together, so the strictest settings apply to all."""
@@ -59,7 +60,7 @@ class VolumeSet(NamedTuple):
         ]
         return {
             "Name": name,
-            "PluginID": "mkdir",
+            "PluginID": self.plugin_id,
             "Parameters": _PARAMETERS,
             "RequestedCapabilities": [{"AccessMode": _ACCESS, "AttachmentMode": ATTACHMENT}],
             "Constraints": constraints,
@@ -68,7 +69,7 @@ class VolumeSet(NamedTuple):
 
     def specification(self, name: str) -> str:
         """Return one volume's specification for `volume create`."""
-        body = Block("", type="host", name=name, namespace=self.namespace, plugin_id="mkdir")
+        body = Block("", type="host", name=name, namespace=self.namespace, plugin_id=self.plugin_id)
         body.add("capability", access_mode=_ACCESS, attachment_mode=ATTACHMENT)
         body.add("parameters", **_PARAMETERS)
         policy = self.initial_policy(name)

@@ -10,6 +10,8 @@ import re
 
 EXPIRES = "expires"
 """The item of a preview's marker variable that is its expiry time, in RFC 3339."""
+PREVIEW_DISK_PLUGIN = "preview-disk"
+"""The built-in host volume plugin for the volumes whose power `chaos -preview` cuts."""
 _CHAOS_JOB = re.compile(r"([a-z0-9-]{1,10}-)?chaos-[0-9a-f]{3,8}-pv[0-9a-f]{8}-")
 
 

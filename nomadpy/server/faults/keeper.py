@@ -9,7 +9,13 @@ from msgspec.structs import replace
 
 from nomadpy.fsm.commands import ServiceFaultSet
 from nomadpy.models.calls.service_faults import ServiceFaultOrder, ServiceFaultProgress
-from nomadpy.models.faults import SERVICE_START_S, FaultKey, ServiceFault, StoredFault
+from nomadpy.models.faults import (
+    INSTANT_KINDS,
+    SERVICE_START_S,
+    FaultKey,
+    ServiceFault,
+    StoredFault,
+)
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import faults as methods
 from nomadpy.runtime import logs
@@ -78,7 +84,7 @@ class FaultKeeper(Duty):
             status, _ = await self._call_nodes(methods.APPLY, row, (end_time - now_ns) / SECOND)
             has_failed = bool(status.errors) or not status.allocations
             now_ns = self._core.clock.now_ns()
-            end_time = now_ns if has_failed or status.fault == "kill" else now_ns + duration
+            end_time = now_ns if has_failed or status.fault in INSTANT_KINDS else now_ns + duration
             await self._store(row, replace(status, start_time=now_ns, end_time=end_time))
             current = await self._sync(row.key)
         if has_failed:

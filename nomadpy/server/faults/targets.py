@@ -11,6 +11,7 @@ from nomadpy.jobspec.connect_variables import resolved_service
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
 from nomadpy.models.calls.service_faults import FaultDestination
 from nomadpy.models.faults import (
+    INSTANT_KINDS,
     SERVICE_KINDS,
     SPLIT,
     FaultEffect,
@@ -197,7 +198,7 @@ def _validate(spec: ServiceFaultSpec) -> None:
             f'unknown fault "{spec.fault[:80]}": use one of {", ".join(SERVICE_KINDS)}'
         )
     parse_amount(spec.fault, spec.amount)
-    if spec.fault != "kill" or spec.duration:
+    if spec.fault not in INSTANT_KINDS or spec.duration:
         check_duration(spec.duration)
     if not spec.job:
         raise InvalidRequestError("specify the job to inject the fault into")

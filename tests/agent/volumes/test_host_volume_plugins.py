@@ -274,10 +274,14 @@ async def test_plugins_are_the_executables_that_answer_with_a_version(
     discovered = await find_plugins(tmp_path / "volumes", directory, "default")
     assert {name: plugin.version for name, plugin in discovered.items()} == {
         "mkdir": "0.0.1",
+        "preview-disk": "0.0.1",
         "good": "0.1.2",
     }
     assert isinstance(discovered["mkdir"], MkdirPlugin)
 
 
 async def test_mkdir_is_available_without_a_plugin_directory(tmp_path: Path) -> None:
-    assert list(await find_plugins(tmp_path, tmp_path / "none", "default")) == ["mkdir"]
+    assert list(await find_plugins(tmp_path, tmp_path / "none", "default")) == [
+        "mkdir",
+        "preview-disk",
+    ]

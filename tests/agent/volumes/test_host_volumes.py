@@ -117,6 +117,7 @@ async def test_a_created_volume_is_offered_and_reported_immediately(tmp_path: Pa
         assert volumes.attributes() == {
             "plugins.host_volume.mkdir.version": "0.0.1",
             "plugins.host_volume.plug.version": "1.0",
+            "plugins.host_volume.preview-disk.version": "0.0.1",
         }
 
 

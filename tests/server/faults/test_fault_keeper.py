@@ -231,7 +231,7 @@ async def upgrade_nodes(world):
         await node.register("ready")
 
 
-@pytest.mark.parametrize("text", ["cut=web/pay.example:443", "split=web/db"])
+@pytest.mark.parametrize("text", ["cut=web/pay.example:443", "split=web/db", "power-cut=web"])
 async def test_the_newer_faults_need_format_14_and_upgraded_nodes(text):
     async with cluster(log_formats=(1, 13)) as world:
         with pytest.raises(InvalidRequestError, match="requires log format 14"):

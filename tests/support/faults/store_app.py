@@ -47,8 +47,7 @@ class Postgres:
         self.lock = threading.Lock()
 
     def __call__(self, number):
-        create = "CREATE TABLE IF NOT EXISTS ids (id bigint); TABLE ids"
-        query = f"INSERT INTO ids VALUES ({number})" if number else create
+        query = f"INSERT INTO ids VALUES ({number})" if number else "TABLE ids"
         if not self.lock.acquire(timeout=1):
             raise OSError("busy")
         try:
