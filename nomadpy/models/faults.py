@@ -206,7 +206,7 @@ class StoredFault(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
     status: ServiceFault = always(ServiceFault)
     replica: tuple[str, str] = always(lambda: ("", ""))
-    node_ids: tuple[str, ...] = always(tuple)
+    node_ids: tuple[str, ...] = always(lambda: ())
     outside: tuple[str, int] | None = None
     groups: tuple[tuple[FaultMember, ...], ...] = ()
 

@@ -5,7 +5,6 @@ import contextlib
 import random
 
 import pytest
-from msgspec.structs import replace
 
 from nomadpy.api_client.faults import parse
 from nomadpy.models.calls import Write
@@ -224,11 +223,10 @@ async def test_the_number_of_faults_and_of_their_allocations_is_limited(monkeypa
             await start(world, "cut=db")
 
 
-async def upgrade_nodes(world):
+async def set_features(world, features):
     for node in world.nodes:
-        attributes = {**node.node.attributes, FEATURES_ATTRIBUTE: FEATURES}
-        node.node = replace(node.node, attributes=attributes)
-        await node.register("ready")
+        attributes = {**node.node.attributes, FEATURES_ATTRIBUTE: features}
+        await node.register(attributes=attributes)
 
 
 @pytest.mark.parametrize("text", ["cut=web/pay.example:443", "split=web/db", "power-cut=web"])
@@ -237,17 +235,17 @@ async def test_the_newer_faults_need_format_14_and_upgraded_nodes(text):
         with pytest.raises(InvalidRequestError, match="requires log format 14"):
             await start(world, text)
     async with cluster() as world:
+        await set_features(world, "")
         with pytest.raises(InvalidRequestError, match="needs an upgrade for this fault"):
             await start(world, text)
         assert holders(world) == []
-        await upgrade_nodes(world)
+        await set_features(world, FEATURES)
         await start(world, text)
         assert sum(bool(injector.started) for injector in world.injectors) >= 2
 
 
 async def test_a_split_outlives_its_leader_and_excludes_other_network_faults_on_its_members():
     async with cluster(3) as world:
-        await upgrade_nodes(world)
         await start(world, "split=web/db")
         await world.leading.crash(power=True)
         await world.has_leader()
