@@ -439,7 +439,10 @@ class _Evidence:
         writes = [c.start_ns for c in outcome.calls if c.invoke.f == WRITE and c.outcome == "ok"]
         last_stored_ns = max(set(writes) - moments, default=0)
         tail = {moment for moment in moments if moment > last_stored_ns}
-        if len(tail) < STEADY:
+        if len(tail) < STEADY and self._subject.kind == "split":
+            text = f"{len(own)} of the acknowledged writes went missing, so one group seems to accept writes without a quorum"
+            yield _Finding("failed", text)
+        elif len(tail) < STEADY:
             # Either the service that responded or the one that crashed may have held the write in memory.
             is_crash = self._subject.kind in ("kill", "power-cut", "deploy")
             if is_crash and self._subject.service != service:
