@@ -195,8 +195,8 @@ def redis_on_volume(site, directory, fsync):
     return on_volume(site, directory, "redis", script, expose=[6379], healthcheck=check)
 
 
-def check_power_cut(app, rate, verdict):
-    flags = ("-yes", "-preview", f"-rate={rate}", "-settle=1s", "-schedule=power-cut=db@4s")
+def check_power_cut(app, verdict):
+    flags = ("-yes", "-preview", "-rate=2", "-settle=1s", "-schedule=power-cut=db@4s")
     printed = app.cli("chaos", *flags, *LEDGER, status=1 if verdict == LOST else 0)
     assert "1 volume cut off" in printed
     assert verdict in printed
@@ -204,7 +204,7 @@ def check_power_cut(app, rate, verdict):
 
 @pytest.mark.parametrize(("fsync", "verdict"), [("no", LOST), ("always", STORED)])
 def test_redis_survives_a_power_cut_only_if_it_syncs(site, tmp_path, fsync, verdict):
-    check_power_cut(redis_on_volume(site, tmp_path / "redis", fsync), 5, verdict)
+    check_power_cut(redis_on_volume(site, tmp_path / "redis", fsync), verdict)
 
 
 def test_a_node_rejects_a_power_cut_outside_a_preview_where_a_kill_loses_nothing(site, tmp_path):
@@ -218,6 +218,7 @@ def test_a_node_rejects_a_power_cut_outside_a_preview_where_a_kill_loses_nothing
 
 @pytest.mark.parametrize(("flags", "verdict"), [("-c synchronous_commit=off", LOST), ("", STORED)])
 def test_postgres_survives_a_power_cut_only_with_synchronous_commit(site, tmp_path, flags, verdict):
+    """A busy machine may send no write within the default wal_writer_delay of 200ms, so both cases raise it."""
     programs = max(Path("/usr/lib/postgresql").glob("*/bin/initdb")).parent
     setup = (
         f"{programs}/initdb -N -U postgres /data/pg && echo host all all all trust >> /data/pg/pg_hba.conf && "
@@ -225,7 +226,7 @@ def test_postgres_survives_a_power_cut_only_with_synchronous_commit(site, tmp_pa
     )
     script = (
         f"[ -d /data/pg ] || ({setup}); rm -f /data/pg/postmaster.pid; "
-        f"exec {programs}/postgres -D /data/pg -h 0.0.0.0 -k '' -c shared_buffers=16MB {flags}"
+        f"exec {programs}/postgres -D /data/pg -h 0.0.0.0 -k '' -c shared_buffers=16MB -c wal_writer_delay=10s {flags}"
     )
     check = health_check(f"{programs}/pg_isready -h 127.0.0.1")
     mounts = ["data:/data", "./passwd:/etc/passwd:ro"]
@@ -241,4 +242,4 @@ def test_postgres_survives_a_power_cut_only_with_synchronous_commit(site, tmp_pa
     )
     app.write("passwd", "postgres:x:70:70::/data:/bin/sh\n")
     for _ in RUNS:
-        check_power_cut(app, 50, verdict)
+        check_power_cut(app, verdict)
