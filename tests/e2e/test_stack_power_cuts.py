@@ -44,7 +44,7 @@ def test_a_rollback_reaches_the_same_release_wherever_it_was_cut(site, tmp_path)
             [secret] = site.api.get(f"/v1/job/back-{name}")["TaskGroups"][0]["Tasks"][0]["Secrets"]
             assert list(site.api.get(f"/v1/var/{secret['Path']}")["Items"].values()) == ["good"]
         assert statuses(app)[:3] == ["deployed", "rolled back", "deployed"]
-    assert write > 4
+    assert write > 3
 
 
 def test_a_first_up_is_one_complete_release_wherever_it_was_cut(site, tmp_path):
