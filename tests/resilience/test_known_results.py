@@ -95,7 +95,7 @@ def test_a_call_to_a_payment_api_has_no_timeout(site, tmp_path):
         flags += ("-schedule=cut=web/pay.example:9443@2s+11s",)
         assert "no timeout" not in app.cli("chaos", *flags, "-probe=/pay-with-timeout")
         for _ in RUNS:
-            assert "web waited for the whole cut" in app.cli(
+            assert "so it seems to have no timeout" in app.cli(
                 "chaos", *flags, "-probe=/pay", status=1
             )
 

@@ -349,6 +349,8 @@ class _Evidence:
         almost_over_ns = strike.begin_ns + length_ns * 0.9
         early = [call for call in impact.stalled if call.start_ns < begin_ns + length_ns / 4]
         responded = [call for call in early if call.done.error != "timeout"]
+        # A slow success that started before the fault was in effect may never have met it.
+        responded = [call for call in responded if call.done.error or call.start_ns >= begin_ns]
         if not early or impact.probe == TRAFFIC:
             return
         name, service = self._name(impact), self._service(impact)
