@@ -6,8 +6,8 @@ import errno
 import socket
 from concurrent.futures import ThreadPoolExecutor
 
-from nomadpy.config.addresses import Service, is_loopback, join_host_port, split_host_port
-from nomadpy.config.identity.machine import quarantine_notice
+from nomadpy.config.addresses import Service, is_ip, is_loopback, join_host_port, split_host_port
+from nomadpy.config.identity.machine import IdentityFiles, quarantine_notice
 from nomadpy.config.interfaces import HostNetwork, is_host_local
 from nomadpy.config.model import Config
 from nomadpy.doctor.findings import Finding
@@ -82,10 +82,21 @@ def _listed_servers(config: Config) -> list[str]:
 
 
 def server_addresses(config: Config) -> list[tuple[str, int]]:
-    """Return the host and RPC port of each configured server, without cloud auto-join entries."""
+    """Return the host and RPC port of each configured server, without cloud auto-join entries and former servers."""
     listed = [split_host_port(a) for a in dict.fromkeys(_listed_servers(config)) if "=" not in a]
+    if peers := _peer_hosts(config):
+        # A server that has joined finds the others through Raft, so a retired address does no harm.
+        listed = [(name, port) for name, port in listed if name in peers or not is_ip(name)]
     ports = config.ports
     return [(name, ports.rpc if port in (0, ports.serf) else port) for name, port in listed]
+
+
+def _peer_hosts(config: Config) -> set[str]:
+    try:
+        record = IdentityFiles(config).record()
+    except (OSError, ConfigError):
+        return set()
+    return {split_host_port(peer)[0] for peer in record.peers} if record else set()
 
 
 def check_servers(config: Config) -> list[Finding]:

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from nomadpy.agent.drivers.isolation.cgroups import Hierarchies
+from nomadpy.config.identity.machine import IdentityFiles, MachineRecord
 from nomadpy.config.interfaces import HostNetwork, host_network
 from nomadpy.config.load import load, load_text
 from nomadpy.doctor import cluster, firewall, host, network, runtimes, settings
@@ -76,6 +77,20 @@ def test_a_port_in_use_fails_unless_the_agent_holds_it(tmp_path):
             assert network.check_ports(host_network(config)).status == "ok"
         assert network.check_servers(config)[0].status == "ok"
     assert network.check_servers(config)[0].status == "fail"
+
+
+@pytest.mark.parametrize(
+    ("peers", "expected"), [([], ["fail"]), (["127.0.0.1:1"], ["fail"]), (["127.0.0.2:1"], [])]
+)
+def test_a_server_that_has_joined_ignores_a_retired_join_address(tmp_path, peers, expected):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        join = [f"127.0.0.1:{closed.getsockname()[1]}"]
+        config = load([], {"server": True, "data_dir": str(tmp_path), "retry-join": join})
+        files = IdentityFiles(config)
+        files.directory.mkdir(parents=True)
+        files.save(MachineRecord("", peers=peers))
+        assert [finding.status for finding in network.check_servers(config)] == expected
 
 
 def test_a_cloud_auto_join_entry_is_reported_without_its_credentials():

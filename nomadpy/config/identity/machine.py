@@ -21,10 +21,14 @@ _RANDOM_MAC = "1"
 
 
 class MachineRecord(msgspec.Struct, frozen=True):
-    """servers: the RPC addresses of every known server, which include this one's."""
+    """servers: the RPC addresses of every known server, which include this one's.
+
+    peers: those in this server's Raft configuration, once it has joined.
+    """
 
     machine: str
     servers: list[str] = []
+    peers: list[str] = []
 
 
 def this_machine(network: HostNetwork) -> Machine:

@@ -73,7 +73,7 @@ class IdentityGuard:
         next_claim_s = loop.time() + POLL_S
         while not self._holder:
             try:
-                await self._save(MachineRecord(str(self._machine), sorted(node.server_addresses())))
+                await self._save_record(node)
                 if loop.time() >= next_claim_s and self._is_in_doubt(node):
                     self._holder = await self._claim_again(node)
                     next_claim_s = loop.time() + REPEAT_S
@@ -136,7 +136,9 @@ class IdentityGuard:
             servers.append(join_host_port(Machine.parse(self._holder).host, port))
         return servers
 
-    async def _save(self, record: MachineRecord) -> None:
+    async def _save_record(self, node: Node) -> None:
+        peers = [peer.rpc for peer in node.server.configuration()] if node.server else []
+        record = MachineRecord(str(self._machine), sorted(node.server_addresses()), sorted(peers))
         if record != self._record:
             await asyncio.to_thread(self._files.save, record)
             self._record = record
