@@ -142,5 +142,6 @@ def plan_recovery(client: Client, stub: HostVolumeStub) -> Recovery:
     except ApiError as error:
         if error.code not in (400, 404, 409):
             raise
-        has_no_copy = error.code == 404 or not (volume.plugin_id and volume.last_backup_time)
+        has_backup = volume.last_backup_time or volume.restored_backup_id
+        has_no_copy = error.code == 404 or not (volume.plugin_id and has_backup)
         return Recovery(volume, obstacle=error.body.strip(), has_no_copy=has_no_copy)

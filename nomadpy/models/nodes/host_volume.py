@@ -38,7 +38,7 @@ class HostVolume(Wire, frozen=True, kw_only=True, omit_defaults=True):
     The fields from `deleting` on are extensions. `excess_bytes` is the measured usage beyond the volume's size, which
     also counts against its quota. `used_bytes` and `size_enforcement` appear only in responses. `epoch` rises whenever
     the volume or its replica is reassigned, so that nodes can reject outdated requests. `backup_warning` says why the last
-    backup is not a point-in-time copy. Responses also have
+    backup is not a point-in-time copy. `restored_backup_id` is the backup that it was last restored from. Responses also have
     `cluster_backup_interval`, in nanoseconds, which is 0 unless the cluster's backup policy covers the volume.
     """
 
@@ -75,6 +75,7 @@ class HostVolume(Wire, frozen=True, kw_only=True, omit_defaults=True):
     backup_warning: str = ""
     cluster_backup_interval: int = 0
     last_failover: VolumeOperation | None = None
+    restored_backup_id: str = ""
 
     @property
     def is_replicated(self) -> bool:

@@ -505,6 +505,7 @@ def _requested_volume(request: calls.HostVolumeWrite) -> HostVolume:
         operation=None,
         last_failover=None,
         backup_warning="",
+        restored_backup_id="",
         restore_incomplete=False,
         size_enforcement="",
         **dict.fromkeys(_NOT_WANTED, 0),

@@ -132,10 +132,19 @@ def stack_mismatch(snapshot: Snapshot, volume: HostVolume, job_ids: Collection[s
     ]
 
 
+def own_backups(volume: HostVolume, backups: list[VolumeBackup]) -> list[VolumeBackup]:
+    """Return the backups of this volume's data, including one that it was restored from under another ID."""
+    # Members of a group have volumes with the same name, and must not get each other's data.
+    return [
+        backup
+        for backup in backups
+        if backup.volume_id == volume.id or backup.id == volume.restored_backup_id
+    ]
+
+
 def choose_backup(volume: HostVolume, backups: list[VolumeBackup], backup_id: str) -> VolumeBackup:
     """Return the requested backup, or the volume's latest point-in-time copy. `backups` are oldest first. Raises NotFoundError."""
-    # Members of a group have volumes with the same name, and must not get each other's data.
-    own = [backup for backup in backups if backup.volume_id == volume.id]
+    own = own_backups(volume, backups)
     requested = [backup for backup in backups if backup.id == backup_id]
     if matches := requested if backup_id else preferred(own):
         return matches[-1]
@@ -160,12 +169,12 @@ def choose_in_set(
     listed: by name, the backups of this volume and of those.
     """
     backup = choose_backup(volume, listed[volume.name], backup_id)
-    own = [row for row in listed[volume.name] if row.volume_id == volume.id]
+    own = own_backups(volume, listed[volume.name])
     companions = _companions(snapshot, volume, own, listed)
     candidates = {volume.id: [backup] if backup_id else own}
     required = {backup.capture_id} if backup_id else set()
     for other in companions:
-        rows = [row for row in listed[other.name] if row.volume_id == other.id]
+        rows = own_backups(other, listed[other.name])
         used = [row for row in rows if row.id == _recovered_from(other, volume.node_id)]
         candidates[other.id] = used or rows
         required.update(row.capture_id for row in used)

@@ -40,6 +40,7 @@ from nomadpy.state.tables import quotas, volume_replicas
 
 CLAIMS_SINCE = 3
 """The first log format in which placements create claims."""
+RESTORED_BACKUP_SINCE = 14
 
 _OPERATION = (
     "operation",
@@ -47,6 +48,7 @@ _OPERATION = (
     "last_scheduled_time",
     "restore_incomplete",
     "backup_warning",
+    "restored_backup_id",
 )
 _UNREACHABLE_STATUSES = ("down", "disconnected")
 _NODE_RETURNED = "the volume's node has returned, so the volume stays there with all of its writes"
@@ -132,6 +134,9 @@ def with_operation(
             times["last_scheduled_time"] = tx.now_ns
         if after.kind in ("backup", "move") and not (after.error or after.volume_ids):
             times["last_backup_time"] = after.start_time
+        is_restored = after.kind in ("restore", "recover") and after.backup_id and not after.error
+        if is_restored and tx.log_format() >= RESTORED_BACKUP_SINCE:
+            volume = msgspec.structs.replace(volume, restored_backup_id=after.backup_id)
     return msgspec.structs.replace(volume, operation=after, **times)
 
 

@@ -120,6 +120,22 @@ def test_the_backup_of_another_volume_with_the_same_name_is_used_only_on_request
         choose_backup(volume, [other], "")
 
 
+async def test_the_backup_that_a_volume_was_restored_from_stays_its_own_after_a_failed_backup():
+    async with storage(heartbeat_min_ttl_s=5.0) as s:
+        await fail_writer_node(s)
+        s.writes = s.repository[-1]
+        await s.start(host_volumes.RECOVER, force="true")
+        await s.runs_and_is_idle()
+        source = VolumeBackup(
+            id=s.volume.operation.backup_id, time=0, volume_id="deleted", reason="manual"
+        )
+        s.failures["task"] = 1
+        await s.start(host_volumes.BACK_UP)
+        await s.until(lambda: s.volume.operation.error)
+        later = VolumeBackup(id="later", time=1, volume_id="deleted", reason="manual")
+        assert choose_backup(s.volume, [source, later], "") == source
+
+
 async def test_a_requested_node_overrides_a_constraint_that_names_the_lost_node():
     async with storage() as s:
         await s.create(constraints=[Constraint(l_target="${node.unique.name}", r_target="n0")])
