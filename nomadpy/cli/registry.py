@@ -102,6 +102,7 @@ COMMANDS: dict[str, Entry] = {
     "cluster move-data": Entry(
         "cluster.remote.commands", "move_data", "Move a host's data to another disk"
     ),
+    "cluster recover": Entry("cluster.remote.commands", "recover", "Recover from a lost quorum"),
     "cluster remove": Entry("cluster.remote.commands", "remove", "Drain and uninstall a host"),
     "cluster reboot": Entry("cluster.remote.commands", "reboot", "Reboot hosts one at a time"),
     "cluster repair": Entry(

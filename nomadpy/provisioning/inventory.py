@@ -31,8 +31,8 @@ def cluster_status(client: Client) -> dict[str, Any]:
     return status
 
 
-def members(client: Client) -> list[Member]:
-    """Return the servers, and then the clients."""
+def members(client: Client, *, stale: bool = False) -> list[Member]:
+    """Return the servers, and then the clients. stale: do not require a leader."""
     status = cluster_status(client)
     versions = {node["ID"]: node["Version"] for node in status["Clients"] or []}
     servers = [
@@ -55,7 +55,9 @@ def members(client: Client) -> list[Member]:
             is_server=False,
             is_up=node["Status"] in ("ready", "initializing"),
         )
-        for node in client.get("/v1/nodes", doing="listing nodes")
+        for node in client.get(
+            "/v1/nodes", {"stale": "true"} if stale else None, doing="listing nodes"
+        )
     ]
 
 

@@ -1,9 +1,11 @@
 """Every host operation is interrupted after each of its steps, and a rerun reaches the same result."""
 
+import dataclasses
 from pathlib import Path
 
 import pytest
 
+from nomadpy.api_client.client import Response
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import resolve_settings
 from nomadpy.provisioning.operations.add import Add, AddOptions
@@ -11,6 +13,7 @@ from nomadpy.provisioning.operations.address import AddressChange, AddressOption
 from nomadpy.provisioning.operations.init import Init, InitOptions
 from nomadpy.provisioning.operations.move_data import MoveData, MoveDataOptions
 from nomadpy.provisioning.operations.reboot import Reboot, RebootOptions
+from nomadpy.provisioning.operations.recover import Recover, RecoverOptions
 from nomadpy.provisioning.operations.remove import Remove, RemoveOptions
 from nomadpy.provisioning.operations.replace import Replace, ReplaceOptions
 from nomadpy.provisioning.operations.upgrade import Upgrade, UpgradeOptions
@@ -86,6 +89,12 @@ CASES = {
         ReplaceOptions(old="h3", new=H4),
         {"servers": ["h1", "h2", "h4"], "volumes": {"db": "h1"}},
     ),
+    "recover": (
+        "both both both both server",
+        Recover,
+        RecoverOptions(lost=["h3", "h4", "h5"]),
+        {"servers": ["h1", "h2"], "volumes": {"db": "h1"}},
+    ),
     "restore": (
         "fresh fresh fresh",
         ClusterRestore,
@@ -107,13 +116,19 @@ def hosts_for(name, monkeypatch, directory):
     if name == "replace":
         hosts.add_volume("db", "h3")
         hosts.hosts["h3"].is_on = False
+    if name == "recover":
+        hosts.add_volume("db", "h3")
+        for lost in CASES[name][2].lost:
+            hosts.hosts[lost].is_on = False
     return hosts
 
 
-def run(name):
+def run(name, **changes):
     _, kind, options, _ = CASES[name]
+    progress = Progress(lambda _: None)
+    progress.approves = lambda _: kind is Recover
     settings = [resolve_settings({})] if issubclass(kind, ClusterOperation) else []
-    with kind(*settings, options, Progress(lambda _: None)) as operation:
+    with kind(*settings, dataclasses.replace(options, **changes), progress) as operation:
         if plan := operation.plan():
             assert plan.describe()
             operation.apply(plan)
@@ -172,3 +187,44 @@ def test_a_host_that_still_answers_ssh_is_not_replaced(monkeypatch, tmp_path):
     with pytest.raises(CliError, match="still responds at"):
         run("replace")
     assert hosts.steps == []
+
+
+@pytest.mark.parametrize(
+    ("lost", "silent_agents", "expected"),
+    [
+        ("h2 h3 h4 h5", "", "h2 is connected to the cluster"),
+        ("h3 h4 h5", "h5", "h5 still responds at"),
+        ("h3 h4", "", "If h5 is lost too"),
+        ("h3 h4 h5 h9", "", 'No host is named "h9"'),
+        ("h3 h4", "h5", "h1, h2, h5 can elect a leader"),
+    ],
+)
+def test_a_recovery_that_could_split_the_cluster_changes_nothing(
+    lost, silent_agents, expected, monkeypatch, tmp_path
+):
+    hosts = hosts_for("recover", monkeypatch, tmp_path)
+    hosts.has_quorum = lambda _: False
+    for name in silent_agents.split():
+        hosts.hosts[name].is_on = True
+        hosts.hosts[name].server = {"Status": "failed"}
+    with pytest.raises(CliError, match=expected):
+        run("recover", lost=lost.split())
+    assert hosts.steps == []
+
+
+def test_a_lost_host_with_the_only_copy_of_a_volume_is_not_revoked(monkeypatch, tmp_path):
+    hosts = hosts_for("recover", monkeypatch, tmp_path)
+    hosts.responses["/v1/volume/host/db/recover"] = Response(404, {}, b"it has no backups")
+    with pytest.raises(CliError, match="default/db was not recovered"):
+        run("recover")
+    assert hosts.has_quorum(hosts.hosts["h1"])
+    assert {row["Name"] for row in hosts.revocations} == {"h4", "h5"}
+
+
+def test_init_on_another_laptop_does_not_save_a_revoked_token(monkeypatch, tmp_path):
+    hosts = ScriptedHosts(monkeypatch, tmp_path / "stolen", "both")
+    monkeypatch.setenv("NOMADPY_CONFIG_DIR", str(tmp_path / "new"))
+    hosts.responses["/v1/acl/token/self"] = Response(403, {}, b"ACL token not found")
+    with pytest.raises(CliError, match=f"nomadpy context admin -use -ssh {H1} h1"):
+        run("init")
+    assert hosts.summary()["contexts"] == []

@@ -45,7 +45,7 @@ RECOVERY = RecoveryFile(
     keys=EncryptionKeys(**dict.fromkeys(EncryptionKeys.__struct_fields__, "")),
 )
 _READS = frozenset(
-    "inspect check_boot survey has_command credentials restore_status restore_certificate restore_probe check_data_move data_leftovers".split()
+    "inspect check_boot survey has_command credentials restore_status restore_certificate restore_probe check_data_move data_leftovers peers_were_applied".split()
 )
 
 
@@ -104,6 +104,17 @@ class ScriptedHosts:
     @property
     def servers(self):
         return [host for host in self.members if host.server_id]
+
+    def peers_of(self, host):
+        """The Raft configuration that a server has."""
+        listed = host.files.get("peers")
+        return [other for other in self.servers if not listed or f'"{other.server_id}"' in listed]
+
+    def has_quorum(self, host):
+        peers, listed = self.peers_of(host), host.files.get("peers")
+        return 2 * sum(peer.is_on and peer.files.get("peers") == listed for peer in peers) > len(
+            peers
+        )
 
     def add_volume(self, name, host):
         node_id = self.hosts[host].node_id
@@ -177,7 +188,7 @@ class ScriptedHosts:
         host.installed.add(version)
 
     def _stop(self, host):
-        if host.server_id and len(self.servers) > 2:
+        if host in self.peers_of(self.leader) and len(self.servers) > 2:
             running = [other for other in self.servers if other.is_on and other is not host]
             assert 2 * len(running) > len(self.servers), f"stopping {host.name} costs the quorum"
             assert host is not self.leader, f"{host.name} stops while it leads"
@@ -229,6 +240,7 @@ class ScriptedHosts:
             "has_command": True,
             "check_data_move": {"is_switched": "data" in host.files},
             "data_leftovers": [],
+            "peers_were_applied": "peers" in host.files,
             "credentials": {"token": "token", "ca_pem": ""},
             "restore_status": {"has_agent": bool(agent), **host.files},
             "restore_certificate": "",
@@ -267,6 +279,9 @@ class ScriptedHosts:
                 if "data" not in host.files:
                     self._stop(host)
                     host.files["data"] = host.files.pop("copy")
+            case "restart_with_peers":
+                assert not self.has_quorum(host), "a working cluster was split"
+                host.files["peers"] = arguments["peers"]
             case "retire_copy":
                 del host.files["copied_agent"]
             case "uninstall":
@@ -329,6 +344,7 @@ class ScriptedHosts:
         ]
         empty = "jobs allocations acl/tokens ingress/routes cluster/join-tokens"
         documents = dict.fromkeys(empty.split(), ()) | {
+            "acl/token/self": {"Type": "management"},
             "agent/health": {},
             "agent/self": {"config": {"NodeName": agent.name}},
             "client/stats": {},
@@ -338,7 +354,8 @@ class ScriptedHosts:
             "cluster/revocations": self.revocations,
             "cluster/settings": {"Settings": {}},
             "cluster/status": {
-                "Servers": servers,
+                "Leader": self.leader.name if self.has_quorum(agent) else "",
+                "Servers": [self._server(host) for host in self.peers_of(agent)],
                 "Clients": nodes,
                 "Upgrade": {"State": "finalized"},
             },

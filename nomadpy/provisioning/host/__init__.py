@@ -17,6 +17,7 @@ MODULES = (
     "data_move",
     "switch",
     "power",
+    "peers",
     "restore",
     "serve",
 )

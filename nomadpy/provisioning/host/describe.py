@@ -49,6 +49,7 @@ def describe(paths: list[str]) -> dict[str, Any]:
         "certificate": [tls.cert_file, tls.key_file] if tls.verify_https_client else [],
         "identity_paths": identity_paths,
         "state_dir": str(state),
+        "raft_dir": str(raft),
         "copy_of": copy_of,
     }
 

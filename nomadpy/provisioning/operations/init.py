@@ -137,7 +137,12 @@ class Init(Operation[InitOptions]):
             return ([] if host.agent else self._check.configure(host)) + settings[host].flags
 
         enroll(first, environments[first], ["cluster", "init", *flags(first)])
-        context = save_context(first, self.options.context, tunnel=self.options.tunnel)
+        context = save_context(
+            first,
+            self.options.context,
+            tunnel=self.options.tunnel,
+            checks_token=bool(plan.setups[0].host.agent),
+        )
         client = self.connect(context.settings())
         if plan.acme_email:
             enable_acme(client, plan.acme_email)

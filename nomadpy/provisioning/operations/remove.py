@@ -154,9 +154,11 @@ def _remaining_voters(host: HostFacts, servers: Sequence[ServerHealth]) -> tuple
             if voters
             else "it is the only voter"
         )
+        advice = "Start the other servers, or add one with `nomadpy cluster add -server`."
+        if not voters:
+            advice += ' To shut down the whole cluster, follow "Uninstall" in docs/reference/installation.md.'
         raise CliError(
-            f"Removing {host.agent.name} would leave the cluster without a quorum: {reason}. The host was not removed.\n"
-            "Start the other servers, or add one with `nomadpy cluster add -server`."
+            f"Removing {host.agent.name} would leave the cluster without a quorum: {reason}. The host was not removed.\n{advice}"
         )
     return voters, healthy
 

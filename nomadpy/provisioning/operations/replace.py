@@ -8,32 +8,25 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-import msgspec
-
-from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.monitoring.volume_operations import follow_operation
-from nomadpy.api_client.routes.nodes import read_node
 from nomadpy.config.addresses import split_host_port
-from nomadpy.models.nodes.host_volume import HostVolumeStub
-from nomadpy.models.nodes.node import Node, is_rebooting, is_suspect
-from nomadpy.postgres.hosts import replicated_databases
+from nomadpy.models.nodes.node import Node, is_rebooting
 from nomadpy.postgres.operations import scale
 from nomadpy.postgres.sessions import member_runner
 from nomadpy.provisioning import inventory, maintenance, replacement
 from nomadpy.provisioning.inventory import Member
 from nomadpy.provisioning.operations.add import Addition, AddPlan
 from nomadpy.provisioning.profile import client_block, profile_of
-from nomadpy.provisioning.remote.hosts import Connections, Host
-from nomadpy.provisioning.remote.operation import ClusterOperation, indented, lasting_problem
+from nomadpy.provisioning.remote.hosts import Host
+from nomadpy.provisioning.remote.lost_host import LostHost, require_dead, wait_for_jobs
+from nomadpy.provisioning.remote.operation import ClusterOperation, indented
 from nomadpy.provisioning.remote.outside import report_shared_contexts
-from nomadpy.provisioning.remote.saved_contexts import move_context
+from nomadpy.provisioning.remote.saved_contexts import repair_context
 from nomadpy.provisioning.remote.settings import HostSettings
 from nomadpy.provisioning.remote.setup import SetupOptions
 from nomadpy.provisioning.replacement import OldHost, Recovery
 from nomadpy.runtime.printable import one_line
 
-_DOWN_S = 60
 _INHERITED_HEADER = "# The replaced host's settings, written by `nomadpy cluster replace`."
 
 
@@ -142,27 +135,15 @@ class Replace(ClusterOperation[ReplaceOptions]):
         )
         self._old_addresses = {member.address for member in members if member.id in old.ids}
         _check_new(new, old, members)
-        node = _require_dead(client, self.hosts, old, members)
-        # The servers end such a move soon after its node goes down. Until then, they plan no recovery.
-        if problem := one_line(
-            lasting_problem(lambda: replacement.move_problem(client, old), _DOWN_S)
-        ):
-            raise CliError(
-                f"Nothing was changed, because {problem}. Wait for it, or run `nomadpy volume cancel`."
-            )
-        names = {(volume.namespace, volume.name) for volume in replacement.volumes_of(client, old)}
-        self._databases = [
-            db
-            for db in replicated_databases(client)
-            if (db.database.namespace, db.database.id) in names
-        ]
+        node = require_dead(client, self.hosts, old, members)
+        lost = self._lost = LostHost(client, old, self.progress)
         self._settings = inherited_settings(options.settings, old, node)
         others = [member for member in members if member.id not in old.ids]
         self._addition = Addition(
             self, dataclasses.replace(options, settings=self._settings), others
         )
-        recoveries = [replacement.plan_recovery(client, volume) for volume in self._volumes()]
-        dead = DeadHost(old, node, recoveries, [db.database.name for db in self._databases])
+        recoveries = lost.plan_recoveries()
+        dead = DeadHost(old, node, recoveries, [db.database.name for db in lost.databases])
         plan = make_plan(options, dead, self._addition.plan([new]))
         return (
             plan
@@ -173,23 +154,24 @@ class Replace(ClusterOperation[ReplaceOptions]):
     def apply(self, plan: ReplacePlan) -> Host:
         """Replace the host, wait for the recovered jobs, and return the new host."""
         old, node, new = self._old, plan.old.node, self.hosts.of(plan.addition.setups[0].host)
-        # Any copy that the plan did not name needs its own approval.
-        self._confirmed = {recovery.volume.id: recovery.source for recovery in plan.recoveries}
-        self._jobs: set[maintenance.JobKey] = set()
+        lost = self._lost
         try:
-            self._recover_volumes(is_last_chance=False)
+            lost.recover_volumes(plan.recoveries, is_last_chance=False)
             addition = self._checked(plan.addition) if plan.checks_later else plan.addition
             if node and _placement(node) and not new.agent:
                 # A rerun cannot read a revoked node's settings.
                 self._addition.inherit(
                     new, f"{_INHERITED_HEADER}\n{client_block(profile_of(node))}\n"
                 )
-            self._revoke()
+            lost.revoke()
             self._addition.apply(addition)
-            self._recover_volumes(is_last_chance=True)
-            for client, database in self._databases:
+            if failures := lost.recover_volumes(plan.recoveries, is_last_chance=True):
+                if not self.options.leaves_volumes:
+                    raise CliError("\n".join(failures))
+                self.progress.warn("\n".join(f"Warning: {failure}" for failure in failures))
+            for client, database in lost.databases:
                 scale(client, database, database.members, member_runner(client))
-            _repair_context(self.client, new)
+            repair_context(self.client, new)
         except (CliError, KeyboardInterrupt):
             flags = HostSettings(dc=self._settings.dc, raw_exec=self._settings.raw_exec).flags
             arguments = shlex.join([*flags, old.name, new.destination])
@@ -197,7 +179,7 @@ class Replace(ClusterOperation[ReplaceOptions]):
                 f"The replacement is not finished. To resume, rerun this command with: {arguments}"
             )
             raise
-        self._verify(self.options.timeout_s)
+        wait_for_jobs(self.client, lost.jobs, self.options.timeout_s, f"{old.name} was replaced")
         if self._has_old_address(new):
             self.progress.report(
                 f"Replaced {old.name} with {new.agent.name}, which has the same address."
@@ -231,83 +213,6 @@ class Replace(ClusterOperation[ReplaceOptions]):
             raise CliError("Canceled. The new host was not added.")
         return checked
 
-    def _recover_volumes(self, *, is_last_chance: bool) -> None:
-        """Recover what the nodes can take now. A service's volumes recover together, so each round lists them again."""
-        tried, failures = set[str](), []
-        while volume := next((v for v in self._volumes() if v.id not in tried), None):
-            tried.add(volume.id)
-            recovery = replacement.plan_recovery(self.client, volume)
-            if recovery.obstacle:
-                failures.append(
-                    one_line(f"The volume {recovery.title} was not recovered: {recovery.obstacle}")
-                )
-            elif recovery.is_ready or is_last_chance:
-                self._recover(recovery)
-        if failures and is_last_chance:
-            if not self.options.leaves_volumes:
-                raise CliError("\n".join(failures))
-            self.progress.warn("\n".join(f"Warning: {failure}" for failure in failures))
-
-    def _revoke(self) -> None:
-        old = self._old
-        if old.is_revoked:
-            return
-        if any(member.is_up and member.id in old.ids for member in inventory.members(self.client)):
-            raise _still_running(old)
-        response = self.client.put(
-            "/v1/cluster/revoke", {"Node": old.ids[-1]}, doing="revoking the host"
-        )
-        self.progress.report(f"Revoked {old.name}")
-        for warning in response["Warnings"]:
-            self.progress.warn(f"Warning: {warning}")
-
-    def _verify(self, timeout_s: float) -> None:
-        """Wait for the jobs of the recovered volumes, and report any others that are not healthy."""
-        client = self.client
-        if problem := lasting_problem(
-            lambda: maintenance.jobs_problem(client, self._jobs), timeout_s
-        ):
-            raise CliError(
-                one_line(f"{self._old.name} was replaced, but {problem}. See `nomadpy job status`.")
-            )
-        if problem := maintenance.jobs_problem(client, maintenance.service_health(client)):
-            self.progress.warn(one_line(f"Warning: {problem}. See `nomadpy job status`."))
-
-    def _volumes(self) -> list[HostVolumeStub]:
-        """A replicated database has newer data than any copy of its volume, and shares its backup volume."""
-        skipped = {
-            (database.namespace, name)
-            for _, database in self._databases
-            for name in (database.id, database.backup_volume)
-        }
-        volumes = replacement.volumes_of(self.client, self._old)
-        return [volume for volume in volumes if (volume.namespace, volume.name) not in skipped]
-
-    def _recover(self, recovery: Recovery) -> None:
-        volume, plan = recovery.volume, recovery.plan
-        operation = msgspec.to_builtins(volume.operation)
-        if plan is not None:
-            step = one_line(
-                f"Recovering the volume {recovery.title} on {plan.node_name}. {recovery.loss}"
-            )
-            self.progress.report(step)
-            is_confirmed = self._confirmed.get(volume.id) == recovery.source
-            if not (
-                is_confirmed or self.progress.approves("The plan did not name this copy. Continue?")
-            ):
-                raise CliError(f"Canceled. The volume {recovery.title} was not recovered.")
-            self._jobs.update((volume.namespace, job_id) for job_id in plan.jobs)
-            query = {
-                "namespace": volume.namespace,
-                "node_id": plan.node_id,
-                "force": "true",
-                **recovery.source,
-            }
-            operation = self.client.put(
-                f"/v1/volume/host/{volume.id}/recover", None, query, doing="starting the recovery"
-            )
-        follow_operation(self.client, msgspec.to_builtins(volume), operation)
-
 
 def _check_new(new: Host, old: OldHost, members: Sequence[Member]) -> None:
     if set(new.ids) & set(old.ids):
@@ -322,42 +227,6 @@ def _check_new(new: Host, old: OldHost, members: Sequence[Member]) -> None:
         )
 
 
-def _require_dead(
-    client: Client, connections: Connections, old: OldHost, members: Sequence[Member]
-) -> Node | None:
-    """Return the old host's node if it is still registered. Raises CliError if the host shows any sign of life."""
-    roles = [member for member in members if member.id in old.ids]
-    has_node = any(not member.is_server for member in roles)
-    node = read_node(client, old.node_id) if has_node else None
-    if any(member.is_up and (member.is_server or not is_suspect(node)) for member in roles):
-        raise _still_running(old)
-    login = connections.login(roles[0]) if roles else inventory.saved_login(old.ids[0])
-    if login and not old.is_revoked:
-        client.report(f"Checking that {old.name} is gone")
-        if connections.runs_any(login, old.ids):
-            raise CliError(
-                f"{old.name} still responds at {login.destination}, so its tasks may be writing to its volumes. "
-                "Nothing was changed.\nStart its agent with `systemctl start nomadpy`, or power it off and rerun this command."
-            )
-
-    def still_ready() -> str:
-        is_ready = read_node(client, old.node_id).status == "ready"
-        return f"the servers have not marked {old.name} as down" if is_ready else ""
-
-    if node and (problem := lasting_problem(still_ready, _DOWN_S)):
-        raise CliError(
-            f"Nothing was changed, because {problem}. Run `nomadpy node lost {node.id[:8]}` first."
-        )
-    return node
-
-
-def _still_running(old: OldHost) -> CliError:
-    return CliError(
-        f"{old.name} is connected to the cluster, so it was not replaced. "
-        "To retire it without losing writes, use `nomadpy cluster add` and then `nomadpy cluster remove`."
-    )
-
-
 def _placement(node: Node | None) -> str:
     """Describe a node's pool, class and metadata, or return "" if it has the defaults."""
     if node is None:
@@ -368,16 +237,3 @@ def _placement(node: Node | None) -> str:
         f"metadata {', '.join(sorted(node.meta))}" if node.meta else "",
     )
     return "; ".join(filter(None, settings))
-
-
-def _repair_context(client: Client, new: Host) -> None:
-    """If the context's own server is no longer a member, point it at the new one."""
-    known = client.failover and client.failover.known
-    if (
-        known
-        and known.preferred
-        and new.agent.server_id
-        and all(s.address != known.home for s in known.servers)
-    ):
-        move_context(client.settings.context, new)
-        client.report(f'The context "{client.settings.context}" now points at {new.destination}')

@@ -23,6 +23,7 @@ class AgentFacts(msgspec.Struct, frozen=True, kw_only=True):
     certificate: tuple[str, ...] = ()
     identity_paths: tuple[str, ...] = ()
     state_dir: str = ""
+    raft_dir: str = ""
     copy_of: str = ""
     """The address of the machine that has this agent's identity, if this one is quarantined."""
 

@@ -5,12 +5,13 @@ from __future__ import annotations
 import itertools
 import os
 import re
+import shlex
 from urllib.parse import urlsplit
 
 from nomadpy.api_client import contexts
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.contexts import Context
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.config.addresses import join_host_port
 from nomadpy.provisioning.progress import Progress
 from nomadpy.provisioning.remote.hosts import Host
@@ -32,7 +33,12 @@ def routed_to(context: Context, host: Host, *, tunnel: bool) -> Context:
 
 
 def save_context(
-    host: Host, requested: str = "", *, tunnel: bool | None = None, select: bool = True
+    host: Host,
+    requested: str = "",
+    *,
+    tunnel: bool | None = None,
+    select: bool = True,
+    checks_token: bool = False,
 ) -> Context:
     """Save the cluster's context. Another cluster's is never replaced, because it may hold its only token."""
     secrets = host.call("credentials", ca_file=host.agent.ca_file)
@@ -46,8 +52,23 @@ def save_context(
         token=secrets["token"], ca_pem=secrets["ca_pem"]
     )
     context = routed_to(context, host, tunnel=bool(context.ssh) if tunnel is None else tunnel)
+    if checks_token:
+        _check_token(context, host)
     contexts.save_context(context, select=select)
     return context
+
+
+def _check_token(context: Context, host: Host) -> None:
+    try:
+        Client(context.settings(), answer_s=30).get("/v1/acl/token/self")
+    except CliError as error:
+        # Other errors say nothing about the token, and a context is needed to repair a cluster that is down.
+        if isinstance(error, ApiError) and error.code == 403:
+            command = shlex.join(["-ssh", host.destination, context.name])
+            raise CliError(
+                f"{host.destination} is already in a cluster, and its first token was revoked, so no context was saved.\n"
+                f"To get a token for this machine, run: nomadpy context admin -use {command}"
+            ) from error
 
 
 def move_context(name: str, successor: Host) -> None:
@@ -57,6 +78,23 @@ def move_context(name: str, successor: Host) -> None:
     Client(context.settings(), answer_s=60).get("/v1/status/leader")
     contexts.save_context(context)
     Client(context.settings()).locate()
+
+
+def context_lost_its_server(client: Client) -> bool:
+    """Whether the address in the client's context no longer belongs to a member."""
+    known = client.failover and client.failover.known
+    if not (known and known.preferred):
+        return False
+    return all(server.address != known.home for server in known.servers)
+
+
+def repair_context(client: Client, successor: Host) -> None:
+    """If the context's own server is no longer a member, point it at another one."""
+    if successor.agent.server_id and context_lost_its_server(client):
+        move_context(client.settings.context, successor)
+        client.report(
+            f'The context "{client.settings.context}" now points at {successor.destination}'
+        )
 
 
 def warn_of_overrides(progress: Progress) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections import Counter
 from typing import Any
 
@@ -46,7 +47,7 @@ def _why_no_leader(servers: list[Json]) -> str:
     return (
         f"The cluster has lost its quorum, because {len(down)} of {len(voters)} servers do not respond: {', '.join(down)}.\n"
         "Running tasks continue, but nothing can be deployed or rescheduled. Start those hosts, or run `systemctl restart nomadpy` on them.\n"
-        'If they will not return, follow "Lost quorum" in docs/how-to/repair.md, or run `nomadpy cluster restore` with new hosts.'
+        f"If they will not return, run: nomadpy cluster recover {shlex.join(down)}"
     )
 
 

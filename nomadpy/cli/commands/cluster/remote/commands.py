@@ -236,6 +236,33 @@ def replace(call: Call) -> int:
 
 
 @command(
+    "cluster recover [options] <lost-host>...",
+    """Recover from a lost quorum over SSH, given the names of the hosts that will not return. They must stay powered off.
+
+Restarts the surviving servers as a cluster of their own, recovers the lost hosts' volumes from replicas or backups, and
+revokes those hosts. It stops if one of them still responds. It is safe to rerun. Requires a management token.""",
+    examples=("nomadpy cluster recover web2 web3",),
+    flags=(
+        text(
+            "timeout",
+            "How long recovered jobs have to become healthy. Defaults to 10m.",
+            "duration",
+        ),
+        _DRY_RUN,
+        _USER,
+        *_SSH,
+    ),
+    operands=(1, None),
+)
+def recover(call: Call) -> int:
+    """Recover from a lost quorum."""
+    from nomadpy.cli.commands.cluster.remote.run import recover_quorum
+
+    recover_quorum(call)
+    return 0
+
+
+@command(
     "cluster repair [options] <user@host>...",
     """Bring agents back over SSH after a distribution upgrade has replaced their Python.
 

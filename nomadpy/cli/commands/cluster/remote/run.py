@@ -23,6 +23,7 @@ from nomadpy.provisioning.operations.address import AddressChange, AddressOption
 from nomadpy.provisioning.operations.init import Init, InitOptions
 from nomadpy.provisioning.operations.move_data import MoveData, MoveDataOptions
 from nomadpy.provisioning.operations.reboot import Reboot, RebootOptions
+from nomadpy.provisioning.operations.recover import Recover, RecoverOptions
 from nomadpy.provisioning.operations.remove import Remove, RemoveOptions
 from nomadpy.provisioning.operations.repair import Repair, RepairOptions
 from nomadpy.provisioning.operations.replace import Replace, ReplaceOptions
@@ -185,6 +186,19 @@ def replace_host(call: Call) -> None:
         plan = replace.plan()
         if confirm(call, plan.describe(), required=True):
             _offer_closed_ports(call, replace.client, [replace.apply(plan)])
+
+
+def recover_quorum(call: Call) -> None:
+    """Continue without the hosts that took the quorum with them."""
+    options = RecoverOptions(
+        **host_options(call.options),
+        lost=list(dict.fromkeys(call.operands)),
+        timeout_s=timeout_of(call, "10m"),
+    )
+    with Recover(call.client.settings, options, Terminal(call.options)) as recover:
+        plan = recover.plan()
+        if confirm(call, plan.describe(), required=True):
+            recover.apply(plan)
 
 
 def _offer_closed_ports(call: Call, client: Client, hosts: Sequence[Host]) -> None:

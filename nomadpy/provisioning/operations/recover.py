@@ -1,0 +1,247 @@
+"""Make the surviving servers a cluster after a lost quorum, and recover the lost hosts' volumes."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.views import view, views
+from nomadpy.models.cluster.cluster_status import ClusterStatus, ServerStatus
+from nomadpy.models.nodes.host_volume import HostVolumeStub
+from nomadpy.provisioning import inventory, maintenance, replacement
+from nomadpy.provisioning.inventory import Member
+from nomadpy.provisioning.remote.facts import HostFacts
+from nomadpy.provisioning.remote.lost_host import LostHost, require_silent, wait_for_jobs
+from nomadpy.provisioning.remote.operation import (
+    ClusterOperation,
+    HostOptions,
+    indented,
+    lasting_problem,
+)
+from nomadpy.provisioning.remote.saved_contexts import context_lost_its_server, repair_context
+from nomadpy.provisioning.remote.servers import (
+    READY_S,
+    server_health,
+    tolerance_warning,
+    tolerated_failures,
+)
+from nomadpy.provisioning.replacement import OldHost
+
+_DOWN_S = 30
+
+
+@dataclass(frozen=True, kw_only=True)
+class RecoverOptions(HostOptions):
+    """lost: host names. timeout_s: how long recovered jobs have to become healthy."""
+
+    lost: Sequence[str]
+    timeout_s: float = 600
+
+
+class RecoverPlan(NamedTuple):
+    """volumes: by the name of each lost host. restarts: the survivors' hosts, unless the cluster already has a leader."""
+
+    volumes: dict[str, list[str]]
+    survivors: list[ServerStatus]
+    restarts: list[HostFacts]
+
+    def describe(self) -> list[str]:
+        """Return the plan's lines."""
+        lines = []
+        if self.restarts:
+            lines = indented(
+                ", ".join(host.agent.name for host in self.restarts),
+                [
+                    "Restart the agent without the lost servers. Its tasks keep running",
+                    "Changes to jobs and variables that reached only the lost servers are lost",
+                ],
+            )
+        for name, volumes in self.volumes.items():
+            steps = [
+                f"Recover the volume {volume} from its newest copy. Later writes are lost"
+                for volume in volumes
+            ]
+            steps.append("Revoke its certificate permanently")
+            lines += indented(f"{name} (it must be powered off, and stay off)", steps)
+        if any(self.volumes.values()):
+            lines.append("The time of each copy is shown for confirmation before it is used")
+        return lines + tolerance_warning(sum(server.voter for server in self.survivors))
+
+
+def surviving_servers(servers: Sequence[ServerStatus], lost: Sequence[str]) -> list[ServerStatus]:
+    """Pure. Raises CliError if a lost server is connected, or if no voter would remain."""
+    for server in servers:
+        if server.name in lost and server.status == "alive":
+            raise CliError(f"{server.name} is connected to the cluster, so nothing was changed.")
+    survivors = [server for server in servers if server.name not in lost]
+    if not any(server.voter for server in survivors):
+        raise CliError("No voting server would remain. Use `nomadpy cluster restore` instead.")
+    return survivors
+
+
+def peers_file(survivors: Sequence[ServerStatus]) -> str:
+    """Return the text of peers.json. The new Raft cluster's ID is derived from it, so a rerun must produce the same text."""
+    peers = [
+        {"id": server.id, "address": server.address, "non_voter": not server.voter}
+        for server in sorted(survivors, key=lambda server: server.id)
+    ]
+    return json.dumps(peers)
+
+
+def check_quorum_is_lost(status: ClusterStatus, lost: Sequence[str]) -> None:
+    """Raise CliError unless these hosts exist, and their loss explains why there is no leader. Pure."""
+    known = {server.name for server in status.servers}
+    known.update(server.name for server in status.missing_servers)
+    known.update(client.name for client in status.clients or ())
+    for name in lost:
+        if name not in known:
+            raise CliError(f'No host is named "{name}". See `nomadpy cluster status`.')
+    voters = [server.name for server in status.servers if server.voter]
+    remaining = [name for name in voters if name not in lost]
+    if tolerated_failures(len(voters), len(remaining)) >= 0:
+        raise CliError(
+            f"Nothing was changed, because {', '.join(remaining)} can elect a leader. "
+            "Start their agents, or run `nomadpy doctor` on them."
+        )
+
+
+class Recover(ClusterOperation[RecoverOptions]):
+    """See `Operation`. It takes no lock, because that would need a quorum."""
+
+    def plan(self) -> RecoverPlan:
+        """Check that the lost hosts do not respond, and that every other server's host does."""
+        client, lost, status = self.client, self.options.lost, self._status()
+        survivors = surviving_servers(status.servers, lost)
+        members = inventory.members(client, stale=True)
+        # Revoking needs the same rights, so a token without them fails before any change.
+        if client.get("/v1/acl/token/self", {"stale": "true"})["Type"] != "management":
+            raise CliError("Recovering a cluster requires a management token.")
+        if status.leader:
+            self._find_lost_hosts()
+        for name in lost:
+            self._require_silent([member for member in members if member.name == name])
+        restarts = [] if status.leader else self._open_survivors(status, survivors, members)
+        query = {"type": "host", "namespace": "*", "stale": "true"}
+        names = {member.id: member.name for member in members}
+        volumes: dict[str, list[str]] = {name: [] for name in lost}
+        for volume in views(HostVolumeStub, client.get("/v1/volumes", query)):
+            if names.get(volume.node_id) in volumes:
+                volumes[names[volume.node_id]].append(f"{volume.namespace}/{volume.name}")
+        return RecoverPlan(volumes, survivors, restarts)
+
+    def apply(self, plan: RecoverPlan) -> None:
+        """Restore the quorum, recover the volumes, revoke the lost hosts, and wait for the recovered jobs."""
+        if plan.restarts:
+            self._restore_quorum(plan)
+        self._leave_lost_servers(plan.survivors[0])
+        lost_hosts = self._declare_lost()
+        failures = []
+        for host in lost_hosts:
+            remaining = host.recover_volumes([], is_last_chance=True)
+            failures += remaining
+            if not remaining:  # Otherwise, repairing this host may be the only way to its data.
+                host.revoke()
+        advice = indented(
+            "To replace the lost hosts and their database members, run:",
+            (f"nomadpy cluster replace {name} USER@NEW" for name in plan.volumes),
+        )
+        if failures:
+            raise CliError("\n".join(["The cluster has a leader.", *failures, *advice]))
+        jobs = {job for host in lost_hosts for job in host.jobs}
+        wait_for_jobs(self.client, jobs, self.options.timeout_s, "The cluster has a leader")
+        result = "Recovered the cluster. Remove the lost hosts' addresses from your DNS records."
+        self.progress.report("\n".join([result, *advice]))
+
+    def _status(self) -> ClusterStatus:
+        return view(ClusterStatus, inventory.cluster_status(self.client))
+
+    def _require_silent(self, roles: Sequence[Member]) -> None:
+        for login, role in {self.hosts.login(role): role for role in roles}.items():
+            ids = (role.id, "") if role.is_server else ("", role.id)
+            require_silent(self.client, self.hosts, OldHost(role.name, *ids), login)
+
+    def _open_survivors(
+        self, status: ClusterStatus, survivors: Sequence[ServerStatus], members: Sequence[Member]
+    ) -> list[HostFacts]:
+        by_id, hosts = {member.id: member for member in members if member.is_server}, []
+        for server in survivors:
+            try:
+                host = self.hosts.open(self.hosts.login(by_id[server.id]))
+            except CliError as error:
+                raise CliError(
+                    f"{error}\nIf {server.name} is lost too, add its name to this command."
+                ) from error
+            if host.agent.server_id != server.id:
+                raise CliError(
+                    f"{host.destination} does not run {server.name} as nomadpy.service, so nothing was changed."
+                )
+            hosts.append(host)
+        # After an interruption, a server that has already restarted no longer lists the lost ones.
+        peers = peers_file(survivors)
+        pending = [
+            host.facts
+            for host in hosts
+            if not host.call("peers_were_applied", raft_dir=host.agent.raft_dir, peers=peers)
+        ]
+        if 0 < len(pending) < len(hosts):
+            return pending
+        check_quorum_is_lost(status, self.options.lost)
+        return [host.facts for host in hosts]
+
+    def _restore_quorum(self, plan: RecoverPlan) -> None:
+        # The confirmation may have taken long enough for a host to return.
+        status = self._status()
+        surviving_servers(status.servers, self.options.lost)
+        if status.leader:
+            return
+        peers = peers_file(plan.survivors)
+        for host in map(self.hosts.of, plan.restarts):
+            host.report("Restarting the agent without the lost servers")
+            host.call("restart_with_peers", raft_dir=host.agent.raft_dir, peers=peers)
+
+        def election_problem() -> str:
+            has_leader = self._status().leader and server_health(self.client)
+            return "" if has_leader else "they have not elected a leader"
+
+        if problem := lasting_problem(election_problem, READY_S):
+            raise CliError(
+                f"The servers were restarted, but {problem}. "
+                "Check `journalctl -u nomadpy` on them, and rerun this command."
+            )
+        self.progress.report("The cluster has a leader again")
+
+    def _leave_lost_servers(self, survivor: ServerStatus) -> None:
+        """If the lost servers return, they form a cluster of their own, which the context must not reach."""
+        self.client.locate()
+        if context_lost_its_server(self.client):
+            member = next(row for row in inventory.members(self.client) if row.id == survivor.id)
+            repair_context(self.client, self.hosts.open_member(member))
+
+    def _find_lost_hosts(self) -> list[OldHost]:
+        agents, members = maintenance.survey(self.client).agents, inventory.members(self.client)
+        revocations = inventory.revocations(self.client)
+        return [
+            replacement.find_old_host(name, agents, members, revocations, ())
+            for name in self.options.lost
+        ]
+
+    def _declare_lost(self) -> list[LostHost]:
+        """Mark every lost node as down before any recovery, so that none is chosen as a target."""
+        client, hosts = self.client, self._find_lost_hosts()
+
+        def mark_down() -> str:
+            up = {member.id for member in inventory.members(client) if member.is_up}
+            for old in hosts:
+                if old.node_id in up:
+                    client.put(
+                        f"/v1/node/{old.node_id}/lost", {}, doing=f"marking {old.name} as lost"
+                    )
+            return ""
+
+        # A new leader needs a moment to tell which nodes respond.
+        if problem := lasting_problem(mark_down, _DOWN_S):
+            raise CliError(f"The cluster has a leader, but no volume was recovered. {problem}.")
+        return [LostHost(client, old, self.progress) for old in hosts]
