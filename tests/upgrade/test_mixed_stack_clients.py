@@ -50,7 +50,7 @@ def test_each_version_continues_the_others_history(tmp_path, monkeypatch, server
             )
 
         assert PREVIOUS in run("old", "-m", "nomadpy", "version")
-        assert (PREVIOUS in run("new", "-m", "nomadpy", "server", "members")) == (servers == "old")
+        assert (PREVIOUS in run("new", "-m", "nomadpy", "cluster", "status")) == (servers == "old")
         steps = [
             (version, words)
             for words in (("-m", "nomadpy", "up"), ("-c", SDK))
