@@ -33,6 +33,7 @@ from nomadpy.agent.hooks.services import NodeServices
 from nomadpy.agent.images.node import NodeImages
 from nomadpy.agent.images.releases import ReleaseImages
 from nomadpy.agent.node.capacity import with_compute_for
+from nomadpy.agent.node.compose_volumes import list_compose_volumes
 from nomadpy.agent.node.container_files import ContainerFiles
 from nomadpy.agent.node.events import NodeEvents
 from nomadpy.agent.node.grants import GrantsHook
@@ -95,7 +96,7 @@ from nomadpy.models.nodes.node import (
 )
 from nomadpy.models.nodes.stats import HostStats
 from nomadpy.rpc.caller import Caller
-from nomadpy.rpc.methods import client, csi, machines
+from nomadpy.rpc.methods import client, csi, inspection, machines
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
@@ -541,7 +542,11 @@ class Agent:
         registry.register(machines.NODE_MACHINE, self.registration.report_machine)
         self.images.serve(registry)
         self._run_files.serve(registry)
-        ReleaseImages(self.images, self._drivers.get("docker")).serve(registry)
+        docker = self._drivers.get("docker")
+        ReleaseImages(self.images, docker).serve(registry)
+        registry.register(
+            inspection.COMPOSE_VOLUMES, functools.partial(list_compose_volumes, docker)
+        )
         # Before the agent has restored its state, every volume looks absent and unused.
         restored = AfterRestore(registry, self.sync.restored, RESTORE_WAIT_S)
         self.volumes.serve(restored)

@@ -180,6 +180,8 @@ class StackStorage:
     whole_gpu_tasks: frozenset[str] = frozenset()
     """An input: the deployed tasks that do not share their GPUs. A change would replace them."""
     can_share_several_gpus: Callable[[], bool] = lambda: True
+    empty_volumes: set[str] = field(default_factory=set)
+    """The Compose keys of the new volumes that this machine has no data for."""
 
     def volume(self, name: str, seed: Seed | None = None, *, replace: bool = False) -> str:
         """Return the generation to mount. A new one is filled from `seed`."""
@@ -206,6 +208,8 @@ class StackStorage:
             return self.volume(name, Seed(FROM_DOCKER, docker_volumes=local), replace=not is_copied)
         if local and not current:
             self.uncopied[name] = local
+        elif not current:
+            self.empty_volumes.add(key)
         return self.volume(name)
 
 

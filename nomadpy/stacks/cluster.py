@@ -95,7 +95,7 @@ def describe(client: Client, namespace: str, report: Callable[[str], None]) -> C
     reads = [Read("/v1/nodes", {"resources": True}), Read("/v1/grants", {"namespace": namespace})]
     with client.read_ahead([Read(path), *reads]):
         namespace_row = readable(client, path)
-        nodes = _docker_nodes(client) or []
+        nodes = docker_nodes(client) or []
         grants = tuple(visible_grants(client, namespace))
     sizes = [node.node_resources.memory.memory_mb for node in nodes if node.node_resources]
     drivers = [_docker(node).attributes or {} for node in nodes]
@@ -160,13 +160,13 @@ def may_mount(client: Client, namespace: str, volumes: Collection[str]) -> bool:
 
 def node_architecture(client: Client) -> str:
     """Return the CPU architecture of a node that runs Docker, or amd64 if the token cannot tell."""
-    nodes = _docker_nodes(client)
+    nodes = docker_nodes(client)
     return (node_attributes(client, nodes[0].id) if nodes else {}).get("cpu.arch", "amd64")
 
 
 def all_nodes_have(client: Client, feature: str) -> bool:
     """Return whether no node that runs Docker is known to lack an agent feature."""
-    nodes = (readable(client, f"/v1/node/{stub.id}") for stub in _docker_nodes(client) or ())
+    nodes = (readable(client, f"/v1/node/{stub.id}") for stub in docker_nodes(client) or ())
     return all(
         feature in node["Attributes"].get(FEATURES_ATTRIBUTE, "").split(",")
         for node in nodes
@@ -198,7 +198,7 @@ def warn_of_short_grace(client: Client, stack: Stack) -> None:
     }
     if max(graces.values(), default=0) <= MAX_KILL_TIMEOUT_S:
         return
-    for stub in _docker_nodes(client) or ():
+    for stub in docker_nodes(client) or ():
         attributes = node_attributes(client, stub.id)
         is_current = LONG_GRACE_PERIODS in attributes.get(FEATURES_ATTRIBUTE, "").split(",")
         limit_s = float(
@@ -223,7 +223,7 @@ def check_nodes(client: Client, stack: Stack, report: Callable[[str], object]) -
             by_namespace.setdefault(job.namespace, []).append((job.id, needs))
     if not by_namespace:
         return
-    if (stubs := _docker_nodes(client)) is None:
+    if (stubs := docker_nodes(client)) is None:
         report("This token cannot list nodes, so their Docker settings were not checked.")
         return
     nodes = [_docker(node).attributes or {} for node in stubs]
@@ -344,7 +344,8 @@ def _needs(group: TaskGroup) -> list[Need]:
     return [need for task in tasks for need in needs_of(task.config or {})]
 
 
-def _docker_nodes(client: Client) -> list[NodeListStub] | None:
+def docker_nodes(client: Client) -> list[NodeListStub] | None:
+    """Return the ready nodes that run Docker, or None if the token cannot list them."""
     nodes = readable(client, "/v1/nodes", resources=True)
     if nodes is None:
         return None

@@ -28,7 +28,7 @@ def test_a_grant_is_suggested_only_where_it_would_work(
     name, nodes, grants, team, advice, monkeypatch
 ):
     stubs = [Mock(drivers={"docker": Mock(attributes=node)}) for node in nodes]
-    monkeypatch.setattr(cluster, "_docker_nodes", lambda _: stubs)
+    monkeypatch.setattr(cluster, "docker_nodes", lambda _: stubs)
     monkeypatch.setattr(cluster, "visible_grants", lambda *_: grants)
     monkeypatch.setattr(cluster, "readable", lambda *_: {"Team": team})
     task = {"Driver": "docker", "Config": {"volumes": ["/srv/a; b:/x"]}}

@@ -135,6 +135,11 @@ class DockerEngine:
         """Remove a tag, and the image if that was its last tag. Raises EngineError 409 if a container uses it."""
         await self._delete_if_exists(f"/images/{quote(name, safe='/:@')}")
 
+    async def volumes_with(self, label: str) -> list[dict[str, Any]]:
+        """List the volumes that have a label, whatever its value."""
+        listed = await self._json("GET", "/volumes", {"filters": json.dumps({"label": [label]})})
+        return listed.get("Volumes") or []
+
     async def create_volume(self, body: dict[str, Any]) -> dict[str, Any]:
         """Create a volume and return its description."""
         return await self._json("POST", "/volumes/create", body=body)

@@ -33,6 +33,7 @@ from nomadpy.stacks.building import gpus, local_docker
 from nomadpy.stacks.building.data_images import DataImages
 from nomadpy.stacks.building.identity import check_identity
 from nomadpy.stacks.building.missing_inputs import RunningInputs, input_reads
+from nomadpy.stacks.building.moving_in import existing_data_warnings
 from nomadpy.stacks.building.pins import ImageRequest, Pinner
 from nomadpy.stacks.building.private_images import PrivateImages
 from nomadpy.stacks.building.private_values import ValueHider
@@ -426,6 +427,11 @@ class ComposeConversion:
                 "starts without their data. To copy it in, run `docker compose stop`, then "
                 "`nomadpy up -copy-volumes` with the same options."
             )
+        if storage.empty_volumes and self.inputs.compose_semantics and not is_preview(stack.name):
+            for warning in existing_data_warnings(
+                self._client, self._project, storage.empty_volumes
+            ):
+                self._warn(warning)
 
     def _warn(self, message: str) -> None:
         if message not in self._warned:

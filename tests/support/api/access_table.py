@@ -280,6 +280,7 @@ ROWS = [
     ),
     # -- agents
     Row("GET", "/v1/client/stats", "node:read", query="node_id={node}"),
+    Row("GET", "/v1/client/compose-volumes", "management", query="node_id={node}"),
     Row("GET", "/v1/client/metadata", "node:read", query="node_id={node}"),
     Row("GET", "/v1/client/identity", "node:read", query="node_id={node}"),
     Row("PUT POST", "/v1/client/identity/renew", "node:write", query="node_id={node}"),
