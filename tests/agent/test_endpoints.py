@@ -80,7 +80,10 @@ async def test_every_method_of_a_node_is_served() -> None:
             "ClientFaults.Apply",
             "ClientFaults.Check",
             # These are registered in nomadpy/daemon/setup/client_setup.py.
+            "Client.RequestFigures",
+            "Client.SearchRequests",
             "ClientIngress.Challenge",
+            "ClientIngress.Probe",
             "ClientLogs.Search",
         }
         # Only with a volume_backups block.

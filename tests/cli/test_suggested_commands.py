@@ -37,6 +37,7 @@ REVIEWED = {
     ("server/csi/decide.py", "volume detach"),
     ("server/csi/views.py", "volume delete"),
     ("server/csi/volumes.py", "volume delete"),
+    ("server/releases/record.py", "var purge"),
     ("server/trust/revocation_rules.py", "node revoke"),
     ("stacks/record.py", "var purge"),
 }

@@ -21,6 +21,8 @@ OMITTED = {
     "Garbage collection and reconciliation run automatically": "client/gc system",
     "Pages get the same facts from usage history, capacity or a job's plan": "client/stat operator/utilization validate",
     "It opens a host to a stack, so it is one reviewed command that `up` prints": "grant",
+    "An application's page gets its releases from the stack routes": "release",
+    "Only `up` needs it, before it creates a volume": "client/compose-volume",
     "There is no license to manage": "operator/license",
     "Frameworks manage themselves, and their tasks are in the job list": "framework framework-role",
     "Capacity planning is occasional, and its commands take many options and job files": "rebalance simulate",

@@ -11,10 +11,10 @@ FIRST_COMMANDS = "demo cluster agent up ps logs rollback down run status chaos u
 # In the order in which people need them. A top-level command that no section names is listed under "Other commands".
 SECTIONS = {
     "Set up a cluster": "demo cluster context login node server agent",
-    "Deploy and manage applications": "open cp restart scale env redeploy rollback stack job deployment alloc var image registry scaling",
+    "Deploy and manage applications": "open cp restart scale env redeploy rollback outdated stack job deployment alloc var image registry scaling",
     "Store and protect data": "postgres volume backup kv plugin",
     "Route traffic": "ingress service port-forward network",
-    "Monitor and troubleshoot": "alerts doctor top event monitor eval agent-info",
+    "Monitor and troubleshoot": "alerts doctor traffic requests top event monitor eval agent-info",
     "Control access": "acl namespace quota sentinel tls setup",
     "Tune and maintain a cluster": "waste recommendation rebalance operator system",
     "Convert and check files": "import export migrate-from config fmt",

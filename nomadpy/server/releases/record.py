@@ -48,7 +48,8 @@ class RecordEditor:
             self._other_fields = unknown_fields(self._items, ReleaseList)
         except (msgspec.DecodeError, RecursionError) as error:
             raise InvalidRequestError(
-                f'the variable "{self._path}" is not a valid stack record; delete it with `nomadpy var purge`'
+                f'the variable "{self._path}" is not a valid stack record; '
+                "deleting it with `nomadpy var purge` discards the stack's history, but not its jobs or volumes"
             ) from error
 
     def entry_of(self, row: StoredRelease) -> Release | None:
