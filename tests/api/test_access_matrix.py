@@ -22,10 +22,10 @@ from nomadpy.api.routing import Router
 from nomadpy.config.load import load_text
 from nomadpy.daemon.process import Node
 from nomadpy.models.jobs.stack_meta import STACK_KEY
-from nomadpy.models.stacks.history import add_release
+from nomadpy.models.stacks.history import add_release, record_items
 from nomadpy.models.stacks.variables import record_path
 from nomadpy.rpc.acl_guard import LOOK_AGAIN_S
-from nomadpy.stacks.record import Record, _items
+from nomadpy.stacks.record import Record
 from nomadpy.ui_worker.operations import OPERATIONS
 from tests.support.api.access_table import (
     ANY,
@@ -408,7 +408,7 @@ async def check_web_operations(cluster: Cluster) -> None:
         job = {"ID": "shop", "Meta": {STACK_KEY: "shop", "release": release}, "TaskGroups": [group]}
         await call("PUT", "/v1/jobs", {"Job": job})
         add_release(record, [await call("GET", "/v1/job/shop")], 1)
-    await call("PUT", f"/v1/var/{record_path('shop')}", {"Items": _items(record)})
+    await call("PUT", f"/v1/var/{record_path('shop')}", {"Items": record_items(record, {})})
     # Denied callers go first, while there is still something to change.
     for allowed, release in ((False, "2"), (True, "1")):
         mismatches = [

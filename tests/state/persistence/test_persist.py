@@ -47,6 +47,7 @@ from nomadpy.fsm.commands import (
     QuotaUpsert,
     RecommendationUpsert,
     RegionServersSet,
+    ReleaseWrite,
     Replicate,
     RootKeyUpsert,
     RunBlobsStore,
@@ -179,6 +180,7 @@ def full() -> Snapshot:
     )
     m.run(JobPolicyUpsert(policy=SentinelPolicy(name="all", policy="true")))
     _add_run(m)
+    m.run(next(command for command in COMMANDS if isinstance(command, ReleaseWrite)))
     return m.state
 
 
