@@ -68,7 +68,7 @@ def check_commands(commands: Mapping[str, str], sandbox: Sandbox) -> None:
             continue
         raise UsageError(
             f"{flag} {problem}, so it could reach production. In single quotes, use $CHAOS_URL, "
-            "$CHAOS_HOST with $CHAOS_PORT_<published port>, or `nomadpy exec -name $CHAOS_STACK`. "
+            "$CHAOS_HOST with $CHAOS_PORT_<published port>, or `nomadpy stack exec $CHAOS_STACK SERVICE COMMAND`. "
             "If the command is safe as it is, add -allow-outside commands."
         )
 

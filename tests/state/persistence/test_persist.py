@@ -180,7 +180,8 @@ def full() -> Snapshot:
     )
     m.run(JobPolicyUpsert(policy=SentinelPolicy(name="all", policy="true")))
     _add_run(m)
-    m.run(next(command for command in COMMANDS if isinstance(command, ReleaseWrite)))
+    release = next(command for command in COMMANDS if isinstance(command, ReleaseWrite))
+    m.run(ReleaseWrite(row=release.row))
     return m.state
 
 
