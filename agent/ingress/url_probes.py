@@ -60,10 +60,16 @@ async def _statuses(site: Site, url: str) -> list[int]:
         ) as response:
             return response.status
 
+    async def probe() -> int:
+        try:
+            status = await send("HEAD")
+        except aiohttp.ClientResponseError:  # Some servers send a body in response to HEAD.
+            return await send("GET")
+        return await send("GET") if status in _NO_HEAD else status
+
     statuses: list[int] = []
     with contextlib.suppress(aiohttp.ClientError, OSError, ValueError):
         async with session, asyncio.timeout(_PORT_TIMEOUT_S if parts.port else _ROUTE_TIMEOUT_S):
             for _ in range(REQUESTS):
-                status = await send("HEAD")
-                statuses.append(await send("GET") if status in _NO_HEAD else status)
+                statuses.append(await probe())  # noqa: PERF401 - a timeout keeps the earlier ones
     return statuses

@@ -10,17 +10,18 @@ import asyncio
 import functools
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 import msgspec
 
 from nomadpy.models.calls import IndexRequest
-from nomadpy.models.envelope import WriteOptions
+from nomadpy.models.calls.to_agents import NodeRead, RelayedRead
+from nomadpy.models.envelope import Answer, WriteOptions
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.connection import Connection
 from nomadpy.rpc.dispatch import CallContext, Dispatcher, Handler, StreamHandler
 from nomadpy.rpc.method import Method, Q, R, StreamMethod
-from nomadpy.rpc.methods import METHODS, servers
+from nomadpy.rpc.methods import METHODS, client, servers
 from nomadpy.rpc.network import Identity
 from nomadpy.rpc.pool import Pool
 from nomadpy.runtime import logs
@@ -35,10 +36,13 @@ from nomadpy.runtime.errors import (
     NotLeaderError,
     ProposalTimeoutError,
     UnreachableError,
+    UnsupportedError,
 )
 from nomadpy.server.core import Core
 
 log = logs.get(__name__)
+
+_RELAYED_READS = {method.name: method for method in (client.ALLOC_STATS, client.ALLOC_CHECKS)}
 
 CALL_TIMEOUT_S = 15.0
 NODE_TIMEOUT_S = 75.0
@@ -120,6 +124,7 @@ class Router:
             address="local",
             connection=None,
         )
+        dispatcher.register(servers.RELAY_READ, self._relay_read)
         for method in METHODS.values():
             if method.where == "node":
                 if isinstance(method, StreamMethod):
@@ -169,13 +174,30 @@ class Router:
     async def call_node(
         self, node_id: str, method: Method[Q, R], request: Q, *, timeout_s: float
     ) -> R:
-        """Call a locally connected client as this server, without a token. Raises NotFoundError for
-        other clients.
+        """Call a client as this server, without a token. Raises NotFoundError if there is no path to it.
+
+        A client in another server's process is connected only to that server, which relays the _RELAYED_READS.
         """
-        link = self._nodes.get(node_id)
-        if link is None:
-            raise _NotConnectedError(_no_path(node_id))
-        return await link.call(method, request, timeout_s=timeout_s)
+        if (link := self._nodes.get(node_id)) is not None:
+            return await link.call(method, request, timeout_s=timeout_s)
+        if method.name in _RELAYED_READS and isinstance(request, NodeRead):
+            relayed = RelayedRead(node_id=node_id, method=method.name, read=request)
+            for address in self._other_servers():
+                try:
+                    reply = await self._pool.call(
+                        address, servers.RELAY_READ, relayed, timeout_s=timeout_s
+                    )
+                except (UnreachableError, UnsupportedError, _NotConnectedError):
+                    continue
+                return cast("R", reply)
+        raise _NotConnectedError(_no_path(node_id))
+
+    async def _relay_read(self, _: CallContext, request: RelayedRead) -> Answer:
+        if (method := _RELAYED_READS.get(request.method)) is None:
+            raise UnsupportedError(f"this server does not relay {request.method!r}")
+        if (link := self._nodes.get(request.node_id)) is None:
+            raise _NotConnectedError(_no_path(request.node_id))
+        return await link.call(method, request.read, timeout_s=CALL_TIMEOUT_S)
 
     async def call_leader(
         self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None

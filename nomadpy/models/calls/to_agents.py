@@ -162,3 +162,11 @@ class ClientHostVolumeDeleteReply(Call, frozen=True, kw_only=True, omit_defaults
 
     volume_name: str
     volume_id: str
+
+
+class RelayedRead(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """A server's own read of an allocation whose node is connected only to the receiving server."""
+
+    node_id: str = ""
+    method: str = ""
+    read: NodeRead = NodeRead()

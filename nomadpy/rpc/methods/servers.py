@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from nomadpy.models import calls
 from nomadpy.models.access.acl_requests import TokenWrite
+from nomadpy.models.calls.to_agents import RelayedRead
 from nomadpy.models.envelope import Answer
 from nomadpy.models.scheduling import follower_planning
 from nomadpy.rpc.method import SERVERS, Method
@@ -19,6 +20,13 @@ NODE_SILENCE = Method(
     name="Server.NodeSilence",
     request=calls.NodeSilenceRequest,
     reply=calls.NodeSilence,
+    where="any",
+    roles=SERVERS,
+)
+RELAY_READ = Method(
+    name="Server.RelayRead",
+    request=RelayedRead,
+    reply=Answer,
     where="any",
     roles=SERVERS,
 )

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Collection, Sequence
 from typing import Any
 
@@ -21,11 +20,14 @@ from nomadpy.models.stacks.calls import UrlProbe
 from nomadpy.models.stacks.ports import port_gates, scheme_of
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import client, releases
+from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server.endpoint_base import Services
 from nomadpy.server.ingress.route_table import claimed_routes
 from nomadpy.server.releases.progress import current_allocations
 from nomadpy.server.requests.figures import request_figures
+
+log = logs.get(__name__)
 
 MAX_URLS = 20
 _TIMEOUT_S = 3.0
@@ -75,11 +77,14 @@ class NodeQueries:
         ]
         nodes.sort(key=lambda node: HAPROXY_ATTRIBUTE not in (node.attributes or ()))
         for node in nodes[:_PROBED_NODES]:
-            with contextlib.suppress(NomadError):
-                probe = UrlProbe(node_id=node.id, urls=tuple(urls), retired=tuple(retired))
-                reply = await self._router.call_node(
-                    node.id, releases.PROBE, probe, timeout_s=2 * _TIMEOUT_S
+            probe = UrlProbe(node_id=node.id, urls=tuple(urls), retired=tuple(retired))
+            try:
+                reply = await self._router.call(releases.PROBE, probe, timeout_s=2 * _TIMEOUT_S)
+            except NomadError as error:
+                log.warning(
+                    "failed to probe a release's URLs", node_id=node.id, error=error.message
                 )
+            else:
                 return reply.statuses
         return {}
 
@@ -122,6 +127,10 @@ class NodeQueries:
             reply = await self._router.call_node(
                 alloc.node_id, method, request, timeout_s=_TIMEOUT_S
             )
-            return msgspec.json.decode(reply.body, type=dict[str, Any])
-        except (NomadError, msgspec.DecodeError):
+            body: dict[str, Any] | None = msgspec.json.decode(reply.body)
+            return body
+        except (NomadError, msgspec.DecodeError) as error:
+            log.warning(
+                "failed to inspect a release's allocation", alloc_id=alloc.id, error=str(error)
+            )
             return None
