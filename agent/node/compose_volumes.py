@@ -29,7 +29,9 @@ async def list_compose_volumes(
     docker: Driver | None, _context: CallContext, _request: Inspect
 ) -> Answer:
     """Serve Client.ComposeVolumes."""
-    listed = await docker.volumes_with(_PROJECT) if isinstance(docker, ListsVolumes) else []
+    listed: list[dict[str, Any]] = []
+    if isinstance(docker, ListsVolumes):
+        listed = await docker.volumes_with(_PROJECT)
     volumes = [
         ComposeVolume(
             name=row["Name"], project=row["Labels"][_PROJECT], key=row["Labels"].get(_KEY, "")
