@@ -152,7 +152,10 @@ class Recover(ClusterOperation[RecoverOptions]):
             raise CliError("\n".join(["The cluster has a leader.", *failures, *advice]))
         jobs = {job for host in lost_hosts for job in host.jobs}
         wait_for_jobs(self.client, jobs, self.options.timeout_s, "The cluster has a leader")
-        result = "Recovered the cluster. Remove the lost hosts' addresses from your DNS records."
+        result = (
+            "Recovered the cluster. Remove the lost hosts' addresses from your DNS records.\n"
+            "Delete those machines. If they boot together, they run your jobs and write to your backups."
+        )
         self.progress.report("\n".join([result, *advice]))
 
     def _status(self) -> ClusterStatus:
@@ -166,7 +169,8 @@ class Recover(ClusterOperation[RecoverOptions]):
     def _open_survivors(
         self, status: ClusterStatus, survivors: Sequence[ServerStatus], members: Sequence[Member]
     ) -> list[HostFacts]:
-        by_id, hosts = {member.id: member for member in members if member.is_server}, []
+        by_id = {member.id: member for member in members if member.is_server}
+        hosts = []
         for server in survivors:
             try:
                 host = self.hosts.open(self.hosts.login(by_id[server.id]))
@@ -230,7 +234,8 @@ class Recover(ClusterOperation[RecoverOptions]):
 
     def _declare_lost(self) -> list[LostHost]:
         """Mark every lost node as down before any recovery, so that none is chosen as a target."""
-        client, hosts = self.client, self._find_lost_hosts()
+        client = self.client
+        hosts = self._find_lost_hosts()
 
         def mark_down() -> str:
             up = {member.id for member in inventory.members(client) if member.is_up}

@@ -51,7 +51,8 @@ class LostHost:
     def recover_volumes(self, approved: Sequence[Recovery], *, is_last_chance: bool) -> list[str]:
         """Recover what the nodes can take now, and return the failures. A copy that is not in `approved` needs its own approval."""
         sources = {recovery.volume.id: recovery.source for recovery in approved}
-        tried, failures = set[str](), []
+        tried = set[str]()
+        failures = []
         # A service's volumes recover together, so each round lists them again.
         while volume := next((v for v in self._volumes() if v.id not in tried), None):
             tried.add(volume.id)
