@@ -1,17 +1,28 @@
 """The parts of `./run test-long` cover every test, and remember their results per commit."""
 
+import itertools
 import re
 
 import pytest
 
 from tests.support import long_parts
-from tests.support.long_parts import PARTS, RELEASE_SET, ROTATION_PARTS, TESTS
+from tests.support.long_parts import EVEN_RELEASES, PARTS, RELEASE_SET, TESTS
+from tests.upgrade.release import NOTES_FILE, VERSION_FILE, set_version
+
+
+def files_with_tests():
+    """Go by the content, because a file's name can keep pytest from collecting it."""
+    definition = re.compile(r"^(async )?def test_", re.MULTILINE)
+    files = {path for path in TESTS.rglob("*.py") if definition.search(path.read_text())}
+    # This file runs the ones that it names, with other versions of Docker.
+    wrapper = (TESTS / "e2e/test_current_versions.py").read_text()
+    return files - {TESTS / name for name in re.findall(r'"tests/(e2e/\w+_checks\.py)"', wrapper)}
 
 
 def test_every_test_file_is_in_one_part_and_no_part_is_empty():
     files = long_parts.files_by_part()
     assigned = [path for paths in files.values() for path in paths]
-    assert sorted(assigned) == sorted(TESTS.rglob("test_*.py"))
+    assert sorted(assigned) == sorted({*TESTS.rglob("test_*.py"), *files_with_tests()})
     assert [part for part, paths in files.items() if not paths] == []
 
 
@@ -73,16 +84,48 @@ def test_the_release_set_resumes_and_prints_the_time_of_each_part(run, capsys):
     assert run("1+gaa", "release") == (0, [])
 
 
-def test_the_rotation_reaches_every_other_part_before_it_repeats_one(run):
-    others = sorted(PARTS.keys() - RELEASE_SET.keys())
-    commits = range(0, len(others), ROTATION_PARTS)
-    started = [part for commit in commits for part in run(f"1+g{commit}", "rotation")[1]]
-    assert sorted(started[: len(others)]) == others
+def test_every_test_file_runs_in_any_two_consecutive_releases(run, tmp_path, monkeypatch):
+    checkout = tmp_path / "checkout"
+    notes = checkout / NOTES_FILE
+    for name in (NOTES_FILE, VERSION_FILE):
+        (checkout / name).parent.mkdir(parents=True)
+        (checkout / name).write_text(
+            (TESTS.parent / name).read_text().replace("Unreleased", "90.0.0")
+        )
+    monkeypatch.setattr(long_parts, "NOTES", notes)
+    files, tested = long_parts.files_by_part(), []
+    for version in ("90.0.1", "90.2.0", "92.0.0", "92.0.2"):
+        notes.write_text(f"{notes.read_text()}\n## Unreleased\n\n- A change.\n")
+        _, started = run(version, "release", "rotation")
+        tested.append({path for part in started for path in files[part]})
+        set_version(checkout, version)
+    expected = files_with_tests()
+    assert TESTS / "host/checks.py" in expected
+    for earlier, later in itertools.pairwise(tested):
+        assert expected - earlier - later == set()
 
 
-def test_the_rotation_starts_with_a_part_that_has_only_failed(run):
-    run("1+gaa", failing=["agent"])
-    assert run("1+gbb", "rotation")[1][0] == "agent"
+def test_the_halves_of_the_rotation_have_about_as_many_parts():
+    others = PARTS.keys() - RELEASE_SET.keys()
+    assert others > EVEN_RELEASES
+    assert 0.4 < len(EVEN_RELEASES) / len(others) < 0.6
+
+
+def test_the_rotation_resumes(run):
+    first, *_ = long_parts.rotation()
+    assert run("1+gaa", "rotation", failing=[first]) == (1, long_parts.rotation())
+    assert run("1+gaa", "rotation") == (0, [first])
+
+
+def test_the_host_part_runs_its_files_in_the_vm(monkeypatch):
+    commands = []
+    monkeypatch.setattr(
+        long_parts.subprocess, "call", lambda command: commands.append(command) or 1
+    )
+    assert not long_parts.run_part("host")
+    ((script, target),) = commands
+    recipe = script.read_text().partition(f"    {target})")[2].partition(";;")[0]
+    assert re.findall(r"tests/(\S+\.py)", recipe) == PARTS["host"].split()
 
 
 def test_the_release_set_has_every_test_file_that_the_readme_names():

@@ -1,7 +1,7 @@
 """Run the long tests in named parts, and record each part's result for the current commit.
 
     ./run test-long release    Run the parts of the release set that have not passed on this commit.
-    ./run test-long rotation   Run the other parts that have gone longest without passing, a few at a time.
+    ./run test-long rotation   The same for this release's half of the other parts. The next release gets the other half.
     ./run test-long            Run every part that has not passed on this commit.
     ./run test-long PART...    Run these parts.
     ./run test-long --status   List the parts and their results on this commit.
@@ -10,7 +10,7 @@ Split a part when it takes more than LIMIT_MINUTES on two cores.
 """
 
 import json
-import random
+import re
 import subprocess
 import sys
 import time
@@ -23,7 +23,7 @@ TESTS = Path(__file__).resolve().parents[1]
 RESULTS = TESTS.parent / ".test-results"
 LIMIT_MINUTES = 45
 RELEASE_LIMIT_MINUTES = 150
-ROTATION_PARTS = 3
+NOTES = TESTS.parent / "docs/reference/release-notes.md"
 
 PARTS = {
     "readme": (
@@ -31,6 +31,10 @@ PARTS = {
         "e2e/test_names.py e2e/test_scaling.py e2e/test_two_regions.py e2e/test_variables.py"
     ),
     "fault-runs": "jepsen/test_runs.py",
+    "up": "e2e/test_up.py e2e/test_written_files.py e2e/test_stack_data.py",
+    "teams": "agent/policy/test_two_teams.py",
+    "planted-bugs": "resilience/test_planted_bugs.py",
+    "host": "host/checks.py host/ssh_checks.py host/two_sites.py host/small_host.py",
     "sim-cluster": "simulation/test_cluster.py",
     "sim-agents": "simulation/test_real_agents.py simulation/test_sequences.py",
     "sim-scheduling": "simulation/test_graphs.py simulation/test_preemption.py simulation/test_updates.py",
@@ -44,7 +48,8 @@ PARTS = {
     "drill-runs": "drill/test_default_runs.py",
     "drill-hosts": "drill/test_default_hosts.py drill/test_lost_host.py drill/test_connection_resets.py",
     "drill-postgres": "drill/test_postgres.py drill/test_postgres_maintenance.py",
-    "drill-failover": "drill/test_postgres_failover.py drill/test_ui_outages.py",
+    "drill-failover": "drill/test_postgres_failover.py",
+    "drill-ui": "drill/test_ui_outages.py",
     "drill-recovery": "drill/test_restore.py drill/test_data_recovery.py drill/test_fenced_database.py",
     "drill-power": "drill/test_*power_cuts.py drill/test_lab.py",
     "drill-setup": "drill/test_providers.py drill/test_over_ssh.py drill/test_tool_install.py",
@@ -58,7 +63,7 @@ PARTS = {
     "drill-reference": "drill/test_reference_applications.py",
     "drill-schedulers": "drill/test_other_schedulers.py",
     "drill-other": "drill/*",
-    "e2e-stacks": "e2e/test_stack_*.py e2e/test_up.py",
+    "e2e-stacks": "e2e/test_stack_*.py",
     "e2e-releases": "e2e/test_releases.py",
     "e2e-imports": "e2e/test_compose_differential.py e2e/test_import*.py e2e/test_typical_mistakes.py",
     "e2e-images": "e2e/test_compose_differential_images.py e2e/test_private_images.py",
@@ -84,8 +89,34 @@ RELEASE_SET = {
     "drill-chaos": "`nomadpy chaos` needs no configuration",
     "sim-cluster": "writes are durable under crashes and partitions",
     "fault-runs": "reads are linearizable on a real cluster",
+    "up": "`up` deploys a Compose project, and keeps its volumes and writable files",
+    "teams": "teams are isolated from each other",
+    "planted-bugs": "`nomadpy chaos` finds an application's bugs",
+    "drill-failover": "PostgreSQL fails over",
 }
 """The parts that must pass on a release's commit, with the README's claims that each covers. CI's fixed set covers its other features."""
+
+EVEN_RELEASES = {
+    "sim-agents",
+    "sim-storage",
+    "drill-disks",
+    "drill-hosts",
+    "drill-postgres",
+    "drill-power",
+    "drill-production",
+    "drill-alerts",
+    "drill-year",
+    "drill-reference",
+    "drill-ui",
+    "e2e-stacks",
+    "e2e-imports",
+    "e2e-versions",
+    "agent",
+    "resilience",
+    "clients",
+    "fields",
+}
+"""Of the parts outside the release set, those that even-numbered releases run. The odd-numbered ones run the rest."""
 
 _NO_TESTS = 5
 """pytest's exit code when it selected nothing."""
@@ -94,7 +125,9 @@ _NO_TESTS = 5
 def files_by_part(tests=TESTS):
     """Return the test files of each part."""
     files = {name: [] for name in PARTS}
-    for path in sorted(tests.rglob("test_*.py")):
+    # The names of the host's files keep pytest from collecting them without their VM.
+    on_host = [tests / name for name in PARTS["host"].split()]
+    for path in [*sorted(tests.rglob("test_*.py")), *on_host]:
         relative = path.relative_to(tests).as_posix()
         part = next(
             name
@@ -105,8 +138,21 @@ def files_by_part(tests=TESTS):
     return files
 
 
+def rotation():
+    """Return the upcoming release's half of the parts outside the release set.
+
+    Releases are numbered by their sections in the release notes, which every clone has, unlike earlier results.
+    """
+    sections = re.findall(r"^## (?:Unreleased|\d+\.\d+\.\d+)$", NOTES.read_text(), re.MULTILINE)
+    is_even = len(sections) % 2 == 0
+    others = [part for part in PARTS if part not in RELEASE_SET]
+    return [part for part in others if (part in EVEN_RELEASES) == is_even]
+
+
 def run_part(name):
     """Run a part's tests, and return whether they passed."""
+    if name == "host":
+        return subprocess.call([TESTS.parent / "run", "test-host"]) == 0
     if name.startswith("drill-"):
         # Drills assert how long outages last, so they get the whole machine.
         phases = [[]]
@@ -143,19 +189,6 @@ class Results:
             part for part in parts if not (self._is_commit and (self.get(part) or {}).get("passed"))
         ]
 
-    def next_in_rotation(self):
-        """Return the parts outside the release set that passed longest ago, on any commit."""
-
-        def last_passed(part):
-            paths = self._directory.parent.glob(f"*/{part}.json")
-            passes = (path for path in paths if json.loads(path.read_text())["passed"])
-            return max((path.stat().st_mtime_ns for path in passes), default=0)
-
-        parts = [part for part in self.remaining() if part not in RELEASE_SET]
-        # A fresh clone has no results, so the commit breaks ties.
-        random.Random(self._version).shuffle(parts)
-        return sorted(parts, key=last_passed)[:ROTATION_PARTS]
-
     def _release_summary(self):
         results = list(filter(None, map(self.get, RELEASE_SET)))
         passed = sum(result["passed"] for result in results)
@@ -165,6 +198,7 @@ class Results:
 
     def report(self):
         lines = [f"Long tests on {self._version}:"]
+        marks = dict.fromkeys(RELEASE_SET, "*") | dict.fromkeys(rotation(), "+")
         for part in PARTS:
             status = "not run"
             if result := self.get(part):
@@ -172,8 +206,12 @@ class Results:
                 status = f"{'passed' if result['passed'] else 'FAILED'} in {minutes:.0f} min"
                 if minutes > LIMIT_MINUTES:
                     status += "; split this part"
-            lines.append(f"{'*' if part in RELEASE_SET else ' '} {part:<21}{status}")
+            lines.append(f"{marks.get(part, ' ')} {part:<21}{status}")
         lines.append(self._release_summary())
+        due = self.remaining(rotation())
+        lines.append(
+            f"+ This release's rotation: {len(due)} of {len(rotation())} parts have yet to pass"
+        )
         if not self._is_commit:
             lines.append("These results do not count for any commit. Commit your changes first.")
         return "\n".join(lines)
@@ -186,7 +224,7 @@ def main(arguments, directory=RESULTS):
     if arguments == ["--status"]:
         print(results.report())
         return int(bool(results.remaining()))
-    groups = {"release": results.remaining(RELEASE_SET), "rotation": results.next_in_rotation()}
+    groups = {"release": results.remaining(RELEASE_SET), "rotation": results.remaining(rotation())}
     if unknown := [name for name in arguments if name not in groups | PARTS]:
         sys.exit(f"There is no part named {unknown[0]!r}. Choose from: {', '.join(groups | PARTS)}")
     failed = False
