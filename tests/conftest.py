@@ -21,7 +21,7 @@ from nomadpy.demo.leftovers import remove_folder
 from nomadpy.runtime.event_loop.fair_selector import new_loop
 from nomadpy.runtime.event_loop.timeouts import repair_timeouts
 from nomadpy.runtime.gc_tuning import without_collections
-from tests.support import selection
+from tests.support import retries, selection
 
 repair_timeouts()
 # With Python's default threshold of 700, garbage collection takes a fifth of test collection time.
@@ -154,12 +154,8 @@ def pytest_testnodedown(node: Any) -> None:
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:
-    if path := os.environ.get("NOMADPY_RETRY_LOG"):
-        with open(path, "a") as log:
-            for report in terminalreporter.stats.get("rerun", ()):
-                lines = report.longreprtext.splitlines()
-                cause = [line[:300] for line in lines if line.startswith((">", "E "))][:8]
-                print(report.nodeid, *cause, sep="\n    ", file=log)
+    if not hasattr(terminalreporter.config, "workerinput"):
+        retries.record(terminalreporter.stats, terminalreporter.config.rootpath)
     if _left_out:
         terminalreporter.write_sep("=", "left out of this run")
         for reason, count in _left_out.items():
@@ -173,7 +169,8 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Select this run's tests. In CI, failed real-process tests are retried once and listed in the summary.
 
-    About 700 tests start daemons, containers and clusters on a possibly busy machine; a real bug fails twice.
+    That covers every test that is marked real_time or is in a _REAL directory: over 4,000 tests, on a possibly busy machine.
+    tests/support/retries.py then fails CI for one that always needs its retry.
     Deterministic tests (state machine, scheduler, simulator) and the fault harness's verdict are never retried.
     """
     _left_out.update(selection.leave_out(config, items))

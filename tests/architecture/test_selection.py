@@ -1,5 +1,6 @@
 """The fixed set runs on every commit, and the other tests run in rotation."""
 
+import json
 import os
 import re
 import shutil
@@ -8,7 +9,7 @@ import sys
 
 import pytest
 
-from tests.support import selection
+from tests.support import retries, selection
 
 SETTINGS = """[pytest]
 addopts = -q -rp -p xdist -p no:cacheprovider --import-mode=importlib
@@ -39,7 +40,12 @@ def suite(tmp_path):
     """The selection rules with empty tests: one in each share, and one of each other kind."""
     suite = tmp_path / "tests"
     (suite / "support").mkdir(parents=True)
-    for name in ("conftest.py", "support/__init__.py", "support/selection.py"):
+    for name in (
+        "conftest.py",
+        "support/__init__.py",
+        "support/retries.py",
+        "support/selection.py",
+    ):
         shutil.copy(selection.TESTS / name, suite / name)
     (suite / "pytest.ini").write_text(SETTINGS)
     (suite / "test_others.py").write_text(OTHERS)
@@ -176,17 +182,68 @@ def test_every_quick_file_exists():
     assert [name for name in selection.QUICK if not (selection.TESTS / name).exists()] == []
 
 
-@pytest.mark.slow
-def test_a_retried_test_is_recorded_with_its_first_failure(suite, tmp_path):
-    (suite / "test_flaky.py").write_text(
-        "import pytest\nRESULTS = [True, False]\n"
-        "@pytest.mark.real_time\ndef test_flaky(): assert RESULTS.pop(), 'first attempt'\n"
-    )
+RETRIED = """import pathlib, pytest
+pytestmark = pytest.mark.real_time
+state = []
+def test_first_step(): state.append("deployed")
+def test_second_step():
+    attempts = pathlib.Path("attempts")
+    attempts.write_text(attempts.read_text() + "x" if attempts.exists() else "x")
+    attempt = len(attempts.read_text())
+    state.append("attempted")
+    assert {condition}, "first attempt"
+def test_later_step(): assert "deployed" in state
+"""
+
+
+@pytest.fixture
+def recheck(suite, tmp_path, monkeypatch, capfd):
+    """Return a function that runs a file as CI does, then the retried test, and returns the exit code and the output."""
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    (suite / "pytest.ini").write_text(SETTINGS.replace("-q ", "-q -p pytest_rerunfailures "))
     log = tmp_path / "retries"
-    arguments = ("-p", "pytest_rerunfailures", "test_flaky.py")
-    assert run(suite, "", *arguments, CI="1", NOMADPY_RETRY_LOG=str(log))[0] == {"flaky"}
-    assert "test_flaky.py::test_flaky" in log.read_text()
-    assert "first attempt" in log.read_text()
+
+    def recheck(condition, *arguments, steps_s=None):
+        (suite / "test_steps.py").write_text(RETRIED.format(condition=condition))
+        run(suite, "", "test_steps.py", *arguments, CI="1", NOMADPY_RETRY_LOG=str(log))
+        (retry,) = retries.read(log)
+        assert retry.steps == ["test_steps.py::test_first_step", "test_steps.py::test_second_step"]
+        if steps_s:
+            log.write_text(json.dumps(retry._replace(seconds=steps_s)._asdict()))
+        retries.main([str(log), "--list"])
+        assert "first attempt" in capfd.readouterr().out
+        return retries.main([str(log)]), capfd.readouterr().out
+
+    return recheck
+
+
+@pytest.mark.slow
+def test_a_flaky_step_does_not_fail_ci_even_if_it_flakes_again(recheck):
+    code, printed = recheck("'deployed' in state and attempt not in (1, 3)", "-n", "1")
+    assert code == 0
+    assert "Flaky: test_steps.py::test_second_step" in printed
+
+
+@pytest.mark.slow
+def test_a_test_that_always_needs_its_retry_after_an_earlier_step_fails_ci(recheck):
+    code, printed = recheck("state != ['deployed', 'attempted']")
+    assert code == 1
+    assert "FAILED: test_steps.py::test_second_step" in printed
+
+
+@pytest.mark.slow
+def test_a_step_is_not_blamed_if_there_is_no_time_for_the_earlier_ones(recheck, monkeypatch):
+    monkeypatch.setattr(retries, "ROUNDS", 1)
+    code, printed = recheck("'deployed' in state and attempt > 1", steps_s=1e6)
+    assert code == 0
+    assert "Undecided: test_steps.py::test_second_step" in printed
+
+
+def test_a_repetition_that_exceeds_the_time_limit_is_stopped_and_not_blamed(tmp_path, capfd):
+    (tmp_path / "pytest.py").write_text("import time; time.sleep(600)")
+    retry = retries.Retry("test", [], True, ["test"], 0, sys.executable, str(tmp_path), {})
+    assert retries.check([retry], limit_s=0.3)
+    assert "Undecided: test" in capfd.readouterr().out
 
 
 @pytest.mark.slow
