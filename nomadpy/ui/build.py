@@ -121,7 +121,10 @@ def _main() -> str:
     parser = argparse.ArgumentParser(description="Build the web UI, or else the manual.")
     parser.add_argument("--manual", action="store_true", help="build the manual")
     parser.add_argument("--check-links", action="store_true", help="fail if a link is broken")
+    parser.add_argument("--install", action="store_true", help="only install the dependencies")
     options = parser.parse_args()
+    if options.install:
+        return _install(with_tools=True)
     if options.manual:
         return _install(with_tools=True) or build_manual(check_links=options.check_links)
     return build(with_tools=True)
