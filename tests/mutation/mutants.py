@@ -1,0 +1,76 @@
+"""List the changes that Cosmic Ray's operators can make to a module's decisions."""
+
+import ast
+import re
+from pathlib import Path
+from typing import NamedTuple
+
+from cosmic_ray.ast import ast_nodes, get_ast
+from cosmic_ray.mutating import mutate_code
+from cosmic_ray.plugins import get_operator, operator_names
+
+_OPERATORS = re.compile(
+    r"core/(AddNot|NumberReplacer|ZeroIterationForLoop|Replace(True|False|And|Or|Break|Continue)With\w+"
+    r"|ReplaceUnaryOperator_Delete_(Not|USub)"
+    r"|ReplaceBinaryOperator_(Add_Sub|Sub_Add|Mul_Div|Div_Mul|FloorDiv_Mul|Mod_Mul|BitOr_BitAnd|BitAnd_BitOr)"
+    r"|ReplaceComparisonOperator_(Eq_NotEq|NotEq_Eq|Is_IsNot|IsNot_Is|Lt_LtE|Lt_GtE|LtE_Lt|LtE_Gt|Gt_GtE|Gt_LtE|GtE_Gt|GtE_Lt))"
+)
+"""Plausible mistakes. Most of the others, such as `<<` for `+`, only raise TypeError, and would flatter the result."""
+_MESSAGE_CALL = re.compile(r"log\.\w+|.*\.(warn|report|say)|\w+Error")
+
+
+class Mutant(NamedTuple):
+    path: str
+    line: int
+    column: int
+    operator: str
+    occurrence: int
+    statement_line: int
+
+    @property
+    def name(self):
+        return f"{self.path}:{self.line}:{self.column}:{self.operator.removeprefix('core/')}:{self.occurrence}"
+
+    def source(self):
+        """Return the mutated module."""
+        original = Path(self.path).read_text()
+        return mutate_code(original, get_operator(self.operator)(), self.occurrence)
+
+
+def mutants_of(path):
+    """Return the mutants in function bodies, other than those in annotations, assertions, messages and logging."""
+    source = Path(path).read_text()
+    tree = ast.parse(source)
+    functions = [n for n in ast.walk(tree) if isinstance(n, ast.FunctionDef | ast.AsyncFunctionDef)]
+    statements = [
+        node
+        for function in functions
+        for statement in function.body
+        for node in ast.walk(statement)
+        if isinstance(node, ast.stmt)
+    ]
+    excluded = [node for parent in ast.walk(tree) for node in _without_decisions(parent) if node]
+    nodes = list(ast_nodes(get_ast(source)))
+    mutants = []
+    for name in sorted(filter(_OPERATORS.fullmatch, operator_names())):
+        operator = get_operator(name)()
+        starts = [start for node in nodes for start, _ in operator.mutation_positions(node)]
+        for occurrence, start in enumerate(starts):
+            lines = [node.lineno for node in statements if _contains(node, start)]
+            if lines and not any(_contains(node, start) for node in excluded):
+                mutants.append(Mutant(path, *start, name, occurrence, max(lines)))
+    return sorted(mutants)
+
+
+def _without_decisions(node):
+    if isinstance(node, ast.arg | ast.AnnAssign):
+        return [node.annotation]
+    if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+        return [node.returns]
+    if isinstance(node, ast.Call) and _MESSAGE_CALL.fullmatch(ast.unparse(node.func)):
+        return [*node.args, *node.keywords]
+    return [node] if isinstance(node, ast.Assert | ast.JoinedStr) else []
+
+
+def _contains(node, position):
+    return (node.lineno, node.col_offset) <= position < (node.end_lineno, node.end_col_offset)

@@ -1,0 +1,36 @@
+"""The modules that commit, fence, authorize, delete data or keep a quorum, each with its quick tests below tests/."""
+
+_RAFT = "raft/test_rules.py raft/test_message_schedules.py raft/test_node.py raft/test_recovery.py"
+_RIGHTS = "acl/test_policies.py acl/test_recorded_decisions.py server/kv/test_kv_access.py server/runs/test_run_access.py"
+_LEASES = "server/fencing/test_leases.py"
+_RETENTION = "backups/test_tiered_retention.py agent/volumes/test_backup_expiry.py"
+
+TARGETS = {
+    # Commit
+    "nomadpy/raft/core.py": _RAFT,
+    "nomadpy/raft/replication.py": _RAFT,
+    "nomadpy/raft/disk_rollback.py": _RAFT,
+    "nomadpy/raft/storage/journal.py": "raft/storage/test_journal.py raft/test_rules.py",
+    # Fence
+    "agent/fencing/lease.py": "agent/fencing/test_lease_deadline.py",
+    "nomadpy/server/fencing/keeper.py": _LEASES,
+    "nomadpy/server/fencing/rules.py": _LEASES,
+    # Authorize
+    "nomadpy/acl/compiled.py": _RIGHTS,
+    "nomadpy/acl/workload.py": f"{_RIGHTS} server/identity/test_workload_access.py",
+    "nomadpy/rpc/authorization.py": "rpc/test_authorization.py server/access_control/test_access_control.py",
+    "nomadpy/rpc/kv_authorization.py": "server/kv/test_kv_access.py",
+    # Delete data
+    "agent/volumes/backups/retention.py": _RETENTION,
+    "nomadpy/backups/retention.py": _RETENTION,
+    "nomadpy/server/previews/expiry.py": "server/test_preview_expiry.py",
+    "nomadpy/stacks/operations/removal.py": "stacks/test_removal.py",
+    # Keep a quorum
+    "nomadpy/provisioning/remote/quorum.py": "provisioning/test_plans.py provisioning/test_reboot_drain.py",
+    "nomadpy/raft/membership_history.py": f"{_RAFT} raft/test_membership_history.py",
+    "nomadpy/server/peers/autopilot.py": "server/peers/test_quorum.py server/peers/test_promotion.py",
+}
+
+
+def files_testing(module):
+    return [f"tests/{name}" for name in TARGETS[module].split()]
