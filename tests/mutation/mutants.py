@@ -50,6 +50,7 @@ def mutants_of(path):
         if isinstance(node, ast.stmt)
     ]
     excluded = [node for parent in ast.walk(tree) for node in _without_decisions(parent) if node]
+    assignments = {(n.lineno, n.col_offset) for n in ast.walk(tree) if isinstance(n, ast.NamedExpr)}
     nodes = list(ast_nodes(get_ast(source)))
     mutants = []
     for name in sorted(filter(_OPERATORS.fullmatch, operator_names())):
@@ -57,6 +58,8 @@ def mutants_of(path):
         starts = [start for node in nodes for start, _ in operator.mutation_positions(node)]
         for occurrence, start in enumerate(starts):
             lines = [node.lineno for node in statements if _contains(node, start)]
+            if name == "core/AddNot" and start in assignments:
+                continue  # `if not name := value` is a syntax error.
             if lines and not any(_contains(node, start) for node in excluded):
                 mutants.append(Mutant(path, *start, name, occurrence, max(lines)))
     return sorted(mutants)

@@ -164,7 +164,7 @@ def _functions_by_path(paths):
     functions = defaultdict(list)
     gc.unfreeze()
     for candidate in gc.get_objects():
-        if type(candidate) is not types.FunctionType or "<" in candidate.__code__.co_qualname:
+        if type(candidate) is not types.FunctionType or candidate.__code__.co_name.startswith("<"):
             continue
         if path := by_real_path.get(real_path(candidate.__code__.co_filename)):
             functions[path].append(candidate)
