@@ -1,34 +1,47 @@
 """The modules that commit, fence, authorize, delete data or keep a quorum, each with its quick tests below tests/."""
 
-_RAFT = "raft/test_rules.py raft/test_message_schedules.py raft/test_node.py raft/test_recovery.py"
-_RIGHTS = "acl/test_policies.py acl/test_recorded_decisions.py server/kv/test_kv_access.py server/runs/test_run_access.py"
-_LEASES = "server/fencing/test_leases.py"
-_RETENTION = "backups/test_tiered_retention.py agent/volumes/test_backup_expiry.py"
+_RAFT = (
+    "raft/test_rules.py raft/test_replication.py raft/test_disk_rollback.py "
+    "raft/test_message_schedules.py raft/test_node.py raft/test_recovery.py"
+)
+_JOURNAL = "raft/storage/test_journal.py raft/storage/test_journal_bounds.py raft/test_rules.py"
+_MEMBERSHIP = f"{_RAFT} raft/test_membership_history.py raft/test_configuration_rules.py"
+_LEASES = "server/fencing/test_leases.py server/fencing/test_lease_decisions.py"
+_RIGHTS = (
+    "acl/test_policies.py acl/test_recorded_decisions.py acl/test_scopes.py "
+    "server/kv/test_kv_access.py server/runs/test_run_access.py"
+)
+_RULES = "rpc/test_authorization.py rpc/test_required_permissions.py"
+_RETENTION = "backups/test_tiered_retention.py backups/test_retention_bounds.py agent/volumes/test_backup_expiry.py"
+_HOST_QUORUM = (
+    "provisioning/test_plans.py provisioning/test_reboot_drain.py provisioning/test_quorum_rule.py"
+)
+_AUTOPILOT = "server/peers/test_quorum.py server/peers/test_promotion.py server/peers/test_autopilot_decisions.py"
 
 TARGETS = {
     # Commit
     "nomadpy/raft/core.py": _RAFT,
     "nomadpy/raft/replication.py": _RAFT,
     "nomadpy/raft/disk_rollback.py": _RAFT,
-    "nomadpy/raft/storage/journal.py": "raft/storage/test_journal.py raft/test_rules.py",
+    "nomadpy/raft/storage/journal.py": _JOURNAL,
     # Fence
-    "agent/fencing/lease.py": "agent/fencing/test_lease_deadline.py",
+    "agent/fencing/lease.py": "agent/fencing/test_lease_deadline.py agent/fencing/test_lease_rules.py",
     "nomadpy/server/fencing/keeper.py": _LEASES,
     "nomadpy/server/fencing/rules.py": _LEASES,
     # Authorize
     "nomadpy/acl/compiled.py": _RIGHTS,
     "nomadpy/acl/workload.py": f"{_RIGHTS} server/identity/test_workload_access.py",
-    "nomadpy/rpc/authorization.py": "rpc/test_authorization.py server/access_control/test_access_control.py",
-    "nomadpy/rpc/kv_authorization.py": "server/kv/test_kv_access.py",
+    "nomadpy/rpc/authorization.py": f"{_RULES} server/access_control/test_access_control.py",
+    "nomadpy/rpc/kv_authorization.py": f"{_RULES} server/kv/test_kv_access.py",
     # Delete data
     "agent/volumes/backups/retention.py": _RETENTION,
     "nomadpy/backups/retention.py": _RETENTION,
-    "nomadpy/server/previews/expiry.py": "server/test_preview_expiry.py",
-    "nomadpy/stacks/operations/removal.py": "stacks/test_removal.py",
+    "nomadpy/server/previews/expiry.py": "server/test_preview_expiry.py server/test_preview_deletion.py",
+    "nomadpy/stacks/operations/removal.py": "stacks/test_removal.py stacks/test_removal_decisions.py",
     # Keep a quorum
-    "nomadpy/provisioning/remote/quorum.py": "provisioning/test_plans.py provisioning/test_reboot_drain.py",
-    "nomadpy/raft/membership_history.py": f"{_RAFT} raft/test_membership_history.py",
-    "nomadpy/server/peers/autopilot.py": "server/peers/test_quorum.py server/peers/test_promotion.py",
+    "nomadpy/provisioning/remote/quorum.py": _HOST_QUORUM,
+    "nomadpy/raft/membership_history.py": _MEMBERSHIP,
+    "nomadpy/server/peers/autopilot.py": _AUTOPILOT,
 }
 
 
