@@ -18,13 +18,14 @@ MOST = 64
 def remember_servers(servers: ServerList, state_dir: Path) -> None:
     """Add the last known servers after the configured ones, and persist every later change."""
     file = state_dir / FILE
-    servers.fall_back_to(_read(file))
+    servers.fall_back_to(saved_servers(state_dir))
     servers.subscribe(lambda addresses: _write(file, addresses))
 
 
-def _read(file: Path) -> list[str]:
+def saved_servers(state_dir: Path) -> list[str]:
+    """Return the RPC addresses that the servers last reported."""
     try:
-        stored = json.loads(file.read_bytes())
+        stored = json.loads((state_dir / FILE).read_bytes())
     except FileNotFoundError:
         return []
     except (OSError, ValueError) as error:

@@ -5,7 +5,9 @@ from __future__ import annotations
 import errno
 import socket
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
+from nomadpy.agent.servers.known_servers import saved_servers
 from nomadpy.config.addresses import Service, is_ip, is_loopback, join_host_port, split_host_port
 from nomadpy.config.identity.machine import IdentityFiles, quarantine_notice
 from nomadpy.config.interfaces import HostNetwork, is_host_local
@@ -87,6 +89,14 @@ def server_addresses(config: Config) -> list[tuple[str, int]]:
     if peers := _peer_hosts(config):
         # A server that has joined finds the others through Raft, so a retired address does no harm.
         listed = [(name, port) for name, port in listed if name in peers or not is_ip(name)]
+    elif (
+        listed
+        and not config.server.enabled
+        and (saved := saved_servers(Path(config.client.state_dir)))
+    ):
+        # So does a client, which remembers the current servers.
+        names = [(name, port) for name, port in listed if not is_ip(name)]
+        listed = [*names, *map(split_host_port, saved)]
     ports = config.ports
     return [(name, ports.rpc if port in (0, ports.serf) else port) for name, port in listed]
 

@@ -2,18 +2,23 @@
 
 import json
 import socket
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from nomadpy.agent.drivers.isolation.cgroups import Hierarchies
+from nomadpy.agent.servers.known_servers import remember_servers
+from nomadpy.agent.servers.server_list import ServerList
 from nomadpy.config.identity.machine import IdentityFiles, MachineRecord
 from nomadpy.config.interfaces import HostNetwork, host_network
 from nomadpy.config.load import load, load_text
 from nomadpy.doctor import cluster, firewall, host, network, runtimes, settings
+from nomadpy.models.calls import ServerAddress
 from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.pki.issuing import issue_certificate
 from nomadpy.runtime.data_dir_lock import lock_data_dir
+from nomadpy.runtime.entropy import SystemEntropy
 from tests.support.cli.faking import fake_agent, run
 
 GIB, DAY_S = 1 << 30, 86_400
@@ -91,6 +96,21 @@ def test_a_server_that_has_joined_ignores_a_retired_join_address(tmp_path, peers
         files.directory.mkdir(parents=True)
         files.save(MachineRecord("", peers=peers))
         assert [finding.status for finding in network.check_servers(config)] == expected
+
+
+def test_a_client_checks_the_servers_that_it_remembers_instead_of_a_retired_one(tmp_path):
+    with socket.socket() as retired, socket.create_server(("127.0.0.1", 0)) as current:
+        retired.bind(("127.0.0.1", 0))
+        servers = f"127.0.0.1:{retired.getsockname()[1]}"
+        config = load([], {**CLIENT, "data_dir": str(tmp_path), "servers": servers})
+        assert [finding.status for finding in network.check_servers(config)] == ["fail"]
+        known = ServerList([servers], SystemEntropy())
+        (state_dir := Path(config.client.state_dir)).mkdir(parents=True)
+        remember_servers(known, state_dir)
+        known.update([ServerAddress(name="s2", rpc=f"127.0.0.1:{current.getsockname()[1]}")])
+        assert [finding.status for finding in network.check_servers(config)] == ["ok"]
+        current.close()
+        assert [finding.status for finding in network.check_servers(config)] == ["fail"]
 
 
 def test_a_cloud_auto_join_entry_is_reported_without_its_credentials():

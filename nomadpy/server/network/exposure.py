@@ -20,6 +20,7 @@ from nomadpy.rpc.methods import network_policy as methods
 from nomadpy.runtime.errors import NomadError, UnsupportedError
 from nomadpy.server.endpoint_base import Services, written
 from nomadpy.server.network.open_ports import OpenPorts
+from nomadpy.state.tables.trust import is_revoked
 
 TIMEOUT_S = 8.0
 MAX_ROWS = 50_000
@@ -88,7 +89,8 @@ class Exposures:
             yield _Host(core.settings.name, None, partial(router.call, *call))
         for member in self._services.members.all():
             name = member.hello.name
-            if member.status != "left" and name not in names and name != core.settings.name:
+            has_left = member.status == "left" or is_revoked(core.snapshot(), member.hello.id)
+            if not has_left and name not in names and name != core.settings.name:
                 yield _Host(name, None, partial(router.call_at, member.hello.rpc, *call))
 
     async def _report(self, host: _Host, problems: list[str]) -> HostPorts | None:
