@@ -33,7 +33,6 @@ from nomadpy.agent.hooks.services import NodeServices
 from nomadpy.agent.images.node import NodeImages
 from nomadpy.agent.images.releases import ReleaseImages
 from nomadpy.agent.node.capacity import with_compute_for
-from nomadpy.agent.node.compose_volumes import list_compose_volumes
 from nomadpy.agent.node.container_files import ContainerFiles
 from nomadpy.agent.node.events import NodeEvents
 from nomadpy.agent.node.grants import GrantsHook
@@ -73,6 +72,7 @@ from nomadpy.agent.volumes.backups.tasks import BackupTasks
 from nomadpy.agent.volumes.conflicts.guard import VolumeGuard
 from nomadpy.agent.volumes.conflicts.hook import VolumeConflictHook
 from nomadpy.agent.volumes.host_volumes import HostVolumes
+from nomadpy.agent.volumes.moving.endpoints import serve_moving
 from nomadpy.agent.volumes.replication import Replication
 from nomadpy.agent.volumes.volume_mounts import uses
 from nomadpy.config import client_options
@@ -96,7 +96,7 @@ from nomadpy.models.nodes.node import (
 )
 from nomadpy.models.nodes.stats import HostStats
 from nomadpy.rpc.caller import Caller
-from nomadpy.rpc.methods import client, csi, inspection, machines
+from nomadpy.rpc.methods import client, csi, machines
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
@@ -544,9 +544,6 @@ class Agent:
         self._run_files.serve(registry)
         docker = self._drivers.get("docker")
         ReleaseImages(self.images, docker).serve(registry)
-        registry.register(
-            inspection.COMPOSE_VOLUMES, functools.partial(list_compose_volumes, docker)
-        )
         # Before the agent has restored its state, every volume looks absent and unused.
         restored = AfterRestore(registry, self.sync.restored, RESTORE_WAIT_S)
         self.volumes.serve(restored)
@@ -554,6 +551,9 @@ class Agent:
         running = UntilStop(restored, lambda: self._is_stopping)
         self._backups.serve(running)
         self._replication.serve(running)
+        serve_moving(
+            running, docker, self.volumes, lambda: self._replication.captures, self._volume_guard
+        )
         self.backup_policy.serve(running)
         registry.register(csi.CONTROLLER, self.csi.call_controller)
         registry.register(csi.UNMOUNT, self.csi.mounts.release)

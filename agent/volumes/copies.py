@@ -119,7 +119,7 @@ class VolumeCopies:
         marked = replace(volume, undeleted_from=source.id)
         await self._state.put_volume(marked)
         try:
-            await asyncio.to_thread(_rename, source.path, volume.path)
+            await asyncio.to_thread(rename_durably, source.path, volume.path)
         except OSError:
             await self._state.put_volume(volume)
             raise
@@ -150,14 +150,15 @@ class VolumeCopies:
         for copy_id, record in list(self.records.items()):
             if record.id == volume_id and record.plugin_id == MKDIR:
                 path = os.path.join(os.path.dirname(record.path), copy_id)
-                await asyncio.to_thread(_rename, record.path, path)
+                await asyncio.to_thread(rename_durably, record.path, path)
                 renamed = replace(record, id=copy_id, path=path)
                 await self._state.put_volume(renamed)
                 await self._state.delete_volume(volume_id)
                 self.records[copy_id] = renamed
 
 
-def _rename(source: str, target: str) -> None:
+def rename_durably(source: str, target: str) -> None:
+    """Rename a directory, unless it is already gone. Raises OSError."""
     with contextlib.suppress(FileNotFoundError):
         os.rename(source, target)
     with open_fd(os.path.dirname(target), os.O_RDONLY | os.O_DIRECTORY) as directory:

@@ -21,7 +21,7 @@ from nomadpy.agent.alloc_dir.host_layout import create_traversable
 from nomadpy.agent.alloc_dir.private_paths import is_within
 from nomadpy.agent.endpoints import Registry
 from nomadpy.agent.state.local_state import LocalState, VolumeRecord
-from nomadpy.agent.volumes.copies import VolumeCopies
+from nomadpy.agent.volumes.copies import VolumeCopies, rename_durably
 from nomadpy.agent.volumes.host_volume_plugins import (
     MKDIR,
     Made,
@@ -167,6 +167,24 @@ class HostVolumes:
             latest = self._records.get(record.id, record)
             await self._set_limit(latest, declared_size(latest))
             self._changed()
+
+    async def fill(self, volume_id: str, directory: str) -> None:
+        """Make a directory on the same file system the contents of an empty, unused volume. Raises NomadError."""
+        async with self._lock_name(self.available(volume_id).name):
+            record = self.available(volume_id)
+            if record.plugin_id != MKDIR or declared_size(record):
+                raise InvalidRequestError("only a mkdir volume without a size can be filled")
+            if users := self._users_of(record):
+                raise VolumeInUseError(f"the volume is in use by allocation {users[0]}")
+            try:
+                if await asyncio.to_thread(os.listdir, record.path):
+                    raise InvalidRequestError(f'volume "{record.name}" is not empty')
+                await self._release(record.id)
+                await asyncio.to_thread(os.stat, directory)
+                await asyncio.to_thread(rename_durably, directory, record.path)
+            except OSError as cause:
+                raise VolumePluginError(f"cannot fill the volume: {cause.strerror}") from cause
+            self._offer(record.id)
 
     def attributes(self) -> dict[str, str]:
         """Return the node attributes for its plugins, and for each volume's usage and size enforcement."""

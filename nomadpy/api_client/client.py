@@ -262,13 +262,19 @@ class Client:
 
     @contextmanager
     def stream(
-        self, path: str, query: Query | None = None, *, doing: str, timeout_s: float | None = None
+        self,
+        path: str,
+        query: Query | None = None,
+        *,
+        doing: str,
+        timeout_s: float | None = None,
+        method: str = "GET",
     ) -> Iterator[Iterator[bytes]]:
-        """Stream the body of a GET over a dedicated connection."""
+        """Stream a response's body over a dedicated connection."""
         self._pin_if_needed(path, query, None)
         connection = self._open(timeout_s=timeout_s)
         try:
-            connection.request("GET", self._target(path, query), headers=self._headers())
+            connection.request(method, self._target(path, query), headers=self._headers())
             response = connection.getresponse()
             if response.status != 200:
                 raise self.failed(

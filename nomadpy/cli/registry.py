@@ -395,6 +395,7 @@ COMMANDS: dict[str, Entry] = {
     "stack env set": Entry("stack_env", "set_", "Store Compose variables in the cluster"),
     "stack env unset": Entry("stack_env", "unset", "Remove stored Compose variables"),
     "stack exec": Entry("stack_services", "exec_", "Run a command in a running service"),
+    "stack export": Entry("stack_export", "export", "Save a stack's data for Docker Compose"),
     "stack history": Entry("stack_releases", "history", "List a stack's releases"),
     "stack outdated": Entry(
         "stack_releases", "outdated", "List the services whose image tag has moved"

@@ -13,15 +13,19 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, Protocol
 
+from nomadpy.importers.compose_host import ComposeHost
 from nomadpy.importers.service_inputs import Checkout, ProjectIdentity
 from nomadpy.models.allocations.written_file import (
     WrittenFile,
 )
 from nomadpy.models.image_pins import ImagePin
+from nomadpy.models.nodes.compose_project import ComposeData
 
 INCOMPLETE = "incomplete"
 """The origin of a volume whose seeding has not finished. Such a volume is never mounted."""
 FROM_DOCKER = "docker"
+FROM_HOST = "host:"
+"""The start of the origin of a volume that was copied on a host; see `host_origin`."""
 
 
 class Backing(NamedTuple):
@@ -56,6 +60,10 @@ class Seed(NamedTuple):
     docker_volumes: Sequence[str] = ()
     written: WrittenFile | None = None
     """The service's version of the file at `path`, which takes its place."""
+    hosted: Sequence[ComposeData] = ()
+    """Each instance's data on `StackStorage.source_host`."""
+    file_name: str = ""
+    """The name in the volume, if that data is a single file."""
 
 
 class Uploader(Protocol):
@@ -87,6 +95,11 @@ class Deployed:
     """The memory that each current task reserves."""
     limits_mb: Mapping[str, int] = field(default_factory=dict)
     """The `memory_hard_limit` of each current task."""
+
+    @property
+    def has_moved_in(self) -> bool:
+        """Whether its data was copied from a host. All of that arrives together, so whatever else it has is newer."""
+        return any(origin.startswith(FROM_HOST) for origin in self.origins.values())
 
     def generation(self, volume: str) -> str:
         """Return the name under which a volume's current data is stored, or "" if it has none."""
@@ -181,7 +194,11 @@ class StackStorage:
     """An input: the deployed tasks that do not share their GPUs. A change would replace them."""
     can_share_several_gpus: Callable[[], bool] = lambda: True
     empty_volumes: set[str] = field(default_factory=set)
-    """The Compose keys of the new volumes that this machine has no data for."""
+    """The keys of the new volumes and writable mounts that are not copied from a host; see `ComposeHost.data_for`."""
+    source_host: ComposeHost | None = None
+    """An input: the host whose data fills the volumes."""
+    claimed: dict[str, Sequence[ComposeData]] = field(default_factory=dict)
+    """That host's data which the stack gets or already has, by generation or local path."""
 
     def volume(self, name: str, seed: Seed | None = None, *, replace: bool = False) -> str:
         """Return the generation to mount. A new one is filled from `seed`."""
@@ -199,18 +216,39 @@ class StackStorage:
                 self.seeds[self.chosen[name]] = seed
         return self.chosen[name]
 
-    def docker_volume(self, name: str, key: str) -> str:
-        """Like `volume`, for one that Docker Compose would keep under `key`."""
+    def docker_volume(self, name: str, key: str, *, place: str = "") -> str:
+        """Like `volume`, for one that Docker Compose would keep under `key`. place: where a service mounts it."""
+        keys = [key, place] if place else [key]
+        hosted = self.source_host.data_for(keys) if self.source_host else []
+        if hosted and hosted[0].kind != "file":
+            return self.copied_volume(name, Seed(FROM_HOST, hosted=hosted))
         local, current = self.docker_volumes.get(key), self.deployed.generation(name)
         if local and self.copy_docker_volumes:
-            # Repeating the command must not bring stale data back.
-            is_copied = self.deployed.origins.get(current) == FROM_DOCKER
-            return self.volume(name, Seed(FROM_DOCKER, docker_volumes=local), replace=not is_copied)
+            return self.copied_volume(name, Seed(FROM_DOCKER, docker_volumes=local))
+        if not current:
+            self.empty_volumes.update(keys)
         if local and not current:
             self.uncopied[name] = local
-        elif not current:
-            self.empty_volumes.add(key)
         return self.volume(name)
+
+    def copied_volume(self, name: str, seed: Seed, *, replace: bool = False) -> str:
+        """Like `volume`, for data from Docker Compose. Repeating the command must not bring stale data back."""
+        is_copied = is_copy(self.deployed.origins.get(self.deployed.generation(name), ""))
+        is_settled = is_copied or bool(seed.hosted and self.deployed.has_moved_in)
+        generation = self.volume(name, seed, replace=replace or not is_settled)
+        if seed.hosted and (is_copied or self.seeds.get(generation) == seed):
+            self.claimed.setdefault(generation, seed.hosted)
+        return generation
+
+
+def is_copy(origin: str) -> bool:
+    """Whether a volume with this origin started with data from Docker Compose."""
+    return origin == FROM_DOCKER or origin.startswith(FROM_HOST)
+
+
+def host_origin(sources: Sequence[ComposeData]) -> str:
+    """Return an origin that reveals whether the data has changed since it was copied."""
+    return f"{FROM_HOST}{max(data.change_time for data in sources)}"
 
 
 def base_name(volume: str) -> str:

@@ -305,7 +305,7 @@ def _create_volumes(client: Client, volume_set: VolumeSet, report: Report) -> No
     listed = client.get("/v1/volumes", {**scope, "type": "host"}, doing="listing volumes") or []
     stubs = views(HostVolumeStub, listed)
     present = [(stub.name, stub.node_id) for stub in stubs if stub.name in volume_set.names]
-    nodes = [present[0][1] if present else ""]
+    nodes = [present[0][1] if present else volume_set.node_id]
     if volume_set.everywhere:
         nodes = [stub.id for stub in list_nodes(client) if stub.status == "ready"]
     for stub, volume in zip(stubs, listed, strict=True):

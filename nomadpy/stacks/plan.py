@@ -418,6 +418,9 @@ def _new_volumes(job: Job, storage: StackStorage | None, backed_up: set[str]) ->
             line = f'creates the volume "{name}" for {target}'
             if seed := storage.seeds.get(name):
                 source = "the service's current copy" if seed.written else seed.path
+                if seed.hosted and storage.source_host:
+                    labels = ", ".join(data.label for data in seed.hosted)
+                    source = f"{labels} on {storage.source_host.name}"
                 line += f", from {source or 'the Docker volume on this machine'}"
             if previous := storage.deployed.generation(base_name(name)):
                 line += f', in place of "{previous}"'

@@ -69,6 +69,8 @@ class Record(msgspec.Struct, omit_defaults=True):
     """By task, the images of removed services whose data remains, so that they come back with the version that wrote it."""
     left_mounts: dict[str, list[DataMount]] = {}
     """By job, the data that `down` left behind."""
+    left_readers: dict[str, list[DataMount]] = {}
+    """By job, the read-only mounts of the volumes that `down` left behind, which an export needs."""
     restoring_ns: int = 0
     """The time of the deletion that `up -restore` has not finished undoing."""
     scaled: dict[str, int] = {}

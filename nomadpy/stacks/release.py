@@ -237,6 +237,7 @@ class Deployer:
             for task in (task for job in jobs.values() for task in task_names(job)):
                 record.kept_pins.pop(task, None)
             record.left_mounts = {k: v for k, v in record.left_mounts.items() if k not in jobs}
+            record.left_readers = {k: v for k, v in record.left_readers.items() if k not in jobs}
             for job_id in self._removed:
                 record.volumes.pop(job_id, None)
                 record.definitions.pop(job_id, None)

@@ -1,4 +1,4 @@
-"""Fill a stack's new volumes from the user's machine before any service mounts them.
+"""Fill a stack's new volumes from the user's machine or from a host, before any service mounts them.
 
 The record marks each volume as incomplete before it is created, so an interrupted copy is never mistaken for data.
 """
@@ -21,6 +21,7 @@ from nomadpy.models.nodes.host_volume import HostVolumeStub, index_of
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.building import local_docker
 from nomadpy.stacks.building.data_images import DataImages, write_file_layer
+from nomadpy.stacks.building.host_copies import copy_from_host, stopped_data
 from nomadpy.stacks.data_changes import written_files
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.jobs import task_names
@@ -38,6 +39,8 @@ class Seeding:
         needed = {name.partition("[")[0] for group in stack.volumes for name in group.names}
         seeds = stack.storage.seeds if stack.storage else {}
         self._seeds = {name: seed for name, seed in seeds.items() if name in needed}
+        self._hosted = {name: seed for name, seed in self._seeds.items() if seed.hosted}
+        self._host = stack.storage.source_host if stack.storage and self._hosted else None
         origins = stack.storage.deployed.origins if stack.storage else {}
         self._abandoned = {name for name, origin in origins.items() if origin == INCOMPLETE}
         self._job_ids = {job.id for job in stack.jobs}
@@ -45,6 +48,8 @@ class Seeding:
 
     def upload(self) -> None:
         """Send the data to the image store. Call this before the volumes are created."""
+        if self._host:
+            stopped_data(self._client, self._host, self._hosted.values())
         for seed in self._seeds.values():
             if not seed.written:
                 _check_not_in_use(self._client, seed)
@@ -100,13 +105,16 @@ class Seeding:
             for name in self._seeds
         }
         try:
-            for name, seed in self._seeds.items():
+            if self._host:
+                self._set_origins(copy_from_host(self._client, self._host, self._hosted, pending))
+                pending = {name: pending[name] for name in pending if name not in self._hosted}
+            for name in list(pending):
                 for volume in pending[name]:
                     if (index := index_of(volume.name)) < len(self._images[name]):
                         fill_volume(self._client, volume, self._images[name][index])
                         self._client.report(f'Seeded volume "{volume.name}"', "volume", volume.name)
                 del pending[name]
-                self._set_origins({name: seed.origin})
+                self._set_origins({name: self._seeds[name].origin})
         finally:
             for volume in (volume for volumes in pending.values() for volume in volumes):
                 try:

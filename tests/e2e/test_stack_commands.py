@@ -261,24 +261,3 @@ def test_a_dnsrr_service_resolves_to_its_own_address_and_keeps_it_through_an_upd
         addresses.add(address)
     assert len(addresses) == 1
     app.cli("down")
-
-
-def test_up_points_out_the_projects_compose_volumes_on_a_node(site, tmp_path):
-    app = App(site, tmp_path / "arriving")
-    app.define({"db": service("rows:/rows")}, volumes={"rows": {}})
-    for project, key in (("arriving", "rows"), ("arriving", "unused"), ("other", "rows")):
-        labels = (
-            f"--label=com.docker.compose.project={project}",
-            f"--label=com.docker.compose.volume={key}",
-        )
-        app.run(
-            "docker",
-            "volume",
-            "create",
-            *labels,
-            f"{project}_{key}",
-            DOCKER_HOST=site.node_docker.endpoint,
-        )
-    printed = " ".join(app.cli("up", "-dry-run").split())
-    assert ": arriving_rows. The stack starts without their data" in printed
-    assert "DOCKER_HOST=ssh://" in printed

@@ -220,9 +220,9 @@ class DockerDriver:
         """See MapsPorts."""
         return port_map(config)
 
-    async def volumes_with(self, label: str) -> list[dict[str, Any]]:
-        """See ListsVolumes."""
-        return await self._engine.volumes_with(label)
+    async def inventory(self) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
+        """See HasInventory."""
+        return await self._engine.containers(), await self._engine.volumes()
 
     async def fingerprint(self) -> DriverFingerprint:
         """Query the daemon, with a timeout of FINGERPRINT_TIMEOUT_S."""

@@ -135,10 +135,9 @@ class DockerEngine:
         """Remove a tag, and the image if that was its last tag. Raises EngineError 409 if a container uses it."""
         await self._delete_if_exists(f"/images/{quote(name, safe='/:@')}")
 
-    async def volumes_with(self, label: str) -> list[dict[str, Any]]:
-        """List the volumes that have a label, whatever its value."""
-        listed = await self._json("GET", "/volumes", {"filters": json.dumps({"label": [label]})})
-        return listed.get("Volumes") or []
+    async def volumes(self) -> list[dict[str, Any]]:
+        """List all volumes."""
+        return (await self._json("GET", "/volumes")).get("Volumes") or []
 
     async def create_volume(self, body: dict[str, Any]) -> dict[str, Any]:
         """Create a volume and return its description."""
@@ -147,6 +146,10 @@ class DockerEngine:
     async def remove_volume(self, name: str) -> None:
         """Remove a volume, if it exists. Raises EngineError 409 if a container uses it."""
         await self._delete_if_exists(f"/volumes/{quote(name)}")
+
+    async def containers(self) -> list[dict[str, Any]]:
+        """List all containers, including stopped ones."""
+        return await self._list("/containers/json", {"all": "1"})
 
     async def containers_of(self, image: str) -> list[dict[str, Any]]:
         """List the containers created from an image ID, including stopped ones."""

@@ -128,10 +128,11 @@ class Resolver:
 
 
 class Tree:
-    """A volume's directory. `listing` is the result of the latest scan."""
+    """A volume's directory. `listing` is the result of the latest scan. only: the one entry of the root to list."""
 
-    def __init__(self, root: Path, node_id: str = "") -> None:
+    def __init__(self, root: Path, node_id: str = "", *, only: str = "") -> None:
         self.root = root
+        self._only = os.fsencode(only)
         self.listing = Listing()
         self.resolver = Resolver(root)
         self._salt = f"{node_id}{root}"
@@ -187,6 +188,8 @@ class Tree:
         if prefix.count(b"/") > MAX_DEPTH:
             raise CopyError(f"the volume's directories are nested more than {MAX_DEPTH} deep")
         names = sorted(os.listdir(b"/proc/self/fd/%d" % fd))
+        if self._only and not prefix:
+            names = [name for name in names if name == self._only]
         if len(listing.entries) + len(names) > MAX_ENTRIES:
             raise CopyError(f"the volume has more than {MAX_ENTRIES:,} files")
         before = self.listing

@@ -7,7 +7,6 @@ from nomadpy.api.errors import TEXT, text_response
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import target_of, token_of
 from nomadpy.api.response import body_response
-from nomadpy.api.routes.client import node_id_of
 from nomadpy.models.calls import Inspect
 from nomadpy.rpc.methods import inspection
 from nomadpy.runtime.errors import UnsupportedError
@@ -37,13 +36,6 @@ async def doctor(api: Api, request: Request) -> Reply:
             "cannot run the checks remotely: the agent, or a server that forwards to it, runs an "
             "older version; upgrade it, or run `nomadpy doctor` on the agent's host"
         ) from cause
-    return await body_response(request, response.body, {})
-
-
-async def compose_volumes(api: Api, request: Request) -> Reply:
-    """GET /v1/client/compose-volumes?node_id=: list the volumes that Docker Compose created on a node."""
-    call = Inspect(node_id=node_id_of(api, request), token=token_of(request))
-    response = await api.caller.call(inspection.COMPOSE_VOLUMES, call)
     return await body_response(request, response.body, {})
 
 
@@ -79,7 +71,6 @@ ROUTES = [
     Route("GET", "/v1/agent/host", host),
     Route("GET", "/v1/agent/doctor", doctor),
     Route("GET", "/v1/agent/pprof/{name}", profile),
-    Route("GET", "/v1/client/compose-volumes", compose_volumes),
     Route("GET", "/debug/pprof/", own_profiles),
     Route("GET", "/debug/pprof/{name}", own_profile),
 ]

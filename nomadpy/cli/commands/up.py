@@ -113,7 +113,13 @@ _SELECTION_FLAGS = (
         ),
         Flag(
             "copy-volumes",
-            "Copy in the Docker volumes of this machine's Compose project of the same name.",
+            "Copy in the data of the stopped Compose project of the same name: its Docker volumes on this machine, or with a "
+            "management token, its volumes and mounted directories on one of the cluster's hosts. The original is not changed.",
+        ),
+        text(
+            "copy-from",
+            "Like -copy-volumes, but copy from this host, or from `local`. Add the project if it has another name there.",
+            "host[:project]",
         ),
         Flag(
             "restore",

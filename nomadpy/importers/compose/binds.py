@@ -5,6 +5,7 @@ A directory's contents matter only the first time. After that it keeps its backi
 
 from __future__ import annotations
 
+import hashlib
 import os.path
 import posixpath
 import re
@@ -12,12 +13,13 @@ import shlex
 from typing import NamedTuple
 
 from nomadpy.importers.compose.project import Project
+from nomadpy.importers.compose_host import mount_place
 from nomadpy.importers.docker import NEEDS_VOLUMES
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.model import File, Mount, Secret, identifier, slug
 from nomadpy.importers.report import NOT_TAKEN
 from nomadpy.importers.source import Field
-from nomadpy.importers.stack_storage import Backing, Seed, Tree, base_name
+from nomadpy.importers.stack_storage import FROM_HOST, Backing, Seed, Tree, base_name, is_copy
 from nomadpy.jobspec.host_paths import why_not_data
 
 __all__ = ["MAX_CARRIED_BYTES", "MAX_COPIED_BYTES"]
@@ -84,7 +86,8 @@ class Bind:
         is_clock = self._inputs.compose_semantics and self._path in _CLOCK_FILES
         is_local = is_clock or not self._mount.source.startswith("/") or self._is_project_file()
         size = self._inputs.size(self._path) if is_local else None
-        if self._is_written and not is_clock and (mounts := self._file_volume(size)):
+        may_hold_data = self._is_written and not is_clock
+        if may_hold_data and (mounts := self._from_host(size) or self._file_volume(size)):
             return mounts
         holds_no_data = self._mount.read_only or is_clock or not self._inputs.compose_semantics
         if size is not None and size <= MAX_CARRIED_BYTES and holds_no_data:
@@ -109,6 +112,41 @@ class Bind:
                 (NOT_TAKEN, "its contents are not copied to the node; add them to the image")
             )
         return self._as_host_path(host_path or self._absolute)
+
+    def _from_host(self, size: int | None) -> list[Mount]:
+        """Return the volume that gets what Docker Compose mounted here on the source host, if there is one."""
+        storage = self._storage
+        places = [mount_place(use.task, use.target) for use in self._uses if not use.read_only]
+        hosted = storage.source_host.data_for(places)[:1] if storage.source_host else []
+        if not hosted or (self._deployed_host_path() and not self._reseeds):
+            is_known = storage.deployed.paths.keys() & {self._key, f"file:{self._key}"}
+            storage.empty_volumes.update(() if self._running or is_known else places)
+            return []
+        is_file = hosted[0].kind == "file"
+        base = self._file_volume_name() if is_file else self._volume
+        reseeds = bool(storage.reseed & {self._absolute, base})
+        was_copied = is_copy(storage.deployed.origins.get(storage.deployed.generation(base), ""))
+        if is_file and size is not None and not (was_copied or reseeds):
+            # A configuration file that the host has unchanged stays part of the release.
+            if hashlib.sha256(self._inputs.load(self._path)).hexdigest() == hosted[0].digest:
+                storage.claimed[self._absolute] = hosted
+                return []
+            if storage.deployed.has_moved_in:
+                return []
+        if reseeds:
+            storage.replaced |= {self._absolute, base, self._deployed_host_path()}
+        subpath = os.path.basename(self._path) if is_file else ""
+        seed = Seed(FROM_HOST, hosted=hosted, file_name=subpath)
+        name = storage.copied_volume(base, seed, replace=reseeds)
+        storage.paths[f"file:{self._key}" if is_file else self._key] = Backing("volume", base)
+        self._entry.differs(f'its data is kept in the volume "{name}"')
+        original = "" if is_file else self._key
+        return [
+            self._mount._replace(kind="volume", source=name, subpath=subpath, original=original)
+        ]
+
+    def _file_volume_name(self) -> str:
+        return self._project.scoped(f"file-{identifier(f'/{self._key}')}")
 
     def _is_project_file(self) -> bool:
         """Whether it is a path such as ${PWD}/app.conf, which is then copied like ./app.conf."""
@@ -151,7 +189,7 @@ class Bind:
 
     def _file_volume(self, size: int | None) -> list[Mount]:
         """Return the volume of a file that holds data. A checkout need not have a file that is in one already."""
-        storage, base = self._storage, self._project.scoped(f"file-{identifier(f'/{self._key}')}")
+        storage, base = self._storage, self._file_volume_name()
         current, seed = storage.deployed.generation(base), None
         reseeds = bool(storage.reseed & {self._absolute, base})
         if size is not None and self._keeps_writes():
@@ -171,7 +209,7 @@ class Bind:
         note = f'it is kept in the volume "{name}"'
         if seed and seed.written:
             note = f"the service has written to the file, so {note}"
-        elif not seed and self._has_changed(name):
+        elif not seed and self._was_edited(name):
             note = f"the file has changed locally, but {note}"
         if reseeds:
             note += ", with the local file's owner and mode. Check that they let the service write to it"
@@ -270,7 +308,7 @@ class Bind:
             note = f"the directory is missing or empty, so {note}"
         elif name not in storage.deployed.volumes:
             note += f", which starts empty; to fill it from this machine, run {self._reseed_hint()}"
-        elif self._in_project and self._has_changed(name):
+        elif self._in_project and self._was_edited(name):
             note = (
                 f'the directory has changed locally, but the service keeps using the volume "{name}". '
                 f"To start over from the local files, run {self._reseed_hint()}"
@@ -389,6 +427,11 @@ class Bind:
 
     def _has_changed(self, volume: str) -> bool:
         return self._scan().digest not in ("", self._storage.deployed.origins.get(volume))
+
+    def _was_edited(self, volume: str) -> bool:
+        """Local files that a volume never came from are not an edit."""
+        origin = self._storage.deployed.origins.get(volume, "")
+        return not is_copy(origin) and self._has_changed(volume)
 
     def _reseed_hint(self) -> str:
         path = self._path if self._path.startswith((".", "/")) else f"./{self._path}"

@@ -20,6 +20,7 @@ from nomadpy.importers.compose.checkout import note_lookups, note_mount
 from nomadpy.importers.compose.data_protection import REPLICATION, replication_of
 from nomadpy.importers.compose.mount_options import note_unsupported, note_unsupported_volume
 from nomadpy.importers.compose.project import Project
+from nomadpy.importers.compose_host import mount_place
 from nomadpy.importers.model import Container, File, Group, Mount, Secret, Wait, identifier, slug
 from nomadpy.importers.source import Field, Lookup
 from nomadpy.importers.stack_storage import base_name
@@ -203,7 +204,9 @@ def _volume(
         declared = project.declared("volumes", mount.source, entry)[SHARED]
         is_shared = declared.flag() if declared and project.inputs.compose_semantics else None
         return [
-            _named(project, entry, mount)._replace(subpath=_subpath(entry), is_shared=is_shared)
+            _named(project, container.name, entry, mount)._replace(
+                subpath=_subpath(entry), is_shared=is_shared
+            )
         ]
     elif project.inputs.compose_semantics:
         return _anonymous(project, service, container.name, mount)
@@ -276,7 +279,7 @@ def _bind_uses(project: Project) -> list[Use]:
     return _USES[project]
 
 
-def _named(project: Project, entry: Field, mount: Mount) -> Mount:
+def _named(project: Project, task: str, entry: Field, mount: Mount) -> Mount:
     volume = project.declared("volumes", mount.source, entry)
     volume.accept(driver="local")
     options = {key: str(item.value or "") for key, item in volume["driver_opts"].entries().items()}
@@ -299,7 +302,9 @@ def _named(project: Project, entry: Field, mount: Mount) -> Mount:
         volume["driver_opts"].approximate("an NFS share is not backed up")
         return mount._replace(kind="nfs", source=share, nfs_options=tuple(options.items()))
     volume_name = project.storage.docker_volume(
-        _cluster_name(project, mount.source, volume), mount.source
+        _cluster_name(project, mount.source, volume),
+        mount.source,
+        place=mount_place(task, mount.target),
     )
     return mount._replace(
         source=volume_name,

@@ -30,6 +30,8 @@ class VolumeSet(NamedTuple):
     """The replication settings that the files declare, by volume name."""
     is_disposable: bool = False
     plugin_id: str = "mkdir"
+    node_id: str = ""
+    """The node to create them on, if the servers must not choose."""
 
     def declared_policy(self, name: str) -> ReplicationPolicy | None:
         """Return what the files ask for. The volumes are copied together, so the strictest settings apply to all."""

@@ -62,11 +62,3 @@ class DoctorFinding(Wire, frozen=True, kw_only=True):
     status: str = ""
     message: str = ""
     fix: str = ""
-
-
-class ComposeVolume(Wire, frozen=True, kw_only=True):
-    """A Docker volume that Docker Compose created. `key` is its name in the project's file."""
-
-    name: str = ""
-    project: str = ""
-    key: str = ""

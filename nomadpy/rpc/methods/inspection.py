@@ -29,8 +29,6 @@ DOCTOR = Method(
     name="Agent.Doctor", request=calls.Inspect, reply=Answer, where="any", needs=("management",)
 )
 NODE_DOCTOR = on_node("Client.Doctor", calls.Inspect, "management")
-# These volumes belong to no namespace.
-COMPOSE_VOLUMES = on_node("Client.ComposeVolumes", calls.Inspect, "management")
 
 LOG = StreamMethod(name="Agent.Log", request=calls.LogExport, where="any", needs=("agent:read",))
 NODE_LOG = stream_on_node("Client.Log", calls.LogExport, "agent:read")

@@ -33,7 +33,7 @@ from nomadpy.stacks.building import gpus, local_docker
 from nomadpy.stacks.building.data_images import DataImages
 from nomadpy.stacks.building.identity import check_identity
 from nomadpy.stacks.building.missing_inputs import RunningInputs, input_reads
-from nomadpy.stacks.building.moving_in import existing_data_warnings
+from nomadpy.stacks.building.moving_in import MovingIn, place_volumes
 from nomadpy.stacks.building.pins import ImageRequest, Pinner
 from nomadpy.stacks.building.private_images import PrivateImages
 from nomadpy.stacks.building.private_values import ValueHider
@@ -97,6 +97,7 @@ class ComposeConversion:
             {task for job in draft.jobs for task in task_names(job.job)},
         )
         self._running.check(self._sources, storage, tasks & storage.checkouts.keys())
+        self._moving_in.check(storage)
         self._warn_of_overrides(storage, tasks)
         warn_of_missing_dnsrr(self._client, draft)
         options = dict.fromkeys(
@@ -177,7 +178,7 @@ class ComposeConversion:
             stack = self._release(provide, job_ids)
         self._check_requests(stack)
         self._warn_about(stack)
-        return stack
+        return place_volumes(stack, self.state, _storage_of(stack))
 
     def saved_project(self, stack: Stack) -> SavedProject:
         """Return what the conversion has read. stack: the result of `finish`."""
@@ -291,12 +292,6 @@ class ComposeConversion:
             return storage
         if not state.can_record and (options.reseed or options.copy_volumes):
             raise CliError(f'Seeding needs access to the variable "{record_path(state.name)}".')
-        # With -copy-volumes, a problem with Docker is an error, and must come before any build.
-        docker_volumes = (
-            self._docker_volumes
-            if options.copy_volumes
-            else _OnDemand(lambda: self._docker_volumes)
-        )
         running = (job for job in state.specs if job.status != "dead")
         tasks = frozenset(task.name for job in running for _, task in job_tasks(job))
         return dataclasses.replace(
@@ -309,7 +304,8 @@ class ComposeConversion:
             creates_volumes=self._creates_volumes,
             image_volumes=self._image_volumes.get,
             frozen_tasks=tasks - state.record.protected_tasks - self._replaced_tasks,
-            docker_volumes=docker_volumes,
+            docker_volumes=_OnDemand(lambda: self._moving_in.local_volumes),
+            source_host=self._moving_in.source,
             copy_docker_volumes=options.copy_volumes,
             written_files=self._written_files,
             whole_gpu_tasks=gpus.whole_gpu_tasks(state),
@@ -325,13 +321,8 @@ class ComposeConversion:
         return gpus.can_share_several_gpus(self._client, self._namespace)
 
     @cached_property
-    def _docker_volumes(self) -> dict[str, list[str]]:
-        try:
-            return {} if self._sources.saved else local_docker.compose_volumes(self._project)
-        except CliError:
-            if self._sources.copy_volumes:
-                raise
-            return {}
+    def _moving_in(self) -> MovingIn:
+        return MovingIn(self._client, self._sources, self._project)
 
     @cached_property
     def _platform(self) -> str:
@@ -394,12 +385,8 @@ class ComposeConversion:
                     f'No changes were made: -reseed "{name}" is neither a mounted directory nor one of '
                     f"the stack's volumes ({', '.join(sorted(storage.chosen)) or 'none'})."
                 )
-        if options.copy_volumes and not storage.docker_volumes:
-            raise CliError(
-                "No changes were made: this machine's Docker has no volumes of a Compose project "
-                f'named "{self._project}".'
-            )
-        if options.copy_volumes and not any(s.docker_volumes for s in storage.seeds.values()):
+        copies_local = options.copy_volumes and storage.source_host is None
+        if copies_local and not any(seed.docker_volumes for seed in storage.seeds.values()):
             self._warn("No Docker volume is left to copy. To copy one again, add -reseed VOLUME.")
 
     def _warn_about(self, stack: Stack) -> None:
@@ -427,10 +414,8 @@ class ComposeConversion:
                 "starts without their data. To copy it in, run `docker compose stop`, then "
                 "`nomadpy up -copy-volumes` with the same options."
             )
-        if storage.empty_volumes and self.inputs.compose_semantics and not is_preview(stack.name):
-            for warning in existing_data_warnings(
-                self._client, self._project, storage.empty_volumes
-            ):
+        if storage.source_host or not is_preview(stack.name):
+            for warning in self._moving_in.warnings(self.state, storage):
                 self._warn(warning)
 
     def _warn(self, message: str) -> None:

@@ -103,11 +103,18 @@ def export_volume(name: str, layer: IO[bytes]) -> None:
                 )
 
 
+def compose_name(project: str) -> str:
+    """Normalize a project's name as Compose does."""
+    return re.sub(r"[^a-z0-9_-]", "", project.lower()).lstrip("_-")
+
+
+def creation_times(volumes: list[str]) -> set[tuple[str, str]]:
+    """Return each volume's name and creation time. Raises CliError."""
+    return {(row["Name"], row.get("CreatedAt", "")) for row in _inspect("volume", volumes)}
+
+
 def _project_filter(project: str) -> str:
-    """Normalize the name as Compose does."""
-    return (
-        f"--filter=label={_LABEL}project={re.sub(r'[^a-z0-9_-]', '', project.lower()).lstrip('_-')}"
-    )
+    return f"--filter=label={_LABEL}project={compose_name(project)}"
 
 
 def _inspect(kind: str, names: list[str]) -> list[dict[str, Any]]:

@@ -38,6 +38,8 @@ class Sources:
     variables: Variables | None = None
     reseed: Sequence[str] = ()
     copy_volumes: bool = False
+    copy_from: str = ""
+    """With `copy_volumes`, HOST[:PROJECT] or `local`."""
     map_host_dirs: bool = False
     strict: bool = False
     prune: bool = False

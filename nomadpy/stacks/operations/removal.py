@@ -258,6 +258,13 @@ def _close(record: Record, state: StackState, remaining: set[str]) -> None:
     mounts = record.left_mounts | {job.id: data_mounts(job) for job in state.specs}
     left = {job: [m for m in mounts[job] if _has_data(m, remaining)] for job in mounts}
     record.left_mounts = left = {job: left[job] for job in left if left[job]}
+    readers = {
+        job: [m for m in listed if m.read_only and base_name(m.source) in remaining]
+        for job, listed in (
+            record.left_readers | {job.id: data_mounts(job) for job in state.specs}
+        ).items()
+    }
+    record.left_readers = {job: listed for job, listed in readers.items() if listed}
     record.written_mounts = {k: v for k, v in record.written_mounts.items() if k in left}
     record.definitions = {k: v for k, v in record.definitions.items() if k in left}
     record.anonymous = {k: v for k, v in record.anonymous.items() if k in remaining}

@@ -283,11 +283,13 @@ ROWS = [
     # A real node's response would depend on whether this machine runs Docker.
     Row(
         "GET",
-        "/v1/client/compose-volumes",
+        "/v1/client/compose-project",
         "management",
         404,
         query="node_id=00000000-0000-0000-0000-000000000000",
     ),
+    Row("POST", "/v1/client/compose-project/copy", "management", 400, query="node_id={node}"),
+    Row("GET", "/v1/client/volumes/export", "management", 400, query="node_id={node}"),
     Row("GET", "/v1/client/metadata", "node:read", query="node_id={node}"),
     Row("GET", "/v1/client/identity", "node:read", query="node_id={node}"),
     Row("PUT POST", "/v1/client/identity/renew", "node:write", query="node_id={node}"),

@@ -1,0 +1,1 @@
+"""Copy a Docker Compose project's data into volumes, and export volumes as archives."""

@@ -1,0 +1,78 @@
+"""Write and check an export's archives. They are never unpacked on this machine."""
+
+from __future__ import annotations
+
+import gzip
+import io
+import tarfile
+import zlib
+from pathlib import Path
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.models.allocations.written_file import WrittenFile
+from nomadpy.models.nodes.volume_transfer import ARCHIVE_ROOT
+from nomadpy.runtime.printable import one_line
+
+MAX_ENTRIES = 2_000_001
+"""As many as a node captures, and the root."""
+_PLAIN_TYPES = (
+    tarfile.REGTYPE,
+    tarfile.DIRTYPE,
+    tarfile.SYMTYPE,
+    tarfile.LNKTYPE,
+    tarfile.FIFOTYPE,
+)
+
+
+def file_archive(file: WrittenFile, name: str, time_s: int) -> bytes:
+    """Return a written file in the form of a volume's archive."""
+    root, member = tarfile.TarInfo(ARCHIVE_ROOT), tarfile.TarInfo(f"{ARCHIVE_ROOT}/{name}")
+    content, packed = file.content or b"", io.BytesIO()
+    root.type, root.mode = tarfile.DIRTYPE, 0o755
+    root.mtime = member.mtime = time_s
+    member.uid, member.gid = file.user, file.group
+    member.mode, member.size = file.mode & 0o777, len(content)
+    with tarfile.open(fileobj=packed, mode="w:gz") as archive:
+        archive.addfile(root)
+        archive.addfile(member, io.BytesIO(content))
+    return packed.getvalue()
+
+
+def check_archive(path: Path, file_name: str = "") -> int:
+    """Read an archive to its end, and return the number of its entries. Raises CliError and OSError.
+
+    Whatever unpacks it later, it creates nothing outside of its root, and no device. file_name: a regular file that it must have.
+    """
+    types: dict[str, bytes] = {}
+    try:
+        with gzip.open(path) as stream, tarfile.open(fileobj=stream, mode="r:") as archive:
+            while member := archive.next():
+                if problem := _problem(member, types):
+                    raise tarfile.TarError(f"{member.name[:200]!r} {problem}")
+                types[member.name] = member.type
+                archive.members.clear()  # type: ignore[attr-defined]
+            # `tarfile` takes a damaged header for the end. This also verifies gzip's checksum.
+            while rest := stream.read(1 << 20):
+                if rest.strip(b"\0"):
+                    raise tarfile.TarError("it has data after its last entry")
+        mounted_type = types.get(f"{ARCHIVE_ROOT}/{file_name}")
+        if file_name and mounted_type not in (tarfile.REGTYPE, tarfile.LNKTYPE):
+            raise tarfile.TarError(f"{file_name!r} is not a regular file")
+    except (tarfile.TarError, gzip.BadGzipFile, zlib.error, EOFError) as error:
+        raise CliError(one_line(f"The archive {path.name} is invalid: {error}.")) from error
+    return len(types)
+
+
+def _problem(member: tarfile.TarInfo, earlier: dict[str, bytes]) -> str:
+    parent, _, name = member.name.rpartition("/")
+    if not earlier:
+        return "" if member.name == ARCHIVE_ROOT and member.isdir() else "is not its root directory"
+    if earlier.get(parent) != tarfile.DIRTYPE or name in ("", ".", ".."):
+        return "is not in one of its directories"
+    if member.name in earlier:
+        return "occurs twice"
+    if member.type not in _PLAIN_TYPES:
+        return "is a device or another special file"
+    if member.islnk() and earlier.get(member.linkname) != tarfile.REGTYPE:
+        return "is a hard link to something other than one of its files"
+    return f"exceeds the limit of {MAX_ENTRIES:,} entries" if len(earlier) >= MAX_ENTRIES else ""

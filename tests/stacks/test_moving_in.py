@@ -1,0 +1,131 @@
+"""Which of a host's Docker Compose data a deployment copies, and when it stops instead."""
+
+import hashlib
+
+import pytest
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.importers.compose_host import ComposeHost
+from nomadpy.importers.registry import convert
+from nomadpy.importers.stack_storage import INCOMPLETE, Deployed, StackStorage
+from nomadpy.models.nodes.compose_project import ComposeContainer, ComposeData, ComposeProject
+from nomadpy.stacks.building import moving_in
+from nomadpy.stacks.building.data_images import DataImages
+from nomadpy.stacks.building.sources import Sources
+from nomadpy.stacks.deployed import StackState
+from nomadpy.stacks.record import Record
+
+ROWS = ComposeData(source="shop_rows", key="rows", change_time=5)
+UPLOADS = ComposeData(kind="directory", source="/srv/shop/uploads")
+
+
+def host(*data, **container):
+    containers = [ComposeContainer(name="shop-my_db-1", service="my_db", **container)]
+    return ComposeHost("n1", "h1", "shop", ComposeProject(containers=containers, data=list(data)))
+
+
+@pytest.fixture
+def converted(tmp_path):
+    def run(source_host, *mounts, **options):
+        file = tmp_path / "compose.yaml"
+        file.write_text(
+            f"services: {{my_db: {{image: a, volumes: {list(mounts)}}}}}\nvolumes: {{rows: , other: }}"
+        )
+        uploader = DataImages(None, "default")
+        uploader.dry_run = True
+        storage = StackStorage(source_host=source_host, uploader=uploader, **options)
+        inputs = Sources(paths=[str(file)], name="shop").inputs()
+        inputs.compose_semantics, inputs.storage = True, lambda _: storage
+        return convert("compose", inputs)[0], storage
+
+    return run
+
+
+def copies(storage):
+    return {name: [d.source for d in seed.hosted] for name, seed in storage.seeds.items()}
+
+
+def deployed(origin):
+    return Deployed(volumes=frozenset({"shop-rows"}), origins={"shop-rows": origin})
+
+
+@pytest.mark.parametrize(
+    ("mount", "volume"), [("./uploads", "shop-dir-uploads"), ("/srv/up", "shop-path-srv-up")]
+)
+def test_a_hosts_directory_wins_over_the_local_one(converted, tmp_path, mount, volume):
+    (tmp_path / "uploads").mkdir()
+    (tmp_path / "uploads/test-photo").write_text("from development")
+    source = host(ROWS, UPLOADS, mounts={"/uploads": UPLOADS.source})
+    _, storage = converted(source, "rows:/rows", f"{mount}:/uploads")
+    assert copies(storage) == {"shop-rows": ["shop_rows"], volume: [UPLOADS.source]}
+
+
+@pytest.mark.parametrize(("local", "is_copied"), [("same", False), ("other", True), (None, True)])
+def test_a_file_is_copied_unless_the_checkout_has_the_same(converted, tmp_path, local, is_copied):
+    if local:
+        (tmp_path / "app.conf").write_text(local)
+    file = ComposeData(kind="file", source="/a/f", digest=hashlib.sha256(b"same").hexdigest())
+    source = host(file, mounts={"/app.conf": "/a/f"})
+    _, storage = converted(source, "./app.conf:/app.conf")
+    assert [seed.file_name for seed in storage.seeds.values()] == ["app.conf"] * is_copied
+    assert not any("Not copied" in text for text in moving_in.copy_warnings(source, storage))
+
+
+@pytest.mark.parametrize(
+    ("origin", "expected"),
+    [("", ["shop-rows--2"]), (INCOMPLETE, ["shop-rows--2"]), ("host:5", []), ("docker", [])],
+)
+def test_data_is_copied_once_and_never_into_an_existing_volume(converted, origin, expected):
+    _, storage = converted(host(ROWS), "rows:/rows", deployed=deployed(origin))
+    moving_in.check_copies(host(ROWS), storage)
+    assert list(storage.seeds) == expected
+
+
+def test_after_moving_in_the_hosts_data_replaces_nothing_that_the_stack_has(converted, tmp_path):
+    (tmp_path / "app.conf").write_text("edited since")
+    file, other = ComposeData(kind="file", source="/a/f"), ComposeData(source="o", key="other")
+    source = host(ROWS, file, other, mounts={"/app.conf": "/a/f"})
+    moved = Deployed(frozenset({"shop-rows", "shop-other"}), origins={"shop-rows": "host:5"})
+    mounts = "rows:/rows", "other:/other", "./app.conf:/app.conf"
+    _, storage = converted(source, *mounts, deployed=moved)
+    assert not storage.seeds
+    assert next(moving_in.copy_warnings(source, storage)).endswith(": /a/f, o.")
+
+
+def test_an_original_that_changed_after_its_copy_needs_a_decision(converted):
+    _, storage = converted(host(ROWS), "rows:/rows", deployed=deployed("host:4"))
+    with pytest.raises(CliError, match=r"(?s)shop_rows changed on h1.*-reseed shop-rows"):
+        moving_in.check_copies(host(ROWS), storage)
+
+
+def test_of_two_volumes_with_one_key_only_the_mounted_one_is_copied(converted):
+    renamed = ComposeData(source="renamed", key="rows")
+    _, storage = converted(host(ROWS, renamed, mounts={"/rows": "renamed"}), "rows:/rows")
+    assert copies(storage) == {"shop-rows": ["renamed"]}
+    _, storage = converted(source := host(ROWS, renamed), "rows:/rows")
+    with pytest.raises(CliError, match="shop_rows, renamed were all created"):
+        moving_in.check_copies(source, storage)
+
+
+def test_data_without_a_mount_is_named(converted):
+    _, storage = converted(source := host(ROWS, UPLOADS), "rows:/rows")
+    (warning,) = moving_in.copy_warnings(source, storage)
+    assert warning.endswith("corresponds to it: /srv/shop/uploads.")
+
+
+def test_a_plain_deployment_names_the_hosts_data_and_ports(converted):
+    source = host(ROWS, UPLOADS, mounts={"/uploads": UPLOADS.source}, running=True, ports=["443"])
+    _, storage = converted(None, "rows:/rows", "./uploads:/uploads")
+    data, ports = moving_in.notices(source, storage.empty_volumes, "-copy-volumes")
+    assert "has data on h1: /srv/shop/uploads, shop_rows." in data
+    assert "shop-my_db-1 (443)" in ports
+
+
+def test_volumes_that_share_a_service_are_placed_with_the_data(converted):
+    stack, storage = converted(host(ROWS), "rows:/rows", "other:/other")
+    state = StackState("shop", "default", {}, [], Record())
+    (group,) = moving_in.place_volumes(stack, state, storage).volumes
+    assert (group.node_id, group.names) == ("n1", {"shop-rows", "shop-other"})
+    state.volumes.append({"Name": "shop-other", "NodeID": "n2"})
+    with pytest.raises(CliError, match='"shop-other" must be on h1'):
+        moving_in.place_volumes(stack, state, storage)
