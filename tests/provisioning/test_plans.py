@@ -99,6 +99,7 @@ def test_a_server_keeps_its_address_while_another_is_down():
     ("cluster", "expected"),
     [
         (servers("a"), "it is the only voter"),
+        (servers("a"), "then `nomadpy node cleanup`"),
         (servers("ab", learners="b"), "it is the only voter"),
         (servers("ab"), "With one server"),
         (servers("abc"), "Two servers tolerate no failure"),

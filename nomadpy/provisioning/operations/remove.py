@@ -40,6 +40,11 @@ from nomadpy.runtime.units import SECOND
 
 _DRAIN_S = 3600
 _STOP_S = 300
+_LAST_SERVER = """To keep the cluster, first add a server with `nomadpy cluster add -server`. To shut it down:
+  1. Run `nomadpy down` for each stack, and save its data with `nomadpy stack export STACK DIRECTORY`.
+  2. Remove any other hosts with `nomadpy cluster remove`.
+  3. On this host, run `systemctl disable --now nomadpy`, then `nomadpy node cleanup`.
+  4. Delete the files that are listed under "Uninstall" in docs/reference/installation.md."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -156,7 +161,7 @@ def _remaining_voters(host: HostFacts, servers: Sequence[ServerHealth]) -> tuple
         )
         advice = "Start the other servers, or add one with `nomadpy cluster add -server`."
         if not voters:
-            advice += ' To shut down the whole cluster, follow "Uninstall" in docs/reference/installation.md.'
+            advice = _LAST_SERVER
         raise CliError(
             f"Removing {host.agent.name} would leave the cluster without a quorum: {reason}. The host was not removed.\n{advice}"
         )
