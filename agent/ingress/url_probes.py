@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
+import errno
 from collections.abc import Callable
 from urllib.parse import urlsplit
 
 import aiohttp
 
 from nomadpy.agent.ingress.configuration import PROBE_SOURCE, Site
-from nomadpy.models.stacks.calls import UrlProbe, UrlStatuses
+from nomadpy.models.stacks.calls import NO_RESPONSE, UrlProbe, UrlStatuses
 
 REQUESTS = 3
 """Several, so that an occasional error does not decide."""
@@ -31,11 +31,13 @@ async def probe_urls(served: Callable[[], Site], request: UrlProbe) -> UrlStatus
             break
         await asyncio.sleep(0.02)
     urls = request.urls
-    statuses = await asyncio.gather(*(_statuses(site, url) for url in urls))
+    statuses = await asyncio.gather(
+        *(_statuses(site, url, request.first_response_s) for url in urls)
+    )
     return UrlStatuses(statuses=dict(zip(urls, statuses, strict=True)))
 
 
-async def _statuses(site: Site, url: str) -> list[int]:
+async def _statuses(site: Site, url: str, first_response_s: float) -> list[int]:
     parts = urlsplit(url)
     places = site.https if parts.scheme == "https" else site.http
     if parts.port:
@@ -67,9 +69,22 @@ async def _statuses(site: Site, url: str) -> list[int]:
             return await send("GET")
         return await send("GET") if status in _NO_HEAD else status
 
+    timeout_s = _PORT_TIMEOUT_S if parts.port else _ROUTE_TIMEOUT_S
+    deadline_s = asyncio.get_running_loop().time() + timeout_s
     statuses: list[int] = []
-    with contextlib.suppress(aiohttp.ClientError, OSError, ValueError):
-        async with session, asyncio.timeout(_PORT_TIMEOUT_S if parts.port else _ROUTE_TIMEOUT_S):
+    try:
+        async with session, asyncio.timeout(max(timeout_s, first_response_s)) as timeout:
             for _ in range(REQUESTS):
-                statuses.append(await probe())  # noqa: PERF401 - a timeout keeps the earlier ones
+                statuses.append(await probe())
+                timeout.reschedule(deadline_s)
+    except (aiohttp.ClientError, OSError, ValueError) as error:
+        if not statuses and _is_the_services_failure(error):
+            return [NO_RESPONSE]
     return statuses
+
+
+def _is_the_services_failure(error: Exception) -> bool:
+    """A refused connection or a failed TLS handshake comes from this node, and is no evidence about the release."""
+    if isinstance(error, aiohttp.ClientConnectorError):
+        return error.errno == errno.ECONNRESET
+    return not isinstance(error, ValueError)

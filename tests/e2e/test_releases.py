@@ -149,6 +149,29 @@ def test_a_release_of_errors_is_undone_with_no_command_attached(site, tmp_path, 
     app.cli("down")
 
 
+@pytest.mark.parametrize(
+    ("port", "handler"), [(18411, "/bin/true"), (18412, "/bin/sleep 600")], ids=["drops", "hangs"]
+)
+def test_a_release_whose_published_port_stops_responding_is_undone(site, tmp_path, port, handler):
+    app = App(site, tmp_path / f"port{port}")
+    web = {
+        "image": IMAGE,
+        "init": True,
+        "restart": "always",
+        "ports": [f"{port}:8000"],
+        "healthcheck": {"test": ["CMD", "true"], "interval": "1s"},
+    }
+    app.define({"web": web | {"command": "httpd -f -p 8000 -h /tmp"}})
+    app.cli("up")
+    app.define({"web": web | {"command": f"nc -ll -p 8000 -e {handler}"}})
+    output = app.cli("up", status=1)
+    assert "worked before, but did not respond" in output
+    with contextlib.closing(http.client.HTTPConnection(site.host.address, port, 10)) as connection:
+        connection.request("GET", "/")
+        assert connection.getresponse().status == 404
+    app.cli("down")
+
+
 def test_thirty_good_releases_stay_despite_background_errors(site, tmp_path):
     app = shop(site, tmp_path / "good")
     with visits(app) as results:

@@ -30,14 +30,20 @@ class UrlProbe(Call, frozen=True, kw_only=True, omit_defaults=True):
     """Request URLs from a node's own ingress. One with a port goes to that port of the node's proxy.
 
     retired: the allocations that must not respond. The node waits briefly until its routes no longer have them.
+    first_response_s: how long a URL that is known to serve HTTP may take to respond.
     """
 
     node_id: str
     urls: tuple[str, ...]
     retired: tuple[str, ...] = ()
+    first_response_s: float = 0.0
+
+
+NO_RESPONSE = 599
+"""The status of a request that was dropped or timed out. HTTP does not assign this number."""
 
 
 class UrlStatuses(Call, frozen=True, kw_only=True):
-    """The HTTP statuses of a few requests to each URL. A request without a response has none."""
+    """The HTTP statuses of a few requests to each URL. A URL has none if the node itself does not serve it."""
 
     statuses: dict[str, list[int]]

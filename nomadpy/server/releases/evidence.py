@@ -17,6 +17,7 @@ from nomadpy.runtime.units import SECOND
 from nomadpy.server.endpoint_base import Services
 from nomadpy.server.releases.disturbances import disturbance, stopped_service
 from nomadpy.server.releases.judging import (
+    RESPONSE_S,
     Evidence,
     TrafficJudge,
     UrlJudge,
@@ -207,7 +208,7 @@ class EvidenceCollector:
     async def _probe(self) -> None:
         if self._core.clock.monotonic() < self._next_probe_s:
             return
-        statuses = await self._nodes.statuses(list(self._urls), self._retired)
+        statuses = await self._nodes.statuses(list(self._urls), self._retired, RESPONSE_S)
         now_s = self._core.clock.monotonic()
         for url, judge in self._urls.items():
             judge.observe(statuses.get(url, ()), now_s)

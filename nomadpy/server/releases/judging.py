@@ -9,19 +9,22 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from nomadpy.models.network.requests import PathRequests, ServiceRequests
+from nomadpy.models.stacks.calls import NO_RESPONSE
 from nomadpy.models.stacks.release import ReleaseFailure, TrafficBaseline
 
 FAILING_S = 6
 """How long a URL must return nothing but server errors."""
 STARTING_S = 60
 """The same for gateway errors, which a proxy also returns while the service behind it starts."""
+RESPONSE_S = 15
+"""How long a URL that worked before may take to respond. A slow response is not a failure."""
 BAD_INTERVALS = 4
 """How many intervals of real traffic in a row must have too many errors."""
 _INTERVAL_S = 2
 _INTERVAL_REQUESTS = 10
 _INTERVAL_ERRORS = 3
 _BASELINE_REQUESTS = 20
-_GATEWAY_ERRORS = frozenset({502, 503, 504})
+_GATEWAY_ERRORS = frozenset({502, 503, 504, NO_RESPONSE})
 
 
 class Evidence(NamedTuple):
@@ -92,7 +95,9 @@ class UrlJudge:
         self._kind = "gateway" if _GATEWAY_ERRORS.intersection(statuses) else "error"
         elapsed_s = now_s - self._since_s
         if elapsed_s >= (STARTING_S if self.may_be_starting else FAILING_S):
-            self.failure = f"{self._url} worked before, but returned status {statuses[-1]} for {elapsed_s:.0f}s"
+            last = statuses[-1]
+            problem = "did not respond" if last == NO_RESPONSE else f"returned status {last}"
+            self.failure = f"{self._url} worked before, but {problem} for {elapsed_s:.0f}s"
 
 
 class TrafficJudge:

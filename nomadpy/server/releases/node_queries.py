@@ -67,9 +67,9 @@ class NodeQueries:
         return list(dict.fromkeys(urls))[:MAX_URLS]
 
     async def statuses(
-        self, urls: Sequence[str], retired: Sequence[str] = ()
+        self, urls: Sequence[str], retired: Sequence[str] = (), first_response_s: float = 0.0
     ) -> dict[str, list[int]]:
-        """Request URLs from a node, preferably one with an ingress."""
+        """Request URLs from a node, preferably one with an ingress. See `UrlProbe`."""
         if not urls:
             return {}
         nodes = [
@@ -77,9 +77,16 @@ class NodeQueries:
         ]
         nodes.sort(key=lambda node: HAPROXY_ATTRIBUTE not in (node.attributes or ()))
         for node in nodes[:_PROBED_NODES]:
-            probe = UrlProbe(node_id=node.id, urls=tuple(urls), retired=tuple(retired))
+            probe = UrlProbe(
+                node_id=node.id,
+                urls=tuple(urls),
+                retired=tuple(retired),
+                first_response_s=first_response_s,
+            )
             try:
-                reply = await self._router.call(releases.PROBE, probe, timeout_s=2 * _TIMEOUT_S)
+                reply = await self._router.call(
+                    releases.PROBE, probe, timeout_s=2 * _TIMEOUT_S + first_response_s
+                )
             except NomadError as error:
                 log.warning(
                     "failed to probe a release's URLs", node_id=node.id, error=error.message

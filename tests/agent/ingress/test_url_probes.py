@@ -1,12 +1,13 @@
 """A release's probes read the status of real servers, whatever they do with HEAD."""
 
 import asyncio
+import socket
 from types import SimpleNamespace
 
 import pytest
 
 from nomadpy.agent.ingress.url_probes import probe_urls
-from nomadpy.models.stacks.calls import UrlProbe
+from nomadpy.models.stacks.calls import NO_RESPONSE, UrlProbe
 
 pytestmark = pytest.mark.real_time
 
@@ -23,3 +24,51 @@ async def test_a_server_that_sends_a_body_in_response_to_head_has_a_status():
             lambda: SimpleNamespace(routes=[], http=[]), UrlProbe(node_id="n", urls=(url,))
         )
     assert set(reply.statuses[url]) == {500}
+
+
+async def statuses_of(respond, **options):
+    async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
+        url = f"http://localhost:{server.sockets[0].getsockname()[1]}/"
+        probe = UrlProbe(node_id="n", urls=(url,), **options)
+        reply = await probe_urls(lambda: SimpleNamespace(routes=[], http=[]), probe)
+    return reply.statuses[url]
+
+
+async def test_a_server_that_drops_requests_has_no_response():
+    async def drop(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.close()
+
+    assert await statuses_of(drop) == [NO_RESPONSE]
+
+
+async def test_a_server_that_ignores_requests_has_no_response():
+    done = asyncio.Event()
+
+    async def ignore(reader, writer):
+        await reader.read()
+        writer.close()
+        done.set()
+
+    assert await statuses_of(ignore) == [NO_RESPONSE]
+    await done.wait()
+
+
+async def test_a_slow_server_that_is_known_to_serve_http_has_a_status():
+    async def respond_slowly(reader, writer):
+        if await reader.read(1024):
+            await asyncio.sleep(1.2)
+            writer.write(b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n")
+        writer.close()
+
+    assert await statuses_of(respond_slowly, first_response_s=15) == [200]
+
+
+async def test_a_port_on_which_the_node_does_not_listen_is_no_evidence():
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        url = f"http://localhost:{reserved.getsockname()[1]}/"
+        reply = await probe_urls(
+            lambda: SimpleNamespace(routes=[], http=[]), UrlProbe(node_id="n", urls=(url,))
+        )
+    assert reply.statuses[url] == []

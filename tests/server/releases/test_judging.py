@@ -6,7 +6,8 @@ from collections import Counter
 import pytest
 
 from nomadpy.models.network.requests import ClientRequests, PathRequests, ServiceRequests
-from nomadpy.server.releases.judging import TrafficJudge, traffic_baseline
+from nomadpy.models.stacks.calls import NO_RESPONSE
+from nomadpy.server.releases.judging import TrafficJudge, UrlJudge, traffic_baseline
 
 
 def visitors(ratio, *, rate=10, clients=50, path="/", during=range(1000)):
@@ -105,3 +106,21 @@ def test_a_release_is_not_blamed_for(name):
 def test_a_release_fails_if_it_breaks(name):
     before, after, limit_s = GUILTY[name]
     assert max(seconds_until_failure(before, after, seed) for seed in range(5)) <= limit_s
+
+
+@pytest.mark.parametrize(
+    ("last", "failure"),
+    [
+        ([NO_RESPONSE], "http://a/ worked before, but did not respond for 60s"),
+        ([200], ""),
+        ([], ""),
+    ],
+)
+def test_a_url_that_stops_responding_has_a_minute_to_recover(last, failure):
+    judge = UrlJudge("http://a/")
+    for now_s in range(60):
+        judge.observe([NO_RESPONSE], now_s)
+    assert judge.is_in_doubt
+    assert not judge.failure
+    judge.observe(last, 60)
+    assert judge.failure == failure
