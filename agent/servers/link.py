@@ -35,6 +35,7 @@ from nomadpy.runtime.errors import (
     UnreachableError,
 )
 from nomadpy.runtime.event_loop.task_owner import OneForEach
+from nomadpy.runtime.event_loop.ticks import next_tick
 
 log = logs.get(__name__)
 
@@ -93,7 +94,7 @@ class Attachments:
             while True:
                 attaching.start(self._servers.ordered())
                 all_attached = len(self._attached) == len(self._servers.ordered())
-                await asyncio.sleep(ATTACH_INTERVAL_S if all_attached else ATTACH_INTERVAL_S / 4)
+                await next_tick(ATTACH_INTERVAL_S if all_attached else ATTACH_INTERVAL_S / 4)
 
     async def _probe(self) -> None:
         """Move calls away from a server that lost power, where a blocking query would miss changes for minutes."""

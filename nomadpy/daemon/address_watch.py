@@ -23,6 +23,7 @@ from nomadpy.config.interfaces import (
 from nomadpy.config.model import Config
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.event_loop.ticks import next_tick
 from nomadpy.runtime.network.interface_scan import InterfaceScan
 
 log = logs.get(__name__)
@@ -68,7 +69,7 @@ async def wait_for_change(network: HostNetwork) -> AddressChange:
     interfaces = InterfaceScan(network_interfaces)
     previous = reported = None
     while True:
-        await asyncio.sleep(POLL_S)
+        await next_tick(POLL_S)
         change = find_change(in_use, await interfaces.current()) if in_use else None
         # Two polls must agree, so that whoever changes the address can also finish adding routes.
         if change is not None and change == previous:

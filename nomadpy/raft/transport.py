@@ -33,6 +33,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop.ticks import next_tick
 
 HANDSHAKE_S = 5.0
 KEEPALIVE_S = 2.0
@@ -450,7 +451,7 @@ class RaftTransport:
         """Ping peers and drop unresponsive streams, because a half-open connection looks alive for minutes."""
         loop = asyncio.get_running_loop()
         while True:
-            await asyncio.sleep(KEEPALIVE_S)
+            await next_tick(KEEPALIVE_S)
             for dialer in list(self._dialers.values()):
                 link = dialer.link
                 if link is None:

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.event_loop.loop_clock import LoopClock
+from nomadpy.runtime.event_loop.ticks import until_tick_s
 from nomadpy.runtime.units import CLOCK_TOLERANCE, SECOND
 
 TRUSTED_AFTER_S = 24 * 3600.0
@@ -82,8 +83,9 @@ async def sleep_unless_jump(clock: Clock, wait_s: float, poll_s: float = POLL_S)
     """Sleep, but return True early if the wall clock jumps."""
     since_s = _observe(clock).since_s
     while wait_s > 0:
-        await asyncio.sleep(min(wait_s, poll_s))
-        wait_s -= poll_s
+        step_s = min(wait_s, until_tick_s(poll_s))
+        await asyncio.sleep(step_s)
+        wait_s -= step_s
         if _observe(clock).since_s != since_s:
             return True
     return False
