@@ -336,6 +336,9 @@ class _Writer:
             yield from self._strip_path(route)
         if self._middleware is not None:
             yield from self._middleware.rules(route)
+        if not route.http2:
+            # Some servers send a body in response to HEAD, which would corrupt the connection's next response.
+            yield "http-request set-header Connection close if METH_HEAD"
         if route.sticky:
             secure = " secure" if route.redirect else ""
             yield f"cookie nomadpy_{digest(name, 8)} insert indirect nocache httponly dynamic{secure}"

@@ -1,7 +1,9 @@
 """Request figures and search, from the log of a real HAProxy."""
 
+import asyncio
 from unittest.mock import Mock
 
+import aiohttp
 import pytest
 
 from nomadpy.agent.ingress import haproxy
@@ -95,3 +97,22 @@ async def test_unusual_requests_are_counted_once_with_their_real_client(tmp_path
             "/a%22]%5C%3Cb%3E": 200,
             "/left": 499,
         }
+
+
+async def test_an_open_websocket_does_not_count_as_latency(tmp_path):
+    """Traefik's issue 3620 and APISIX's issue 12661 report this."""
+    async with (
+        ingress_node(tmp_path) as node,
+        aiohttp.ClientSession(headers={"Host": HOST}) as session,
+    ):
+        await node.serve(route("web", await node.instance("one")))
+        async with session.ws_connect(f"http://127.0.0.1:{node.http}/ws") as socket:
+            await socket.send_str("hello")
+            assert await socket.receive_str() == "one:hello"
+            await asyncio.sleep(2)
+
+        summary = await summary_of(node, 1)
+        (request,) = await search(node)
+    assert not summary.total.errors
+    assert request.status == 101
+    assert request.duration_ms - request.latency_ms >= 1900

@@ -1,6 +1,7 @@
 """HAProxy reuses its connections to instances, whether they were in its configuration file or added later."""
 
 import asyncio
+import contextlib
 import csv
 import re
 import socket
@@ -153,3 +154,35 @@ async def test_no_request_meets_an_expiring_connection_and_no_post_is_repeated(t
             assert set(statuses) == {200}
         assert await post("crash") != 200
     assert set(received.values()) == {1}
+
+
+async def test_a_body_in_response_to_head_does_not_fail_the_next_request(tmp_path):
+    """HAProxy's issue 176 reports leftover bytes on a reused connection."""
+
+    async def respond(reader, writer):
+        """Send that body at the worst moment, which is when the next request has just arrived."""
+        late_body = b""
+        with contextlib.closing(writer), contextlib.suppress(OSError, asyncio.IncompleteReadError):
+            while True:
+                request = await reader.readuntil(b"\r\n\r\n")
+                writer.write(late_body + b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n")
+                if request.startswith(b"HEAD "):
+                    late_body = b"hello"
+                else:
+                    late_body = b""
+                    writer.write(b"hello")
+
+    async with (
+        await asyncio.start_server(respond, "127.0.0.1", 0) as server,
+        ingress_node(tmp_path) as node,
+        aiohttp.ClientSession(headers={"Host": HOST}) as session,
+    ):
+
+        async def status_of(method):
+            async with session.request(method, f"http://127.0.0.1:{node.http}/") as reply:
+                await reply.read()
+                return reply.status
+
+        await node.serve(route("web", instance_at("one", server.sockets[0].getsockname()[1])))
+        statuses = [await status_of(method) for method in ("HEAD", "GET", "HEAD", "POST") * 10]
+    assert Counter(statuses) == {200: 40}
