@@ -1,5 +1,6 @@
-"""`nomadpy chaos` on the README's application and cluster, from the laptop and without options."""
+"""`nomadpy chaos` on the README's application and cluster, from the laptop: without options, and with faults that span hosts."""
 
+import contextlib
 import os
 import re
 import shutil
@@ -7,10 +8,12 @@ import subprocess
 import time
 
 import pytest
+from jepsen_style.lab.lan import GATEWAY
 
 from tests.support.docs.doc_blocks import ROOT
 from tests.support.drill.default_site import default_site
 from tests.support.drill.production_client import HOST_NAME
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
@@ -71,4 +74,61 @@ def test_the_default_run_passes_within_five_minutes(shop, attempt, tmp_path):
     assert [row for row in results if row[1] != "passed"] == [("dns=redis", "no effect")]
     assert seconds < 300
     assert not [alert for alert in shop.get("/v1/alerts") if "job/" in alert["Subject"]]
+    assert_nothing_is_left(shop)
+
+
+def web_containers(site):
+    listing = "docker ps -qf 'name=^web-[0-9a-f-]{36}$'"
+    return [(host, container) for host in site.hosts for container in host.run(listing).split()]
+
+
+def connections(site, name, port):
+    """Return whether each replica of web can connect to an address."""
+    script = f"import socket; socket.create_connection(('{name}', {port}), 2)"
+    return [
+        host.attempt(f'docker exec {container} python3 -c "{script}"').returncode == 0
+        for host, container in web_containers(site)
+    ]
+
+
+@contextlib.contextmanager
+def injected(site, fault):
+    site.nomadpy(f"operator fault -for 5m '{fault}'")
+    try:
+        yield
+    finally:
+        for active in site.get("/v1/faults"):
+            site.nomadpy(f"operator fault stop {active['ID']}")
+
+
+def test_a_split_separates_replicas_on_different_hosts(shop):
+    assert len({host.name for host, _ in web_containers(shop)}) == 2
+    with injected(shop, "split=shop-web#0/shop-web#1+shop-redis"):
+        wait(lambda: sorted(connections(shop, "redis", 6379)) == [False, True], "the split")
+    wait(lambda: all(connections(shop, "redis", 6379)), "the end of the split")
+    assert_nothing_is_left(shop)
+
+
+def test_a_cut_from_an_outside_dependency_affects_only_the_caller(shop):
+    assert connections(shop, GATEWAY, 5000) == [True, True]
+    with injected(shop, f"cut=shop-web/{GATEWAY}:5000"):
+        wait(lambda: not any(connections(shop, GATEWAY, 5000)), "the cut")
+        assert all(connections(shop, "redis", 6379))
+        for host in shop.hosts:
+            host.run(f"timeout 5 bash -c ': </dev/tcp/{GATEWAY}/5000'")
+    wait(lambda: all(connections(shop, GATEWAY, 5000)), "the end of the cut")
+    assert_nothing_is_left(shop)
+
+
+def test_a_power_cut_in_a_preview_leaves_production_alone(shop):
+    def production():
+        (host,) = shop.hosts_of("redis")
+        (container,) = host.run("docker ps -qf 'name=^redis-[0-9a-f-]{36}$'").split()
+        return container, host.run(f"docker exec {container} redis-cli get visits")
+
+    before = production()
+    printed = shop.nomadpy("chaos -yes -preview -fault power-cut=redis")
+    assert "1 volume cut off" in printed
+    wait(lambda: len(shop.hosts_of("redis")) == 1, "the preview's removal")
+    assert production() == before
     assert_nothing_is_left(shop)
