@@ -21,7 +21,7 @@ from nomadpy.models.nodes.host_volume import HostVolumeStub, index_of
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.building import local_docker
 from nomadpy.stacks.building.data_images import DataImages, write_file_layer
-from nomadpy.stacks.building.host_copies import copy_from_host, stopped_data
+from nomadpy.stacks.building.host_copies import copy_from_host, renew_replicas, stopped_data
 from nomadpy.stacks.data_changes import written_files
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.jobs import task_names
@@ -107,7 +107,8 @@ class Seeding:
         try:
             if self._host:
                 self._set_origins(copy_from_host(self._client, self._host, self._hosted, pending))
-                pending = {name: pending[name] for name in pending if name not in self._hosted}
+                filled = [volume for name in self._hosted for volume in pending.pop(name)]
+                renew_replicas(self._client, filled)
             for name in list(pending):
                 for volume in pending[name]:
                     if (index := index_of(volume.name)) < len(self._images[name]):

@@ -1,19 +1,24 @@
 """Which of a host's Docker Compose data a deployment copies, and when it stops instead."""
 
+import contextlib
 import hashlib
 
 import pytest
 
+from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError
 from nomadpy.importers.compose_host import ComposeHost
 from nomadpy.importers.registry import convert
 from nomadpy.importers.stack_storage import INCOMPLETE, Deployed, StackStorage
 from nomadpy.models.nodes.compose_project import ComposeContainer, ComposeData, ComposeProject
+from nomadpy.models.nodes.host_volume import HostVolumeStub
 from nomadpy.stacks.building import moving_in
 from nomadpy.stacks.building.data_images import DataImages
+from nomadpy.stacks.building.host_copies import renew_replicas
 from nomadpy.stacks.building.sources import Sources
 from nomadpy.stacks.deployed import StackState
 from nomadpy.stacks.record import Record
+from tests.support.cli.faking import fake_agent
 
 ROWS = ComposeData(source="shop_rows", key="rows", change_time=5)
 UPLOADS = ComposeData(kind="directory", source="/srv/shop/uploads")
@@ -129,3 +134,15 @@ def test_volumes_that_share_a_service_are_placed_with_the_data(converted):
     state.volumes.append({"Name": "shop-other", "NodeID": "n2"})
     with pytest.raises(CliError, match='"shop-other" must be on h1'):
         moving_in.place_volumes(stack, state, storage)
+
+
+@pytest.mark.parametrize(("replica_time", "renewals"), [(0, 0), (1, 1)])
+def test_a_replica_from_before_the_data_arrived_is_replaced(monkeypatch, replica_time, renewals):
+    path = "/v1/volume/host/v1/replication"
+    status = {"State": "current", "Time": replica_time, "Policy": {"Enabled": True}}
+    with (
+        fake_agent({f"GET {path}": status, f"PUT {path}": status}, monkeypatch) as agent,
+        contextlib.closing(Client(Settings(agent.address))) as client,
+    ):
+        renew_replicas(client, [HostVolumeStub(id="v1")])
+    assert len(agent.requests_to(f"PUT {path}")) == renewals
