@@ -89,9 +89,9 @@ class ImageBackups:
         expired = [
             backup.id
             for backup in earlier
-            if backup.volume_id == image.digest
+            if (backup.volume_id == image.digest and not repository.has_earlier_keys(backup.id))
             or (
-                backup.volume_id not in request.existing
+                (backup.volume_id == image.digest or backup.volume_id not in request.existing)
                 and not request.is_time_doubtful
                 and backup.id not in misdated
                 and backup.time < request.time - _RETENTION_NS

@@ -5,7 +5,10 @@ volumes/NAMESPACE/           A restic repository of host volumes
 volumes/NAMESPACE.images/    A restic repository of pushed images
 postgres/NAMESPACE/          A pgBackRest repository, with one stanza per database
 owner/CLUSTER_ID             The claim of the cluster that backs up here
+retired/                     Markers for lost servers and replaced keys; see retirement.py
 checks/                      Short-lived objects with which hosts test their access
+
+Neither restic nor pgBackRest can replace a repository's master key, so rotated keys use volumes-ID/ and postgres-ID/.
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ from nomadpy.config.integrations import cluster_settings as settings
 from nomadpy.models.cluster.backups import Storage
 
 STATE, VOLUMES, POSTGRES, OWNER, CHECKS = "state", "volumes", "postgres", "owner", "checks"
+RETIRED = "retired"
 SNAPSHOT_PREFIX = "nomad"
 DEFAULT_REGION = "us-east-1"
 
@@ -87,16 +91,23 @@ def state_snapshots(storage: Storage, cluster_id: str) -> list[StoredBackup]:
     return [snapshot for snapshot in snapshots if snapshot.cluster == cluster_id[:CLUSTER_DIGITS]]
 
 
-def restic_repository(storage: Storage) -> str:
+def for_keys(name: str, keys_id: str) -> str:
+    """Return the name of VOLUMES or POSTGRES for one generation of keys."""
+    return f"{name}-{keys_id}" if keys_id else name
+
+
+def restic_repository(storage: Storage, keys_id: str = "") -> str:
     """Return the value of `volume_backups.repository`."""
-    return f"s3:{endpoint(storage)}/{storage.url.removeprefix('s3://')}/{VOLUMES}"
+    return (
+        f"s3:{endpoint(storage)}/{storage.url.removeprefix('s3://')}/{for_keys(VOLUMES, keys_id)}"
+    )
 
 
-def volume_settings(storage: Storage, password: str) -> dict[str, str]:
+def volume_settings(storage: Storage, password: str, keys_id: str = "") -> dict[str, str]:
     """Return the `volume_backups` settings that send volumes and images to this destination."""
     variable = "volume_backups.environment."
     values = {
-        settings.REPOSITORY: restic_repository(storage),
+        settings.REPOSITORY: restic_repository(storage, keys_id),
         settings.PASSWORD: password,
         settings.CA_PEM: storage.ca_pem,
         f"{variable}AWS_ACCESS_KEY_ID": storage.access_key_id,

@@ -12,16 +12,17 @@ from typing import IO
 import msgspec
 from msgspec.structs import replace
 
-from nomadpy.backups import layout
+from nomadpy.backups import layout, retirement
 from nomadpy.backups.access import REQUEST_TIMEOUT_S, in_thread
-from nomadpy.backups.encryption import BackupKeys
+from nomadpy.backups.keys import state_keys
 from nomadpy.backups.s3 import StorageError, StoredBackup
 from nomadpy.hcl.text_files import read_text
 from nomadpy.models.cluster.backups import RecoveryFile, Storage
 from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.errors import ConfigError
 
-VERSION = 1
+VERSION = 2
+"""Only a file with rotated keys has version 2, so that earlier releases still read the others."""
 MAX_BYTES = 256 << 10
 
 
@@ -39,7 +40,7 @@ def parse(data: bytes, name: str) -> RecoveryFile:
         raise ConfigError(f"{name} was written by a newer nomadpy; upgrade this one")
     if error := next(layout.storage_errors(recovery.storage), ""):
         raise ConfigError(f"{name} has invalid storage settings: {error}")
-    BackupKeys(Path(name), recovery.keys.state_key)
+    state_keys(recovery.keys, name)
     return recovery
 
 
@@ -92,10 +93,14 @@ def _rejection(storage: Storage) -> str:
 
 
 def write(path: Path, recovery: RecoveryFile) -> None:
-    """Write the file for its owner only. A file with other keys is never replaced. Raises ConfigError."""
+    """Write the file for its owner only. No key in an existing file is ever lost. Raises ConfigError."""
     if path.exists():
         existing = read(path)
-        if existing.keys != recovery.keys:
+        if not recovery.keys.includes(existing.keys):
+            if existing.is_unconfirmed:
+                raise ConfigError(
+                    f"{path} has the keys of an unfinished rotation; finish it with `nomadpy backup rotate-keys`, or choose another file name"
+                )
             raise ConfigError(f"{path} has the keys of other backups; choose another file name")
     try:
         replace_file(path, msgspec.json.format(msgspec.json.encode(recovery)) + b"\n", 0o600)
@@ -110,10 +115,17 @@ def snapshots(recovery: RecoveryFile) -> list[StoredBackup]:
     raise StorageError(f"{recovery.storage.url} has no snapshot of cluster {recovery.cluster_id}")
 
 
+def replaced_warning(recovery: RecoveryFile) -> str:
+    """Return a sentence if a key rotation has replaced the file, or "". Raises StorageError."""
+    if retirement.keys_marker(recovery.keys) not in retirement.markers(recovery.storage):
+        return ""
+    return "`nomadpy backup rotate-keys` has replaced this recovery file, so it opens no backup from after that."
+
+
 def download(recovery: RecoveryFile, snapshot: StoredBackup, target: IO[bytes]) -> None:
     """Decrypt a snapshot into `target`, and rewind it. Raises StorageError, CorruptionError and OSError."""
     with tempfile.TemporaryFile() as encrypted:
         layout.open_bucket(recovery.storage).download(snapshot.key, encrypted)
         encrypted.seek(0)
-        BackupKeys(Path("the recovery file"), recovery.keys.state_key).decrypt(encrypted, target)
+        state_keys(recovery.keys, "the recovery file").decrypt(encrypted, target)
     target.seek(0)

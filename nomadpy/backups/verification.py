@@ -21,10 +21,12 @@ def run_scratch_server(
     transit_keys: Sequence[bytes] = (),
     file_key: bytes = b"",
     password: str | None = None,
+    earlier_passwords: Sequence[str] = (),
 ) -> dict[str, Any]:
     """Return the report of simulator/scratch_restore.py, or {"Error": ...}. `file_key` stands in for `keyring_file`.
 
     password: a recovery file's, which must be the one that the snapshot's volume and database backups use.
+    A snapshot from before a key rotation has one of the `earlier_passwords` instead.
     """
     snapshot.flush()
     os.lseek(snapshot.fileno(), 0, os.SEEK_SET)
@@ -36,6 +38,7 @@ def run_scratch_server(
             env={
                 **os.environ,
                 "NOMADPY_BACKUP_PASSWORD": json.dumps(password),
+                "NOMADPY_EARLIER_PASSWORDS": json.dumps(list(earlier_passwords)),
                 "NOMADPY_FILE_KEY": file_key.hex(),
                 "NOMADPY_TRANSIT_KEYS": " ".join(key.hex() for key in transit_keys),
             },

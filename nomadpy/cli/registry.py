@@ -75,6 +75,7 @@ COMMANDS: dict[str, Entry] = {
     "backup enable": Entry("backup", "enable", "Back up the whole cluster to S3 storage"),
     "backup recovery-file": Entry("backup", "write_recovery_file", "Write the recovery file again"),
     "backup restore": Entry("restore", "application", "Restore an application to an earlier time"),
+    "backup rotate-keys": Entry("backup", "rotate_keys", "Replace the backups' encryption keys"),
     "backup run": Entry("backup", "run", "Back up everything now"),
     "backup status": Entry("backup", "status", "Show the last backups and tested restores"),
     "backup test": Entry("backup", "test_restores", "Restore the backups into scratch space now"),

@@ -26,6 +26,7 @@ from nomadpy.models.cluster.backups import (
     BackupChange,
     BackupOverview,
     BackupsEnabled,
+    EncryptionKeys,
     ItemKey,
     RecoveryFile,
     Storage,
@@ -62,6 +63,11 @@ def configure(client: Client, change: BackupChange) -> BackupsEnabled:
     return view(
         BackupsEnabled, client.put(PATH, msgspec.to_builtins(change), doing="enabling backups")
     )
+
+
+def replace_keys(client: Client, keys: EncryptionKeys) -> None:
+    """Have the cluster encrypt new backups with these keys, which must already be in a recovery file."""
+    client.put(f"{PATH}/keys", msgspec.to_builtins(keys), doing="replacing the backup keys")
 
 
 def read_recovery(client: Client) -> RecoveryFile:
@@ -171,9 +177,9 @@ class RecoveryTarget:
             os.path.exists(path.parent / name) for name in _PROJECT_FILES
         )
 
-    def save(self, client: Client) -> RecoveryFile:
-        """Write the file. One that leads to another destination is kept under a new name."""
-        recovery = read_recovery(client)
+    def save(self, client: Client, recovery: RecoveryFile | None = None) -> RecoveryFile:
+        """Write the file, by default with the cluster's keys. One that leads to another destination is kept under a new name."""
+        recovery = recovery or read_recovery(client)
         if self._keyring_key:
             needed = [text for text in recovery.also_needed if 'keyring "file"' not in text]
             recovery = replace(recovery, keyring_key=self._keyring_key, also_needed=needed)
@@ -189,6 +195,7 @@ class RecoveryTarget:
             raise CliError(
                 f"Error: {error.message}. Then run: nomadpy backup recovery-file FILE"
             ) from error
+        self.existing = recovery
         return recovery
 
 

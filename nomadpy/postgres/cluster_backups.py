@@ -24,22 +24,26 @@ def is_relayed(database: Database) -> bool:
     return database.backup.startswith("s3:") and database.s3_endpoint == RELAY_ENDPOINT
 
 
-def relayed(client: Client, database: Database, *, required: bool) -> Database | None:
-    """Return a copy that uses the cluster's storage. Unless it is `required`, return None if the policy does not cover it."""
+def repository_of(client: Client, database: Database) -> DatabaseRepository | None:
+    """Return its namespace's repository in the cluster's storage, or None if there is no such storage."""
     try:
         document = find(client, "/v1/backup/database", name=database.name)
     except ApiError as error:
         # During an upgrade, the leader may not know this request yet.
         if error.code != 501:
             raise
-        document = None
-    if document is None and required:
+        return None
+    return None if document is None else view(DatabaseRepository, document)
+
+
+def relayed(client: Client, database: Database, *, required: bool) -> Database | None:
+    """Return a copy that uses the cluster's storage. Unless it is `required`, return None if the policy does not cover it."""
+    repository = repository_of(client, database)
+    if repository is None and required:
         raise CliError(
             "The cluster has no backup storage. An operator can run: nomadpy backup enable URL"
         )
-    if document is None or not (
-        (repository := view(DatabaseRepository, document)).enabled or required
-    ):
+    if repository is None or not (repository.enabled or required):
         return None
     return replace(
         database,

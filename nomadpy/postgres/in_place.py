@@ -12,7 +12,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.routes.jobs import deregister
 from nomadpy.api_client.routes.volumes import remove_volume
-from nomadpy.postgres import control, job, members, record, tls, volumes
+from nomadpy.postgres import control, job, key_rotation, members, record, tls, volumes
 from nomadpy.postgres.changes import Changes, renew_for_restore
 from nomadpy.postgres.record import Database
 from nomadpy.runtime.clock import SystemClock
@@ -32,6 +32,7 @@ def begin(client: Client, database: Database, until_ns: int, *, read_only: bool 
     """Record the restore of a database that is not running. read_only: it takes no backups afterward. Raises CliError."""
     if not (database.backup or database.restore_backup):
         raise CliError(f'Database "{database.name}" has no backups.')
+    key_rotation.use_current_keys(client, database)
     until = datetime.fromtimestamp(until_ns / SECOND, UTC)
     database.restore_source = source_at(database, until_ns)
     database.restore_time = f"{until:%Y-%m-%d %H:%M:%S.%f}+00" if until_ns else ""
@@ -59,7 +60,7 @@ def finish(client: Client, database: Database) -> int:
         _provide(client, database)
     _start(client, database)
     try:
-        running = control.wait_until_ready(client, database, backups=True)
+        running = wait_for_restore(client, database)
     except control.SeedError as error:
         stop(client, database)
         if not (database.restore_time and "no commit after that time" in str(error)):
@@ -76,6 +77,16 @@ def finish(client: Client, database: Database) -> int:
         database.restore_time = ""
         return finish(client, database)
     return control.restored_to_s(client, running) * SECOND
+
+
+def wait_for_restore(client: Client, database: Database) -> list[members.Member]:
+    """Wait until a database whose job was started is restored and backed up. Raises CliError."""
+
+    def restart() -> None:
+        stop(client, database)
+        _start(client, database)
+
+    return key_rotation.wait_for_restore(client, database, restart)
 
 
 def _provide(client: Client, database: Database) -> None:
@@ -115,6 +126,7 @@ def revert(client: Client, database: Database, retired_nodes: str) -> None:
     # The job still has the abandoned ID. With an end time of 0, it is never a source.
     database.id, database.history = last.partition("@")[0], " ".join([*earlier, f"{abandoned}@0"])
     database.state, database.retired_nodes = "ready", retired_nodes
+    key_rotation.use_current_keys(client, database)
     _start(client, database)
     control.wait_until_ready(client, database)
     for volume in volumes.named(client, abandoned):

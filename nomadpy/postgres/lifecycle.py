@@ -21,6 +21,7 @@ from nomadpy.postgres import (
     control,
     in_place,
     job,
+    key_rotation,
     members,
     record,
     tls,
@@ -71,7 +72,8 @@ def plan_create(client: Client, name: str, changes: Changes) -> StartPlan:
     is_deployed = job.deployed(client, stored) is not None
     if not (is_deployed or cluster_backups.is_relayed(stored)):
         stored = with_cluster_backups(client, stored, changes, by_default=True)
-    if changes.backup == cluster_backups.LOCATION and not cluster_backups.is_relayed(stored):
+    is_relayed = cluster_backups.is_relayed(stored) or key_rotation.only_restores(stored)
+    if changes.backup == cluster_backups.LOCATION and not is_relayed:
         update = control.hint(client, "update", "-backup", changes.backup, name)
         raise CliError(f'Database "{name}" already exists with other settings. Run: {update}')
     return plan_start(stored, changes, is_deployed=is_deployed)
@@ -112,6 +114,7 @@ def plan_restore(
         for account in sorted(source.accounts_by_name.keys() - {APP}):
             database.set_account(account, Account(Login(account)))
     database = with_cluster_backups(client, database, changes)
+    key_rotation.use_current_keys(client, database)
     return plan_start(database, changes, is_deployed=False)._replace(source=source)
 
 
@@ -155,7 +158,10 @@ def start(client: Client, plan: StartPlan, run: Runner) -> None:
         tls.provide(database)
     control.deploy(client, database, start=True)
     try:
-        running = control.wait_until_ready(client, database, backups=True)
+        if database.restore_source:
+            running = in_place.wait_for_restore(client, database)
+        else:
+            running = control.wait_until_ready(client, database, backups=True)
     except control.SeedError as error:
         if database.history:  # Its record has the only copy of the passwords and backup settings.
             raise

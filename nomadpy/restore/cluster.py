@@ -151,7 +151,12 @@ class ClusterRestore(Operation[RestoreOptions]):
             statuses, recovery.cluster_id, is_rehearsal=is_rehearsal, until_ns=until_ns
         )
         self._newest, self._snapshot = recovery_file.snapshots(recovery)[-1], b""
+        replaced = recovery_file.replaced_warning(recovery)
         if journal is None:
+            if replaced and not until_ns:
+                raise CliError(
+                    f"{replaced} Use the newer file. If that is lost, add -to TIME to restore an earlier backup."
+                )
             journal, self._snapshot = plan_cluster(
                 recovery, is_rehearsal=is_rehearsal, until_ns=until_ns, warn=self.progress.warn
             )
@@ -164,7 +169,7 @@ class ClusterRestore(Operation[RestoreOptions]):
         stale = stale_backup_warning(self._newest.saved_ms * 1_000_000)
         return plan._replace(
             setups=[s._replace(addresses=check.plan(self.hosts.of(s.host))) for s in plan.setups],
-            warnings=[*plan.warnings, stale, *recovery.also_needed],
+            warnings=[*plan.warnings, stale, replaced, *recovery.also_needed],
             is_resumed=not self._snapshot,
         )
 

@@ -38,11 +38,18 @@ class DataRestore:
         self._reader = RetryingReader(client, client.warn)
 
     def update_storage(self, recovery: RecoveryFile) -> None:
-        """Give the cluster the recovery file's storage key, if the one in the snapshot no longer works."""
+        """Give the cluster the recovery file's storage key if the snapshot's no longer works, and any newer encryption keys."""
         path = f"{policy.PATH}/recovery-file"
         stored = view(RecoveryFile, self._reader.get(path, doing="reading the backup settings"))
-        if stored.storage == recovery.storage:
-            return
+        if stored.storage != recovery.storage:
+            self._replace_rejected_storage(stored, recovery)
+        if not stored.keys.includes(recovery.keys):
+            self._client.report(
+                "The snapshot is from before a key rotation, so the cluster gets the recovery file's keys"
+            )
+            policy.replace_keys(self._client, recovery.keys)
+
+    def _replace_rejected_storage(self, stored: RecoveryFile, recovery: RecoveryFile) -> None:
         try:
             recovery_file.snapshots(stored)
         except StorageError:

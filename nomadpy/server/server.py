@@ -229,7 +229,6 @@ _ENDPOINTS = (
     KVSessions,
     RootKeys,
     WebCertificates,
-    SettingsEndpoints,
     GrantEndpoints,
     Images,
     RunFiles,
@@ -355,6 +354,8 @@ class Server:
         self.notifier = Notifier(services, self.alerts.is_working)
         self.backups = BackupKeeper(services, images.backup_errors, copier.problems)
         BackupEndpoints(services, self.backups)
+        SettingsEndpoints(services, self.backups.fence.wait_for_first_check)
+        self.duties.add(self.backups.fence)
         faults = FaultKeeper(services)
         FaultEndpoints(services, faults)
         for duty in (images, copier, self.backups, self.alerts, self.notifier, faults):

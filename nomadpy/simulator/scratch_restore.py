@@ -12,7 +12,7 @@ import json
 import logging
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import IO, Any
 
@@ -53,7 +53,7 @@ def main() -> None:
     """Read a snapshot from stdin, and print a JSON report or {"Error": ...}. argv[1]: the keyring's key file, or "".
 
     NOMADPY_TRANSIT_KEYS and NOMADPY_FILE_KEY hold the keyring's keys in hexadecimal, because other users can see arguments.
-    NOMADPY_BACKUP_PASSWORD holds a recovery file's password as JSON.
+    NOMADPY_BACKUP_PASSWORD holds a recovery file's password as JSON, and NOMADPY_EARLIER_PASSWORDS a list.
     """
     logging.disable()
     sys.addaudithook(_forbid_network)
@@ -63,7 +63,8 @@ def main() -> None:
         file_key = load_key_file(Path(sys.argv[1])) if sys.argv[1] else passed_key
         keyring = Keyring(file_key, transit_keys=transit_keys)
         password = json.loads(os.environ.get("NOMADPY_BACKUP_PASSWORD", "null"))
-        report = verify(sys.stdin.buffer, keyring, password)
+        earlier = json.loads(os.environ.get("NOMADPY_EARLIER_PASSWORDS", "[]"))
+        report = verify(sys.stdin.buffer, keyring, password, earlier)
     except NomadError as error:
         report = {"Error": error.message}
     json.dump(report, sys.stdout)
@@ -75,7 +76,9 @@ def _forbid_network(event: str, _arguments: object) -> None:
         raise PermissionError(f"a scratch server cannot use {event}")
 
 
-def verify(source: IO[bytes], keyring: Keyring, password: str | None = None) -> dict[str, Any]:
+def verify(
+    source: IO[bytes], keyring: Keyring, password: str | None = None, earlier: Sequence[str] = ()
+) -> dict[str, Any]:
     """Summarize the snapshot's contents. Raises NomadError if it is not usable."""
     contents = archive.read(source)
     with contents.state:
@@ -83,7 +86,8 @@ def verify(source: IO[bytes], keyring: Keyring, password: str | None = None) -> 
             raise CorruptionError("it was redacted, so it has no keys")
         formats.check_readable(contents.log_format, formats.OWN, "it")
         files = _disk_with(contents)
-    report = virtual.run(lambda: _start_and_use(files, keyring, password))
+    passwords = [] if password is None else [password, *earlier]
+    report = virtual.run(lambda: _start_and_use(files, keyring, passwords))
     return {"Created": contents.meta.created, "Index": contents.meta.index, **report}
 
 
@@ -99,14 +103,14 @@ def _disk_with(contents: archive.Contents) -> MemoryFiles:
 
 
 async def _start_and_use(
-    files: MemoryFiles, keyring: Keyring, password: str | None
+    files: MemoryFiles, keyring: Keyring, passwords: list[str]
 ) -> dict[str, Any]:
     process = _build_server(files, keyring)
     process.server.duties.is_scratch = True
     state = process.store.snapshot()
     report = _check_keys(state, keyring)
     settings = SettingsStore(process.server.core, keyring)
-    if password is not None and password != load_secrets(settings, state).keys.password:
+    if passwords and load_secrets(settings, state).keys.password not in passwords:
         raise CorruptionError(
             "the recovery file's password for volumes and databases is damaged. "
             "Write a new file with `nomadpy backup recovery-file NEW_PATH`"

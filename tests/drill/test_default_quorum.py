@@ -2,12 +2,14 @@
 
 import re
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from jepsen_style.lab.host import Host
 from jepsen_style.lab.lab import on_each
 
 from tests.support.drill import disaster
+from tests.support.drill.production_client import request
 from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
@@ -16,11 +18,13 @@ pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 @pytest.fixture(scope="module")
 def site(_site):
     site = _site.build_default()
-    with disaster.enabled_backups(site):
+    with disaster.enabled_backups(site) as site.objects:
         # Writes after the last copy would be lost, as the plan says.
         site.writer, site.client = site.client, None
         site.writer.stop()
         site.wait_for_image_copies()
+        # Hosts that return then have a backup due immediately.
+        site.nomadpy("backup enable -interval 1m -detach")
         site.nomadpy("backup run")
         yield site
 
@@ -46,8 +50,18 @@ def test_one_command_brings_back_the_quorum_and_the_data(site):
     assert "still responds" in site.nomadpy(command, fails=True)
     on_each(site.lost, Host.power_off)
     started = time.monotonic()
-    assert "Writes made after" in site.nomadpy(command)
-    print(f"The command took {time.monotonic() - started:.0f} seconds")
+
+    def time_to_site():
+        wait(lambda: request(survivor, site.tls, query="all").body, "the site's data", 600)
+        return time.monotonic() - started
+
+    with ThreadPoolExecutor() as pool:
+        site_s = pool.submit(time_to_site)
+        printed = site.nomadpy(command)
+        print(f"The command took {time.monotonic() - started:.0f} seconds")
+        print(f"The site served its data after {site_s.result():.0f} seconds")
+    assert "Writes made after" in printed
+    assert "leave its backups alone" in printed
     check_ledger(site)
     assert "Restarting" not in site.nomadpy(command)
     assert "Cannot connect to" not in survivor.attempt("nomadpy doctor").stdout
@@ -66,6 +80,32 @@ def test_the_lost_hosts_cannot_rejoin(site):
         check_ledger(site)
     finally:
         on_each(site.lost, Host.power_off)
+
+
+def test_the_lost_hosts_form_a_quorum_but_write_no_backup(site):
+    (survivor,) = site.hosts
+    # The cluster's own backups would hide a write by the old hosts.
+    site.nomadpy("backup disable -yes")
+    wait(lambda: not survivor.attempt("pgrep -x restic").stdout, "the last backup")
+    time.sleep(15)
+    before = site.objects()
+    on_each(site.lost, Host.power_on)
+    old = site.lost[0]
+
+    def on_old_host(arguments):
+        return old.attempt(f"nomadpy {arguments} 2>&1").stdout
+
+    try:
+        wait(lambda: "Saved context" in on_old_host("context admin -use old"), "a leader", 300)
+        wait(lambda: "cluster recover" in on_old_host("alerts"), "the alert", 300)
+        print(on_old_host("alerts"), on_old_host("backup status"))
+        for command in ("backup run", "volume backup create notes-data", "backup rotate-keys"):
+            assert "read-only" in on_old_host(command)
+        time.sleep(75)  # Their schedule is one minute.
+        assert site.objects() == before
+    finally:
+        on_each(site.lost, Host.power_off)
+    site.nomadpy("backup enable -interval 1h")
 
 
 def test_the_lost_hosts_can_be_replaced(site):

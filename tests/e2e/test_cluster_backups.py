@@ -164,3 +164,46 @@ def test_one_command_protects_everything_and_damage_raises_an_alert(tmp_path):
         print(first.cli("backup", "disable", "-yes"))
         assert items(first)["present"]["Status"] == "unprotected"
         assert "scheduled" in first.cli("volume", "backup", "list", "present")
+
+
+def test_rotated_keys_survive_a_failure_and_the_restore_of_an_old_snapshot(tmp_path):
+    with s3_server("minio") as s3, hosts("127.0.84") as add:
+        host, bucket = add("first"), s3.new_bucket()
+        file, stolen = tmp_path / "recovery.json", tmp_path / "stolen.json"
+        host.set_up("init")
+        data = Path(create_volume(host, "present")["HostPath"], "data")
+        original = data.read_bytes()
+        push_image(host, tmp_path / "image.tar")
+        host.cli("backup", "enable", "-recovery-file", file, f"s3://{bucket}", **s3.environment)
+        stolen.write_bytes(file.read_bytes())
+        first_backup = host.cli("volume", "backup", "create", "present").split()[-1]
+        host.cli("operator", "snapshot", "save", tmp_path / "old.snap")
+        rotate = ("backup", "rotate-keys", "-recovery-file", file)
+
+        data.parent.rename(tmp_path / "away")
+        print(printed := host.cli(*rotate, status=2))
+        assert "not finished:\n  volume default/present" in printed
+        assert "The recovery file works" in host.run("backup", "verify", file)
+        keys = recovery_file.read(file).keys
+        (tmp_path / "away").rename(data.parent)
+        host.restart(host.software)
+        data.write_bytes(b"new")
+        wait(lambda: items(host)["present"]["Status"] != "failing", "the volume", seconds=120)
+        print(printed := host.cli(*rotate))
+        assert "The keys are replaced" in printed
+        assert recovery_file.read(file).keys == keys
+        assert keys.earlier == [recovery_file.read(stolen).keys]
+        assert "has replaced this recovery file" in host.run("backup", "verify", stolen, status=1)
+        assert not [secret for secret in (keys.password, keys.state_key) if secret in host.log()]
+
+        host.cli("operator", "snapshot", "restore", tmp_path / "old.snap")
+        wait(lambda: "rotate-keys" in str(host.api.get("/v1/alerts")), "the alert", seconds=120)
+        print(host.cli("backup", "status", status=2))
+        before = s3.keys(bucket)
+        assert "read-only" in host.cli("volume", "backup", "create", "present", status=1)
+        assert s3.keys(bucket) == before
+        assert "The keys are replaced" in host.cli(*rotate)
+        assert recovery_file.read(file).keys.earlier == keys.generations
+
+        host.cli("volume", "backup", "restore", "present", first_backup)
+        assert data.read_bytes() == original

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from nomadpy.api_client import contexts
 from nomadpy.api_client.client import Response
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import resolve_settings
@@ -228,3 +229,25 @@ def test_init_on_another_laptop_does_not_save_a_revoked_token(monkeypatch, tmp_p
     with pytest.raises(CliError, match=f"nomadpy context admin -use -ssh {H1} h1"):
         run("init")
     assert hosts.summary()["contexts"] == []
+
+
+def test_each_laptop_gets_one_token_of_its_own_from_init(monkeypatch, tmp_path):
+    hosts, saved = ScriptedHosts(monkeypatch, tmp_path, "fresh"), []
+    for laptop in ("first", "first", "second"):
+        monkeypatch.setenv("NOMADPY_CONFIG_DIR", str(tmp_path / laptop))
+        monkeypatch.setattr("socket.gethostname", lambda name=laptop: name)
+        run("init")
+        saved += [context.token for context in contexts.list_contexts()]
+    first, second = hosts.acl_tokens
+    assert saved == [first["SecretID"], first["SecretID"], second["SecretID"]]
+    assert second["Name"].endswith("@second (setup)")
+    assert second["Global"]
+
+
+def test_a_recovery_marks_the_lost_servers_even_if_one_is_not_revoked(monkeypatch, tmp_path):
+    hosts = hosts_for("recover", monkeypatch, tmp_path)
+    hosts.responses["/v1/backup"] = {"Policy": {"URL": "s3://b"}}
+    hosts.responses["/v1/volume/host/db/recover"] = Response(404, {}, b"it has no backups")
+    with pytest.raises(CliError, match="leave its backups alone"):
+        run("recover")
+    assert hosts.retired_servers == {hosts.hosts[name].server_id for name in ("h3", "h4", "h5")}

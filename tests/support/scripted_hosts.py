@@ -42,7 +42,7 @@ BUNDLE = SimpleNamespace(
 RECOVERY = RecoveryFile(
     cluster_id="c",
     storage=Storage(url="s3://b"),
-    keys=EncryptionKeys(**dict.fromkeys(EncryptionKeys.__struct_fields__, "")),
+    keys=EncryptionKeys(**dict.fromkeys(("state_key", "password"), "")),
 )
 _READS = frozenset(
     "inspect check_boot survey has_command credentials restore_status restore_certificate restore_probe check_data_move data_leftovers peers_were_applied".split()
@@ -83,6 +83,7 @@ class ScriptedHosts:
         self.hosts = {f"h{n}": Machine(f"h{n}", f"192.0.2.{n}") for n in range(1, len(roles) + 1)}
         self.leader, self.revocations, self.volumes, self.tokens = None, [], {}, {}
         self.steps, self.silences, self.responses, self.original_servers = [], [], {}, 3
+        self.acl_tokens, self.retired_servers = [], set()
         self.after_step = lambda _: None
         self.is_killed = False
         self._numbers, self._lock, self._now_s = itertools.count(1), threading.RLock(), 0.0
@@ -159,6 +160,7 @@ class ScriptedHosts:
             (upgrade, "save_snapshot", lambda *_: self._step("snapshot")),
             (recovery_file, "connect", lambda *_: RECOVERY),
             (recovery_file, "snapshots", lambda _: [StoredBackup(1, "", "", "c")]),
+            (recovery_file, "replaced_warning", lambda _: ""),
             (restore, "responding", lambda *_: []),
             (cluster, "plan_cluster", self._snapshot),
             (time, "sleep", lambda seconds: setattr(self, "_now_s", self._now_s + seconds)),
@@ -342,9 +344,10 @@ class ScriptedHosts:
             for role, rows in (("server", servers), ("client", nodes))
             for row in rows
         ]
-        empty = "jobs allocations acl/tokens ingress/routes cluster/join-tokens"
+        empty = "jobs allocations ingress/routes cluster/join-tokens"
         documents = dict.fromkeys(empty.split(), ()) | {
-            "acl/token/self": {"Type": "management"},
+            "acl/token/self": {"Type": "management", "Global": True, "CreateIndex": 0},
+            "acl/tokens": self.acl_tokens,
             "agent/health": {},
             "agent/self": {"config": {"NodeName": agent.name}},
             "client/stats": {},
@@ -371,6 +374,7 @@ class ScriptedHosts:
                 if query.get("node_id") in (None, row["NodeID"])
             ],
         }
+        documents |= {f"acl/token/{row['AccessorID']}": row for row in self.acl_tokens}
         for node in nodes:
             documents |= {f"node/{node['ID']}": node, f"node/{node['ID']}/allocations": []}
         for name, volume in self.volumes.items():
@@ -415,6 +419,13 @@ class ScriptedHosts:
             case ["cluster", "join-token"]:
                 self.tokens[token := f"token-{next(self._numbers)}"] = body["Role"]
                 return {"ID": token, "Token": token}
+            case ["acl", "token"]:
+                number = next(self._numbers)
+                ids = {"AccessorID": f"accessor-{number}", "SecretID": f"secret-{number}"}
+                self.acl_tokens.append(body | ids | {"CreateIndex": number})
+                return self.acl_tokens[-1]
+            case ["backup", "retired-servers"]:
+                self.retired_servers.update(body["ServerIDs"])
             case ["cluster", "revoke"]:
                 self._revoke(by_id[body["Node"]])
                 return {"Warnings": []}

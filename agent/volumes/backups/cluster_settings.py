@@ -81,7 +81,9 @@ class BackupSettings:
         if error := next(rules.value_errors(reply.values), ""):
             raise ConfigError(error)
         block = rules.volume_backups_block(reply.values)
-        backups.configure(read_only(block) if reply.is_rehearsal else block)
+        backups.configure(
+            read_only(block) if reply.is_rehearsal else block, reply.earlier_repositories
+        )
         self._is_configured = bool(block.repository)
         return reply.index
 

@@ -142,6 +142,13 @@ class Repository:
 
     async def backups(self) -> list[VolumeBackup]:
         """Return the backups, oldest first."""
+        return await self._own_backups()
+
+    def has_earlier_keys(self, backup_id: str) -> bool:  # noqa: ARG002
+        """Whether a listed backup is from before a key rotation."""
+        return False
+
+    async def _own_backups(self) -> list[VolumeBackup]:
         return await self._snapshots() or []
 
     async def ensure(self) -> list[VolumeBackup]:
@@ -151,7 +158,7 @@ class Repository:
                 if not await self._exists():
                     await self._create()
                     backups = []
-        return await self.backups() if backups is None else backups
+        return await self._own_backups() if backups is None else backups
 
     async def _exists(self) -> bool:
         try:
@@ -187,7 +194,9 @@ class Repository:
 
     def _check_writable(self) -> None:
         if _READ_ONLY in self._environment:
-            raise BackupError("a rehearsal never changes the original's backups")
+            raise BackupError(
+                "the backups are read-only, as in a rehearsal; see `nomadpy backup status`"
+            )
 
     async def back_up(
         self,
@@ -224,7 +233,7 @@ class Repository:
         stamp = ["--time", _restic_time(time_ns)]
 
         async def created() -> list[str]:
-            backups = await self.backups()
+            backups = await self._own_backups()
             return [
                 backup.id
                 for backup in backups
@@ -256,9 +265,9 @@ class Repository:
 
     async def mark_consistent(self, backup_id: str) -> str:
         """Label a backup as a point-in-time copy, and return its new ID."""
-        times = {backup.time for backup in await self.backups() if backup.id == backup_id}
+        times = {backup.time for backup in await self._own_backups() if backup.id == backup_id}
         await self._restic("tag", "--add", _CONSISTENT, backup_id)
-        for backup in await self.backups():
+        for backup in await self._own_backups():
             if backup.consistent and backup.time in times:
                 return backup.id
         raise BackupError(f'backup "{backup_id}" was deleted before it could be labeled')

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn, TypeVar
 
@@ -28,6 +28,7 @@ from nomadpy.models.calls.volume_backups import (
     VolumeTask,
     VolumeTaskReply,
 )
+from nomadpy.models.cluster.backups import EarlierRepository
 from nomadpy.models.nodes.volume_backup import MAX_MANUAL, RESTIC_ATTRIBUTE, VolumeBackup
 from nomadpy.models.nodes.volume_conflict import StoredCopy
 from nomadpy.rpc.methods import client
@@ -69,6 +70,7 @@ class BackupTasks:
     ) -> None:
         """users: the allocations that use a volume, by its name. publish: called with the node's attributes."""
         self._block = block
+        self._earlier: Sequence[EarlierRepository] = ()
         self._volumes = volumes
         self._cache_dir = cache_dir
         self._users = users
@@ -85,8 +87,11 @@ class BackupTasks:
         self._ready = asyncio.Event()
         volumes.before_delete = self._cancel
 
-    def configure(self, block: VolumeBackupsBlock) -> None:
+    def configure(
+        self, block: VolumeBackupsBlock, earlier: Sequence[EarlierRepository] = ()
+    ) -> None:
         """Use other settings for the tasks that start from now on."""
+        self._earlier = earlier
         self._block = block
 
     async def await_settings(self) -> None:
@@ -167,7 +172,7 @@ class BackupTasks:
         return (await self.backups(None, request)).backups
 
     def open_repository(self, cache_dir: Path, namespace: str, name: str) -> Repository:
-        """Return a repository with a cache of its own. Raises BackupError."""
+        """Return a repository with a cache of its own, and only the current keys. Raises BackupError."""
         return Repository(self._block, cache_dir, namespace, name, self._lock)
 
     def for_images(self, blobs: BlobStore) -> ImageBackups | None:
@@ -181,9 +186,7 @@ class BackupTasks:
             self._images = ImageBackups(
                 blobs,
                 self._group,
-                lambda namespace: Repository(
-                    self._block, self._cache_dir, f"{namespace}.images", "", self._lock
-                ),
+                lambda namespace: self._with_all_keys(f"{namespace}.images", ""),
             )
         return self._images
 
@@ -201,7 +204,16 @@ class BackupTasks:
         ]
 
     def _repository(self, record: VolumeRecord) -> Repository:
-        return Repository(self._block, self._cache_dir, record.namespace, record.name, self._lock)
+        return self._with_all_keys(record.namespace, record.name)
+
+    def _with_all_keys(self, namespace: str, name: str) -> Repository:
+        if not self._earlier:
+            return Repository(self._block, self._cache_dir, namespace, name, self._lock)
+        from nomadpy.agent.volumes.backups.rotated import RotatedRepository
+
+        return RotatedRepository(
+            self._block, self._cache_dir, namespace, name, self._lock, earlier=self._earlier
+        )
 
     async def _work(self, record: VolumeRecord, request: VolumeTask) -> VolumeTaskReply:
         try:

@@ -200,6 +200,52 @@ def write_recovery_file(call: Call) -> int:
 
 
 @command(
+    "backup rotate-keys [options]",
+    "Replace the keys that encrypt the backups, so that earlier recovery files open no new backup. This writes a new "
+    "recovery file, backs up everything in full with the new keys, and restores those backups into scratch space. Earlier "
+    "backups stay restorable with the new file. It requires a management token.\n\n"
+    "The exit code is 2 if a backup or test fails. After that or an interruption, run it again with the same file.",
+    flags=(
+        text(
+            "recovery-file",
+            "Where to write the new recovery file, which may replace the current one. Defaults to your home directory.",
+            "path",
+        ),
+        _KEYRING,
+    ),
+    examples=("nomadpy backup rotate-keys",),
+)
+def rotate_keys(call: Call) -> int:
+    """Rotate the encryption keys."""
+    from nomadpy.restore import key_rotation
+
+    client, options = call.client, call.options
+    target = backups.RecoveryTarget(
+        backups.overview(client).cluster_id,
+        options.text("recovery-file"),
+        options.text("keyring-file"),
+    )
+    rotation = key_rotation.rotate(client, target)
+    say()
+    _show(rotation.overview)
+    for warning in rotation.warnings:
+        warn(f"Warning: {warning}")
+    say()
+    _report_file(target)
+    if rotation.problems:
+        listed = "".join(f"\n  {one_line(problem)}" for problem in rotation.problems)
+        warn(f"\nThe rotation is not finished:{listed}\nFix that, and run this command again.")
+        return 2
+    say(
+        f"\nThe keys are replaced. New backups in {rotation.overview.policy.url} were opened with the new keys.\n"
+        "Replace every copy of the recovery file now. Earlier files open no new backup, but they still open the earlier\n"
+        "ones, which hold your tokens and CA, and they have the bucket's access key. If one was exposed, follow\n"
+        '"A laptop is lost, or an administrator leaves" in the manual.'
+    )
+    return 0
+
+
+@command(
     "backup verify <recovery-file>",
     "Check that a recovery file still works. This downloads the newest state snapshot to this machine, and starts a "
     "scratch server from it. No cluster is contacted. If the bucket rejects the file's access key, this uses "
@@ -212,6 +258,8 @@ def verify(call: Call) -> int:
     """Verify a recovery file."""
     try:
         recovery = recovery_file.connect(Path(call.operand()), warn)
+        if replaced := recovery_file.replaced_warning(recovery):
+            raise CliError(f"Verification failed: {replaced} Use the newer file.")
         newest = recovery_file.snapshots(recovery)[-1]
         with tempfile.TemporaryFile() as file:
             recovery_file.download(recovery, newest, file)
@@ -219,6 +267,7 @@ def verify(call: Call) -> int:
                 file,
                 file_key=base64.b64decode(recovery.keyring_key),
                 password=recovery.keys.password,
+                earlier_passwords=[keys.password for keys in recovery.keys.earlier],
             )
     except (NomadError, OSError, ValueError) as error:
         raise CliError(f"Verification failed: {error}") from error

@@ -62,6 +62,10 @@ def admin(call: Call) -> int:
     client = Client(context.settings(), answer_s=30)
     try:
         client.get("/v1/acl/token/self", doing="checking the context")
+        if is_remote:
+            from nomadpy.provisioning.remote.own_token import rename
+
+            say(f'The token is named "{rename(client, accessor_id)}".')
     except CliError as error:
         raise CliError(f'Context "{name}" was saved, but it does not work yet. {error}') from error
     finally:

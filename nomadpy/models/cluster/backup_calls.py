@@ -7,7 +7,7 @@ from typing import Literal
 import msgspec
 
 from nomadpy.models.calls.base import Call
-from nomadpy.models.cluster.backups import BackupChange, Storage
+from nomadpy.models.cluster.backups import BackupChange, EncryptionKeys, LostServers, Storage
 from nomadpy.models.envelope import QueryOptions, WriteOptions
 
 
@@ -15,6 +15,20 @@ class BackupWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
     """Backup.Enable."""
 
     change: BackupChange
+    options: WriteOptions = WriteOptions()
+
+
+class KeysWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Backup.ReplaceKeys."""
+
+    keys: EncryptionKeys
+    options: WriteOptions = WriteOptions()
+
+
+class LostServersWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Backup.RetireServers."""
+
+    lost: LostServers
     options: WriteOptions = WriteOptions()
 
 

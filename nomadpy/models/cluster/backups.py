@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from typing import Any, Literal
 
+from msgspec.structs import replace
+
 from nomadpy.models.base import Duration, Wire, always
 from nomadpy.runtime.units import SECOND
 
 POLICY_FORMAT = 12
+ROTATION_FORMAT = 14
 RELAY_PORT = 8011
 RELAY_ENDPOINT = f"https://127.0.0.1:{RELAY_PORT}"
 """Where a database reaches the cluster's storage, inside its own network namespace."""
@@ -36,14 +39,34 @@ class Storage(Wire, frozen=True, kw_only=True):
 
 
 class EncryptionKeys(Wire, frozen=True, kw_only=True):
-    """state_key: an age identity. password: restic's. Neither depends on the root key or the CA, which are rotated."""
+    """state_key: an age identity. password: restic's. Neither depends on the root key or the CA, which are rotated.
+
+    id: the suffix of their directories in the bucket, or "" for a cluster's first keys. earlier: those that they
+    replaced, newest first, each without a list of its own.
+    """
 
     state_key: str
     password: str
+    id: str = ""
+    earlier: list[EncryptionKeys] = always(list)
 
     def __repr__(self) -> str:
         """Omit the keys."""
         return "EncryptionKeys(...)"
+
+    @property
+    def current(self) -> EncryptionKeys:
+        """The keys of new backups, without the earlier ones."""
+        return replace(self, earlier=[])
+
+    @property
+    def generations(self) -> list[EncryptionKeys]:
+        """The current keys, and then the earlier ones."""
+        return [self.current, *self.earlier]
+
+    def includes(self, other: EncryptionKeys) -> bool:
+        """Whether these open every backup that `other` opens."""
+        return all(keys in self.generations for keys in other.generations)
 
 
 class RecoveryFile(Wire, frozen=True, kw_only=True):
@@ -51,6 +74,7 @@ class RecoveryFile(Wire, frozen=True, kw_only=True):
 
     keyring_key: the contents of the `keyring "file"` key, if the user supplied it. inherited_settings: what a joining
     host gets, which snapshots omit. also_needed: one sentence for each secret that exists only on the hosts.
+    is_unconfirmed: `backup rotate-keys` wrote the file, and has not finished.
     """
 
     version: int = 1
@@ -61,6 +85,7 @@ class RecoveryFile(Wire, frozen=True, kw_only=True):
     keyring_key: str = ""
     inherited_settings: dict[str, Any] = always(dict)
     also_needed: list[str] = always(list)
+    is_unconfirmed: bool = False
 
     def __repr__(self) -> str:
         """Omit the keys."""
@@ -89,7 +114,8 @@ class BackupSchedule(Wire, frozen=True, kw_only=True):
 class ClusterBackupPolicy(Wire, frozen=True, kw_only=True):
     """The policy, without secrets. `run_time` and `test_time` are when backups and tests were last requested.
 
-    start_time: when this destination was chosen. stale_index: clients with settings up to this index have old credentials.
+    start_time: when this destination and these keys were chosen. keys_id: see EncryptionKeys. stale_index: clients with
+    settings up to this index have old credentials.
     """
 
     enabled: bool = False
@@ -100,6 +126,7 @@ class ClusterBackupPolicy(Wire, frozen=True, kw_only=True):
     run_time: int = 0
     test_time: int = 0
     stale_index: int = 0
+    keys_id: str = ""
 
 
 class BackupChange(Wire, frozen=True, kw_only=True):
@@ -119,6 +146,12 @@ class BackupsEnabled(Wire, frozen=True, kw_only=True):
 
     hosts: list[str]
     warnings: list[str]
+
+
+class LostServers(Wire, frozen=True, kw_only=True):
+    """The IDs of servers that a quorum recovery left behind."""
+
+    server_ids: list[str] = always(list)
 
 
 class RestoreTest(Wire, frozen=True, kw_only=True):
@@ -202,14 +235,30 @@ class BackupOverview(Wire, frozen=True, kw_only=True):
     outage: str = ""
 
 
+class EarlierRepository(Wire, frozen=True, kw_only=True):
+    """A restic or pgBackRest repository from before a key rotation."""
+
+    url: str
+    password: str
+
+    def __repr__(self) -> str:
+        """Omit the password."""
+        return f"EarlierRepository({self.url!r})"
+
+
 class DatabaseRepository(Wire, frozen=True, kw_only=True):
-    """What a namespace's databases need to use the relay. `enabled`: whether the policy covers the named database."""
+    """What a namespace's databases need to use the relay. `enabled`: whether the policy covers the named database.
+
+    earlier: the repositories from before each key rotation, newest first.
+    """
 
     enabled: bool
     url: str
     ca_pem: str
     passphrase: str
     retention_days: int
+    earlier: list[EarlierRepository] = always(list)
+    is_rehearsal: bool = False
 
     def __repr__(self) -> str:
         """Omit the passphrase."""

@@ -7,6 +7,7 @@ import msgspec
 from nomadpy.models.access.variable import Sealed
 from nomadpy.models.base import Wire
 from nomadpy.models.calls.base import Call
+from nomadpy.models.cluster.backups import EarlierRepository
 from nomadpy.models.envelope import QueryOptions, WriteOptions
 
 SETTINGS_FORMAT = 11
@@ -17,6 +18,8 @@ RESTORE_HOLD = "restore.hold"
 """The index of the snapshot whose restore is unfinished. It can be unset, but not set."""
 REHEARSAL = "restore.rehearsal"
 """Marks a copy of a cluster, permanently."""
+BACKUPS_FENCED = "backup.fenced"
+"""Why the cluster must not change the backups, according to a marker in the bucket."""
 
 
 class StoredSetting(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -63,11 +66,12 @@ class ClientSettingsRequest(Call, frozen=True, kw_only=True, omit_defaults=True)
 
 
 class ClientSettings(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """The settings that apply to clients, decrypted."""
+    """The settings that apply to clients, decrypted. is_rehearsal: the backups are read-only, for that or another reason."""
 
     index: int = 0
     is_rehearsal: bool = False
     values: dict[str, str] = msgspec.field(default_factory=dict)
+    earlier_repositories: list[EarlierRepository] = msgspec.field(default_factory=list)
 
     def __repr__(self) -> str:
         """Omit the values."""

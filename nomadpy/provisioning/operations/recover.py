@@ -7,8 +7,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
+import msgspec
+
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.views import view, views
+from nomadpy.local import backups
+from nomadpy.models.cluster.backups import LostServers
 from nomadpy.models.cluster.cluster_status import ClusterStatus, ServerStatus
 from nomadpy.models.nodes.host_volume import HostVolumeStub
 from nomadpy.provisioning import inventory, maintenance, replacement
@@ -138,6 +142,7 @@ class Recover(ClusterOperation[RecoverOptions]):
             self._restore_quorum(plan)
         self._leave_lost_servers(plan.survivors[0])
         lost_hosts = self._declare_lost()
+        fence_result = self._fence_backups(lost_hosts)
         failures = []
         for host in lost_hosts:
             remaining = host.recover_volumes([], is_last_chance=True)
@@ -149,14 +154,33 @@ class Recover(ClusterOperation[RecoverOptions]):
             (f"nomadpy cluster replace {name} USER@NEW" for name in plan.volumes),
         )
         if failures:
-            raise CliError("\n".join(["The cluster has a leader.", *failures, *advice]))
+            raise CliError(
+                "\n".join(["The cluster has a leader.", *failures, fence_result, *advice])
+            )
         jobs = {job for host in lost_hosts for job in host.jobs}
         wait_for_jobs(self.client, jobs, self.options.timeout_s, "The cluster has a leader")
         result = (
             "Recovered the cluster. Remove the lost hosts' addresses from your DNS records.\n"
-            "Delete those machines. If they boot together, they run your jobs and write to your backups."
+            f"Delete those machines. {fence_result}"
         )
         self.progress.report("\n".join([result, *advice]))
+
+    def _fence_backups(self, hosts: Sequence[LostHost]) -> str:
+        """Mark the lost servers in the bucket, and return what happens if they form a quorum of their own."""
+        risk = "If the lost hosts boot together, they run your jobs"
+        server_ids = [host.identity.server_id for host in hosts if host.identity.server_id]
+        try:
+            if not (server_ids and backups.overview(self.client).policy.url):
+                return f"{risk}, and write to any backup location that those use."
+            self.client.put(
+                f"{backups.PATH}/retired-servers",
+                msgspec.to_builtins(LostServers(server_ids=server_ids)),
+                doing="marking the lost servers in the bucket",
+            )
+        except CliError as error:
+            self.progress.warn(f"Warning: {error}\nTo try that again, rerun this command.")
+            return f"{risk} and write to your backups."
+        return f"{risk}, but they find a marker in the bucket, leave its backups alone, and raise an alert."
 
     def _status(self) -> ClusterStatus:
         return view(ClusterStatus, inventory.cluster_status(self.client))

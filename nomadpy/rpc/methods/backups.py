@@ -6,11 +6,14 @@ from nomadpy.models import calls
 from nomadpy.models.cluster.backup_calls import (
     BackupTask,
     BackupWrite,
+    KeysWrite,
+    LostServersWrite,
     RelayGrant,
     RelayRequest,
     StorageCheck,
     TaskResult,
 )
+from nomadpy.models.envelope import Answer
 from nomadpy.rpc.method import AGENTS, SERVERS, Method, read, write
 
 STATUS = read("Backup.Status", "operator:read")
@@ -18,6 +21,10 @@ STATUS = read("Backup.Status", "operator:read")
 ENABLE = write("Backup.Enable", BackupWrite, "management", slow=True, node_wait_s=90)
 DISABLE = write("Backup.Disable", calls.Write, "management")
 RECOVERY_FILE = read("Backup.RecoveryFile", "management")
+REPLACE_KEYS = write("Backup.ReplaceKeys", KeysWrite, "management", slow=True, node_wait_s=90)
+RETIRE_SERVERS = write(
+    "Backup.RetireServers", LostServersWrite, "management", slow=True, node_wait_s=90
+)
 RUN = write("Backup.Run", calls.Write, "operator:write")
 TEST = write("Backup.Test", calls.Write, "operator:write")
 # A job can read its own variable, so this capability already reveals the passphrase.
@@ -25,6 +32,9 @@ DATABASE_REPOSITORY = read("Backup.DatabaseRepository", "namespace:submit-job")
 
 RELAY_GRANT = Method(
     name="Backup.RelayGrant", request=RelayRequest, reply=RelayGrant, where="read", roles=AGENTS
+)
+AWAIT_FENCE = Method(
+    name="Server.AwaitBackupFence", request=calls.Write, reply=Answer, where="leader", roles=SERVERS
 )
 CHECK_SERVER = Method(
     name="Server.CheckStorage", request=StorageCheck, reply=TaskResult, where="any", roles=SERVERS

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from pathlib import Path
 from typing import TypeVar
 
 from cryptography import x509
@@ -13,22 +12,32 @@ from msgspec.structs import replace
 
 from nomadpy.backups import layout, ownership
 from nomadpy.backups.access import CHECK_TIMEOUT_S, REQUEST_TIMEOUT_S, check_storage, in_thread
-from nomadpy.backups.encryption import BackupKeys
+from nomadpy.backups.keys import key_errors
 from nomadpy.backups.s3 import StorageError
-from nomadpy.config.integrations import cluster_settings as settings
 from nomadpy.fsm.commands import ClusterSettingsWrite
 from nomadpy.fsm.formats import require_format
 from nomadpy.models.cluster.backup_calls import BackupWrite, StorageCheck, TaskResult
-from nomadpy.models.cluster.backups import POLICY_FORMAT, BackupChange, BackupsEnabled, Storage
+from nomadpy.models.cluster.backups import (
+    POLICY_FORMAT,
+    ROTATION_FORMAT,
+    BackupChange,
+    BackupsEnabled,
+    Storage,
+)
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.methods import backups as methods
-from nomadpy.runtime.errors import ConfigError, ConflictError, InvalidRequestError, NomadError
-from nomadpy.server.backups.policy import cluster_id, policy_of, policy_row, schedule_errors
-from nomadpy.server.backups.secrets import NOT_ENABLED, Secrets, load_secrets, new_secrets
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NomadError
+from nomadpy.server.backups.policy import cluster_id, policy_of, schedule_errors
+from nomadpy.server.backups.secrets import (
+    NOT_ENABLED,
+    Secrets,
+    load_secrets,
+    new_secrets,
+    settings_write,
+)
 from nomadpy.server.cluster_settings.store import SettingsStore
 from nomadpy.server.endpoint_base import Services, written
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.tables.cluster_settings import settings_index
 from nomadpy.state.tables.restore_mode import is_rehearsal
 from nomadpy.state.tables.trust import is_revoked
 
@@ -47,10 +56,12 @@ class Enabling:
         self._store = SettingsStore(services.core, services.keyring)
 
     async def enable(self, request: BackupWrite) -> Answer:
-        """Store the policy, and request backups and tests. The encryption keys never change."""
+        """Store the policy, and request backups and tests. Only rotation.py changes the encryption keys."""
         change, state = request.change, self._core.snapshot()
         require_format("a backup policy", POLICY_FORMAT, state.log_format())
         _validate(change)
+        if change.keys and change.keys.id:
+            require_format("a rotated backup key", ROTATION_FORMAT, state.log_format())
         previous = load_secrets(self._store, state) if policy_of(state).url else None
         if (storage := change.storage or (previous.storage if previous else None)) is None:
             raise InvalidRequestError(NOT_ENABLED)
@@ -99,12 +110,6 @@ class Enabling:
     ) -> ClusterSettingsWrite:
         policy, now_ns, store = policy_of(state), self._core.clock.now_ns(), self._store
         is_same_place = previous and _place(previous.storage) == _place(secrets.storage)
-        current, wanted = store.section(state, "volume_backups."), secrets.volume_settings()
-        # A repository that the operator chose keeps its location and password.
-        identity = (settings.REPOSITORY, settings.PASSWORD)
-        ours = previous.volume_settings() if previous else {}
-        if current and any(current.get(name) != ours.get(name) for name in identity):
-            wanted = current
         policy = replace(
             policy,
             enabled=True,
@@ -114,14 +119,8 @@ class Enabling:
             start_time=policy.start_time if is_same_place else now_ns,
             run_time=now_ns,
             test_time=now_ns,
-            stale_index=policy.stale_index if wanted == current else settings_index(state),
         )
-        rows = [store.row(name, value) for name, value in wanted.items()]
-        return ClusterSettingsWrite(
-            rows=[policy_row(policy), secrets.row(store), *rows],
-            deleted=[name for name in current if name not in wanted],
-            cas=settings_index(state),
-        )
+        return settings_write(store, state, policy, previous, secrets)
 
     async def _check_hosts(self, storage: Storage, *, force: bool) -> BackupsEnabled:
         core, router = self._core, self._router
@@ -180,18 +179,12 @@ def _place(storage: Storage) -> tuple[str, str]:
 def _validate(change: BackupChange) -> None:
     errors = list(schedule_errors(change.schedule)) if change.schedule else []
     errors += layout.storage_errors(change.storage) if change.storage else ()
-    errors += (
-        settings.value_errors({settings.PASSWORD: change.keys.password}) if change.keys else ()
-    )
+    errors += key_errors(change.keys) if change.keys else ()
     if errors:
         raise InvalidRequestError(errors[0])
     try:
-        if change.keys:
-            BackupKeys(Path("in the request"), change.keys.state_key)
         if change.storage and change.storage.ca_pem:
             x509.load_pem_x509_certificates(change.storage.ca_pem.encode())
-    except ConfigError as error:
-        raise InvalidRequestError(error.message) from None
     except (ValueError, x509.InvalidVersion):
         raise InvalidRequestError("the storage's CA file has an invalid certificate") from None
 

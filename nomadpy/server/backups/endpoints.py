@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
 from msgspec.structs import replace
@@ -12,7 +13,13 @@ from nomadpy.config.integrations.cluster_settings import REPOSITORY
 from nomadpy.fsm.commands import ClockRewind, ClusterSettingsWrite
 from nomadpy.models import calls
 from nomadpy.models.access.namespace import Namespace
-from nomadpy.models.cluster.backup_calls import BackupWrite, RelayGrant, RelayRequest
+from nomadpy.models.cluster.backup_calls import (
+    BackupWrite,
+    KeysWrite,
+    LostServersWrite,
+    RelayGrant,
+    RelayRequest,
+)
 from nomadpy.models.cluster.backups import (
     HIDDEN_ITEMS,
     BackupItem,
@@ -40,11 +47,18 @@ from nomadpy.server.reads.query import Found
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import BACKUP_RECORDS, CLUSTER_SETTINGS, HOST_VOLUMES, IMAGES
 from nomadpy.state.tables.cluster_settings import settings_index
-from nomadpy.state.tables.restore_mode import is_isolated, is_rehearsal
+from nomadpy.state.tables.restore_mode import (
+    are_backups_read_only,
+    check_backups_writable,
+    fence_reason,
+    is_isolated,
+    is_rehearsal,
+)
 
 _TABLES = (CLUSTER_SETTINGS.name, BACKUP_RECORDS.name, HOST_VOLUMES.name, IMAGES.name)
 _SETTINGS = ("table", CLUSTER_SETTINGS.name)
 _PAUSED = "Backups are paused, because this cluster is a rehearsal or is still being restored"
+_MAX_LOST_SERVERS = 32
 _CAPABILITIES = {
     "job-data": "namespace:read-job",
     "database": "namespace:read-job",
@@ -67,6 +81,8 @@ class BackupEndpoints:
         services.router.register(methods.CHECK_SERVER, check_storage)
         services.router.register(methods.STATUS, self.status)
         services.router.register(methods.DISABLE, self.disable)
+        services.router.register(methods.REPLACE_KEYS, self.replace_keys)
+        services.router.register(methods.RETIRE_SERVERS, self.retire_servers)
         services.router.register(methods.RUN, self.run)
         services.router.register(methods.TEST, self.test)
         services.router.register(methods.RECOVERY_FILE, self.recovery_file)
@@ -151,11 +167,13 @@ class BackupEndpoints:
             )
 
     def _warnings(self, state: Snapshot) -> Iterator[str]:
+        if reason := fence_reason(state):
+            yield reason
         if not policy_of(state).enabled:
             return
         if is_isolated(state):
             yield _PAUSED
-        own = layout.restic_repository(load_secrets(self._store, state).storage)
+        own = load_secrets(self._store, state).volume_settings()[REPOSITORY]
         if (row := state.rows(CLUSTER_SETTINGS).get(REPOSITORY)) is None:
             yield "Volumes and images have no repository. Run `nomadpy backup enable`"
         elif row.value != own:
@@ -167,6 +185,22 @@ class BackupEndpoints:
         from nomadpy.server.backups.enabling import Enabling
 
         return await Enabling(self._services).enable(request)
+
+    async def replace_keys(self, _: CallContext, request: KeysWrite) -> Answer:
+        """See rotation.py."""
+        from nomadpy.server.backups.rotation import replace_keys
+
+        return await replace_keys(self._core, self._store, self._keeper.fence, request)
+
+    async def retire_servers(self, _: CallContext, request: LostServersWrite) -> Answer:
+        """Store a marker in the bucket for each server."""
+        server_ids = request.lost.server_ids
+        is_valid = all(re.fullmatch(r"[\w-]{1,64}", each, re.ASCII) for each in server_ids)
+        if not (is_valid and 1 <= len(server_ids) <= _MAX_LOST_SERVERS):
+            raise InvalidRequestError(f"specify from 1 to {_MAX_LOST_SERVERS} server IDs")
+        check_backups_writable(self._core.snapshot())
+        await self._keeper.fence.retire_servers(server_ids)
+        return Answer(index=self._core.snapshot().index)
 
     async def disable(self, _: CallContext, request: calls.Write) -> Answer:
         """Stop the schedule. The destination and keys stay, so that existing backups can be restored."""
@@ -201,6 +235,7 @@ class BackupEndpoints:
             raise InvalidRequestError(NOT_ENABLED)
         if is_isolated(self._core.snapshot()):
             raise InvalidRequestError(_PAUSED)
+        check_backups_writable(self._core.snapshot())
 
     async def _update(self, request: calls.Write, **fields: object) -> Answer:
         state = self._core.snapshot()
@@ -219,6 +254,7 @@ class BackupEndpoints:
                 for name in sorted(providers)
             ]
             recovery = RecoveryFile(
+                version=2 if secrets.keys.id else 1,
                 cluster_id=cluster_id(state),
                 region=self._core.settings.region,
                 storage=secrets.storage,
@@ -248,6 +284,8 @@ class BackupEndpoints:
                 ca_pem=secrets.relay_certificate,
                 passphrase=secrets.database_passphrase(namespace),
                 retention_days=max(-(-keep.hourly // 24), keep.daily, 7 * keep.weekly),
+                earlier=secrets.earlier_database_repositories(namespace),
+                is_rehearsal=is_rehearsal(state),
             )
             return Found(index=settings_index(state), value=repository)
 
@@ -255,6 +293,7 @@ class BackupEndpoints:
 
     async def relay_grant(self, _: CallContext, request: RelayRequest) -> RelayGrant:
         """This works while the policy is disabled, because WAL that cannot be archived fills a database's disk."""
+        await self._keeper.fence.wait_for_first_check()
 
         def read(state: Snapshot) -> Found:
             known_node(state, request.node_id, request.secret_id)
@@ -263,7 +302,7 @@ class BackupEndpoints:
                 storage=secrets.storage,
                 repositories=secrets.database_repositories(_namespace(state, request.namespace)),
                 tls_pem=secrets.relay_certificate + secrets.relay_key,
-                read_only=is_rehearsal(state),
+                read_only=are_backups_read_only(state),
             )
             return Found(index=settings_index(state), value=grant)
 

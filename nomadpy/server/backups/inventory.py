@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from nomadpy.backups.layout import POSTGRES
+from nomadpy.backups.layout import POSTGRES, for_keys
 from nomadpy.backups.retention import DAY
 from nomadpy.jobspec.data_mounts import unmanaged_data
 from nomadpy.models.cluster.backups import (
@@ -41,6 +41,7 @@ from nomadpy.server.volume_operations import schedule
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import ALERTS, BACKUP_RECORDS, CSI_VOLUMES, IMAGES
+from nomadpy.state.tables.restore_mode import fence_reason
 
 STATE = BackupItem(kind="state")
 SETTINGS_WAIT_NS = 120 * SECOND
@@ -148,8 +149,10 @@ class Inventory:
             return replace(item, coverage=coverage if record.backup_time else "none", detail=detail)
         if not policy.enabled:
             return replace(item, coverage=coverage, detail="See `nomadpy postgres status`")
-        if is_relayed and not location.startswith(f"{policy.url}/{POSTGRES}/"):
-            return replace(item, error=f"It still uses the former destination. {_ENABLE}")
+        directory = f"{policy.url}/{for_keys(POSTGRES, policy.keys_id)}/"
+        if is_relayed and not location.startswith(directory):
+            former = "keys" if location.startswith(f"{policy.url}/{POSTGRES}") else "destination"
+            return replace(item, error=f"It still uses the former {former}. {_ENABLE}")
         self.databases[item.key] = settings
         return replace(
             item,
@@ -273,14 +276,20 @@ class Inventory:
 
     def _assessed(self, item: BackupItem) -> BackupItem:
         test = record_of(self.state, item).test
+        is_fenced = bool(fence_reason(self.state))
+        if is_fenced:
+            item = replace(item, backup_pending=False)
+            if item.coverage == "policy" or (item.kind == "volume" and item.is_covered):
+                item = replace(item, error="Backups are read-only")
         if item.backup_time > self.now_ns + CLOCK_TOLERANCE and not item.error:
             item = replace(
                 item,
                 error="The last backup is dated in the future. Check the clocks, and run `nomadpy backup run`",
             )
-        # After a change of destination, the earlier backups are elsewhere.
+        # After a change of destination or keys, the earlier backups are elsewhere.
         is_testable = (
             self.policy.enabled
+            and not is_fenced
             and item.is_covered
             and item.backup_time >= self.policy.start_time - SECOND
         )

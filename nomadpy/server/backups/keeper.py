@@ -23,6 +23,7 @@ from nomadpy.runtime.event_loop.clock_jumps import is_future
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.backups import restore_tests
+from nomadpy.server.backups.fence import BackupFence
 from nomadpy.server.backups.inventory import STATE, Inventory, record_of
 from nomadpy.server.backups.node_tasks import NodeTasks
 from nomadpy.server.backups.policy import policy_of
@@ -33,6 +34,7 @@ from nomadpy.server.leader.duty_activity import counted
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import BACKUP_RECORDS, CLUSTER_SETTINGS
+from nomadpy.state.tables.restore_mode import fence_reason
 
 if TYPE_CHECKING:
     from nomadpy.server.backups.state_backups import StateBackups
@@ -45,6 +47,7 @@ DATABASE_POLL_S = 300.0
 ORDER_WAIT_S = 300.0
 """How long the snapshot and the tests wait for backups in progress, so that they include them."""
 PRIMARY_WAIT_S = 90.0
+EXPIRY_S = 86400.0
 
 
 class BackupKeeper(Duty):
@@ -65,6 +68,7 @@ class BackupKeeper(Duty):
         self._image_errors = image_errors
         self._copy_problems = copy_problems
         self._nodes = NodeTasks(services.core, services.router)
+        self.fence = BackupFence(services)
         self._wake = asyncio.Event()
         self._recording = asyncio.Lock()
         self.stop()
@@ -97,13 +101,17 @@ class BackupKeeper(Duty):
         async with asyncio.TaskGroup() as tasks:
             while True:
                 self._wake.clear()
-                if not policy_of(self._core.snapshot()).enabled:
+                if not self._is_active():
                     await self._wake.wait()
                     self._quiet_s = self._core.clock.monotonic()
                     continue
                 wait_s = await self._round(tasks)
                 await asyncio.sleep(PAUSE_S)
                 await wait_at_most(self._wake, wait_s)
+
+    def _is_active(self) -> bool:
+        state = self._core.snapshot()
+        return policy_of(state).enabled and not fence_reason(state)
 
     @counted
     async def _round(self, tasks: asyncio.TaskGroup) -> float:
@@ -125,6 +133,9 @@ class BackupKeeper(Duty):
                     gap_s,
                     partial(self._follow_database, policy, item, inventory.databases[item.key]),
                 )
+                if item.status == "ok" and item.coverage == "policy":
+                    expire = partial(self._expire_earlier, item, inventory.databases[item.key])
+                    start(("expiry", item.key), EXPIRY_S, expire)
         if not (is_busy := any(item.backup_pending for item in others)):
             self._quiet_s = now_s
         elif now_s < self._quiet_s + min(ORDER_WAIT_S, policy.schedule.interval / SECOND):
@@ -175,6 +186,8 @@ class BackupKeeper(Duty):
         now_ns = self._core.clock.now_ns()
         attempt_ns = max(now_ns, policy.run_time)
         try:
+            if await self.fence.check():
+                return
             await self._state_backups().save(policy.schedule.retention)
         except (NomadError, OSError) as error:
             log.error("scheduled snapshot failed", path=policy.url, error=without_errno(error))
@@ -184,6 +197,11 @@ class BackupKeeper(Duty):
             await self._record(
                 STATE, attempt_time=attempt_ns, backup_time=now_ns, error="", contents=contents
             )
+
+    async def _expire_earlier(self, item: BackupItem, settings: Mapping[str, str]) -> None:
+        from nomadpy.server.backups.earlier_databases import expire
+
+        await expire(self._core, self._keyring, item, settings)
 
     async def _follow_database(
         self, policy: ClusterBackupPolicy, item: BackupItem, settings: Mapping[str, str]

@@ -13,17 +13,24 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from nomadpy.backups import layout
-from nomadpy.backups.encryption import generate_key
+from nomadpy.backups.keys import first_keys
 from nomadpy.config.integrations import cluster_settings as settings
+from nomadpy.fsm.commands import ClusterSettingsWrite
 from nomadpy.models.access.namespace import Namespace
-from nomadpy.models.cluster.backups import EncryptionKeys, Storage
+from nomadpy.models.cluster.backups import (
+    ClusterBackupPolicy,
+    EarlierRepository,
+    EncryptionKeys,
+    Storage,
+)
 from nomadpy.models.cluster.settings import StoredSetting
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NotFoundError
-from nomadpy.server.backups.policy import SECRETS
+from nomadpy.server.backups.policy import SECRETS, policy_row
 from nomadpy.server.cluster_settings.store import SettingsStore
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import CLUSTER_SETTINGS
+from nomadpy.state.tables.cluster_settings import settings_index
 
 NOT_ENABLED = "cluster backups are not enabled; run `nomadpy backup enable s3://BUCKET/PREFIX`"
 
@@ -47,11 +54,31 @@ class Secrets(msgspec.Struct, frozen=True, kw_only=True):
 
     def volume_settings(self) -> dict[str, str]:
         """Return the `volume_backups` settings that send volumes and images to this destination."""
-        return layout.volume_settings(self.storage, self.keys.password)
+        return layout.volume_settings(self.storage, self.keys.password, self.keys.id)
+
+    def earlier_volume_repositories(self) -> list[EarlierRepository]:
+        """Return the restic locations from before each key rotation, newest first."""
+        return [
+            EarlierRepository(
+                url=layout.restic_repository(self.storage, keys.id), password=keys.password
+            )
+            for keys in self.keys.earlier
+        ]
+
+    def earlier_database_repositories(self, namespace: Namespace) -> list[EarlierRepository]:
+        """Return a namespace's pgBackRest repositories from before each key rotation, newest first."""
+        earlier = (msgspec.structs.replace(self, keys=keys) for keys in self.keys.earlier)
+        return [
+            EarlierRepository(
+                url=secrets.database_url(namespace), password=secrets.database_passphrase(namespace)
+            )
+            for secrets in earlier
+        ]
 
     def database_url(self, namespace: Namespace) -> str:
         """Return the location of a namespace's pgBackRest repository."""
-        return f"{self.storage.url}/{layout.POSTGRES}/{_repository_name(namespace)}"
+        directory = layout.for_keys(layout.POSTGRES, self.keys.id)
+        return f"{self.storage.url}/{directory}/{_repository_name(namespace)}"
 
     def database_passphrase(self, namespace: Namespace) -> str:
         """Return that repository's passphrase, which reveals nothing about any other."""
@@ -60,8 +87,11 @@ class Secrets(msgspec.Struct, frozen=True, kw_only=True):
 
     def database_repositories(self, namespace: Namespace) -> str:
         """Return a regular expression for the key prefixes that a namespace may use, without a trailing slash."""
-        prefix = layout.directory(self.storage, layout.POSTGRES) + _repository_name(namespace)
-        return re.escape(prefix) + ("" if namespace.history_start else r"(?:\.\d+)?")
+        # A database keeps archiving with the earlier keys until its settings change, or its disk would fill up.
+        names = (layout.for_keys(layout.POSTGRES, keys.id) for keys in self.keys.generations)
+        directories = "|".join(re.escape(layout.directory(self.storage, name)) for name in names)
+        prefix = f"(?:{directories}){re.escape(_repository_name(namespace))}"
+        return prefix + ("" if namespace.history_start else r"(?:\.\d+)?")
 
 
 def _repository_name(namespace: Namespace) -> str:
@@ -76,6 +106,41 @@ def load_secrets(store: SettingsStore, state: Snapshot) -> Secrets:
     if (row := state.rows(CLUSTER_SETTINGS).get(SECRETS)) is None:
         raise NotFoundError(NOT_ENABLED)
     return msgspec.json.decode(store.value(state, row), type=Secrets)
+
+
+def earlier_repositories(store: SettingsStore, state: Snapshot) -> list[EarlierRepository]:
+    """Return the restic locations that clients also restore from, unless the operator has chosen another repository."""
+    rows = state.rows(CLUSTER_SETTINGS)
+    if rows.get(SECRETS) is None or (row := rows.get(settings.REPOSITORY)) is None:
+        return []
+    secrets = load_secrets(store, state)
+    is_ours = store.value(state, row) == secrets.volume_settings()[settings.REPOSITORY]
+    return secrets.earlier_volume_repositories() if is_ours else []
+
+
+def settings_write(
+    store: SettingsStore,
+    state: Snapshot,
+    policy: ClusterBackupPolicy,
+    previous: Secrets | None,
+    secrets: Secrets,
+) -> ClusterSettingsWrite:
+    """Return the command that stores a policy with its secrets, and points clients at its repository."""
+    current, wanted = store.section(state, "volume_backups."), secrets.volume_settings()
+    # A repository that the operator chose keeps its location and password.
+    identity = (settings.REPOSITORY, settings.PASSWORD)
+    ours = previous.volume_settings() if previous else {}
+    if current and any(current.get(name) != ours.get(name) for name in identity):
+        wanted = current
+    policy = msgspec.structs.replace(policy, keys_id=secrets.keys.id)
+    if wanted != current:
+        policy = msgspec.structs.replace(policy, stale_index=settings_index(state))
+    rows = [store.row(name, value) for name, value in wanted.items()]
+    return ClusterSettingsWrite(
+        rows=[policy_row(policy), secrets.row(store), *rows],
+        deleted=[name for name in current if name not in wanted],
+        cas=settings_index(state),
+    )
 
 
 def new_secrets(storage: Storage, keys: EncryptionKeys | None, entropy: Entropy) -> Secrets:
@@ -94,10 +159,7 @@ def new_secrets(storage: Storage, keys: EncryptionKeys | None, entropy: Entropy)
     pem, form = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8
     return Secrets(
         storage=storage,
-        keys=keys
-        or EncryptionKeys(
-            state_key=generate_key().split()[-1], password=entropy.token_bytes(32).hex()
-        ),
+        keys=keys or first_keys(entropy),
         relay_certificate=certificate.public_bytes(pem).decode(),
         relay_key=key.private_bytes(pem, form, serialization.NoEncryption()).decode(),
     )

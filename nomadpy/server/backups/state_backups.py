@@ -78,5 +78,7 @@ class StateBackups:
     def _recovery(self) -> RecoveryFile:
         secrets = load_secrets(SettingsStore(self._core, self._keyring), self._core.snapshot())
         return RecoveryFile(
-            cluster_id=cluster_id(self._core.snapshot()), storage=secrets.storage, keys=secrets.keys
+            cluster_id=cluster_id(self._core.snapshot()),
+            storage=secrets.storage,
+            keys=secrets.keys.current,
         )

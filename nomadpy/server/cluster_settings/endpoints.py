@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 
 from cryptography import x509
 
@@ -28,6 +28,7 @@ from nomadpy.pki.pem import plain_pem
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import cluster_settings as methods
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
+from nomadpy.server.backups.secrets import earlier_repositories
 from nomadpy.server.cluster_settings.store import SettingsStore
 from nomadpy.server.endpoint_base import Services, commit
 from nomadpy.server.nodes.endpoints import known_node
@@ -45,7 +46,11 @@ _WATCH = ("table", CLUSTER_SETTINGS.name)
 class SettingsEndpoints:
     """RPC handlers. No API response contains a secret."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(
+        self, services: Services, before_delivery: Callable[[], Awaitable[None]] | None = None
+    ) -> None:
+        """before_delivery: awaited before a client gets the storage credentials."""
+        self._before_delivery = before_delivery
         self._core = services.core
         self._queries = services.queries
         self._members = services.members
@@ -90,6 +95,8 @@ class SettingsEndpoints:
 
     async def for_client(self, _: CallContext, request: ClientSettingsRequest) -> ClientSettings:
         """Return the settings that clients apply."""
+        if self._before_delivery:
+            await self._before_delivery()
 
         def read(snapshot: Snapshot) -> Found:
             known_node(snapshot, request.node_id, request.secret_id)
@@ -100,7 +107,10 @@ class SettingsEndpoints:
             return Found(
                 index=index,
                 value=ClientSettings(
-                    index=index, values=section, is_rehearsal=restore_mode.is_rehearsal(snapshot)
+                    index=index,
+                    values=section,
+                    is_rehearsal=restore_mode.are_backups_read_only(snapshot),
+                    earlier_repositories=earlier_repositories(self._store, snapshot),
                 ),
             )
 

@@ -158,7 +158,7 @@ def rollback_origins(reads: Reads) -> set[tuple[str, str]]:
 
 def due_backups(reads: Reads, now_ns: int, failed: Container[Copy]) -> Iterator[ImageBackupRequest]:
     """Yield a request for each image without a recent backup, except to the nodes where it recently failed."""
-    if restore_mode.is_isolated(reads):
+    if restore_mode.is_isolated(reads) or restore_mode.fence_reason(reads):
         return
     if reads.log_format() < IMAGE_BACKUP_FORMAT or all(map(backup_problem, reads.nodes())):
         return

@@ -107,6 +107,8 @@ class VolumeOperations(Duty):
     async def _schedule(self, volume: HostVolume) -> float:
         if restore_mode.is_isolated(self._core.snapshot()):
             return MAX_SLEEP_S
+        if restore_mode.fence_reason(self._core.snapshot()):
+            return RETRY_S
         now_ns, due_ns = self._core.clock.now_ns(), schedule.due_ns(self._core.snapshot(), volume)
         if due_ns is None or due_ns > now_ns:
             return min(MAX_SLEEP_S, (due_ns - now_ns) / 1e9) if due_ns else MAX_SLEEP_S

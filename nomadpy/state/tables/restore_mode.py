@@ -6,7 +6,7 @@ knows of the original's jobs, channels and credentials. `cluster set` cannot cre
 
 from __future__ import annotations
 
-from nomadpy.models.cluster.settings import REHEARSAL, RESTORE_HOLD
+from nomadpy.models.cluster.settings import BACKUPS_FENCED, REHEARSAL, RESTORE_HOLD
 from nomadpy.models.jobs.job import DATABASE_META
 from nomadpy.runtime.errors import ConflictError
 from nomadpy.state.reads import Reads
@@ -39,8 +39,21 @@ def holds_job(state: Reads, namespace: str, job_id: str) -> bool:
     return DATABASE_META not in (job.meta or {}) or job.job_modify_index <= int(row.value)
 
 
+def fence_reason(state: Reads) -> str:
+    """Return why the cluster has stopped writing to the backups, or ""."""
+    row = state.rows(CLUSTER_SETTINGS).get(BACKUPS_FENCED)
+    return row.value if row else ""
+
+
+def are_backups_read_only(state: Reads) -> bool:
+    """Whether clients and databases must not change the backups."""
+    return is_rehearsal(state) or bool(fence_reason(state))
+
+
 def check_backups_writable(state: Reads) -> None:
-    """Raise ConflictError in a rehearsal."""
+    """Raise ConflictError if the backups are read-only."""
+    if reason := fence_reason(state):
+        raise ConflictError(reason)
     if is_rehearsal(state):
         raise ConflictError(
             "this cluster is a rehearsal, which never changes the original's backups",
@@ -57,4 +70,4 @@ def notice(state: Reads) -> str:
         )
     if is_rehearsal(state):
         return "This cluster is a rehearsal. It takes no backups, sends no alerts and orders no certificates"
-    return ""
+    return fence_reason(state)

@@ -436,6 +436,8 @@ ROWS = [
     Row("DELETE", "/v1/backup", "management"),
     Row("PUT POST", "/v1/backup/run", "operator:write", 400),
     Row("PUT POST", "/v1/backup/test", "operator:write", 400),
+    Row("PUT POST", "/v1/backup/keys", "management", 400, body={"StateKey": "", "Password": ""}),
+    Row("PUT POST", "/v1/backup/retired-servers", "management", 400, body={}),
     Row("GET", "/v1/backup/recovery-file", "management", 404),
     Row("GET", "/v1/backup/database", "namespace:submit-job", 404),
     Row("GET", "/v1/grants", "namespace:read-job"),

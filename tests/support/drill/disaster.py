@@ -26,6 +26,7 @@ def enabled_backups(site):
             for name, value in (s3.environment | {"AWS_CA_BUNDLE": ca_file}).items()
         ]
         bucket = s3.new_bucket()
+        site.s3, site.bucket = s3, bucket
         site.backup_setup_output = site.laptop.type_in(
             f"{shlex.join(variables)} nomadpy backup enable -recovery-file {RECOVERY_FILE} s3://{bucket}/notes"
         )

@@ -8,7 +8,7 @@ from nomadpy.models.cluster.backups import BackupChange, BackupSchedule, Storage
 from nomadpy.models.cluster.settings import APPLIED_ATTRIBUTE
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.rpc.methods import backups as methods
-from nomadpy.server.backups import enabling, endpoints
+from nomadpy.server.backups import enabling, endpoints, fence
 from nomadpy.server.backups.state_backups import StateBackups
 
 STORAGE = Storage(
@@ -24,6 +24,7 @@ class SimulatedBucket:
 
     def __init__(self, monkeypatch):
         self.saved_by, self.is_down, self.result = [], False, TaskResult(passed=True)
+        self.markers = set()
 
         async def save(backups, _):
             if self.is_down:
@@ -37,6 +38,9 @@ class SimulatedBucket:
         monkeypatch.setattr(enabling, "in_thread", lambda work, *_: asyncio.sleep(0, work()))
         monkeypatch.setattr(enabling, "_with_region", lambda storage: storage)
         monkeypatch.setattr(enabling.ownership, "claim", lambda *_, **__: "")
+        monkeypatch.setattr(fence, "in_thread", lambda work, *_: asyncio.sleep(0, work()))
+        monkeypatch.setattr(fence.retirement, "markers", lambda _: set(self.markers))
+        monkeypatch.setattr(fence.retirement, "mark", lambda _, names: self.markers.update(names))
 
     async def respond(self, *_):
         return self.result
