@@ -84,3 +84,8 @@ def test_an_override_applies_until_a_later_term_records_a_configuration(source, 
         history.rebase(2, voters("xy"), term)
     assert names(history.current) == ("a" if applies else "xy")
     assert history.unstated == (voters("a") if applies else None)
+
+
+def test_every_version_derives_the_same_cluster_name_from_the_same_servers():
+    # printf 'a\nb' | sha256sum | cut -c1-32
+    assert conf.begin([peer("b"), peer("a")]).cluster == "7e18f737311b2dc3b2f269dd78396b03"

@@ -163,3 +163,10 @@ async def test_removing_the_setting_disarms_the_watchdog_and_forgets_the_grant()
         node.runner.updates.beat()
         await asyncio.sleep(1)
         assert (len(node.requests) > 1, node.lease.allows_start) == (True, False)
+
+
+async def test_a_task_waits_for_the_grant():
+    node = Node(WAITING, WAITING, GRANTED)
+    async with node.running(0):
+        await node.lease.wait()
+        assert (len(node.requests), node.lease.allows_start) == (3, True)

@@ -139,3 +139,14 @@ def test_a_batch_after_damaged_bytes_is_not_dropped_as_a_torn_write(damage):
     copy.append(path).write(damage + data[start:])
     with pytest.raises(CorruptionError, match="a valid record follows"):
         Journal(copy, DIRECTORY)
+
+
+def test_a_truncation_that_reaches_into_a_deleted_segment_voids_every_remaining_entry():
+    files = MemoryFiles()
+    journal = journal_of([5, 6, 7, 8], files, segment_bytes=1)
+    journal.truncate_from(6)
+    journal.append(b"new", 6, 90)
+    journal.sync()
+    for path in segments(files)[:2]:
+        files.remove(path)
+    assert Journal(files.killed(), DIRECTORY).entries == [(b"new", 6, 90)]
