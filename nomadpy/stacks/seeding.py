@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import contextlib
 import os
+from collections.abc import Iterable
 from functools import partial
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import views
+from nomadpy.api_client.volume_replicas import replication_status, set_replication
 from nomadpy.importers.jobs.stack import Stack
 from nomadpy.importers.model import slug
 from nomadpy.importers.stack_storage import INCOMPLETE, Seed
@@ -21,7 +23,7 @@ from nomadpy.models.nodes.host_volume import HostVolumeStub, index_of
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.building import local_docker
 from nomadpy.stacks.building.data_images import DataImages, write_file_layer
-from nomadpy.stacks.building.host_copies import copy_from_host, renew_replicas, stopped_data
+from nomadpy.stacks.building.host_copies import copy_from_host, stopped_data
 from nomadpy.stacks.data_changes import written_files
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.jobs import task_names
@@ -114,8 +116,9 @@ class Seeding:
                     if (index := index_of(volume.name)) < len(self._images[name]):
                         fill_volume(self._client, volume, self._images[name][index])
                         self._client.report(f'Seeded volume "{volume.name}"', "volume", volume.name)
-                del pending[name]
+                filled = pending.pop(name)
                 self._set_origins({name: self._seeds[name].origin})
+                renew_replicas(self._client, filled)
         finally:
             for volume in (volume for volumes in pending.values() for volume in volumes):
                 try:
@@ -142,6 +145,19 @@ class Seeding:
             self._stack,
             lambda record: record.origins.update(origins),
         )
+
+
+def renew_replicas(client: Client, volumes: Iterable[HostVolumeStub]) -> None:
+    """During a long copy, a volume gets a replica of its empty state, which would look like protection. A failure is a warning."""
+    for volume in volumes:
+        try:
+            status = replication_status(client, volume)
+            if status.time and status.policy and status.policy.enabled:
+                set_replication(client, volume, status.policy)
+        except CliError as error:
+            client.warn(
+                f'{error}\nThe replica of "{volume.name}" may be empty until its next copy.'
+            )
 
 
 def _check_not_in_use(client: Client, seed: Seed) -> None:

@@ -14,10 +14,10 @@ from nomadpy.models.nodes.compose_project import ComposeContainer, ComposeData, 
 from nomadpy.models.nodes.host_volume import HostVolumeStub
 from nomadpy.stacks.building import moving_in
 from nomadpy.stacks.building.data_images import DataImages
-from nomadpy.stacks.building.host_copies import renew_replicas
 from nomadpy.stacks.building.sources import Sources
 from nomadpy.stacks.deployed import StackState
 from nomadpy.stacks.record import Record
+from nomadpy.stacks.seeding import renew_replicas
 from tests.support.cli.faking import fake_agent
 
 ROWS = ComposeData(source="shop_rows", key="rows", change_time=5)

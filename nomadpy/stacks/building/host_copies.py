@@ -9,7 +9,6 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.moving import compose_project, copy_compose_data
 from nomadpy.api_client.settings import format_command
-from nomadpy.api_client.volume_replicas import replication_status, set_replication
 from nomadpy.importers.compose_host import ComposeHost
 from nomadpy.importers.stack_storage import Seed, host_origin
 from nomadpy.models.nodes.compose_project import ComposeData
@@ -85,16 +84,3 @@ def copy_from_host(
         name: host_origin([before[data.source] for data in seed.hosted])
         for name, seed in seeds.items()
     }
-
-
-def renew_replicas(client: Client, volumes: Iterable[HostVolumeStub]) -> None:
-    """During a long copy, a volume gets a replica of its empty state, which would look like protection. A failure is a warning."""
-    for volume in volumes:
-        try:
-            status = replication_status(client, volume)
-            if status.time and status.policy and status.policy.enabled:
-                set_replication(client, volume, status.policy)
-        except CliError as error:
-            client.warn(
-                f'{error}\nThe replica of "{volume.name}" may be empty until its next copy.'
-            )
