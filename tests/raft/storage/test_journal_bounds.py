@@ -150,3 +150,10 @@ def test_a_truncation_that_reaches_into_a_deleted_segment_voids_every_remaining_
     for path in segments(files)[:2]:
         files.remove(path)
     assert Journal(files.killed(), DIRECTORY).entries == [(b"new", 6, 90)]
+
+
+@pytest.mark.parametrize("written", [[], [5]])
+def test_closing_a_journal_releases_its_files(written):
+    journal = journal_of(written)
+    journal.close()
+    assert (journal._file, journal._note) == (None, None)
