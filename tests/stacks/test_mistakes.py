@@ -820,7 +820,7 @@ def test_up_reports_each_remark_once(app):
     app.define(a={"blkio_nonsense": 1})
     assert "blkio_nonsense" in app.up()
     assert "blkio_nonsense" not in (output := app.up())
-    assert "Earlier remarks" in output
+    assert "Earlier findings" in output
     assert "blkio_nonsense" in app.cli("up", "-dry-run")
     assert "blkio_nonsense" in app.cli("up", "-strict", status=1)
 

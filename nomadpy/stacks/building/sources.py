@@ -120,7 +120,7 @@ def report_findings(
     if shown:
         warn(each_line(map(str, condensed(shown))))
     if hidden := len(report) - len(shown):
-        warn(f"Earlier remarks that still apply: {hidden}. `up -dry-run` lists them.")
+        warn(f"Earlier findings that still apply: {hidden}. `up -dry-run` lists them.")
     if strict and any(entry.kind == NOT_TAKEN for entry in report):
         raise CliError(
             "No changes were made because some fields cannot be converted. Remove them or omit -strict."
