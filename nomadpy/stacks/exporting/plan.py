@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
@@ -19,6 +20,8 @@ from nomadpy.models.nodes.host_volume import HostVolumeStub, index_of
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.deployed import StackState, volume_sources
 from nomadpy.stacks.stopping import stop_order
+
+_OF_PREVIEW = re.compile(r"-pv[0-9a-f]{8}-")
 
 
 class Part(NamedTuple):
@@ -222,6 +225,7 @@ def _omissions(state: StackState, mounts: Sequence[DataMount]) -> Iterator[str]:
     )
     requested = sources.union(*map(volume_sources, state.specs))
     for name in sorted(names - requested):
-        is_related = base_name(name) in own or name.startswith(f"{state.name}-")
+        has_prefix = name.startswith(f"{state.name}-") and not _OF_PREVIEW.search(name)
+        is_related = base_name(name) in own or has_prefix
         if is_related and not name.endswith("-host-paths"):
             yield f'the volume "{name}", which the stack does not mount'
