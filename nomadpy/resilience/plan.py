@@ -17,6 +17,7 @@ from nomadpy.models.faults import (
     SPLIT,
     ServiceFaultSpec,
     groups_text,
+    parse_endpoint,
     parse_groups,
 )
 from nomadpy.resilience.services import Service, Services
@@ -32,6 +33,8 @@ RANDOM_KINDS = ("slow", "loss", "reset", "cut", "freeze", "kill", SPLIT)
 _RANDOM_SPLITS = 3
 FREEZE_S = 10.0
 """Longer than most timeouts, and shorter than the probes' own."""
+OUTSIDE_CUT_S = 11.0
+"""An outside dependency cannot be frozen, so only a long cut shows that its caller has no timeout."""
 _STARTUP_S = 8.0
 """How long a dependency stays cut off after its caller is due to restart."""
 _LONGEST_RESTART_S = 60.0
@@ -176,4 +179,10 @@ def _name(kind: str, target: str) -> str:
 
 
 def _step(name: str) -> Step:
-    return Step(name, 0, FREEZE_S if name.startswith("freeze=") else LENGTH_S, "", "default")
+    kind, _, target = name.partition("=")
+    length_s = LENGTH_S
+    if kind == "freeze":
+        length_s = FREEZE_S
+    elif kind == "cut" and parse_endpoint(target.partition("/")[2]):
+        length_s = OUTSIDE_CUT_S
+    return Step(name, 0, length_s, "", "default")

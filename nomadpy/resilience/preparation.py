@@ -319,6 +319,10 @@ async def check_baseline(settings: Settings) -> None:
         if problem.endswith(UNEXPECTED_BODY):
             raise CliError(f"{problem} before any fault was injected. Check -expect-body")
         remedy = "Probe the final URL" if problem.endswith(OTHER_HOST) else "Start the service"
+        if problem.endswith(("status 401", "status 403")):
+            remedy = "Log in with -header or -cookie"
+        elif settings.repair and not problem.endswith(OTHER_HOST):
+            remedy = "If the preview needs an outside dependency, add -allow-outside"
         raise CliError(
             f"{problem} before any fault was injected. {remedy}, or list its expected status codes with -expect"
         )
@@ -475,4 +479,7 @@ def _checked(plan: Plan, *, is_subset: bool = False) -> Plan:
             raise UsageError(
                 f'-require "{objective.text}" needs a probe. Add -probe or -probe-command.'
             )
+        if objective.metric != "recovery" and len(measured) < len(settings.probes):
+            note = f'"{objective.text}" applies only to {", ".join(measured)}, because the duration of -traffic is not a latency.'
+            plan = dataclasses.replace(plan, notes=[*plan.notes, note])
     return plan

@@ -20,6 +20,7 @@ from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.core.output import agreed, warn
 from nomadpy.cli.core.terminal import wants_color
 from nomadpy.cli.progress.chaos import show_plan, show_results, watched_run
+from nomadpy.cli.progress.follow import INTERRUPTED
 from nomadpy.cli.progress.stderr_tail import NewLogLines
 from nomadpy.faults.chaos.findings import assess
 from nomadpy.faults.chaos.outcome import Outcome
@@ -102,6 +103,10 @@ def _with_saved_options(call: Call) -> Options:
         warn(f"Options from {path}: {', '.join(saved) or 'none'}")
         is_subset = "require" in saved and not SELECTION.isdisjoint(given)
         given.update(saved, f=paths)
+    elif paths and os.path.lexists(misnamed := path.removesuffix(".yaml") + ".yml"):
+        warn(f"Warning: {misnamed} is not read. Rename it to {FILE_NAME}.")
+    elif call.operands and os.path.lexists(FILE_NAME):
+        warn(f"Warning: {FILE_NAME} is not read when you name a stack or job.")
     if has_exceptions and not call.options.on("preview"):
         raise UsageError("-allow-outside requires -preview")
     return dataclasses.replace(options_of(call), is_subset=is_subset)
@@ -168,7 +173,14 @@ def _preview(call: Call, options: Options) -> Iterator[Services]:
                 "The preview did not deploy, so no faults were started. If it needs something outside the project, add -allow-outside."
             )
         yield Services(call.client, stack, sandbox, original_stack(sources))
+    except CliError as error:
+        # The rollout's own message says that it continues.
+        if error.status == INTERRUPTED:
+            raise CliError("Interrupted.", status=INTERRUPTED) from error
+        raise
     finally:
+        down = format_command(call.client.settings, "down", ["-v", "-preview", branch])
+        warn(f"Removing the preview. If this is interrupted, run: {down}")
         try:
             remove_preview(call.client, stack, branch)
             warn(f'Preview "{stack}" is down.')

@@ -125,7 +125,7 @@ class _Evidence:
             *(self._writes(ledger, bad_writes) if ledger and bad_writes else ()),
         ]
         if all(finding.grade == "passed" for finding in findings):
-            findings += self._unreached()
+            findings += list(self._unreached()) or self._unchecked_writes()
         findings.sort(key=lambda f: get_args(Grade).index(f.grade))
         calls = [call for impact in self._impacts for call in impact.calls]
         latencies = sorted(latency_ns(call) for call in calls if call.invoke.key != TRAFFIC)
@@ -236,6 +236,13 @@ class _Evidence:
         if not (has_outage or subject.members):
             advice += f". If one already does, add the fault freeze={subject.service} to show that"
         yield _Finding("not tested", f"no request was seen to depend on {target}. {advice}")
+
+    def _unchecked_writes(self) -> list[_Finding]:
+        """A power cut differs from a kill only in the writes that it loses."""
+        has_ledger = any(check.checker == "ledger" for check in self._outcome.checks)
+        if self._subject.kind != "power-cut" or has_ledger:
+            return []
+        return [_Finding("warning", "lost writes were not checked. Add -write and -verify")]
 
     def _callers(self, impact: Impact) -> list[str]:
         """Return the services that had to handle the fault for a probe. The probed one may only be a proxy."""

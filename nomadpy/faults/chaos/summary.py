@@ -66,10 +66,10 @@ def _verdict(outcome: Outcome, results: Sequence[FaultResult]) -> tuple[int, str
         return NOT_INJECTED, ""
     grades = Counter(result.result for result in results)
     if grades["no effect"] and not (outcome.criteria.is_survey and len(grades) > 1):
-        return (
-            NOT_INJECTED,
-            f"{names('no effect')} had no effect. Add a probe that uses the target.",
-        )
+        advice = "Add a probe that uses the target"
+        if any(strike.is_concurrent for strike in outcome.strikes):
+            advice += ", or run it alone in case a concurrent fault kept requests from reaching it"
+        return NOT_INJECTED, f"{names('no effect')} had no effect. {advice}."
     if outcome.unobserved:
         return NO_VERDICT, f"The jobs' health is unknown: {outcome.unobserved.rstrip('.')}."
     if down := [outage for outage in outcome.outages if outage.end_ns is None]:

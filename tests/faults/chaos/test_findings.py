@@ -12,6 +12,8 @@ from nomadpy.faults.chaos.outcome import FINISHED, Criteria, Outage, Outcome, Su
 from nomadpy.faults.chaos.report import cells, html
 from nomadpy.faults.chaos.summary import judged, junit
 from nomadpy.faults.chaos.verdict import Strike, rows
+from nomadpy.faults.checkers.result import Result
+from nomadpy.resilience.plan import survey as plan_survey
 from tests.support.faults.probe_calls import MS, make_call
 
 
@@ -260,3 +262,24 @@ def test_failures_from_a_concurrent_kill_do_not_show_that_a_dependency_is_used(f
     outcome.strikes.append(kill)
     outcome.criteria.subjects[kill.fault] = Subject("kill", "web")
     assert assess(outcome)[0].result == result
+
+
+@pytest.mark.parametrize(("has_ledger", "result"), [(False, "warning"), (True, "passed")])
+def test_a_power_cut_passes_only_if_the_writes_were_checked(has_ledger, result):
+    checks = [Result(checker="ledger", valid=True, summary="stored")] if has_ledger else []
+    (power_cut,) = assess(run(failing(1000, 5000), "power-cut=db", checks=checks))
+    assert power_cut.result == result
+
+
+def test_a_default_cut_from_an_outside_dependency_lasts_long_enough_to_find_a_hang():
+    name = "cut=web/pay.example.org:443"
+    ((step,),) = plan_survey(None, [name], None)
+    end_ms = 1000 + round(step.end_s * 1000)
+    outcome = run(
+        lambda at: make_call(at, end_ms + 10 - at if 1000 <= at < end_ms else 10), end_ms=20_000
+    )
+    outcome.strikes[:] = [
+        Strike(fault=name, begin_ns=1000 * MS, end_ns=end_ms * MS, effect="9 packets dropped")
+    ]
+    outcome.criteria.subjects[name] = Subject("cut", "pay.example.org:443", caller="web")
+    assert "so it seems to have no timeout" in assess(outcome)[0].findings[0]
