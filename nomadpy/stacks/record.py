@@ -69,8 +69,6 @@ class Record(msgspec.Struct, omit_defaults=True):
     """By task, the images of removed services whose data remains, so that they come back with the version that wrote it."""
     left_mounts: dict[str, list[DataMount]] = {}
     """By job, the data that `down` left behind."""
-    left_readers: dict[str, list[DataMount]] = {}
-    """By job, the read-only mounts of the volumes that `down` left behind, which an export needs."""
     restoring_ns: int = 0
     """The time of the deletion that `up -restore` has not finished undoing."""
     scaled: dict[str, int] = {}
@@ -79,6 +77,8 @@ class Record(msgspec.Struct, omit_defaults=True):
     """The keys of the findings that the last deployment reported."""
     backup_policies: dict[str, BackupPolicy] = {}
     """The schedules of erased volumes, whose earlier backups `up -restore` can still use."""
+    left_readers: dict[str, list[DataMount]] = {}
+    """By job, the read-only mounts of the volumes that `down` left behind, which an export needs."""
 
 
 def load_record(client: Client, namespace: str, stack: str) -> Record | None:
