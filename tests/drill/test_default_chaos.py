@@ -120,15 +120,23 @@ def test_a_cut_from_an_outside_dependency_affects_only_the_caller(shop):
     assert_nothing_is_left(shop)
 
 
-def test_a_power_cut_in_a_preview_leaves_production_alone(shop):
+@pytest.mark.parametrize(
+    ("fault", "fails", "text"),
+    [
+        ("split=web/redis", False, "recovered from every fault"),
+        # The lab's hosts have no loop devices. tests/resilience/test_known_results.py cuts the power.
+        ("power-cut=redis", True, "losetup"),
+    ],
+    ids=["split", "unsupported"],
+)
+def test_a_preview_leaves_production_alone(shop, fault, fails, text):
     def production():
         (host,) = shop.hosts_of("redis")
         (container,) = host.run("docker ps -qf 'name=^redis-[0-9a-f-]{36}$'").split()
         return container, host.run(f"docker exec {container} redis-cli get visits")
 
     before = production()
-    printed = shop.nomadpy("chaos -yes -preview -fault power-cut=redis")
-    assert "1 volume cut off" in printed
+    assert text in shop.nomadpy(f"chaos -yes -preview -fault {fault}", fails=fails)
     wait(lambda: len(shop.hosts_of("redis")) == 1, "the preview's removal")
     assert production() == before
     assert_nothing_is_left(shop)
