@@ -1,5 +1,8 @@
 """The default drill: the README's commands and an ordinary Compose file. CI runs the steps that are marked `core`."""
 
+import contextlib
+import re
+
 import pytest
 import yaml
 from jepsen_style.lab.host import Host
@@ -7,6 +10,7 @@ from jepsen_style.lab.lab import on_each
 
 from tests.support.drill import disaster
 from tests.support.drill.production_checks import ledger_errors
+from tests.support.drill.production_client import HOST_NAME, connect
 from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
@@ -55,6 +59,20 @@ def test_the_application_returns_after_one_host_reboots(default, index):
     host = default.hosts[index]
     with default.step(f"Reboot of {host.name}", outage=True):
         host.reboot()
+
+
+def test_the_laptop_lists_the_requests_of_every_host(default):
+    for host in default.hosts:
+        with contextlib.closing(connect(host, default.tls)) as connection:
+            connection.request("GET", f"/missing/via-{host.name}")
+            assert connection.getresponse().status == 404
+
+    def listed():
+        printed = default.nomadpy("requests -status 4xx -path /missing")
+        return sorted(re.findall(r"/missing/via-(h\d)", printed))
+
+    wait(lambda: listed() == NAMES, "one request from each host")
+    assert HOST_NAME in default.nomadpy("traffic")
 
 
 def test_the_application_returns_after_docker_restarts(default):
