@@ -71,6 +71,7 @@ NEVER_SUCCEEDS = (
     "/v1/acl/binding-rule/",
     "/v1/scaling/policy/",
     "/v1/volume/host/",
+    "/v1/client/volumes/export",
     "/v1/volume/csi/",
     "/v1/volumes/external",
     "/v1/volumes/snapshot",
@@ -234,6 +235,8 @@ def test_existing_objects_match_the_document(
         query = {"version": 0} if "version:int!" in facts.query else {}
         if facts.path == "/v1/jobs/logs":
             query["job"] = names["job"]
+        if facts.path == "/v1/client/compose-project":
+            query["project"] = "shop"
         if facts.path == "/v1/kv/entry":
             query["key"] = "shown"
             write = [{"KV": {"Verb": "set", "Key": "shown", "Value": "MQ=="}}]
