@@ -283,10 +283,7 @@ def _how_to_continue(plan: ApplicationPlan) -> str:
     progress = plan.progress
     data = "may be partly restored" if progress.is_changing else "is unchanged"
     undo = f", or with -to {timestamp(progress.undo_ns)} to undo it" if progress.undo_ns else ""
-    return (
-        f'"{plan.name}" stays stopped, and its data {data}. Rerun this command to finish the restore{undo}. '
-        "Do that within four hours, because stopped jobs are then garbage collected by default."
-    )
+    return f'"{plan.name}" stays stopped, and its data {data}. Rerun this command to finish the restore{undo}.'
 
 
 def _stop(client: Client, plan: ApplicationPlan) -> None:
@@ -369,7 +366,7 @@ def _start(client: Client, plan: ApplicationPlan) -> None:
     for part in pending(plan.progress.parts, "job"):
         with part.attempt():
             path = f"/v1/job/{escaped(part.name)}"
-            # A job that is stopped for hours is garbage collected.
+            # Servers before 0.4.0 garbage collect a job that is stopped for hours.
             if not (document := find(client, path) or plan.documents.get(part.name)):
                 raise CliError("It was garbage collected while it was stopped. Deploy it again.")
             source = find(client, f"{path}/submission", version=view(Job, document).version)

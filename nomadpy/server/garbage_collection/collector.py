@@ -29,8 +29,10 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.handover import UNPLACED_RETENTION_NS, is_awaited, is_unreplaced
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.stacks.variables import restore_path
 from nomadpy.models.statuses import CLIENT_TERMINAL, DESIRED_TERMINAL, EVAL_TERMINAL
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
@@ -81,6 +83,16 @@ def _is_scaled_to_zero(job: Job) -> bool:
     )
 
 
+def _awaits_restore(snapshot: Snapshot, job: Job) -> bool:
+    """Whether an unfinished restore of the cluster, the job or its stack will start the job again."""
+    if job.status_description == restore_mode.STOPPED_BY_RESTORE:
+        return True
+    if not job.stop or job.parent_id:
+        return False
+    names = filter(None, (job.id, (job.meta or {}).get(STACK_KEY)))
+    return any(snapshot.variable(job.namespace, restore_path(name)) for name in names)
+
+
 def collect(
     snapshot: Snapshot,
     settings: ServerSettings,
@@ -107,7 +119,7 @@ def collect(
         for job in snapshot.jobs(None)
         if job.status == "dead"
         and (job.namespace, job.id) not in needed
-        and job.status_description != restore_mode.STOPPED_BY_RESTORE
+        and not _awaits_restore(snapshot, job)
         and (job.stop or (job.type in ("batch", "sysbatch") and not _is_scaled_to_zero(job)))
         and (job.parent_id or is_confirmed(settings.job_gc_s))
         and (
@@ -219,7 +231,7 @@ def _needed(snapshot: Snapshot) -> set[JobKey]:
     """
     needed: set[JobKey] = set()
     for job in snapshot.jobs_with_dependencies():
-        is_live = job.status != "dead" or job.status_description == restore_mode.STOPPED_BY_RESTORE
+        is_live = job.status != "dead" or _awaits_restore(snapshot, job)
         for key in targets(job) if is_live else ():
             needed.add(key)
             target = snapshot.job(*key)

@@ -15,8 +15,10 @@ from nomadpy.fsm.commands import (
 )
 from nomadpy.models.access.acl import OneTimeToken, Token
 from nomadpy.models.allocations.allocation import TaskState
-from nomadpy.models.calls import JobDeregister
-from nomadpy.rpc.methods import jobs, nodes, operator
+from nomadpy.models.calls import JobDeregister, VariableApply
+from nomadpy.models.jobs.stack_meta import STACK_KEY
+from nomadpy.models.stacks.variables import restore_path
+from nomadpy.rpc.methods import jobs, nodes, operator, variables
 from nomadpy.runtime.errors import ProposalTimeoutError
 from nomadpy.server.garbage_collection.collector import Collected, Garbage, collect
 from tests.support.server.server_world import FakeNode, World, job, running
@@ -83,6 +85,20 @@ async def test_old_stopped_job_is_collected_with_its_objects() -> None:
         await world.until(lambda: not list(world.state.allocs()), "its allocations' end")
         assert world.state.evals_by_job("default", "web") == []
         assert world.state.job_summary("default", "web") is None
+
+
+@pytest.mark.parametrize("restored", ["web", "shop"])
+async def test_a_stopped_job_is_kept_until_its_restore_finishes(restored: str) -> None:
+    async with running() as world:
+        node = await run_to_status(world, job(Meta={STACK_KEY: "shop"}))
+        await stop(world)
+        await node.obey()
+        await world.settled()
+        progress = VariableApply(op="set", path=restore_path(restored), items={"progress": "{}"})
+        await world.call(variables.APPLY, progress)
+        assert collected(world, hours=1000, force=True).jobs == []
+        await world.call(variables.APPLY, VariableApply(op="delete", path=progress.path))
+        assert collected(world, hours=10).jobs == [("default", "web")]
 
 
 async def test_sweep_runs_automatically() -> None:
