@@ -383,6 +383,25 @@ def test_a_preview_names_the_variables_that_lead_to_an_outside_database(setting,
 
 
 @pytest.mark.parametrize(
+    ("content", "has_outside_database"),
+    [
+        ("postgres://app:hunter2@db.example.org/shop\n", True),
+        ('[db]\r\nurl = "mysql://app:hunter2@10.0.0.5:3306/shop"\r\n', True),
+        ("postgres://app:hunter2@a/shop", False),
+        ("hunter2", False),
+    ],
+)
+def test_a_preview_says_that_it_gets_the_projects_secret_files(content, has_outside_database):
+    compose = "services: {a: {image: i, secrets: [db]}}\nsecrets: {db: {file: db.txt}}"
+    files = {"db.txt": content}
+    text = report(project(compose, files, name=preview_name("shop", "login")))
+    assert "the same secrets as the project" in text
+    assert ("outside this project in /run/secrets/db," in text) == has_outside_database
+    assert "hunter2" not in text
+    assert "preview" not in report(project(compose, files))
+
+
+@pytest.mark.parametrize(
     ("fields", "peer", "is_dnsrr"),
     [
         ("deploy: {endpoint_mode: dnsrr}", "image: i", True),

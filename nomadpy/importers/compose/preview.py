@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Iterator
 
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.inputs import Sandbox
-from nomadpy.importers.model import Container, Rule, Workload
+from nomadpy.importers.model import Container, Rule, Secret, Workload
 from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE, SANDBOXED_PREVIEWS
 from nomadpy.runtime.errors import InvalidRequestError
 
@@ -46,6 +46,11 @@ def isolate(
         service.differs(
             f"the preview uses the database outside this project in {', '.join(names)}, and can change its data. "
             "If that is production, set another value for previews"
+        )
+    if not sandbox and _has_secret_files(group.containers):
+        service["secrets"].differs(
+            "the preview gets the same secrets as the project. If they give access to production, "
+            "set other files for previews"
         )
     if service["ports"]:
         service["ports"].remarks.clear()
@@ -89,16 +94,37 @@ def confine(project: Project, workloads: list[Workload], sandbox: Sandbox) -> No
             )
 
 
+def _has_secret_files(containers: Iterable[Container]) -> bool:
+    contents = (file.content for container in containers for file in container.files)
+    secrets = (content for content in contents if isinstance(content, Secret))
+    return any(secret.content and secret.original.startswith("secrets.") for secret in secrets)
+
+
 def _outside_databases(container: Container, own_names: Collection[str]) -> list[str]:
-    """Return the variables that name a database or queue that is not one of the project's services."""
-    names = []
+    """Return the variables and files that name a database or queue that is not one of the project's services."""
+    names = [
+        name
+        for name, host in _database_hosts(container)
+        if re.fullmatch(r"[\w.-]+", host)
+        and host.lower() not in (*own_names, "localhost")
+        and not host.startswith(("127.", "0."))
+    ]
+    return list(dict.fromkeys(names))
+
+
+def _database_hosts(container: Container) -> Iterator[tuple[str, str]]:
+    """Yield a variable's name or a file's path with each database host in it."""
     for name, value in container.env.items():
-        url = _DATA_URL.match(value)
-        host = url[1] if url else value if _DATA_HOST_NAME.fullmatch(name) else ""
-        is_own = host.lower() in (*own_names, "localhost") or host.startswith(("127.", "0."))
-        if re.fullmatch(r"[\w.-]+", host) and not is_own:
-            names.append(name)
-    return names
+        if url := _DATA_URL.match(value):
+            yield name, url[1]
+        elif _DATA_HOST_NAME.fullmatch(name):
+            yield name, value
+    for file in container.files:
+        content = file.content.content if isinstance(file.content, Secret) else file.content
+        text = content.decode(errors="replace") if isinstance(content, bytes) else content or ""
+        for word in text.split():
+            if url := _DATA_URL.search(word):
+                yield file.target, url[1]
 
 
 def _host_name(stack: str, host: str) -> str:
