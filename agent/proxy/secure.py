@@ -1,6 +1,6 @@
 """TLS between the proxies of two nodes, driven directly by epoll.
 
-asyncio streams use several times as much CPU per message; see `docs/reference/benchmarks.md`.
+asyncio streams use several times as much CPU per message.
 """
 
 from __future__ import annotations
