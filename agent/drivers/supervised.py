@@ -37,6 +37,7 @@ from nomadpy.agent.drivers.isolation.cpu_control import CpuControl
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.agent.drivers.supervisor.client import SupervisorClient, SupervisorGoneError
 from nomadpy.agent.drivers.supervisor.fork_client import ForkServer
+from nomadpy.agent.run_files.printed import UNWRITTEN, record_problem
 from nomadpy.agent.usage.counters import kernel_memory_bytes, page_cache_bytes, throttling
 from nomadpy.agent.usage.stats import ProcessSampler
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
@@ -158,6 +159,8 @@ class SupervisedDriver:
             reply = {}
         record = reply.get("exit") or (task.client.record(task.key) or {}).get("exit")
         result = await self._lost(task) if record is None else self._result(task, record)
+        if task.config.has_result and (record is None or record.get("stdout_is_cut")):
+            await record_problem(task.config.paths.alloc, task.config.task, UNWRITTEN)
         if (record or {}).get("interrupted") or notes_of(task.config).was_interrupted():
             return msgspec.structs.replace(result, interrupted=True, error=shutdown.INTERRUPTED)
         return result

@@ -71,12 +71,11 @@ class RunFilesHook(TaskHook):
 
 def _prepare_directories(root: Path, subject: HookedTask) -> bool:
     """Return whether the inputs are in place."""
-    if subject.started_at != ZERO_TIME:
-        PrintedOutput(root, subject.task.name).note_restart()
-        if len(group_of(subject.alloc).tasks or ()) == 1:
-            (root / directories.INPUTS_WRITTEN).unlink(missing_ok=True)
-            directories.remove(root, directories.INPUTS)
-            directories.remove(root, directories.OUTPUTS)
+    PrintedOutput(root, subject.task.name).note_start()
+    if subject.started_at != ZERO_TIME and len(group_of(subject.alloc).tasks or ()) == 1:
+        (root / directories.INPUTS_WRITTEN).unlink(missing_ok=True)
+        directories.remove(root, directories.INPUTS)
+        directories.remove(root, directories.OUTPUTS)
     directories.create(root)
     directories.mark(root, directories.STARTED)
     return directories.is_marked(root, directories.INPUTS_WRITTEN)

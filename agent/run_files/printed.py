@@ -1,7 +1,8 @@
-"""Find what a task printed since its last start, in its rotated log files. All functions block, and raise OSError."""
+"""Find what a task printed since its last start, in its rotated log files. All methods block, and raise OSError."""
 
 from __future__ import annotations
 
+import asyncio
 import os
 import re
 from collections.abc import Iterable
@@ -15,7 +16,11 @@ from nomadpy.agent.drivers.supervisor.rotation import indexes
 from nomadpy.agent.run_files.directories import open_regular
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.models.jobs.run_files import INLINE_BYTES, MAX_STDOUT_BYTES
+from nomadpy.runtime import logs
 
+log = logs.get(__name__)
+
+UNWRITTEN = "it may be incomplete, because the node could not write its log"
 GAP = re.compile(rb"\[log: \d+ bytes lost: ")
 """What RotatingLog writes in place of output that it had to drop."""
 _CONTINUATION_BYTES = bytes(range(0x80, 0xC0))
@@ -44,8 +49,11 @@ class PrintedOutput:
         self._prefix = f"{SHARED}/logs/{task}"
         self._notes_path = root / STATE_DIR / f"{task}.printed"
 
-    def note_restart(self) -> None:
-        """Exclude everything that has been logged so far."""
+    def note_start(self) -> None:
+        """Exclude everything that has been logged so far.
+
+        This also creates the notes while the disk has space. If a later note does not fit, it leaves them unreadable.
+        """
         notes = _Notes()
         for stream in ("stdout", "stderr"):
             prefix = f"{self._root}/{self._prefix}.{stream}"
@@ -104,11 +112,22 @@ class PrintedOutput:
         except FileNotFoundError:
             return _Notes()
         except msgspec.DecodeError:
-            return _Notes(problem="it may include earlier attempts, because the host crashed")
+            return _Notes(
+                problem="it may be incomplete or include earlier attempts, because the disk was full or the host crashed"
+            )
 
     def _save(self, notes: _Notes) -> None:
         self._notes_path.parent.mkdir(mode=0o700, exist_ok=True)
         self._notes_path.write_bytes(msgspec.json.encode(notes))
+
+
+async def record_problem(alloc_dir: str, task: str, problem: str) -> None:
+    """Let a driver say how a task's stdout differs from its log. alloc_dir: the directory that its group shares."""
+    printed = PrintedOutput(Path(alloc_dir).parent, task)
+    try:
+        await asyncio.to_thread(printed.note_problem, problem)
+    except OSError as error:
+        log.warning("failed to record a log problem", task=task, error=str(error))
 
 
 def _last(sections: list[Section], limit_bytes: int) -> list[Section]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncIterator
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -81,7 +80,7 @@ from nomadpy.agent.drivers.supervised import note_process, notes_of
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.agent.fingerprint.parts import parse_ids
 from nomadpy.agent.run_files.log_fidelity import LogFidelity
-from nomadpy.agent.run_files.printed import PrintedOutput
+from nomadpy.agent.run_files.printed import UNWRITTEN, record_problem
 from nomadpy.models.access.grant import GRANTS_ATTRIBUTE
 from nomadpy.models.allocations.attach import ATTACH_COMMAND, COPY_IN, COPY_OUT
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
@@ -149,17 +148,13 @@ class _Task:
         if self.log is not None and self.log.fidelity is not None:
             if not self.log.is_complete:
                 self.log.fidelity.note_incomplete()
-            problem = self.log.fidelity.problem
+            problem = UNWRITTEN if self.log.stdout_is_cut else self.log.fidelity.problem
         if self.config.config.get("tty"):
             problem = (
                 problem or "the task's terminal mixed it with stderr and changed its line endings"
             )
         if problem:
-            printed = PrintedOutput(Path(self.config.paths.alloc).parent, self.config.task)
-            try:
-                await asyncio.to_thread(printed.note_problem, problem)
-            except OSError as error:
-                log.warning("failed to record a log problem", task=self.config.id, error=str(error))
+            await record_problem(self.config.paths.alloc, self.config.task, problem)
 
 
 class DockerDriver:

@@ -180,6 +180,8 @@ class LogFollower:
     ) -> None:
         self.fidelity = fidelity
         self.is_complete = False
+        self.stdout_is_cut = False
+        """Whether its end could not be written, as on a full disk."""
         self._engine = engine
         self._clock = clock
         self._container = container
@@ -211,9 +213,8 @@ class LogFollower:
             while True:
                 try:
                     if await self._follow_to_end(streams):
-                        self.is_complete = not any(
-                            stream.has_pending for stream in streams.values()
-                        )
+                        self.is_complete = True
+                        self.stdout_is_cut = streams["stdout"].has_pending
                         return
                 except EngineUnreachableError as error:
                     log.info("waiting for docker to resume container logs", reason=error.message)

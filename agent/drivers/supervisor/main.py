@@ -16,7 +16,6 @@ import os
 import select
 import signal
 import socket
-import sys
 import time
 from collections.abc import Callable
 
@@ -262,7 +261,7 @@ class Supervisor:
         try:
             failure = task.launched(status)
         except OSError as error:
-            print(f"record of {task.key}: {error}", file=sys.stderr, flush=True)  # noqa: T201
+            _report(f"record of {task.key}: {error}")
             failure = ""
         response: dict[str, Any] = {
             "pid": task.identity.pid,
@@ -299,7 +298,7 @@ class Supervisor:
                     task.finish()
                 except OSError as error:
                     # The record could not be written, but waiters still get the result from memory.
-                    print(f"record of {task.key}: {error}", file=sys.stderr, flush=True)  # noqa: T201
+                    _report(f"record of {task.key}: {error}")
                 for connection in list(self._connections.values()):
                     if connection.waits_for is task:
                         self._respond(connection, {"exit": task.exit})
@@ -330,6 +329,14 @@ class Supervisor:
     def _unwatch(self, fd: int) -> None:
         if self._ready.pop(fd, None) is not None:
             self._poll.unregister(fd)
+
+
+def _report(message: str) -> None:
+    """Write to supervisor.log, unless its disk is full, which must not end the supervisor."""
+    try:
+        os.write(2, f"{message}\n".encode())
+    except OSError:
+        return
 
 
 def _now() -> float:
@@ -382,7 +389,7 @@ def main(directory: str, *cgroups: str) -> int:
             with open(f"{cgroup}/cgroup.procs", "w", encoding="ascii") as file:
                 file.write("0")
         except OSError as error:
-            print(f"cannot leave the agent's cgroup: {error}", file=sys.stderr)  # noqa: T201
+            _report(f"cannot leave the agent's cgroup: {error}")
     process.adopt_orphans()
     Supervisor(listener).run()
     process.unlink_if_there(SOCKET)

@@ -163,6 +163,7 @@ class Task:
         assert self.status is not None
         for stream in self.streams:
             stream.close()
+        stdout_is_cut = bool(self.streams) and self.streams[0].log.has_pending
         self.streams = []
         killed = os.WTERMSIG(self.status) if os.WIFSIGNALED(self.status) else 0
         oom = process.oom_kills(self.cgroups) > self._oom_before
@@ -172,6 +173,7 @@ class Task:
             "signal": killed,
             "oom_killed": bool(killed and oom),
             "interrupted": self.interrupted,
+            "stdout_is_cut": stdout_is_cut,
             "ended_ns": time.time_ns(),  # noqa: TID251 - its own process, no Clock
         }
         if self.bundle:

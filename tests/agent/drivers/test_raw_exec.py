@@ -6,6 +6,7 @@ import asyncio
 import gc
 import os
 import pwd
+import shutil
 import signal
 import subprocess
 import sys
@@ -26,6 +27,7 @@ from nomadpy.agent.drivers.base import (
 from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.drivers.raw_exec import RawExecDriver, RawExecPolicy
 from nomadpy.agent.drivers.supervisor import process
+from nomadpy.agent.run_files.printed import PrintedOutput
 from nomadpy.runtime.clock import SystemClock
 from tests.support.agent.plain_tasks import ALLOC, log_text, make_driver, make_task
 from tests.support.waiting import until
@@ -396,6 +398,31 @@ async def test_a_full_disk_does_not_stop_the_task(tmp_path: Path) -> None:
         assert len(text) <= 65536
     finally:
         subprocess.run(["umount", "-l", str(small)], check=True)
+
+
+async def test_a_run_that_exits_on_a_full_disk_keeps_its_exit_code_and_reports_its_lost_stdout(
+    tmp_path: Path,
+) -> None:
+    disk = tmp_path / "disk"
+    disk.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", disk], check=True)
+    try:
+        script = f"until [ -e {tmp_path}/go ]; do sleep 0.05; done; echo result"
+        task = make_task(disk, script, has_result=True)
+        printed = PrintedOutput(disk / ALLOC, "web")
+        printed.note_start()
+        driver = make_driver()
+        await driver.start(task)
+        (disk / "filler").write_bytes(bytes(shutil.disk_usage(disk).free))
+        (tmp_path / "go").touch()
+        result = await driver.wait(task.id)
+        await driver.destroy(task.id)
+        assert (result.exit_code, result.error) == (0, "")
+        sections, problem = printed.stdout()
+        assert sections == []
+        assert "may be incomplete" in problem
+    finally:
+        subprocess.run(["umount", "-l", disk], check=True)
 
 
 async def test_links_and_fifos_in_the_log_directory_are_not_followed(tmp_path: Path) -> None:
