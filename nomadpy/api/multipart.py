@@ -4,35 +4,47 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import warnings
 from collections.abc import AsyncIterator, Mapping
 from email.message import Message
 from email.utils import collapse_rfc2231_value
+from typing import Any
 
 from aiohttp import multipart, web
 from aiohttp.http_exceptions import HttpProcessingError
+from multidict import CIMultiDict, CIMultiDictProxy
 
 from nomadpy.api.messages import Request
 from nomadpy.runtime.errors import InvalidRequestError
 
 CHUNK_BYTES = 256 * 1024
+_CHARSET_FIELD = "_charset_"
+"""Browsers put the form's encoding in a hidden field with this name (RFC 7578, section 4.6)."""
 
-# These would put a caller's text in the agent's log.
-warnings.simplefilter("ignore", multipart.BadContentDispositionHeader)
-warnings.simplefilter("ignore", multipart.BadContentDispositionParam)
+
+class _PartReader(multipart.BodyPartReader):
+    """Hides Content-Disposition from aiohttp, which loses its place after _CHARSET_FIELD and logs malformed values."""
+
+    def __init__(
+        self, boundary: bytes, headers: CIMultiDictProxy[str], *args: Any, **kwargs: Any
+    ) -> None:
+        others = CIMultiDict(headers)
+        self.disposition = others.popall("Content-Disposition", [""])[0]
+        super().__init__(boundary, CIMultiDictProxy(others), *args, **kwargs)
+
+
+class _FormReader(multipart.MultipartReader):
+    part_reader_cls = _PartReader
 
 
 class Part:
     """A field. filename: None unless it is a file."""
 
-    def __init__(self, reader: multipart.BodyPartReader, timeout_s: float) -> None:
+    def __init__(self, reader: _PartReader, timeout_s: float) -> None:
         self._reader = reader
         self._timeout_s = timeout_s
         # aiohttp's own parser drops leading slashes, and fails on semicolons.
         headers = Message()
-        headers["Content-Disposition"] = (
-            reader.headers.get("Content-Disposition", "").encode().decode()
-        )
+        headers["Content-Disposition"] = reader.disposition.encode().decode()
         self.name = _parameter(headers, "name") or ""
         self.filename = _parameter(headers, "filename")
         if not self.name:
@@ -58,21 +70,37 @@ def is_form(headers: Mapping[str, str]) -> bool:
 async def parts(request: Request, timeout_s: float) -> AsyncIterator[Part]:
     """Yield a form's fields. timeout_s: for each read."""
     async with _reading(timeout_s):
-        reader = multipart.MultipartReader(request.headers, request.content)
+        reader = _FormReader(request.headers, request.content)
     while True:
         async with _reading(timeout_s):
             body = await reader.next()
             if body is None:
                 return
-            if not isinstance(body, multipart.BodyPartReader):
+            if not isinstance(body, _PartReader):
                 raise InvalidRequestError("the form is invalid: parts cannot be nested")
             part = Part(body, timeout_s)
-        yield part
+        if part.name == _CHARSET_FIELD:
+            await _require_utf8(part)
+        else:
+            yield part
+
+
+async def _require_utf8(part: Part) -> None:
+    charset = b""
+    while len(charset) <= len("utf-8") and (chunk := await part.read()):
+        charset += chunk
+    if charset.lower() not in (b"", b"utf-8", b"utf8"):
+        raise InvalidRequestError("the form must be encoded as UTF-8")
 
 
 def _parameter(headers: Message, name: str) -> str | None:
-    value = headers.get_param(name, header="Content-Disposition")
-    return collapse_rfc2231_value(value, errors="strict") if isinstance(value, tuple) else value
+    """Prefer `name*` (RFC 6266, section 4.3). .NET sends both forms, and its plain one is not the real name."""
+    parameters = headers.get_params([], header="Content-Disposition")
+    values = [value for key, value in parameters if key.lower() == name]
+    for value in values:
+        if isinstance(value, tuple):
+            return collapse_rfc2231_value(value, errors="strict")
+    return values[0] if values else None
 
 
 @contextlib.asynccontextmanager

@@ -143,6 +143,31 @@ def test_a_damaged_form_is_never_a_server_error_and_a_truncated_one_starts_nothi
         ), body
 
 
+def post_form(client, *parts):
+    """Send a form whose parts are the parameters of a Content-Disposition header, and a value."""
+    body = "".join(
+        f"--b\r\nContent-Disposition: form-data; {parameters}\r\n\r\n{value}\r\n"
+        for parameters, value in parts
+    )
+    headers = {"Content-Type": "multipart/form-data; boundary=b"}
+    return http(client, "POST", "/v1/job/work/runs", headers=headers, data=f"{body}--b--".encode())
+
+
+def test_a_file_name_from_dotnet_is_decoded(client):
+    """https://github.com/dotnet/corefx/issues/22806"""
+    names = "filename=\"=?utf-8?B?5paw5bu6LnR4dA==?=\"; filename*=utf-8''%E6%96%B0%E5%BB%BA.txt"
+    run = post_form(client, (f"name=input; {names}", "data")).json()
+    assert [file["Name"] for file in run["Inputs"]] == ["新建.txt"]
+
+
+def test_a_form_can_declare_its_character_set(client):
+    """https://github.com/aio-libs/aiohttp/pull/13640"""
+    width = ('name="width"', "é")
+    assert post_form(client, ('name="_charset_"', "UTF-8"), width).json()["Meta"] == {"width": "é"}
+    response = post_form(client, ('name="_charset_"', "windows-1252"), width)
+    assert (response.status_code, response.text) == (400, "the form must be encoded as UTF-8")
+
+
 def test_an_idempotency_key_covers_the_contents_of_the_inputs(client):
     options = {"payload": "true", "idempotency_key": "once"}
     first = client.call("work", inputs={"a": b"1"}, **options)

@@ -101,9 +101,8 @@ async def submit(api: Api, request: Request, job_id: str) -> Reply:
         async for part in multipart.parts(request, api.config.body_timeout_s):
             if part.name != FILE_FIELD or part.filename is None:
                 await form.add(part)
-            elif (
-                part.filename or await part.read()
-            ):  # A browser sends an empty part if no file is chosen.
+            # A browser sends an empty part if no file is chosen.
+            elif part.filename or await part.read():
                 _check_name(part.filename, inputs)
                 if upload is None:
                     await _check_early(api, request, job_id, form)
