@@ -13,14 +13,23 @@ from nomadpy.models.registries import registry_host
 
 _HELPER_TIMEOUT_S = 30
 _UNREADABLE = (OSError, ValueError, TypeError, AttributeError, KeyError)
+_TOKEN_USER = "<token>"  # noqa: S105
+"""The user name with which a credential helper marks its secret as an identity token."""
+
+
+class DockerLogin(NamedTuple):
+    """basic: base64 of USER:PASSWORD. identity_token: an OAuth2 refresh token, which takes its place."""
+
+    basic: str = ""
+    identity_token: str = ""
 
 
 class _Entry(NamedTuple):
-    """address: as Docker stored it. helper: the credential helper that has the login. auth: the login, without one."""
+    """address: as Docker stored it. helper: the credential helper that has the login. login: the login, without one."""
 
     address: str
     helper: str
-    auth: str
+    login: DockerLogin = DockerLogin()
 
 
 def has_docker_login(registry: str) -> bool:
@@ -28,12 +37,12 @@ def has_docker_login(registry: str) -> bool:
     return _entry(registry) is not None
 
 
-def basic_credentials(registry: str) -> str:
-    """Return the user's login as base64 of USER:PASSWORD, or "" if it cannot be read. Send it only to that registry."""
+def docker_login(registry: str) -> DockerLogin:
+    """Return the user's login, which is empty if it cannot be read. Send it only to that registry."""
     if (entry := _entry(registry)) is None:
-        return ""
+        return DockerLogin()
     if not entry.helper:
-        return entry.auth
+        return entry.login
     try:
         response = subprocess.run(
             [f"docker-credential-{entry.helper}", "get"],
@@ -43,9 +52,16 @@ def basic_credentials(registry: str) -> str:
             check=True,
         )
         login = json.loads(response.stdout)
-        return base64.b64encode(f"{login['Username']}:{login['Secret']}".encode()).decode()
+        if login["Username"] == _TOKEN_USER:
+            return DockerLogin(identity_token=login["Secret"])
+        return password_login(login["Username"], login["Secret"])
     except (*_UNREADABLE, subprocess.SubprocessError):
-        return ""
+        return DockerLogin()
+
+
+def password_login(username: str, password: str) -> DockerLogin:
+    """Return the login for a user name and password."""
+    return DockerLogin(base64.b64encode(f"{username}:{password}".encode()).decode())
 
 
 def _entry(registry: str) -> _Entry | None:
@@ -54,10 +70,11 @@ def _entry(registry: str) -> _Entry | None:
         config = json.loads(Path(directory, "config.json").read_bytes())
         for address, helper in (config.get("credHelpers") or {}).items():
             if helper and registry_host(address) == registry:
-                return _Entry(address, helper, "")
+                return _Entry(address, helper)
         for address, fields in (config.get("auths") or {}).items():
             if registry_host(address) == registry:
-                return _Entry(address, config.get("credsStore", ""), fields.get("auth", ""))
+                login = DockerLogin(fields.get("auth", ""), fields.get("identitytoken", ""))
+                return _Entry(address, config.get("credsStore", ""), login)
     except _UNREADABLE:
         pass
     return None

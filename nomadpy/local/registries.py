@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import base64
 import http.client
 import json
 import urllib.error
 import urllib.request
 from collections.abc import Sequence
 from typing import Any, NamedTuple
-from urllib.parse import urlsplit
+from urllib.parse import urlencode, urlsplit
 
-from nomadpy.local.docker_logins import basic_credentials
+from nomadpy.local.docker_logins import DockerLogin, docker_login, password_login
 from nomadpy.local.docker_logins import has_docker_login as has_docker_login
 from nomadpy.models.images import DIGEST
 from nomadpy.models.registries import (
@@ -47,19 +46,17 @@ class Manifest(NamedTuple):
 
 def anonymous_status(image: ImageName) -> int:
     """Return the HTTP status of an image's manifest, or UNREACHABLE. A HEAD request does not count as a pull."""
-    return _manifest(image, "").status
+    return _manifest(image, DockerLogin()).status
 
 
 def own_manifest(image: ImageName) -> Manifest:
     """Look up an image with the user's `docker login`, which the `docker` command cannot do without a pull."""
-    credentials = basic_credentials(image.registry)
-    return _manifest(image, credentials and f"Basic {credentials}")
+    return _manifest(image, docker_login(image.registry))
 
 
 def login_status(registry: str, username: str, password: str) -> int:
     """Return the HTTP status with which a registry responds to a login, or UNREACHABLE."""
-    basic = base64.b64encode(f"{username}:{password}".encode()).decode()
-    return _query("GET", registry, "", f"Basic {basic}").status
+    return _query("GET", registry, "", password_login(username, password)).status
 
 
 class _Response(NamedTuple):
@@ -69,15 +66,18 @@ class _Response(NamedTuple):
     digest: str = ""
 
 
-def _manifest(image: ImageName, login: str) -> Manifest:
+def _manifest(image: ImageName, login: DockerLogin) -> Manifest:
     path = f"{image.repository}/manifests/{image.version}"
     response = _query("HEAD", image.registry, path, login, image.repository)
     return Manifest(response.status, response.digest if DIGEST.fullmatch(response.digest) else "")
 
 
-def _query(method: str, registry: str, path: str, login: str, repository: str = "") -> _Response:
+def _query(
+    method: str, registry: str, path: str, login: DockerLogin, repository: str = ""
+) -> _Response:
     host = HUB_HOST if registry == DOCKER_HUB else registry
     url = f"{'http' if is_loopback(host) else 'https'}://{host}/v2/{path}"
+    authorization = login.basic and f"Basic {login.basic}"
     try:
         response = _request(method, url, "")
         if response.status != 401:
@@ -87,14 +87,24 @@ def _query(method: str, registry: str, path: str, login: str, repository: str = 
             is_local = realm.scheme == "http" and is_loopback(host) and is_loopback(realm.netloc)
             if realm.scheme != "https" and not is_local:
                 return _Response(UNREACHABLE)
-            response = _request("GET", location, login)
+            if login.identity_token:
+                response = _exchange(location, login.identity_token)
+            else:
+                response = _request("GET", location, authorization)
             if response.status != 200:
                 return response
             granted = json.loads(response.body)
-            login = f"Bearer {granted.get('token') or granted['access_token']}"
-        return _request(method, url, login) if login else response
+            authorization = f"Bearer {granted.get('token') or granted['access_token']}"
+        return _request(method, url, authorization) if authorization else response
     except (OSError, ValueError, KeyError, AttributeError, http.client.HTTPException):
         return _Response(UNREACHABLE)
+
+
+def _exchange(location: str, identity_token: str) -> _Response:
+    """Request an access token with OAuth2, which takes the service and the scope in the body."""
+    grant = {"grant_type": "refresh_token", "refresh_token": identity_token, "client_id": "nomadpy"}
+    form = f"{urlencode(grant)}&{urlsplit(location).query}"
+    return _request("POST", location, "", form.encode())
 
 
 class _Redirects(urllib.request.HTTPRedirectHandler):
@@ -111,9 +121,9 @@ class _Redirects(urllib.request.HTTPRedirectHandler):
         return redirected
 
 
-def _request(method: str, url: str, authorization: str) -> _Response:
+def _request(method: str, url: str, authorization: str, form: bytes | None = None) -> _Response:
     headers = {"Accept": MANIFEST_TYPES if method == "HEAD" else "*/*", "User-Agent": "nomadpy"}
-    request = urllib.request.Request(url, headers=headers, method=method)  # noqa: S310 - the caller checks the scheme
+    request = urllib.request.Request(url, form, headers=headers, method=method)  # noqa: S310 - the caller checks the scheme
     if authorization:
         request.add_unredirected_header("Authorization", authorization)
     proxies = urllib.request.ProxyHandler({} if is_loopback(request.host) else None)

@@ -4,9 +4,12 @@ import gzip
 import hashlib
 import json
 import os
+import threading
 import zlib
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from types import SimpleNamespace
 from unittest.mock import MagicMock, Mock
+from urllib.parse import parse_qs
 
 import pytest
 
@@ -135,3 +138,51 @@ def test_a_credential_helpers_login_goes_only_to_its_registry(
         auths = {served.host if is_for_registry else "other.test": {}}
         (tmp_path / "config.json").write_text(json.dumps({"auths": auths, "credsStore": helper}))
         assert registries.own_manifest(parse_image(f"{served.host}/app")).status == status
+
+
+class OAuthRegistry(BaseHTTPRequestHandler):
+    """Has every image, for those who exchange the refresh token as Distribution's OAuth2 specification describes."""
+
+    def do_HEAD(self):
+        is_allowed = self.headers["Authorization"] == "Bearer granted"
+        self.send_response(200 if is_allowed else 401)
+        realm = f"http://{self.headers['Host']}/token"
+        self.send_header("WWW-Authenticate", f'Bearer realm="{realm}",service="images"')
+        self.end_headers()
+
+    def do_GET(self):
+        self.send_error(401)
+
+    def do_POST(self):
+        form = parse_qs(self.rfile.read(int(self.headers["Content-Length"])).decode())
+        expected = {
+            "grant_type": ["refresh_token"],
+            "refresh_token": ["a+b"],
+            "service": ["images"],
+            "scope": ["repository:app:pull"],
+        }
+        self.send_response(200 if form.pop("client_id") and form == expected else 401)
+        self.end_headers()
+        self.wfile.write(b'{"access_token": "granted"}')
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("helper", ["", "desktop"])
+def test_an_identity_token_is_exchanged_instead_of_sent_as_a_password(
+    tmp_path, monkeypatch, helper
+):
+    """`az acr login` stores one: https://github.com/testcontainers/testcontainers-node/issues/1196"""
+    program = tmp_path / "docker-credential-desktop"
+    program.write_text("""#!/bin/sh\necho '{"Username": "<token>", "Secret": "a+b"}'""")
+    program.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
+    with HTTPServer(("127.0.0.1", 0), OAuthRegistry) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        host = f"127.0.0.1:{server.server_port}"
+        login = {} if helper else {"auth": "MDA6", "identitytoken": "a+b"}
+        config = {"auths": {host: login}, "credsStore": helper}
+        (tmp_path / "config.json").write_text(json.dumps(config))
+        manifest = registries.own_manifest(parse_image(f"{host}/app"))
+        server.shutdown()
+    assert manifest.status == 200
