@@ -54,4 +54,8 @@ async def run_in_member(runner: AllocRunner | None, request: BackupTask) -> Task
         return TaskResult(passed=True)
     result = msgspec.json.decode(output["stdout"], type=TaskResult)
     downloaded_bytes = min(max(result.downloaded_bytes, 0), request.download_bytes)
-    return msgspec.structs.replace(result, busy=False, downloaded_bytes=downloaded_bytes)
+    # Every image reads the repository first, and then skips a test only for its budget.
+    is_skipped = not (result.passed or result.error)
+    return msgspec.structs.replace(
+        result, busy=False, downloaded_bytes=downloaded_bytes, only_opened=is_skipped
+    )

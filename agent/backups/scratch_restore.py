@@ -37,7 +37,7 @@ async def run_test(repository: Repository, request: BackupTask, scratch: Path) -
             if note := await asyncio.to_thread(
                 over_budget, needed, request.disk_bytes, request.download_bytes, scratch
             ):
-                return TaskResult(note=note)
+                return TaskResult(note=note, only_opened=True)
             spent = needed
             await repository.restore(backup_id, scratch / "files")
         if request.kind != "volume":

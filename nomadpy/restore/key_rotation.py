@@ -31,9 +31,6 @@ from nomadpy.postgres.sessions import member_runner
 from nomadpy.restore.journal import scoped
 from nomadpy.runtime.entropy import Entropy, SystemEntropy
 
-_OVER_BUDGET = " exceeds "
-"""In the note of a test that opened a backup, and then found it too large to restore."""
-
 
 class Rotation(NamedTuple):
     """problems: why some data is not known to have a backup with the new keys. warnings: what the rotation does not cover."""
@@ -102,14 +99,12 @@ def unproven(overview: BackupOverview, keys_id: str, stopped: Collection[ItemKey
         if not _uses_keys(item) or item.key in stopped:
             continue
         test = item.test
-        was_opened = test.passed_time >= policy.test_time or (
-            test.time >= policy.test_time and _OVER_BUDGET in test.note
-        )
+        opened_time = test.time if test.only_opened else test.passed_time
         if item.error or test.error:
             yield f"{item.title}: {item.detail}"
         elif item.backup_time < policy.start_time:
             yield f"{item.title}: It has no backup with the new keys yet"
-        elif not was_opened:
+        elif opened_time < policy.test_time:
             yield f"{item.title}: {test.note or 'Its new backup has not been tested yet'}"
 
 
@@ -138,7 +133,8 @@ def _require_finalized(client: Client) -> None:
 
 def _switch_databases(client: Client, overview: BackupOverview) -> tuple[set[ItemKey], list[str]]:
     """Return the databases that are stopped, and the errors. Members reread their variable, so none is restarted."""
-    stopped, errors = set(), []
+    stopped = set()
+    errors = []
     for item in overview.items:
         if item.kind != "database" or item.coverage == "own":
             continue

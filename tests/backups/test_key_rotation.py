@@ -59,7 +59,9 @@ def test_only_an_unfinished_rotation_reuses_keys(cluster, in_file, is_unconfirme
         ({"error": "restic failed"}, False),
         ({"test": RestoreTest(time=15, passed_time=15)}, False),
         ({"test": RestoreTest(time=21, note="Not tested, because it has no primary")}, False),
-        ({"test": RestoreTest(time=21, note="Not tested, because 2 TiB exceeds the disk")}, True),
+        ({"test": RestoreTest(time=21, note="Not tested, because 2 TiB exceeds the disk")}, False),
+        ({"test": RestoreTest(time=21, only_opened=True)}, True),
+        ({"test": RestoreTest(time=15, only_opened=True)}, False),
     ],
 )
 def test_success_needs_a_new_backup_that_a_later_test_opened(change, is_proven):

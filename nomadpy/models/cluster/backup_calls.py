@@ -69,7 +69,10 @@ class MemberReport(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class TaskResult(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """`note` explains why a test was skipped, or if it `passed`, why it was partial."""
+    """`note` explains why a test was skipped, or if it `passed`, why it was partial.
+
+    only_opened: the keys opened the backup, which then turned out to exceed the budget.
+    """
 
     busy: bool = False
     passed: bool = False
@@ -77,6 +80,7 @@ class TaskResult(Call, frozen=True, kw_only=True, omit_defaults=True):
     note: str = ""
     downloaded_bytes: int = 0
     member: MemberReport | None = None
+    only_opened: bool = False
 
 
 class RelayRequest(Call, frozen=True, kw_only=True, omit_defaults=True):

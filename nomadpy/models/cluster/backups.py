@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Literal
 
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from nomadpy.models.base import Duration, Wire, always
@@ -157,7 +158,7 @@ class LostServers(Wire, frozen=True, kw_only=True):
 class RestoreTest(Wire, frozen=True, kw_only=True):
     """The latest test restore. note: why it was skipped or partial. downloaded_bytes: in that test period.
 
-    failures: consecutive ones.
+    failures: consecutive ones. only_opened: the keys opened the backup, which exceeds the budget. It needs ROTATION_FORMAT.
     """
 
     time: int = 0
@@ -166,6 +167,7 @@ class RestoreTest(Wire, frozen=True, kw_only=True):
     note: str = ""
     failures: int = 0
     downloaded_bytes: int = 0
+    only_opened: bool | UnsetType = UNSET
 
 
 class BackupRecord(Wire, frozen=True, kw_only=True):

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from msgspec import UNSET
+
 from nomadpy.backups.retention import HOUR
 from nomadpy.models.cluster.backup_calls import TaskResult
 from nomadpy.models.cluster.backups import BackupItem, ClusterBackupPolicy, RestoreTest
@@ -64,4 +66,5 @@ def after(
         failures=before.failures + 1 if error or not result.passed else 0,
         downloaded_bytes=result.downloaded_bytes
         + (before.downloaded_bytes if is_same_period else 0),
+        only_opened=result.only_opened or UNSET,
     )
