@@ -19,7 +19,19 @@ RESTORE_HOLD = "restore.hold"
 REHEARSAL = "restore.rehearsal"
 """Marks a copy of a cluster, permanently."""
 BACKUPS_FENCED = "backup.fenced"
-"""Why the cluster must not change the backups, according to a marker in the bucket."""
+"""Holds a Fence as JSON."""
+
+
+class Fence(Wire, frozen=True, kw_only=True):
+    """Why the cluster must not change the backups, according to a marker in the bucket. The texts have no final period."""
+
+    cause: str
+    next_step: str
+
+    @property
+    def message(self) -> str:
+        """Both texts."""
+        return f"{self.cause}. {self.next_step}"
 
 
 class StoredSetting(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -23,7 +23,7 @@ from nomadpy.server.volume_operations import schedule
 from nomadpy.server.volume_operations.progress import CANCELED
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import BACKUP_RECORDS, IMAGES
-from nomadpy.state.tables.restore_mode import fence_reason
+from nomadpy.state.tables.restore_mode import fence_of
 
 _REPOSITORY = "backup repository"
 _CHECK_REPOSITORY = "Check the node and the backup repository (`nomadpy cluster settings`)"
@@ -34,14 +34,13 @@ _MIB = 1 << 20
 def snapshots(facts: Facts) -> Results:
     """Report each destination of scheduled snapshots that fails or gets none."""
     policy = policy_of(facts.state)
-    if reason := fence_reason(facts.state):
-        cause, _, next_step = reason.partition(". ")
+    if fence := fence_of(facts.state):
         condition = Condition("snapshot-failed", "snapshots", object_id=f"{policy.url}/state/")
-        yield condition.problem("critical", cause, f"{next_step}.")
+        yield condition.problem("critical", fence.cause, f"{fence.next_step}.")
     intervals = [
         (backup, policy.schedule.interval + 5 * MINUTE)
         for backup in policy_snapshots(facts.state)
-        if not reason
+        if not fence
     ]
     intervals += [(backup, int(facts.snapshot_interval_s * SECOND)) for backup in facts.snapshots]
     for backup, interval_ns in intervals:

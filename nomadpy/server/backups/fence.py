@@ -7,12 +7,14 @@ import contextlib
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 
+import msgspec
+
 from nomadpy.backups import layout, retirement
 from nomadpy.backups.access import REQUEST_TIMEOUT_S, in_thread
 from nomadpy.fsm.commands import ClusterSettingsWrite
 from nomadpy.models import calls
 from nomadpy.models.cluster.backups import EncryptionKeys, Storage
-from nomadpy.models.cluster.settings import BACKUPS_FENCED, StoredSetting
+from nomadpy.models.cluster.settings import BACKUPS_FENCED, Fence, StoredSetting
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods.backups import AWAIT_FENCE
@@ -28,34 +30,37 @@ from nomadpy.server.leader.duty_activity import counted
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.schema import CLUSTER_SETTINGS
 from nomadpy.state.tables.cluster_settings import settings_index
-from nomadpy.state.tables.restore_mode import fence_reason, is_isolated
+from nomadpy.state.tables.restore_mode import fence_of, is_isolated
 
 log = logs.get(__name__)
 
-CHECK_S, RETRY_S = 60.0, 10.0
+CHECK_S = 60.0
+RETRY_S = 10.0
 FIRST_CHECK_WAIT_S = 6.0
 """Less than the time for which a client waits for its credentials."""
 
 
-def server_problem(markers: Collection[str], servers: Mapping[str, str], storage: Storage) -> str:
-    """Return why these servers must not write backups, or "". servers: addresses by ID. Pure."""
+def server_problem(
+    markers: Collection[str], servers: Mapping[str, str], storage: Storage
+) -> Fence | None:
+    """Return why these servers must not write backups, if so. servers: addresses by ID. Pure."""
     for server_id, address in sorted(servers.items()):
         if (marker := retirement.server_marker(server_id)) in markers:
-            return (
-                f"Backups are read-only, because `nomadpy cluster recover` continued the cluster without the server at {address}. "
-                "Power off these hosts, which are a second copy of it. If this is now the only copy, "
-                f"delete {storage.url}/{layout.RETIRED}/{marker}"
+            return Fence(
+                cause=f"Backups are read-only, because `nomadpy cluster recover` continued the cluster without the server at {address}",
+                next_step="Power off these hosts, which are a second copy of it. If this is now the only copy, "
+                f"delete {storage.url}/{layout.RETIRED}/{marker}",
             )
-    return ""
+    return None
 
 
-def keys_problem(markers: Collection[str], keys: EncryptionKeys) -> str:
-    """Return why these keys must not encrypt backups, or "". Pure."""
+def keys_problem(markers: Collection[str], keys: EncryptionKeys) -> Fence | None:
+    """Return why these keys must not encrypt backups, if so. Pure."""
     if retirement.keys_marker(keys) not in markers:
-        return ""
-    return (
-        "Backups are read-only, because this cluster has encryption keys that were replaced, as after restoring an old snapshot. "
-        "Run `nomadpy backup rotate-keys -recovery-file FILE` with your newest recovery file"
+        return None
+    return Fence(
+        cause="Backups are read-only, because this cluster has encryption keys that were replaced, as after restoring an old snapshot",
+        next_step="Run `nomadpy backup rotate-keys -recovery-file FILE` with your newest recovery file",
     )
 
 
@@ -117,27 +122,21 @@ class BackupFence(Duty):
         """Read the markers, record what they mean for this cluster, and return that reason or ""."""
         storage = self._secrets().storage
         markers = await self._markers(storage)
-        state, secrets = self._core.snapshot(), self._secrets()
+        state = self._core.snapshot()
+        secrets = self._secrets()
         if secrets.storage.url != storage.url:
             raise ConflictError("the backup destination changed at the same time; try again")
-        reason = server_problem(markers, self._servers(), storage)
-        reason = reason or keys_problem(markers, secrets.keys)
-        if reason != fence_reason(state):
-            if reason:
-                log.error("stopping all writes to the backups", reason=reason)
-            command = ClusterSettingsWrite(
-                rows=[StoredSetting(name=BACKUPS_FENCED, value=reason)] if reason else [],
-                deleted=[] if reason else [BACKUPS_FENCED],
-                cas=settings_index(state),
-            )
-            await self._core.propose(command)
-        return reason
+        fence = server_problem(markers, self._servers(), storage)
+        fence = fence or keys_problem(markers, secrets.keys)
+        if fence != fence_of(state):
+            await self._record(fence, settings_index(state))
+        return fence.message if fence else ""
 
     async def check_servers(self) -> None:
         """Raise ConflictError if one of this cluster's servers is retired."""
         storage = self._secrets().storage
         if problem := server_problem(await self._markers(storage), self._servers(), storage):
-            raise ConflictError(problem)
+            raise ConflictError(problem.message)
 
     async def retire_servers(self, server_ids: Sequence[str]) -> None:
         """Fence off any cluster that has one of these servers."""
@@ -150,6 +149,14 @@ class BackupFence(Duty):
     async def retire_keys(self, generations: Sequence[EncryptionKeys]) -> None:
         """Fence off any cluster that encrypts with one of these keys."""
         await self._mark(list(map(retirement.keys_marker, generations)))
+
+    async def _record(self, fence: Fence | None, cas: int) -> None:
+        if fence is None:
+            await self._core.propose(ClusterSettingsWrite(deleted=[BACKUPS_FENCED], cas=cas))
+            return
+        log.error("stopping all writes to the backups", reason=fence.message)
+        row = StoredSetting(name=BACKUPS_FENCED, value=msgspec.json.encode(fence).decode())
+        await self._core.propose(ClusterSettingsWrite(rows=[row], cas=cas))
 
     def _secrets(self) -> Secrets:
         return load_secrets(self._store, self._core.snapshot())

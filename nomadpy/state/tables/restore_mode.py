@@ -6,7 +6,9 @@ knows of the original's jobs, channels and credentials. `cluster set` cannot cre
 
 from __future__ import annotations
 
-from nomadpy.models.cluster.settings import BACKUPS_FENCED, REHEARSAL, RESTORE_HOLD
+import msgspec
+
+from nomadpy.models.cluster.settings import BACKUPS_FENCED, REHEARSAL, RESTORE_HOLD, Fence
 from nomadpy.models.jobs.job import DATABASE_META
 from nomadpy.runtime.errors import ConflictError
 from nomadpy.state.reads import Reads
@@ -39,10 +41,16 @@ def holds_job(state: Reads, namespace: str, job_id: str) -> bool:
     return DATABASE_META not in (job.meta or {}) or job.job_modify_index <= int(row.value)
 
 
-def fence_reason(state: Reads) -> str:
-    """Return why the cluster has stopped writing to the backups, or ""."""
+def fence_of(state: Reads) -> Fence | None:
+    """Return why the cluster has stopped writing to the backups, if it has."""
     row = state.rows(CLUSTER_SETTINGS).get(BACKUPS_FENCED)
-    return row.value if row else ""
+    return msgspec.json.decode(row.value, type=Fence) if row else None
+
+
+def fence_reason(state: Reads) -> str:
+    """Like `fence_of`, as a message or ""."""
+    fence = fence_of(state)
+    return fence.message if fence else ""
 
 
 def are_backups_read_only(state: Reads) -> bool:
