@@ -286,7 +286,8 @@ class TaskSetup:
         if isinstance(driver, HasOwnFiles):
             for key in driver.host_keys & config.keys():
                 config[key] = environment.resolve_on_host((task.config or {})[key])
-        log_config, pin = task.log_config, pulled_pin(task)
+        log_config = task.log_config
+        pin = pulled_pin(task)
         return TaskConfig(
             id=f"{alloc.id}/{task.name}",
             alloc_id=alloc.id,

@@ -110,9 +110,8 @@ class Shipper:
         self._state.retained_ns = retained[-1].retained_ns if retained else 0
         saved = await asyncio.to_thread(self._read_checkpoint)
         if saved is not None:
-            saved.since_ns = min(
-                saved.since_ns, self._state.since_ns
-            )  # The clock may have been ahead.
+            # The clock may have been ahead.
+            saved.since_ns = min(saved.since_ns, self._state.since_ns)
         self._state = saved or self._state
         self._archives = {
             archive.source.key: archive.source

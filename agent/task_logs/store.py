@@ -134,7 +134,8 @@ class LogStore:
 
     def _expired_ns(self) -> int:
         """Return the `retained_ns` before which archives are too old, even if the clock is or was wrong."""
-        clock, max_age = self._clock, self._retention.max_age
+        clock = self._clock
+        max_age = self._retention.max_age
         is_noted = self._newest_at and self._newest_at[-1][1] == self._newest_ns
         if is_future(self._newest_ns, clock.now_ns()) and not is_noted:
             self._newest_at.append((clock.monotonic(), self._newest_ns))

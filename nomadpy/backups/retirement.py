@@ -32,6 +32,7 @@ def markers(storage: Storage) -> set[str]:
 
 def mark(storage: Storage, names: Iterable[str]) -> None:
     """Store the markers that do not exist yet."""
-    bucket, directory = layout.open_bucket(storage), layout.directory(storage, layout.RETIRED)
+    bucket = layout.open_bucket(storage)
+    directory = layout.directory(storage, layout.RETIRED)
     for name in sorted(set(names) - markers(storage)):
         bucket.upload(directory + name, io.BytesIO(name.encode()))

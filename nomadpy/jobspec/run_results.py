@@ -155,13 +155,11 @@ def _failed_indexes(run: Run, instances: list[RunInstance], job: Job) -> dict[st
     for instance in instances:
         if instance.state == states.SUCCEEDED:
             done[instance.group].add(instance.index)
-    return {
-        group: failed
+    failed = {
+        group: [index for index in range(min(count, _MAX_COUNT)) if index not in done[group]]
         for group, count in run.counts.items()
-        if (
-            failed := [index for index in range(min(count, _MAX_COUNT)) if index not in done[group]]
-        )
     }
+    return {group: indexes for group, indexes in failed.items() if indexes}
 
 
 def _with_failure(run: Run, failure: RunInstance, evidence: Evidence) -> Run:

@@ -233,9 +233,10 @@ class ImageBuilder:
         if pin and self._pull:
             return False
         was_pulled = pin is not None or tag in self._pulled
-        if not image_origins.is_only_local(
+        is_only_local = image_origins.is_only_local(
             docker, tag, image, was_pulled=was_pulled, if_unknown=self._can_run(source, image)
-        ):
+        )
+        if not is_only_local:
             return False
         if pin and image.created_s < pin.created:
             self._client.warn(

@@ -225,11 +225,11 @@ def verify_identity(
         )
         now = now_ns // SECOND
         # An identity without an expiry is never renewed, so it must work even if its signer's clock was ahead.
-        if (
-            "exp" in claims
-            and not int(claims["nbf"]) - LEEWAY_S <= now <= int(claims["exp"]) + LEEWAY_S
-        ):
-            raise PermissionDeniedError()
+        if "exp" in claims:
+            is_early = now < int(claims["nbf"]) - LEEWAY_S
+            has_expired = now > int(claims["exp"]) + LEEWAY_S
+            if is_early or has_expired:
+                raise PermissionDeniedError()
     except (jwt.PyJWTError, StopIteration, ValueError, TypeError, KeyError) as cause:
         raise PermissionDeniedError() from cause
     return claims

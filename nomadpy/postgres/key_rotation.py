@@ -36,7 +36,8 @@ def use_current_keys(client: Client, database: Database) -> bool:
     if repository.is_rehearsal and not database.backup:
         database.restore_backup = repository.url
     else:
-        database.backup, database.restore_backup = repository.url, ""
+        database.backup = repository.url
+        database.restore_backup = ""
     database.backup_revision = str(database.index)
     return True
 
@@ -82,7 +83,8 @@ def _use_earlier_keys(client: Client, database: Database) -> bool:
         client.report(message)
     else:
         client.warn(f"Warning: {message} They lack any commits after it.")
-    database.backup, database.restore_backup = "", former.url
+    database.backup = ""
+    database.restore_backup = former.url
     database.backup_passphrase = former.password
     return True
 

@@ -246,10 +246,8 @@ class RaftCore(Replica):
         """Whether to campaign after an election timeout, which requires a transfer or a successful pre-vote (M5)."""
         self._voters = set()
         self._campaign_by_transfer = False
-        journal = self.journal
-        if self.is_voter() and self._may_vote(
-            self.term() + 1, journal.last_term, journal.last_index
-        ):
+        position = (self.journal.last_term, self.journal.last_index)
+        if self.is_voter() and self._may_vote(self.term() + 1, *position):
             if not self.members():
                 return True
             if self.transfer_requested():

@@ -464,10 +464,10 @@ def _checked(plan: Plan, *, is_subset: bool = False) -> Plan:
     except ValueError as error:
         raise CliError(str(error)) from error
     names = list(dict.fromkeys(step.nemesis for step in settings.all_steps))
+    services = {name: subject.service for name, subject in subjects.items()}
     for objective in settings.criteria.objectives:
-        if not is_subset and not any(
-            objective.applies_to(n, subjects[n].service if n in subjects else "") for n in names
-        ):
+        has_fault = any(objective.applies_to(name, services.get(name, "")) for name in names)
+        if not (has_fault or is_subset):
             raise UsageError(
                 f'-require "{objective.text}" matches no fault. The faults are: {", ".join(names) or "none"}'
             )

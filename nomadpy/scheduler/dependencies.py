@@ -239,7 +239,8 @@ class Dependencies:
             return ""
         counts = _counts(self._snapshot, target, groups)
         may_have_failed = target.type in BATCH_TYPES or any(summary.failed for summary in counts)
-        for alloc in self._allocs(target, groups) if may_have_failed else ():
+        allocs = self._allocs(target, groups) if may_have_failed else []
+        for alloc in allocs:
             if has_timed_out(alloc):
                 return end_of(alloc).text
             if _given_up(alloc, target):

@@ -190,9 +190,8 @@ def _check(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None
     scenarios = ("csi", "disks", "fencing", "replicas", "sequences")
     if options.clocks and (real or any(getattr(options, name) for name in (*others, *scenarios))):
         parser.error("--clocks cannot be combined with other workloads")
-    if options.disks and any(
-        getattr(options, name) for name in (*others, "csi", "fencing", "replicas")
-    ):
+    not_with_disks = (*others, "csi", "fencing", "replicas")
+    if options.disks and any(getattr(options, name) for name in not_with_disks):
         parser.error("--disks cannot be combined with other workloads")
     fixed = (*others, "csi", "disks", "fencing", "clients", "seconds")
     if options.sequences and (

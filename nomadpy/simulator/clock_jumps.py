@@ -71,7 +71,8 @@ class _Run:
             steady_s(clock)
 
     async def verdict(self, trouble_s: float) -> Verdict:
-        cluster, verdict = self._cluster, self._verdict
+        cluster = self._cluster
+        verdict = self._verdict
         loop = asyncio.get_running_loop()
         watch = Watch(cluster)
         cluster.wire = watch.attach
@@ -105,7 +106,8 @@ class _Run:
         )
 
     async def _jump_around(self, trouble_s: float) -> None:
-        cluster, entropy = self._cluster, self._entropy
+        cluster = self._cluster
+        entropy = self._entropy
         loop = asyncio.get_running_loop()
         end_s = loop.time() + trouble_s
         stop = asyncio.Event()
@@ -125,7 +127,8 @@ class _Run:
         self._verdict.faults.append(
             f"{'boot' if reboots else 'step'}-{'all' if everywhere else 'leader'}{hours:+}h"
         )
-        for server in cluster.servers if everywhere else [cluster.leader() or cluster.servers[0]]:
+        servers = cluster.servers if everywhere else [cluster.leader() or cluster.servers[0]]
+        for server in servers:
             if reboots:
                 await server.crash(power=True)
             cluster.clocks[server.name].skew_ns = hours * _HOUR

@@ -36,7 +36,8 @@ def run_to_completion(client: Client, job: Row, operation: str) -> str:
     query = {"namespace": job["Namespace"]}
     client.put("/v1/jobs", {"Job": job}, query, doing=operation)
     reader, index, blocked = RetryingReader(client, client.warn), 0, 0
-    patience_ns, has_waited = SystemClock.now_ns() + PATIENCE_S * SECOND, False
+    patience_ns = SystemClock.now_ns() + PATIENCE_S * SECOND
+    has_waited = False
     while True:
         waiting = {**query, "index": index or None, "wait": "2s"}
         document, index = reader.get_indexed(

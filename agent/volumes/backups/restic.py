@@ -351,7 +351,8 @@ class Repository:
         except msgspec.DecodeError as error:
             raise BackupError(f"cannot parse restic's list of snapshots: {error}") from error
         self._listed = sorted(snapshots or [], key=_order_ns)
-        backups, misdated = list(map(_backup_of, self._listed)), self.misdated()
+        backups = list(map(_backup_of, self._listed))
+        misdated = self.misdated()
         for position in reversed(range(len(backups) - 1)):
             if backups[position].id in misdated:
                 # A restore must not take it for the newest.

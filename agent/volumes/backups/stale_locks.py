@@ -45,9 +45,9 @@ class Host(NamedTuple):
             return True
         if lock.hostname != self.name or lock.pid <= 0 or self.has_process(lock.pid):
             return False
-        return lock.pid in self.failed_pids or not -UNREFRESHED_S <= lock.age_s <= min(
-            self.agent_age_s, UNREFRESHED_S
-        )
+        is_from_future = lock.age_s < -UNREFRESHED_S
+        is_abandoned = lock.age_s > min(self.agent_age_s, UNREFRESHED_S)
+        return lock.pid in self.failed_pids or is_from_future or is_abandoned
 
     def is_hazard(self, lock: HeldLock) -> bool:
         """Whether `restic unlock` must not run while the lock exists."""

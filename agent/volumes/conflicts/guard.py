@@ -278,9 +278,10 @@ class VolumeGuard:
         if volume.plugin_id == PREVIEW_DISK_PLUGIN:
             return None  # It gets a new device at each power cut, and has no copies.
         is_plain = volume.plugin_id in ("", MKDIR)
-        if not self._directories.is_displaced(
+        is_displaced = self._directories.is_displaced(
             volume.id, volume.path, has_writers=has_writers, is_plain=is_plain
-        ):
+        )
+        if not is_displaced:
             return self._marks.read(volume).conflict
         known = self._conflicts.get(volume.id)
         if known is not None and known.newer is None:

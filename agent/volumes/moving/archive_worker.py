@@ -58,7 +58,8 @@ class _Chunks(io.RawIOBase):
 
     def __init__(self, volume_id: str, send: Send) -> None:
         self.digest = hashlib.sha256()
-        self._volume_id, self._send = volume_id, send
+        self._volume_id = volume_id
+        self._send = send
 
     def writable(self) -> bool:
         return True
@@ -93,7 +94,8 @@ def export(job: Job, pause: Pause, send: Send) -> None:
 
 
 def _send_archive(key: str, snapshot: Snapshot, send: Send, *, in_place: bool) -> TransferEvent:
-    captured, chunks = snapshot.entries(), _Chunks(key, send)
+    captured = snapshot.entries()
+    chunks = _Chunks(key, send)
     entries = [entry for entry in captured if stat.S_IFMT(entry.mode) in _TYPES]
     first_names: dict[str, str] = {}
     size_bytes = 0
@@ -107,7 +109,8 @@ def _send_archive(key: str, snapshot: Snapshot, send: Send, *, in_place: bool) -
             if not entry.version:
                 archive.addfile(member)
             elif (first := first_names.setdefault(entry.version, member.name)) != member.name:
-                member.type, member.linkname = tarfile.LNKTYPE, first
+                member.type = tarfile.LNKTYPE
+                member.linkname = first
                 archive.addfile(member)
             else:
                 member.size = entry.size
@@ -129,8 +132,11 @@ def _send_archive(key: str, snapshot: Snapshot, send: Send, *, in_place: bool) -
 def _member(entry: Entry) -> tarfile.TarInfo:
     """Owners are only numbers, because the host's names mean nothing in a container."""
     member = tarfile.TarInfo(f"{ARCHIVE_ROOT}/{os.fsdecode(entry.path)}".rstrip("/"))
-    member.type, member.mode = _TYPES[stat.S_IFMT(entry.mode)], stat.S_IMODE(entry.mode)
-    member.uid, member.gid, member.mtime = entry.uid, entry.gid, entry.mtime_s
+    member.type = _TYPES[stat.S_IFMT(entry.mode)]
+    member.mode = stat.S_IMODE(entry.mode)
+    member.uid = entry.uid
+    member.gid = entry.gid
+    member.mtime = entry.mtime_s
     member.linkname = os.fsdecode(entry.target)
     member.pax_headers = {
         f"SCHILY.xattr.{os.fsdecode(name)}": value.decode(errors="surrogateescape")

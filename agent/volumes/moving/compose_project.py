@@ -126,7 +126,8 @@ def _volume(row: Row, project: str) -> ComposeData:
 
 def _bind(source: str, container: Row) -> ComposeData | None:
     """Return None for what holds none of the application's data, such as a socket or a system directory."""
-    path, directory = os.path.realpath(source), _label(container, "project.working_dir")
+    path = os.path.realpath(source)
+    directory = _label(container, "project.working_dir")
     try:
         status = os.stat(path)
     except OSError as error:
@@ -147,7 +148,9 @@ def _can_write(container: Row, data: ComposeData, project: str) -> bool:
     """A monitoring agent that mounts all of `/` does not count, and the copy itself notices if it does write."""
     if container["State"] not in _ACTIVE:
         return False
-    for mount in (mount for mount in _data_mounts(container) if mount["RW"]):
+    for mount in _data_mounts(container):
+        if not mount["RW"]:
+            continue
         if _source(mount) == data.source:
             return True
         if mount.get("Source"):

@@ -30,7 +30,8 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
 
 def copy(job: Job) -> TransferEvent:
     """Return once the copy is verified and on disk. Raises CopyError and OSError."""
-    source, target = Path(job.source), Path(job.target)
+    source = Path(job.source)
+    target = Path(job.target)
     tree = Tree(source.parent, only=source.name) if job.file_name else Tree(source)
     listing = _settled_listing(tree, source)
     files.require_space(target.parent, listing.allocated_bytes)

@@ -147,7 +147,8 @@ class Transfers:
 @contextlib.asynccontextmanager
 async def _events(stream: Stream) -> AsyncIterator[_Send]:
     """Provide a way to send events, and keep the stream alive between them."""
-    sending, background = asyncio.Lock(), Tasks()
+    sending = asyncio.Lock()
+    background = Tasks()
 
     async def send(event: TransferEvent, data: bytes) -> None:
         async with sending:

@@ -56,7 +56,9 @@ class CommandLock:
     ) -> None:
         """waits: False proceeds despite other work. origin: shown to those who wait, instead of USER@HOST."""
         self.waits = waits
-        self._client, self._timeout_s, self.origin = client, timeout_s, origin
+        self._client = client
+        self._timeout_s = timeout_s
+        self.origin = origin
         self._deadline_s = 0.0
         self._closed, self._mutex = threading.Event(), threading.Lock()
         self._sleep = sleep or self._closed.wait

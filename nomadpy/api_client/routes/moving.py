@@ -85,7 +85,7 @@ def decode_events(chunks: Iterator[bytes], doing: str) -> Events:
             reason = line[:_MAX_LINE_BYTES].decode(errors="replace") or "the transfer ended early"
             raise CliError(one_line(f"Error {doing}: {reason}.")) from None
         size = event.size if event.kind == "data" else 0
-        while len(buffer) < size <= MAX_CHUNK_BYTES and receive():
+        while size <= MAX_CHUNK_BYTES and len(buffer) < size and receive():
             pass
         if not 0 <= size <= len(buffer):
             raise CliError(f"Error {doing}: the transfer ended early.")

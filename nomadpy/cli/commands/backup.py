@@ -219,7 +219,8 @@ def rotate_keys(call: Call) -> int:
     """Rotate the encryption keys."""
     from nomadpy.restore import key_rotation
 
-    client, options = call.client, call.options
+    client = call.client
+    options = call.options
     target = backups.RecoveryTarget(
         backups.overview(client).cluster_id,
         options.text("recovery-file"),

@@ -26,7 +26,8 @@ from nomadpy.stacks.exporting.export import export_stack
 def export(call: Call) -> int:
     """Export a stack's data."""
     *named, directory = call.operands
-    name, services = named[0] if named else current_stack(), set[str]()
+    name = named[0] if named else current_stack()
+    services = set[str]()
     with contextlib.suppress(CliError):
         services = current_project()[1]
     with contextlib.ExitStack() as cleanup:

@@ -61,7 +61,9 @@ def _extra_hosts(alloc: Allocation, host: str) -> set[str]:
     addresses = set()
     for task in group_of(alloc).tasks or ():
         entries = (task.config or {}).get("extra_hosts")
-        for entry in entries if isinstance(entries, list) else ():
+        if not isinstance(entries, list):
+            continue
+        for entry in entries:
             match = re.fullmatch(r"([^:=]+)[:=]\[?([^\]]+)\]?", str(entry))
             if match and match[1].lower() == host and is_address(match[2]):
                 addresses.add(match[2])

@@ -189,7 +189,8 @@ class Bind:
 
     def _file_volume(self, size: int | None) -> list[Mount]:
         """Return the volume of a file that holds data. A checkout need not have a file that is in one already."""
-        storage, base = self._storage, self._file_volume_name()
+        storage = self._storage
+        base = self._file_volume_name()
         current, seed = storage.deployed.generation(base), None
         reseeds = bool(storage.reseed & {self._absolute, base})
         if size is not None and self._keeps_writes():

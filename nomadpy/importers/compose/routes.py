@@ -120,7 +120,8 @@ def expose_services(services: dict[str, Field], workloads: dict[str, Workload]) 
             if name not in workloads:
                 raise entry.error("belongs on the service whose network this one uses")
             timeout_s = 0 if entry.is_text else _timeout_s(entry)
-            for address in [entry] if entry.is_text else entry["host"].each():
+            addresses = [entry] if entry.is_text else entry["host"].each()
+            for address in addresses:
                 host, port = _host_and_port(address, workloads[name])
                 hosts.setdefault((port, timeout_s), []).append(host)
         for (port, timeout_s), names in hosts.items():

@@ -117,9 +117,8 @@ def _set_updates(workloads: list[Workload]) -> None:
         has_callers = _serves(group) or (workload.id in needed and group.network == "bridge")
         group.shutdown_delay_s = DRAIN_S if has_callers else 0
         group.update = _update_strategy(workload, serves=_serves(group), checked=_is_checked(group))
-        if _serves(group) and not (
-            group.update.extra or workload.origin["deploy"]["update_config"]
-        ):
+        is_configured = bool(workload.origin["deploy"]["update_config"])
+        if _serves(group) and not (group.update.extra or is_configured):
             advise_sharing(workload, workloads)
 
 

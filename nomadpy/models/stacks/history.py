@@ -126,11 +126,13 @@ def add_release(
 
 def abandon_after(record: HasReleases, number: int) -> None:
     """Mark the releases that a rollback to this one leaves behind."""
-    for target in (release for release in record.releases if release.number == number):
-        for release in record.releases:
-            is_later = release.number > number and not same_jobs(release.jobs, target.jobs)
-            if is_later and release.status != FAILED:
-                release.status = ROLLED_BACK
+    target = next((release for release in record.releases if release.number == number), None)
+    if target is None:
+        return
+    for release in record.releases:
+        is_later = release.number > number and not same_jobs(release.jobs, target.jobs)
+        if is_later and release.status != FAILED:
+            release.status = ROLLED_BACK
 
 
 def drop_oldest_release(record: HasReleases) -> None:
@@ -148,10 +150,8 @@ def kept_images(record: HasReleases) -> list[str]:
     pins = list(record.kept_pins.values())
     for release in reversed(record.releases):
         # A rollback repeats an earlier release, and the two count as one.
-        jobs, peers = (
-            {name: job.digest for name, job in release.jobs.items()},
-            chosen.get(release.status),
-        )
+        jobs = {name: job.digest for name, job in release.jobs.items()}
+        peers = chosen.get(release.status)
         if peers is not None and jobs not in peers and max(len(peers), len(chosen[DEPLOYED])) < 2:
             peers.append(jobs)
             pins += [record.pins[key] for key in release.images.values() if key in record.pins]

@@ -136,7 +136,9 @@ def _check_source(link: Path, state_dir: Path) -> None:
                 "run `nomadpy node cleanup -force`, copy its files with `rsync -aHAXS`, and mount the new disk there."
             )
     records = state_dir / _DIRECTORY_RECORDS
-    for record in json.loads(records.read_text()).values() if records.exists() else ():
+    if not records.exists():
+        return
+    for record in json.loads(records.read_text()).values():
         if record["is_displaced"]:
             raise HostError(
                 f"{record['path']} is not the directory that its tasks wrote to. See `nomadpy alerts`, and resolve that first."

@@ -301,7 +301,9 @@ class Reboot(HostRestart[RebootOptions]):
     def plan(self) -> RebootPlan:
         """Take the lock, and inspect the hosts. The plan is empty if none needs a reboot."""
         self.take_lock()
-        client, survey, names = self.client, maintenance.survey(self.client), self.options.hosts
+        client = self.client
+        survey = maintenance.survey(self.client)
+        names = self.options.hosts
         if self.options.if_needed:
             if unchecked := ", ".join(survey.unchecked):
                 client.warn(f"Warning: cannot tell whether these hosts need a reboot: {unchecked}")

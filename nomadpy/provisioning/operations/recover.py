@@ -117,7 +117,9 @@ class Recover(ClusterOperation[RecoverOptions]):
 
     def plan(self) -> RecoverPlan:
         """Check that the lost hosts do not respond, and that every other server's host does."""
-        client, lost, status = self.client, self.options.lost, self._status()
+        client = self.client
+        lost = self.options.lost
+        status = self._status()
         survivors = surviving_servers(status.servers, lost)
         members = inventory.members(client, stale=True)
         # Revoking needs the same rights, so a token without them fails before any change.
@@ -249,7 +251,8 @@ class Recover(ClusterOperation[RecoverOptions]):
             repair_context(self.client, self.hosts.open_member(member))
 
     def _find_lost_hosts(self) -> list[OldHost]:
-        agents, members = maintenance.survey(self.client).agents, inventory.members(self.client)
+        agents = maintenance.survey(self.client).agents
+        members = inventory.members(self.client)
         revocations = inventory.revocations(self.client)
         return [
             replacement.find_old_host(name, agents, members, revocations, ())

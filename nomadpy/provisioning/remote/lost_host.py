@@ -28,14 +28,14 @@ class LostHost:
     """A host whose node is down. databases: the replicated ones that had a member on it. jobs: those whose volumes were recovered."""
 
     def __init__(self, client: Client, old: OldHost, progress: Progress) -> None:
-        self._client, self.identity, self._progress = client, old, progress
+        self._client = client
+        self.identity = old
+        self._progress = progress
         self.jobs: set[maintenance.JobKey] = set()
         # The servers end such a move soon after its node goes down. Until then, they plan no recovery.
-        if problem := one_line(
-            lasting_problem(lambda: replacement.move_problem(client, old), _DOWN_S)
-        ):
+        if problem := lasting_problem(lambda: replacement.move_problem(client, old), _DOWN_S):
             raise CliError(
-                f"Nothing was changed, because {problem}. Wait for it, or run `nomadpy volume cancel`."
+                f"Nothing was changed, because {one_line(problem)}. Wait for it, or run `nomadpy volume cancel`."
             )
         names = {(volume.namespace, volume.name) for volume in replacement.volumes_of(client, old)}
         self.databases = [
@@ -90,17 +90,16 @@ class LostHost:
         return [volume for volume in volumes if (volume.namespace, volume.name) not in skipped]
 
     def _recover(self, recovery: Recovery, *, is_confirmed: bool) -> None:
-        volume, plan = recovery.volume, recovery.plan
+        volume = recovery.volume
+        plan = recovery.plan
         operation = msgspec.to_builtins(volume.operation)
         if plan is not None:
             step = one_line(
                 f"Recovering the volume {recovery.title} on {plan.node_name}. {recovery.loss}"
             )
             self._progress.report(step)
-            if not (
-                is_confirmed
-                or self._progress.approves("The plan did not name this copy. Continue?")
-            ):
+            question = "The plan did not name this copy. Continue?"
+            if not (is_confirmed or self._progress.approves(question)):
                 raise CliError(f"Canceled. The volume {recovery.title} was not recovered.")
             self.jobs.update((volume.namespace, job_id) for job_id in plan.jobs)
             query = {

@@ -221,9 +221,10 @@ class NetworkCheck:
 
     def move(self, client: Client, host: Host, flags: Sequence[str] = ()) -> None:
         """Give a member its new addresses, and wait until the cluster has them. Raises CliError."""
-        if not self._options.ignores_checks and (
-            problem := lasting_problem(lambda: quorum_problem(client, host.facts), _MOVE_S)
-        ):
+        problem = ""
+        if not self._options.ignores_checks:
+            problem = lasting_problem(lambda: quorum_problem(client, host.facts), _MOVE_S)
+        if problem:
             raise CliError(
                 f"Did not restart {host.agent.name} with its new address: {problem}. To continue anyway, pass -ignore-checks."
             )

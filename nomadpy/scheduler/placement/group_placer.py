@@ -351,13 +351,10 @@ class GroupPlacer:
                 state.node.id, state.have, state.wanted(), owner, requested
             )
         problem = problem or (self.volumes.problem(state) if self.volumes else "")
-        if (
-            not problem
-            and (kept := self._kept.get(state.node.id))
-            and self._takes_from(kept, state)
-        ):
-            return KEPT_ROOM
-        return problem
+        if problem:
+            return problem
+        kept = self._kept.get(state.node.id)
+        return KEPT_ROOM if kept and self._takes_from(kept, state) else ""
 
     def _takes_from(self, kept: KeptRoom, state: NodeState) -> bool:
         """Whether an allocation would fit on the node, but only by using what is kept for other jobs."""

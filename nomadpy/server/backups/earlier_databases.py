@@ -34,11 +34,14 @@ async def expire(
     """
     state = core.snapshot()
     secrets = load_secrets(SettingsStore(core, keyring), state)
-    storage, keys = secrets.storage, secrets.keys
+    storage = secrets.storage
+    keys = secrets.keys
     namespace = state.namespace(item.namespace)
     if not keys.earlier or namespace is None:
         return
-    url, stanza, days = secrets.database_url(namespace), item.id, settings.get("retention_days", "")
+    url = secrets.database_url(namespace)
+    stanza = item.id
+    days = settings.get("retention_days", "")
     if settings["backup"] != url or not re.fullmatch(r"[1-9][0-9]{0,5}", days):
         return
     name = url.rpartition("/")[2]

@@ -23,7 +23,8 @@ async def replace_keys(
     core: Core, store: SettingsStore, fence: BackupFence, request: KeysWrite
 ) -> Answer:
     """Store the keys, and request backups. Repeating the request only requests backups again."""
-    keys, state = request.keys, core.snapshot()
+    keys = request.keys
+    state = core.snapshot()
     if error := next(key_errors(keys), ""):
         raise InvalidRequestError(error)
     load_secrets(store, state)
@@ -31,8 +32,10 @@ async def replace_keys(
     if not is_isolated(state):
         require_format("a rotated backup key", ROTATION_FORMAT, state.log_format())
         await fence.check_servers()
-    state, now_ns = core.snapshot(), core.clock.now_ns()
-    previous, policy = load_secrets(store, state), policy_of(state)
+    state = core.snapshot()
+    now_ns = core.clock.now_ns()
+    previous = load_secrets(store, state)
+    policy = policy_of(state)
     if not keys.includes(previous.keys):
         raise ConflictError(
             "the request lacks some of the cluster's backup keys, which may have just been rotated; try again"

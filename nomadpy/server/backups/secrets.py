@@ -126,7 +126,8 @@ def settings_write(
     secrets: Secrets,
 ) -> ClusterSettingsWrite:
     """Return the command that stores a policy with its secrets, and points clients at its repository."""
-    current, wanted = store.section(state, "volume_backups."), secrets.volume_settings()
+    current = store.section(state, "volume_backups.")
+    wanted = secrets.volume_settings()
     # A repository that the operator chose keeps its location and password.
     identity = (settings.REPOSITORY, settings.PASSWORD)
     ours = previous.volume_settings() if previous else {}

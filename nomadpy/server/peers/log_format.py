@@ -180,9 +180,8 @@ class LogFormats:
         if core.snapshot().cluster_metadata() is None:
             return
         current = core.snapshot().log_format()
-        if current >= core.settings.log_formats[1] or is_future(
-            timer.since_ns, core.clock.now_ns()
-        ):
+        is_finalized = current >= core.settings.log_formats[1]
+        if is_finalized or is_future(timer.since_ns, core.clock.now_ns()):
             timer.reset()
             return
         hellos = [hello for _peer, hello in self._peers()]

@@ -49,9 +49,8 @@ def stopped_service(row: StoredRelease, state: Snapshot, now_ns: int) -> str:
 def _has_fault(state: Snapshot, namespace: str, job_ids: set[str], now_ns: int) -> bool:
     for row in select(state.rows(schema.SERVICE_FAULTS), "namespace", namespace):
         fault = row.status
-        if fault.injected_jobs.intersection(job_ids) and (
-            not fault.ended or fault.end_time > now_ns - RECOVERY_NS
-        ):
+        is_recent = not fault.ended or fault.end_time > now_ns - RECOVERY_NS
+        if is_recent and fault.injected_jobs.intersection(job_ids):
             return True
     subjects = {f"job/{job_id}" for job_id in job_ids}
     for silence in values(state.rows(schema.ALERT_SILENCES)):

@@ -129,15 +129,17 @@ def _close_open_entries(
             continue
         if previous and previous.release.history_time == entry.time_ns:
             entry.status = SUPERSEDED
-        elif all(
-            any(
-                job.job_modify_index >= recorded.job_modify_index
-                and (job.stable or job.type != "service")
-                for job in _versions(state, namespace, job_id, recorded)
-            )
-            for job_id, recorded in entry.jobs.items()
-        ):
+        elif all(_has_worked(state, namespace, job_id, entry) for job_id in entry.jobs):
             entry.status = DEPLOYED
+
+
+def _has_worked(state: Snapshot, namespace: str, job_id: str, entry: Release) -> bool:
+    recorded = entry.jobs[job_id]
+    return any(
+        job.stable or job.type != "service"
+        for job in _versions(state, namespace, job_id, recorded)
+        if job.job_modify_index >= recorded.job_modify_index
+    )
 
 
 def _fallback(

@@ -104,7 +104,8 @@ class Releases:
 
     async def submit(self, context: CallContext, request: ReleaseSubmit) -> Answer:
         """Admit all of a release's jobs, and then store it and start the first of them in one log entry."""
-        needed, present = format_of(ReleaseWrite), self._core.log_format()
+        needed = format_of(ReleaseWrite)
+        present = self._core.log_format()
         if present < needed:
             raise UnsupportedError(needs_finalization("a release", needed, present), status=501)
         _check(request)
@@ -126,7 +127,8 @@ class Releases:
     async def _submit(
         self, context: CallContext, request: ReleaseSubmit, request_id: str
     ) -> Answer:
-        core, namespace = self._core, request.options.namespace
+        core = self._core
+        namespace = request.options.namespace
         state = core.snapshot()
         staged, warnings = await self._admit(context, request, state)
         if request.dry_run:
@@ -213,10 +215,9 @@ def _check(request: ReleaseSubmit) -> None:
             f"a release's jobs are limited to {MAX_BYTES >> 20} MiB; register them one by one"
         )
     for write in request.jobs:
-        is_in_namespace = (
-            write.options.namespace == namespace == (write.job.get("Namespace") or namespace)
-        )
-        if not is_in_namespace or (write.job.get("Meta") or {}).get(STACK_KEY) != request.stack:
+        namespaces = {write.options.namespace, write.job.get("Namespace") or namespace}
+        stack = (write.job.get("Meta") or {}).get(STACK_KEY)
+        if namespaces != {namespace} or stack != request.stack:
             raise InvalidRequestError(
                 f'job "{write.job.get("ID")}" must be in the release\'s namespace, and its meta {STACK_KEY} must name the stack'
             )

@@ -79,11 +79,15 @@ async def with_baseline(
         job.id
         for job in (*serving, *databases)
         if job.type == "service" and job.id not in excluded and not job.stop
-        if (health := services.health.of(state, job)).running >= health.desired > 0
-        if health.state != states.FAILING
+        if _is_fully_running(services.health.of(state, job))
     )
     baseline = Baseline(traffic=traffic, open_ports=open_ports, bystanders=bystanders)
     return replace(row.updated(checked_urls=tuple(dict.fromkeys(urls))), baseline=baseline)
+
+
+def _is_fully_running(health: states.JobHealth) -> bool:
+    has_all_instances = health.desired > 0 and health.running >= health.desired
+    return has_all_instances and health.state != states.FAILING
 
 
 def _is_open(previous: StoredRelease, row: StoredRelease) -> bool:
@@ -143,7 +147,8 @@ class EvidenceCollector:
             await self._await_handover(row)
             self._start(row)
         await asyncio.gather(self._probe(), self._count_requests(row))
-        state, now_ns = self._core.snapshot(), self._core.clock.now_ns()
+        state = self._core.snapshot()
+        now_ns = self._core.clock.now_ns()
         outside = disturbance(row, state, now_ns)
         other_cause = outside or stopped_service(row, state, now_ns)
         url_failure = next((judge.failure for judge in self._urls.values() if judge.failure), "")
@@ -176,9 +181,8 @@ class EvidenceCollector:
                 break
             await asyncio.sleep(0.03)
         routes = self._nodes.routes([alloc.job for alloc in retired if alloc.job])
-        if {alloc.job_id for alloc in retired} - {
-            job_id for route in routes for job_id in route.jobs
-        }:
+        routed = {job_id for route in routes for job_id in route.jobs}
+        if any(alloc.job_id not in routed for alloc in retired):
             await asyncio.sleep(_PROXY_UPDATE_S)
 
     def _start(self, row: StoredRelease) -> None:
@@ -239,7 +243,8 @@ class EvidenceCollector:
         return None
 
     async def _has_unreported_exit(self, row: StoredRelease) -> bool:
-        release, state = row.release, self._core.snapshot()
+        release = row.release
+        state = self._core.snapshot()
         if self._core.clock.now_ns() > release.modify_time + REPORT_TIMEOUT_S * SECOND:
             return False
         unconfirmed = [

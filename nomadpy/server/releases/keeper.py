@@ -58,7 +58,9 @@ class ReleaseKeeper(Duty):
         """Wake the releases of the jobs that changed."""
         if changes.command == "ReleaseWrite":
             self._submitted.set()
-        for change in changes.changes if self._wakeups else ():
+        if not self._wakeups:
+            return
+        for change in changes.changes:
             row = change.after
             if row is None or change.table not in (ALLOCS.name, DEPLOYMENTS.name, EVALS.name):
                 continue
@@ -136,9 +138,8 @@ class ReleaseKeeper(Duty):
         namespace = state.namespace(release.namespace)
         restrict = self._core.settings.restrict_privileged_ports
         for staged in step.starts:
-            if namespace and (
-                broken := rule_errors(staged.job, namespace, restrict_privileged=restrict)
-            ):
+            broken = namespace and rule_errors(staged.job, namespace, restrict_privileged=restrict)
+            if broken:
                 raise ValidationError(format_errors(broken))
         has_result = release.status != before.release.status
         record = self._record(step.row) if has_result and release.number else None

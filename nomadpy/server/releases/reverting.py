@@ -25,7 +25,8 @@ _OWN_DATA = "it may have migrated the data in its volume"
 
 def plan_revert(row: StoredRelease, state: Snapshot) -> StoredRelease:
     """Return a failed release with its reverts, and with a note for each job that stays."""
-    release, fallback = row.release, row.fallback
+    release = row.release
+    fallback = row.fallback
     if fallback.obstacle:
         note = f"The release was not reverted, because {fallback.obstacle}."
         return row.updated(notes=(*release.notes, note))
@@ -157,9 +158,8 @@ def _why_stay(job: Job, old: Job | None, state: Snapshot) -> str:
         return "it would run again"
     if not _may_have_run(job, old, state):
         return ""
-    if {mount.location for mount in data_mounts(job)} != {
-        mount.location for mount in data_mounts(old)
-    }:
+    locations = {mount.location for mount in data_mounts(job)}
+    if locations != {mount.location for mount in data_mounts(old)}:
         return "its volumes have changed"
     return _OWN_DATA if own_data(job) and not _reverts_itself(job) else ""
 

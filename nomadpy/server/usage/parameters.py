@@ -121,7 +121,8 @@ def _points(flags: Mapping[str, str]) -> int:
 def _range(flags: Mapping[str, str], now_s: int, *, default: str) -> tuple[int, int]:
     """Return `since` and `until`, limited to the retention period."""
     since, until = flags.get("since") or default, flags.get("until") or "0s"
-    since_s, until_s = parse_time_s("since", since, now_s), parse_time_s("until", until, now_s)
+    since_s = parse_time_s("since", since, now_s)
+    until_s = parse_time_s("until", until, now_s)
     if since_s > min(until_s, now_s):
         raise InvalidRequestError(f'since "{since}" must be in the past and earlier than until')
     if until_s <= now_s - RETENTION_S:

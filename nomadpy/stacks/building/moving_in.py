@@ -27,14 +27,17 @@ from nomadpy.stacks.deployed import StackState
 MAX_NODES = 16
 LOCAL = "local"
 """The value of -copy-from that selects this machine's Docker."""
-_NOTICE_TIMEOUT_S, _SCAN_TIMEOUT_S = 5, 90
+_NOTICE_TIMEOUT_S = 5
+_SCAN_TIMEOUT_S = 90
 
 
 class MovingIn:
     """Where one project's data is, and which of it `sources` asks for. Members raise CliError."""
 
     def __init__(self, client: Client, sources: Sources, project: str) -> None:
-        self._client, self._sources, self._project = client, sources, project
+        self._client = client
+        self._sources = sources
+        self._project = project
         self._node_name, _, other_project = sources.copy_from.partition(":")
         self._host_project = local_docker.compose_name(other_project or project)
         self._obstacles: list[str] = []
@@ -79,12 +82,13 @@ class MovingIn:
         elif volumes := [name for seed in storage.seeds.values() for name in seed.docker_volumes]:
             # This machine's Docker can be a host's. Daemon IDs would not tell, because cloned machines share them.
             local = local_docker.creation_times(volumes)
-            if names := [
+            names = [
                 host.name
                 for host in self._hosts
                 if host.found.data
                 and local.isdisjoint((data.source, data.created) for data in host.found.data)
-            ]:
+            ]
+            if names:
                 raise _ambiguous(self._host_project, [LOCAL, *names])
 
     def warnings(self, state: StackState, storage: StackStorage) -> Iterator[str]:
@@ -194,7 +198,8 @@ def copy_warnings(host: ComposeHost, storage: StackStorage) -> Iterator[str]:
 
 def check_copies(host: ComposeHost, storage: StackStorage) -> None:
     """Raise CliError if data cannot be copied, or has changed since it was. Pure."""
-    for data in (data for seed in storage.seeds.values() for data in seed.hosted if data.problem):
+    hosted = (data for seed in storage.seeds.values() for data in seed.hosted)
+    if data := next((data for data in hosted if data.problem), None):
         raise CliError(
             one_line(
                 f"No changes were made: cannot copy {data.label} on {host.name}: {data.problem}."
@@ -206,9 +211,10 @@ def check_copies(host: ComposeHost, storage: StackStorage) -> None:
         for name, group in storage.claimed.items()
         if origins.get(name, "").startswith(FROM_HOST)
     }
-    if changed := [
+    changed = [
         group[0].label for name, group in copied.items() if host_origin(group) != origins[name]
-    ]:
+    ]
+    if changed:
         flags = shlex.join(word for name in sorted(copied) for word in ("-reseed", base_name(name)))
         lines = [
             f"No changes were made: {', '.join(changed)} changed on {host.name} after the data was copied.",
@@ -223,7 +229,8 @@ def place_volumes(stack: Stack, state: StackState, storage: StackStorage) -> Sta
     if (host := storage.source_host) is None:
         return stack
     hosted = {name for name, seed in storage.seeds.items() if seed.hosted}
-    existing, placed = views(HostVolumeStub, state.volumes), []
+    existing = views(HostVolumeStub, state.volumes)
+    placed = []
     for group in stack.volumes:
         is_filled = any(name.partition("[")[0] in hosted for name in group.names)
         if group.everywhere or not is_filled:

@@ -26,12 +26,17 @@ _PLAIN_TYPES = (
 
 def file_archive(file: WrittenFile, name: str, time_s: int) -> bytes:
     """Return a written file in the form of a volume's archive."""
-    root, member = tarfile.TarInfo(ARCHIVE_ROOT), tarfile.TarInfo(f"{ARCHIVE_ROOT}/{name}")
-    content, packed = file.content or b"", io.BytesIO()
-    root.type, root.mode = tarfile.DIRTYPE, 0o755
+    root = tarfile.TarInfo(ARCHIVE_ROOT)
+    member = tarfile.TarInfo(f"{ARCHIVE_ROOT}/{name}")
+    content = file.content or b""
+    packed = io.BytesIO()
+    root.type = tarfile.DIRTYPE
+    root.mode = 0o755
     root.mtime = member.mtime = time_s
-    member.uid, member.gid = file.user, file.group
-    member.mode, member.size = file.mode & 0o777, len(content)
+    member.uid = file.user
+    member.gid = file.group
+    member.mode = file.mode & 0o777
+    member.size = len(content)
     with tarfile.open(fileobj=packed, mode="w:gz") as archive:
         archive.addfile(root)
         archive.addfile(member, io.BytesIO(content))

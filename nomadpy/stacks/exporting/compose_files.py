@@ -10,7 +10,9 @@ import yaml
 from nomadpy.jobspec.data_mounts import DataMount
 from nomadpy.stacks.exporting.plan import ExportPlan, Part
 
-SCRIPT, OVERRIDE, CHECKSUMS = "load.sh", "compose.override.yaml", "SHA256SUMS"
+SCRIPT = "load.sh"
+OVERRIDE = "compose.override.yaml"
+CHECKSUMS = "SHA256SUMS"
 _HEADER = "# Mounts the data that `nomadpy stack export` saved. Without this file, the services do not see it.\n"
 
 

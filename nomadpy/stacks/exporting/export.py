@@ -143,7 +143,8 @@ def _check_volumes(client: Client, plan: ExportPlan) -> dict[str, str]:
     hosts = {node.id: node.name for node in list_nodes(client)}
     for stub in filter(None, (part.volume for part in plan.parts)):
         volume = volume_details(client, stub)
-        operation, problem = volume.operation, ""
+        operation = volume.operation
+        problem = ""
         if operation and operation.step and operation.kind != "backup":
             problem = f"has a {operation.kind} in progress"
         elif volume.restore_incomplete:
@@ -173,7 +174,8 @@ def _download(
     client: Client, part: Part, events: Events, directory: Path, hosts: dict[str, str]
 ) -> None:
     assert part.volume is not None
-    path, done = _archive_path(directory, part), TransferEvent()
+    path = _archive_path(directory, part)
+    done = TransferEvent()
     with path.open("xb") as file:
         while done.kind != "done":
             done, data = next(events)
@@ -193,7 +195,8 @@ def _download(
 
 
 def _write_rest(client: Client, export: Export, directory: Path) -> None:
-    plan, now_ns = export.plan, SystemClock.now_ns()
+    plan = export.plan
+    now_ns = SystemClock.now_ns()
     for part in plan.files:
         assert part.written is not None
         archive = file_archive(part.written, part.file_name, now_ns // SECOND)

@@ -125,7 +125,9 @@ def _volume_parts(
     file_volumes = {
         backing.source for key, backing in state.record.paths.items() if key.startswith("file:")
     }
-    parts, single_tasks, notes = [], set[str](), []
+    parts = []
+    single_tasks = set[str]()
+    notes = []
     for source in sorted({mount.source for mount in mounts if mount.kind == "volume"}):
         own = [
             m for m in mounts if (m.kind, m.source) == ("volume", source) and m.task not in dropped
@@ -216,7 +218,9 @@ def _omissions(state: StackState, mounts: Sequence[DataMount]) -> Iterator[str]:
     for job in state.specs:
         yield from (f"{data} of {job.id}" for data in unmanaged_data(job))
     for job_id, listed in state.record.left_mounts.items():
-        for mount in (mount for mount in listed if job_id not in state.jobs):
+        if job_id in state.jobs:
+            continue
+        for mount in listed:
             if mount.kind == "host" and not why_not_data(mount.source, mount.target):
                 yield f"the host directory {mount.source} of {job_id}"
     record = state.record

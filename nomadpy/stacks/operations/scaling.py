@@ -80,10 +80,12 @@ def scale_services(
 
 def second_writer_warning(job: Row, group: Row) -> str:
     """Return what running several instances of a group risks, or "". Raises CliError if its file forbids that."""
+    if not is_converted(job["Meta"]):
+        return ""
     volumes = (group.get("Volumes") or {}).values()
     per_instance = {volume["Source"] for volume in volumes if volume["PerAlloc"]}
     sources = set()
-    for task in group["Tasks"] if is_converted(job["Meta"]) else ():
+    for task in group["Tasks"]:
         for path, source in exclusive_paths(Service(job, group, task)).items():
             if lists_path(task.get("Meta"), SINGLE_WRITER_KEY, path):
                 raise CliError(

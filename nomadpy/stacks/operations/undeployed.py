@@ -118,7 +118,9 @@ def _admits(peer: Job, job: Job) -> bool:
 def _check_writers(plan: StackPlan, job: Job) -> None:
     """The file gives it these volumes, so only those that are known to allow one writer are protected."""
     written = [mount for mount in data_mounts(job) if not mount.read_only]
-    for other in (other for other in plan.state.specs if other.status != "dead"):
+    for other in plan.state.specs:
+        if other.status == "dead":
+            continue
         tasks = {task.name: task for _, task in job_tasks(other)}
         for mount in data_mounts(other):
             task = tasks[mount.task]

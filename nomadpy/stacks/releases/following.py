@@ -48,9 +48,8 @@ class ReleaseFollower:
         previous = None
         for release in watch_release(self._client, self._namespace, self._release_id):
             self._explain_failure(release)
-            if release.phase == "done" or (
-                release.has_result and not self._rollout.waits_for_watch
-            ):
+            can_leave = release.has_result and not self._rollout.waits_for_watch
+            if can_leave or release.phase == "done":
                 break
             if release == previous:
                 self._rollout.pause(f"release {release.number}")

@@ -52,7 +52,8 @@ def watch_job(
     client: Client, kind: type[View], job: Job | JobText | JobListStub, part: str
 ) -> Iterator[list[View]]:
     """Yield a job's evaluations or allocations at least once a second."""
-    reader, index = RetryingReader(client, client.warn), 0
+    reader = RetryingReader(client, client.warn)
+    index = 0
     while True:
         path, query, _ = watch_request(job, part, index)
         rows, index = reader.get_indexed(path, query, doing=f"listing {part}")

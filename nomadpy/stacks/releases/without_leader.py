@@ -133,7 +133,8 @@ class DirectRelease:
 
     def _replaced_jobs(self) -> list[Job]:
         """Return the jobs whose specification is no longer the one that this command registered."""
-        reader, replaced = RetryingReader(self._client, self._client.warn), []
+        reader = RetryingReader(self._client, self._client.warn)
+        replaced = []
         listed = reader.retry(self._listed_indexes) if len(self._registered) > 1 else {}
         for document in self._registered:
             job = view(Job, document)
@@ -209,7 +210,9 @@ def _confirm(rollout: RolloutMonitor, registered: list[tuple[JobText, Row]]) -> 
         # A periodic job has no evaluation, and its health is that of an earlier version's run.
         if (response := view(JobRegisterResponse, document)).eval_id
     ]
-    client, clock, announced = rollout.client, SystemClock(), set[str]()
+    client = rollout.client
+    clock = SystemClock()
+    announced = set[str]()
     began_s = clock.monotonic()
     ticks = rollout.watch(Evaluation, watched[0][0], "evaluations") if watched else ()
     for _ in itertools.chain([None], ticks):
@@ -249,7 +252,9 @@ def _started(
 ) -> int:
     """Wait for a job without a new deployment to start or, with `to_end`, to finish."""
     unfinished = ("pending", "running") if to_end else ("pending",)
-    client, settled_ns, restart_counts = rollout.client, 0, set[int]()
+    client = rollout.client
+    settled_ns = 0
+    restart_counts = set[int]()
     began_ns = SystemClock.now_ns()
     for rows in rollout.watch(AllocationListStub, job, "allocations"):
         current = [
@@ -278,9 +283,8 @@ def _started(
         new = [a for a in current if a.client_status == "running" and _is_new(a, response)]
         if not new or SystemClock.now_ns() >= settled_ns + REPORT_TIMEOUT_S * 10**9:
             break
-        if SystemClock.now_ns() >= settled_ns and not any(
-            _is_outdated(client, a) for a in new[:_MAX_QUERIED]
-        ):
+        has_settled = SystemClock.now_ns() >= settled_ns
+        if has_settled and not any(_is_outdated(client, alloc) for alloc in new[:_MAX_QUERIED]):
             break
     return 0
 

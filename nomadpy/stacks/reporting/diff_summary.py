@@ -77,7 +77,8 @@ def _changed_fields(diff: JobDiff) -> Iterator[tuple[str, str, FieldDiff]]:
     yield from _fields(diff, "", "")
     groups = diff.task_groups or []
     for group in groups:
-        owner, tasks = f"{group.name}: " if len(groups) > 1 else "", group.tasks or []
+        owner = f"{group.name}: " if len(groups) > 1 else ""
+        tasks = group.tasks or []
         yield from _fields(group, owner, "")
         for task in tasks:
             yield from _fields(task, owner + (f"{task.name}: " if len(tasks) > 1 else ""), "")

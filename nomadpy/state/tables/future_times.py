@@ -34,7 +34,9 @@ _WEEK = 7 * 24 * 3600 * SECOND
 def rewind(tx: Transaction, tables: list[str]) -> None:
     """Apply the rules of these tables."""
     for spec, rule in RULES.items():
-        for key in list(tx.rows(spec).keys()) if spec.name in tables else ():
+        if spec.name not in tables:
+            continue
+        for key in list(tx.rows(spec).keys()):
             row = tx.rows(spec).get(key)
             if (moved := rule(row, tx.now_ns)) is not row:
                 if hasattr(moved, "modify_index"):
@@ -49,7 +51,9 @@ def _time_ns(row: msgspec.Struct, field: str) -> int:
 
 def _earlier(row: _Row, by_ns: int, *fields: str) -> _Row:
     """A time that is not set stays so."""
-    for field in fields if by_ns > 0 else ():
+    if by_ns <= 0:
+        return row
+    for field in fields:
         if time_ns := _time_ns(row, field):
             moved_ns = max(time_ns - by_ns, 1)
             is_text = isinstance(getattr(row, field), str)
