@@ -84,6 +84,7 @@ class ScriptedHosts:
         self.leader, self.revocations, self.volumes, self.tokens = None, [], {}, {}
         self.steps, self.silences, self.responses, self.original_servers = [], [], {}, 3
         self.acl_tokens, self.retired_servers = [], set()
+        self.log_format = 14
         self.after_step = lambda _: None
         self.is_killed = False
         self._numbers, self._lock, self._now_s = itertools.count(1), threading.RLock(), 0.0
@@ -360,7 +361,7 @@ class ScriptedHosts:
                 "Leader": self.leader.name if self.has_quorum(agent) else "",
                 "Servers": [self._server(host) for host in self.peers_of(agent)],
                 "Clients": nodes,
-                "Upgrade": {"State": "finalized"},
+                "Upgrade": {"State": "finalized", "LogFormat": self.log_format},
             },
             "job/web/health": {"State": "healthy"},
             "network/exposure": {"PublicNodes": []},

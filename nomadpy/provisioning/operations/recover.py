@@ -12,7 +12,7 @@ import msgspec
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.views import view, views
 from nomadpy.local import backups
-from nomadpy.models.cluster.backups import LostServers
+from nomadpy.models.cluster.backups import ROTATION_FORMAT, LostServers
 from nomadpy.models.cluster.cluster_status import ClusterStatus, ServerStatus
 from nomadpy.models.nodes.host_volume import HostVolumeStub
 from nomadpy.provisioning import inventory, maintenance, replacement
@@ -179,6 +179,8 @@ class Recover(ClusterOperation[RecoverOptions]):
                 msgspec.to_builtins(LostServers(server_ids=server_ids)),
                 doing="marking the lost servers in the bucket",
             )
+            if self._status().upgrade.log_format < ROTATION_FORMAT:
+                return f"{risk}, and write to your backups unless they run nomadpy 0.4 or later."
         except CliError as error:
             self.progress.warn(f"Warning: {error}\nTo try that again, rerun this command.")
             return f"{risk} and write to your backups."
