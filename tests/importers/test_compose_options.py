@@ -62,6 +62,13 @@ def test_gpus_become_a_device_request(gpus, count):
     assert (result.group().tasks[0].resources.devices[0].count, result.missing) == (count, [])
 
 
+def test_another_gpu_driver_is_reported():
+    """https://github.com/docker/docs/issues/21026"""
+    result = compose("gpus: [{driver: cdi, count: 1}]")
+    [finding] = [row for row in result.report if row.path == "services.a.gpus[0].driver"]
+    assert "`nvidia` driver" in str(finding)
+
+
 def test_a_gpus_capabilities_reach_the_nvidia_runtime():
     [task] = compose("gpus: [{capabilities: [gpu, video, compute]}]").group().tasks
     assert task.env["NVIDIA_DRIVER_CAPABILITIES"] == "video,compute"

@@ -20,6 +20,8 @@ def add_gpus(service: Field, container: Container) -> None:
     requests = gpus.children()
     for device in (*reserved["devices"], *requests):
         device.accept(driver="nvidia")
+        if not device["driver"].read:
+            device["driver"].skip("GPUs are requested from Docker's `nvidia` driver")
         capabilities = device["capabilities"].texts()
         if libraries := [name for name in capabilities if name in _NVIDIA_CAPABILITIES]:
             container.env.setdefault("NVIDIA_DRIVER_CAPABILITIES", ",".join(libraries))
