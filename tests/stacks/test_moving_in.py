@@ -136,10 +136,15 @@ def test_volumes_that_share_a_service_are_placed_with_the_data(converted):
         moving_in.place_volumes(stack, state, storage)
 
 
-@pytest.mark.parametrize(("replica_time", "renewals"), [(0, 0), (1, 1)])
-def test_a_replica_from_before_the_data_arrived_is_replaced(monkeypatch, replica_time, renewals):
+@pytest.mark.parametrize(
+    ("replica_time", "policy", "renewals"),
+    [(0, {"Enabled": True}, 0), (1, {"Enabled": True}, 1), (1, None, 0)],
+)
+def test_a_replica_from_before_the_data_arrived_is_replaced(
+    monkeypatch, replica_time, policy, renewals
+):
     path = "/v1/volume/host/v1/replication"
-    status = {"State": "current", "Time": replica_time, "Policy": {"Enabled": True}}
+    status = {"State": "current", "Time": replica_time, "Policy": policy}
     with (
         fake_agent({f"GET {path}": status, f"PUT {path}": status}, monkeypatch) as agent,
         contextlib.closing(Client(Settings(agent.address))) as client,

@@ -1,5 +1,7 @@
 """Repositories from before and after a key rotation, with the real restic."""
 
+import shutil
+
 import pytest
 
 from nomadpy.agent.volumes.backups.errors import BackupError
@@ -10,6 +12,25 @@ from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.models.cluster.backups import EarlierRepository, Retention
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+
+
+async def test_the_old_password_does_not_open_later_backups(tmp_path):
+    """Changing a password keeps the master key: https://github.com/restic/restic/issues/2500"""
+
+    def arguments(directory, password):
+        (tmp_path / directory).mkdir(exist_ok=True)
+        environment = {"RESTIC_PASSWORD": password}
+        block = VolumeBackupsBlock(repository=str(tmp_path / directory), environment=environment)
+        return block, tmp_path / "cache", "default", "data"
+
+    await Repository(*arguments("old", "leaked")).ensure()
+    earlier = [EarlierRepository(url=str(tmp_path / "old"), password="leaked")]
+    await RotatedRepository(*arguments("new", "secret"), earlier=earlier).ensure()
+    shutil.copytree(
+        tmp_path / "old/default/keys", tmp_path / "new/default/keys", dirs_exist_ok=True
+    )
+    with pytest.raises(BackupError):
+        await Repository(*arguments("new", "leaked")).backups()
 
 
 async def test_earlier_backups_are_restored_and_expired_but_never_added_to(tmp_path):

@@ -105,6 +105,13 @@ def test_a_fixed_time_that_the_clock_skips_runs_right_after_the_gap() -> None:
     ]
 
 
+def test_a_day_without_a_midnight_is_not_skipped() -> None:
+    """https://github.com/nats-io/nats-server/issues/8543"""
+    assert launches("0 1 4 11 *", "2018-11-03 23:00", "America/Sao_Paulo") == [
+        "2018-11-04 01:00:00"
+    ]
+
+
 def test_a_range_of_weekdays_can_end_with_7_for_sunday() -> None:
     days = [launch[:10] for launch in launches("0 0 * * fri-7", "2026-01-01 00:00", "UTC", 4)]
     assert days == ["2026-01-02", "2026-01-03", "2026-01-04", "2026-01-09"]

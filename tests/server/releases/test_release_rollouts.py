@@ -11,6 +11,7 @@ from nomadpy.rpc.methods import jobs, releases
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, PermissionDeniedError
 from nomadpy.server.releases.node_queries import NodeQueries
 from nomadpy.state.schema import RELEASES
+from tests.support.server import release_world
 from tests.support.server.acl_world import Operator, managed
 from tests.support.server.release_world import (
     App,
@@ -42,6 +43,17 @@ async def test_a_failed_release_goes_back_as_a_whole(broken):
         assert (release.failure.job_id, release.reverts_to) == (broken, 1)
         assert app.running() == [("web", 1), ("worker", 1)]
         assert await app.history() == ["deployed", "failed"]
+
+
+async def test_a_return_that_fails_too_is_reported(monkeypatch):
+    """https://github.com/convox/rack/issues/1266"""
+    async with stack() as app:
+        await app.up(service("worker", 1))
+        config = release_world._config
+        monkeypatch.setattr(release_world, "_config", lambda alloc: config(alloc) | {"fails": True})
+        release = await app.up(service("worker", 2))
+        assert release.status == "failed"
+        assert release.details[-1].startswith("The return to release 1 failed too.")
 
 
 @pytest.mark.parametrize(
