@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import ipaddress
 import re
 from typing import TYPE_CHECKING, Literal, NamedTuple
@@ -65,22 +66,13 @@ SERVICE_KINDS = {
 }
 
 
-def is_address(host: str) -> bool:
-    """Whether a host is an IP address, as opposed to a name."""
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
-
-
 def parse_endpoint(text: str) -> tuple[str, int] | None:
     """Parse NAME:PORT, IPV4:PORT or [IPV6]:PORT, or return None."""
     match = re.fullmatch(r"([a-z0-9_.-]{1,253}|\[[0-9a-f:]{2,39}\]):([0-9]{1,5})", text.lower())
     if match is None or not 0 < int(match[2]) < 65536:
         return None
     host = match[1].strip("[]")
-    if is_address(host):
+    with contextlib.suppress(ValueError):
         return str(ipaddress.ip_address(host)), int(match[2])
     is_name = re.fullmatch(r"([\w-]{1,63}\.)*[a-z][\w-]{0,62}", match[1])
     return (host, int(match[2])) if is_name else None

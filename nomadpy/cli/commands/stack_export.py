@@ -27,7 +27,7 @@ def export(call: Call) -> int:
     """Export a stack's data."""
     *named, directory = call.operands
     name = named[0] if named else current_stack()
-    services = set[str]()
+    services: set[str] = set()
     with contextlib.suppress(CliError):
         services = current_project()[1]
     with contextlib.ExitStack() as cleanup:

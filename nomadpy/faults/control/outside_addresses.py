@@ -8,9 +8,9 @@ import re
 import socket
 
 from nomadpy.agent.task_env import group_of
+from nomadpy.config.addresses import is_ip
 from nomadpy.faults.injector.traffic import Traffic
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.faults import is_address
 from nomadpy.runtime.errors import InvalidRequestError
 
 MAX_ADDRESSES = 256
@@ -24,7 +24,7 @@ class OutsideAddresses:
     def __init__(self, host: str, port: int) -> None:
         self._host = host
         self._port = port
-        self._addresses = {host} if is_address(host) else set()
+        self._addresses = {host} if is_ip(host) else set()
 
     async def require(self, alloc: Allocation) -> None:
         """Raise InvalidRequestError unless the dependency has an address."""
@@ -39,7 +39,7 @@ class OutsideAddresses:
 
     async def follow(self) -> None:
         """Add a resolved name's new addresses until canceled."""
-        while not is_address(self._host):
+        while not is_ip(self._host):
             await asyncio.sleep(_REFRESH_S)
             if 0 < len(self._addresses) < MAX_ADDRESSES:
                 await self._resolve()
@@ -65,6 +65,6 @@ def _extra_hosts(alloc: Allocation, host: str) -> set[str]:
             continue
         for entry in entries:
             match = re.fullmatch(r"([^:=]+)[:=]\[?([^\]]+)\]?", str(entry))
-            if match and match[1].lower() == host and is_address(match[2]):
+            if match and match[1].lower() == host and is_ip(match[2]):
                 addresses.add(match[2])
     return addresses

@@ -2,23 +2,17 @@
 
 from __future__ import annotations
 
-import getpass
-import os
-import socket
 from typing import Any
 
 from nomadpy.api_client.client import Client
+from nomadpy.api_client.monitoring.command_lock import local_user
 
 _MAX_NAME = 200
 
 
 def token_name(origin: str) -> str:
     """Return a name such as "ann@laptop (setup)"."""
-    try:
-        user = getpass.getuser()
-    except (KeyError, OSError):
-        user = str(os.getuid())
-    return f"{f'{user}@{socket.gethostname()}'[:_MAX_NAME]} ({origin})"
+    return f"{local_user()[:_MAX_NAME]} ({origin})"
 
 
 def issued_secrets(client: Client, first: dict[str, Any]) -> set[str]:

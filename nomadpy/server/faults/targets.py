@@ -7,6 +7,7 @@ import re
 
 from msgspec.structs import asdict
 
+from nomadpy.config.addresses import is_ip
 from nomadpy.jobspec.connect_variables import resolved_service
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
 from nomadpy.models.calls.service_faults import FaultDestination
@@ -19,7 +20,6 @@ from nomadpy.models.faults import (
     ServiceFault,
     ServiceFaultSpec,
     StoredFault,
-    is_address,
     parse_endpoint,
     parse_groups,
 )
@@ -58,7 +58,7 @@ def _outside(spec: ServiceFaultSpec) -> tuple[str, int]:
         raise InvalidRequestError(
             f"write an outside dependency as CALLER/HOST:PORT, such as web/api.example.com:443; got {spec.target[:128]!r}"
         )
-    if spec.fault == "dns" and is_address(endpoint[0]):
+    if spec.fault == "dns" and is_ip(endpoint[0]):
         raise InvalidRequestError(f"dns does not apply to the address {endpoint[0]}; use its name")
     return endpoint
 

@@ -27,16 +27,19 @@ _PLAIN_TYPES = (
 def file_archive(file: WrittenFile, name: str, time_s: int) -> bytes:
     """Return a written file in the form of a volume's archive."""
     root = tarfile.TarInfo(ARCHIVE_ROOT)
-    member = tarfile.TarInfo(f"{ARCHIVE_ROOT}/{name}")
-    content = file.content or b""
-    packed = io.BytesIO()
     root.type = tarfile.DIRTYPE
     root.mode = 0o755
-    root.mtime = member.mtime = time_s
+    root.mtime = time_s
+
+    content = file.content or b""
+    member = tarfile.TarInfo(f"{ARCHIVE_ROOT}/{name}")
+    member.mtime = time_s
     member.uid = file.user
     member.gid = file.group
     member.mode = file.mode & 0o777
     member.size = len(content)
+
+    packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w:gz") as archive:
         archive.addfile(root)
         archive.addfile(member, io.BytesIO(content))

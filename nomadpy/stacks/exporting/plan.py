@@ -126,7 +126,7 @@ def _volume_parts(
         backing.source for key, backing in state.record.paths.items() if key.startswith("file:")
     }
     parts = []
-    single_tasks = set[str]()
+    single_tasks: set[str] = set()
     notes = []
     for source in sorted({mount.source for mount in mounts if mount.kind == "volume"}):
         own = [

@@ -212,7 +212,7 @@ def _confirm(rollout: RolloutMonitor, registered: list[tuple[JobText, Row]]) -> 
     ]
     client = rollout.client
     clock = SystemClock()
-    announced = set[str]()
+    announced: set[str] = set()
     began_s = clock.monotonic()
     ticks = rollout.watch(Evaluation, watched[0][0], "evaluations") if watched else ()
     for _ in itertools.chain([None], ticks):
@@ -254,7 +254,7 @@ def _started(
     unfinished = ("pending", "running") if to_end else ("pending",)
     client = rollout.client
     settled_ns = 0
-    restart_counts = set[int]()
+    restart_counts: set[int] = set()
     began_ns = SystemClock.now_ns()
     for rows in rollout.watch(AllocationListStub, job, "allocations"):
         current = [
