@@ -96,6 +96,7 @@ class IngressController:
         self._rejected: tuple[str, float, str] = ("", 0.0, "")
         self._loaded: list[Route] = []
         self._served = Site()
+        self._get_only_urls: set[str] = set()
         self._withheld: set[str] = set()
         """The backends that get no requests, because HAProxy failed to load their access rules."""
         self._problems: list[str] = []
@@ -136,7 +137,7 @@ class IngressController:
         """Request URLs from the running HAProxy."""
         from nomadpy.agent.ingress.url_probes import probe_urls
 
-        return await probe_urls(lambda: self._served, request)
+        return await probe_urls(lambda: self._served, request, self._get_only_urls)
 
     async def depart(self) -> None:
         """Pass on the floating IP, because the host is shutting down."""

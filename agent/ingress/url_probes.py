@@ -19,11 +19,20 @@ _PORT_TIMEOUT_S = 1.0
 """Shorter, because a port that does not speak HTTP delays each release by this much."""
 _UPDATE_POLLS = 100
 _NO_HEAD = (405, 501)
+_MAX_GET_ONLY = 1000
 _LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - nothing is bound
 
 
-async def probe_urls(served: Callable[[], Site], request: UrlProbe) -> UrlStatuses:
-    """Requests never leave the node by name: they follow no redirect, and carry no credentials."""
+async def probe_urls(
+    served: Callable[[], Site], request: UrlProbe, get_only: set[str]
+) -> UrlStatuses:
+    """Requests never leave the node by name: they follow no redirect, and carry no credentials.
+
+    get_only: the URLs that have rejected HEAD, which this updates. HAProxy counts each 501 as a server error, so repeating
+    the attempt would raise an alert.
+    """
+    if len(get_only) > _MAX_GET_ONLY:
+        get_only.clear()
     for _ in range(_UPDATE_POLLS):
         site = served()
         routed = {instance.alloc_id for route in site.routes for instance in route.instances}
@@ -32,12 +41,12 @@ async def probe_urls(served: Callable[[], Site], request: UrlProbe) -> UrlStatus
         await asyncio.sleep(0.02)
     urls = request.urls
     statuses = await asyncio.gather(
-        *(_statuses(site, url, request.first_response_s) for url in urls)
+        *(_statuses(site, url, request.first_response_s, get_only) for url in urls)
     )
     return UrlStatuses(statuses=dict(zip(urls, statuses, strict=True)))
 
 
-async def _statuses(site: Site, url: str, first_response_s: float) -> list[int]:
+async def _statuses(site: Site, url: str, first_response_s: float, get_only: set[str]) -> list[int]:
     parts = urlsplit(url)
     places = site.https if parts.scheme == "https" else site.http
     if parts.port:
@@ -63,11 +72,16 @@ async def _statuses(site: Site, url: str, first_response_s: float) -> list[int]:
             return response.status
 
     async def probe() -> int:
+        if url in get_only:
+            return await send("GET")
         try:
             status = await send("HEAD")
         except aiohttp.ClientResponseError:  # Some servers send a body in response to HEAD.
             return await send("GET")
-        return await send("GET") if status in _NO_HEAD else status
+        if status not in _NO_HEAD:
+            return status
+        get_only.add(url)
+        return await send("GET")
 
     timeout_s = _PORT_TIMEOUT_S if parts.port else _ROUTE_TIMEOUT_S
     deadline_s = asyncio.get_running_loop().time() + timeout_s

@@ -20,7 +20,7 @@ HERE = "127.0.0.1"
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
-    def do_HEAD(self):
+    def do_GET(self):
         is_routed = self.headers["Host"].startswith("shop.test")
         self.send_response(int(self.path[1:]) if is_routed else 500)
         self.end_headers()

@@ -79,7 +79,10 @@ def probe_port(address: str, port: int, *, is_http: bool = False) -> Probe:
 
 
 def probe_url(url: SplitResult, address: str, context: ssl.SSLContext | None = None) -> Probe:
-    """Send a HEAD request to an address, whatever DNS says. It has no credentials, and follows no redirect."""
+    """Request a URL from an address, whatever DNS says. It sends no credentials, and follows no redirect.
+
+    It uses GET, because an application without HEAD returns 501, which would count as a failed request in its figures.
+    """
     port = url.port or (443 if url.scheme == "https" else 80)
     try:
         sock = socket.create_connection((address, port), _CONNECT_TIMEOUT_S)
@@ -94,7 +97,7 @@ def probe_url(url: SplitResult, address: str, context: ssl.SSLContext | None = N
         connection = http.client.HTTPConnection(address, port)
         connection.sock = sock
         headers = {"Host": url.netloc, "User-Agent": "nomadpy-up"}
-        connection.request("HEAD", quote(url.path or "/", safe="/%"), headers=headers)
+        connection.request("GET", quote(url.path or "/", safe="/%"), headers=headers)
         with connection.getresponse() as response:
             status = response.status
     except ssl.SSLCertVerificationError as error:
@@ -108,7 +111,7 @@ def probe_url(url: SplitResult, address: str, context: ssl.SSLContext | None = N
         return Probe(f"The request failed: {without_errno(error)[:200]}.")
     finally:
         sock.close()
-    # 501 is from an application that does not implement HEAD.
+    # 501 is from an application that implements only other methods.
     return Probe(f"The response has status {status}." if status >= 500 and status != 501 else "")
 
 

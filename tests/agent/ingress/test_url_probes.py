@@ -21,7 +21,7 @@ async def test_a_server_that_sends_a_body_in_response_to_head_has_a_status():
     async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
         url = f"http://localhost:{server.sockets[0].getsockname()[1]}/"
         reply = await probe_urls(
-            lambda: SimpleNamespace(routes=[], http=[]), UrlProbe(node_id="n", urls=(url,))
+            lambda: SimpleNamespace(routes=[], http=[]), UrlProbe(node_id="n", urls=(url,)), set()
         )
     assert set(reply.statuses[url]) == {500}
 
@@ -30,7 +30,7 @@ async def statuses_of(respond, **options):
     async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
         url = f"http://localhost:{server.sockets[0].getsockname()[1]}/"
         probe = UrlProbe(node_id="n", urls=(url,), **options)
-        reply = await probe_urls(lambda: SimpleNamespace(routes=[], http=[]), probe)
+        reply = await probe_urls(lambda: SimpleNamespace(routes=[], http=[]), probe, set())
     return reply.statuses[url]
 
 
@@ -69,6 +69,25 @@ async def test_a_port_on_which_the_node_does_not_listen_is_no_evidence():
         reserved.bind(("127.0.0.1", 0))
         url = f"http://localhost:{reserved.getsockname()[1]}/"
         reply = await probe_urls(
-            lambda: SimpleNamespace(routes=[], http=[]), UrlProbe(node_id="n", urls=(url,))
+            lambda: SimpleNamespace(routes=[], http=[]), UrlProbe(node_id="n", urls=(url,)), set()
         )
     assert reply.statuses[url] == []
+
+
+async def test_a_server_without_head_is_sent_only_one():
+    methods = []
+
+    async def respond(reader, writer):
+        methods.append((await reader.readuntil(b"\r\n\r\n")).split()[0])
+        status = 501 if methods[-1] == b"HEAD" else 200
+        writer.write(b"HTTP/1.1 %d X\r\nConnection: close\r\n\r\n" % status)
+        writer.close()
+
+    get_only = set()
+    async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
+        url = f"http://localhost:{server.sockets[0].getsockname()[1]}/"
+        probe = UrlProbe(node_id="n", urls=(url,), first_response_s=15)
+        for _ in range(2):
+            reply = await probe_urls(lambda: SimpleNamespace(routes=[], http=[]), probe, get_only)
+            assert set(reply.statuses[url]) == {200}
+    assert methods.count(b"HEAD") == 1
