@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.models.jobs.shared_mounts import SHARED_KEY, lists_path
+from nomadpy.models.jobs.stack_meta import OTHER_COMMAND_KEY
 from nomadpy.models.nodes.host_volume import WRITER
 from nomadpy.models.nodes.node import ATTACHED_TASKS, FEATURES_ATTRIBUTE
 from nomadpy.stacks.requests import Row
@@ -73,6 +74,8 @@ def one_off_job(service: Service, overrides: Overrides, run_id: str, allocs: lis
         },
         "Tasks": [_task(service.task, overrides)],
     }
+    if overrides.command or overrides.entrypoint is not None:
+        job["Meta"] = job.get("Meta", {}) | {OTHER_COMMAND_KEY: "true"}
     parent = service.job["ID"]
     names = {"ID": f"{parent}/run-{run_id}", "ParentID": parent}
     return job | names | {"Type": "batch", "TaskGroups": [group]}

@@ -80,6 +80,10 @@ def test_only_a_named_service_starts_runs_through_the_task_api(site, tmp_path):
     assert run["State"] == "succeeded"
     assert app.run(*curl, url.replace("resize", "hang")) == "Permission denied"
     assert "resize: The last run succeeded" in app.cli("ps")
+    # Without a width, the service's own command fails.
+    app.cli("run", "resize", status=1)
+    app.cli("run", "resize", "true")
+    assert 'resize: last run: task "resize" exited with code 1' in app.cli("ps")
     assert "resize: unchanged" in app.cli("up")
 
     wait(lambda: "exceeded max_run_duration" in app.cli("ps", "hang"))

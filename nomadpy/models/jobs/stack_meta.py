@@ -2,6 +2,8 @@
 
 STACK_KEY = "nomadpy_stack"
 """The job meta key that holds the stack name."""
+OTHER_COMMAND_KEY = "nomadpy_other_command"
+"""Marks a one-off job that does not run its service's own command."""
 JOB_FILE_KEY = "nomadpy_job_file"
 """The job meta key that marks a job as not imported, so its variables belong to the user."""
 RECREATED_KEY = "nomadpy_recreated"

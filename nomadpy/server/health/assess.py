@@ -20,6 +20,7 @@ from nomadpy.models.jobs import run as run_states
 from nomadpy.models.jobs.health import SCALED_TO_ZERO, HealthRecord, JobHealth, LastRun
 from nomadpy.models.jobs.job import Job, proxied_services_of
 from nomadpy.models.jobs.run import Run
+from nomadpy.models.jobs.stack_meta import OTHER_COMMAND_KEY
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
@@ -354,7 +355,9 @@ def _assess_parent(
 ) -> Assessment:
     """Report a problem with a run in progress, or else the result of the last run."""
     key = (job.namespace, job.id)
-    newest = next(_runs(snapshot, job, finished=True).rows(falling=True), None)
+    finished = _runs(snapshot, job, finished=True).rows(falling=True)
+    # Opening a shell in a scheduled service must neither clear nor raise its alert.
+    newest = next((run for run in finished if OTHER_COMMAND_KEY not in (run.meta or ())), None)
     last = _last_run(snapshot, newest, previous.last_run if previous else None, now_ns)
     live = list(itertools.islice(_runs(snapshot, job, finished=False), RUNS_INSPECTED))
     summary = snapshot.job_summary(*key)

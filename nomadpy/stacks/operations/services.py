@@ -35,6 +35,7 @@ _STOP_WAIT_NS = 120_000_000_000
 _LIVE = ("pending", "running", "unknown")
 _QUIET_NS = 5 * 10**9
 _PLACEMENT_NS = 15 * 10**9
+_RESULT_NS = 10 * 10**9
 _CLEANUP_NS = 30 * 10**9
 
 
@@ -134,6 +135,7 @@ def running_one_off(client: Client, planned: Row) -> Iterator[str]:
         query = {"namespace": job.namespace}
         client.put("/v1/jobs", {"Job": planned}, query, doing="starting the command")
         yield _wait_until_ready(client, job)
+        _wait_for_result(client, job)
     finally:
         client.close()  # An interrupt can leave a response unread.
         _remove(client, job, max(task.kill_timeout for _, task in job_tasks(job)))
@@ -209,6 +211,14 @@ def _wait_until_ready(client: Client, job: Job) -> str:
                 client.warn(one_line(f"Waiting for the container: {reason}"))
                 reported = reason
     raise CliError(one_line(f"The command did not run: {reason or 'it was not scheduled in time'}"))
+
+
+def _wait_for_result(client: Client, job: Job) -> None:
+    """Let the node report the exit. Stopping the job before that would record a failed run as canceled."""
+    with contextlib.suppress(CliError):
+        for allocs, elapsed_ns in _watch(client, job):
+            if elapsed_ns > _RESULT_NS or not any(alloc.client_status in _LIVE for alloc in allocs):
+                return
 
 
 def _remove(client: Client, job: Job, kill_timeout_ns: int) -> None:

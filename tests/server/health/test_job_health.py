@@ -193,6 +193,20 @@ async def test_the_last_run_outlives_garbage_collection_and_its_leader(failed: b
         await world.until(lambda: len(world.state.rows(schema.JOB_HEALTH)) == 1)
 
 
+@pytest.mark.parametrize(
+    ("meta", "expected"), [({}, "succeeded"), ({"nomadpy_other_command": "true"}, "failed")]
+)
+async def test_only_a_run_of_the_jobs_own_command_replaces_its_last_run(meta, expected) -> None:
+    async with running() as world:
+        node = await world.node()
+        await world.register(batch("etl", ParameterizedJob={}))
+        await world.call(jobs.DISPATCH, JobDispatch(job_id="etl"))
+        await finish(world, node, failed=True)
+        await world.register(batch("etl/run-1", ParentID="etl", Meta=meta))
+        await finish(world, node, failed=False)
+        assert (await health(world, "etl"))[0] == expected
+
+
 async def test_a_job_that_is_purged_and_submitted_again_has_no_last_run() -> None:
     async with running() as world:
         node = await world.node()
