@@ -159,7 +159,7 @@ def list_channels(call: Call) -> int:
                 row["Name"],
                 row["Namespace"],
                 row["Scheme"] if row["Type"] == "apprise" else row["Type"],
-                row["MinSeverity"],
+                "" if row["Type"] == "runs" else row["MinSeverity"],
                 f"failing: {row['Error']}"
                 if row["Error"]
                 else "ok"

@@ -81,7 +81,10 @@ class RunReads:
         )
         snapshot: Snapshot = found.value
         if snapshot.job(*job) is None and not snapshot.rows(RUNS).count("job", job):
-            raise NotFoundError("job not found")
+            raise NotFoundError(
+                f'job "{request.id[:200]}" not found in namespace "{options.namespace[:128]}"; '
+                "a Compose service's job is named STACK-SERVICE"
+            )
         history = ordered(snapshot.rows(RUNS), RUNS, "history").between(job, (*job, float("inf")))
         per_page = min(options.per_page or DEFAULT_PAGE, MAX_PAGE)
         page: list[Run] = []
