@@ -120,6 +120,8 @@ COMPOSE_FIELDS = [
     "volumes_from: [b:ro]",
     "gpus: [{driver: nvidia, count: 2}]",
     "pull_policy: every_1d12h",
+    "x-nomadpy-dispatch: {parameters: {a: 1}, callers: [b], max_cpus: 1.5, max_memory: 2g, time_limit: 9s}",
+    "x-nomadpy-update-group: brokers",
 ]
 CONTEXT = json.dumps(contexts.Context("a", "https://[::1]:4646", "token", ssh="me@web")._asdict())
 FILES = {

@@ -22,6 +22,17 @@ _PLAIN_TYPES = (
     tarfile.LNKTYPE,
     tarfile.FIFOTYPE,
 )
+_MAX_HEADER_BYTES = 16 << 20
+_DAMAGE = (tarfile.TarError, gzip.BadGzipFile, zlib.error, EOFError, RecursionError, ValueError)
+
+
+class _BoundedGzipFile(gzip.GzipFile):
+    """`tarfile` reads an extended header into memory, whatever size it claims. It skips the contents of files."""
+
+    def read(self, size: int | None = -1) -> bytes:
+        if size is None or not 0 <= size <= _MAX_HEADER_BYTES:
+            raise tarfile.TarError(f"it has a header of over {_MAX_HEADER_BYTES >> 20} MiB")
+        return super().read(size)
 
 
 def file_archive(file: WrittenFile, name: str, time_s: int) -> bytes:
@@ -53,7 +64,7 @@ def check_archive(path: Path, file_name: str = "") -> int:
     """
     types: dict[str, bytes] = {}
     try:
-        with gzip.open(path) as stream, tarfile.open(fileobj=stream, mode="r:") as archive:
+        with _BoundedGzipFile(path) as stream, tarfile.open(fileobj=stream, mode="r:") as archive:
             while member := archive.next():
                 if problem := _problem(member, types):
                     raise tarfile.TarError(f"{member.name[:200]!r} {problem}")
@@ -66,7 +77,7 @@ def check_archive(path: Path, file_name: str = "") -> int:
         mounted_type = types.get(f"{ARCHIVE_ROOT}/{file_name}")
         if file_name and mounted_type not in (tarfile.REGTYPE, tarfile.LNKTYPE):
             raise tarfile.TarError(f"{file_name!r} is not a regular file")
-    except (tarfile.TarError, gzip.BadGzipFile, zlib.error, EOFError) as error:
+    except _DAMAGE as error:
         raise CliError(one_line(f"The archive {path.name} is invalid: {error}.")) from error
     return len(types)
 
