@@ -1,8 +1,13 @@
-"""On a default cluster, real connections match a model of network policy and, from outside, the list of open ports."""
+"""On a default cluster, one team cannot see or affect another's work.
 
+Real connections match a model of network policy and, from outside, the list of open ports.
+"""
+
+import base64
 import contextlib
 import functools
 import hashlib
+import hmac
 import http.server
 import itertools
 import json
@@ -11,21 +16,26 @@ import re
 import socket
 import subprocess
 import sys
+import tarfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from types import SimpleNamespace
 
 import psutil
 import pytest
+import requests
 
 from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.roles import ensure_policy
 from nomadpy.api_client.routes.grants import grant_path
+from nomadpy.api_client.routes.run_tokens import create_run_token
 from nomadpy.api_client.routes.task_exec import stream
 from nomadpy.models.allocations.attach import COPY_IN, COPY_OUT
+from nomadpy.models.jobs.preview import preview_name
 from nomadpy.runtime import libc
 from tests.support import two_teams
 from tests.support.compose_site import App, Site, service
@@ -33,6 +43,7 @@ from tests.support.docker_daemon import IMAGE, PrivateDocker, import_image
 from tests.support.lan_hosts import lan
 from tests.support.podman_service import private_podman
 from tests.support.real_cluster import SECOND, contained, group, job, on_node, shell
+from tests.support.run_jobs import digest_of
 from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
@@ -728,3 +739,430 @@ def test_what_a_stack_publishes_stays_open_to_other_teams(cluster, tmp_path):
     for network in ("", f"/run/nomadpy/network/{alloc['ID']}/netns"):
         for port in (8090, 8091, 80):
             wait(functools.partial(serves, network, "10.88.0.11", port, "shop"), f"port {port}")
+
+
+@pytest.fixture(scope="module")
+def teams(cluster):
+    """Each team's deployer, a token for its job `work`, and the workload identity of that job's caller."""
+    task = shell('cat "$NOMAD_INPUT_DIR"/* > "$NOMAD_OUTPUT_DIR/copy"; eval "$NOMAD_META_script"')
+    work_group = group(
+        task,
+        Networks=[{"Mode": "none"}],
+        RestartPolicy={"Attempts": 0, "Mode": "fail"},
+        ReschedulePolicy={"Attempts": 0, "Unlimited": False},
+    )
+    work = job(
+        "work",
+        work_group,
+        kind="batch",
+        ParameterizedJob={"MetaRequired": ["script"]},
+        RunPolicy={"Callers": ["caller"], "Notify": "results"},
+    )
+    credentials = {}
+    for team in "ab":
+        deployer = deployer_api(cluster, team)
+        deployer.put("/v1/jobs", {"Job": work | {"Namespace": team}})
+        with client_of(cluster, team, cluster.api.token) as client:
+            job_token = create_run_token(client, "work")["SecretID"]
+        credentials[team] = {
+            "deployer": deployer,
+            "job token": cluster.hosts[0].api(job_token),
+            "identity": identity_api(cluster, team, "caller"),
+        }
+    yield credentials
+    for team, name in itertools.product("ab", ("work", "caller")):
+        cluster.api.delete(f"/v1/job/{name}", namespace=team)
+
+
+def identity_api(cluster, team, name):
+    script = 'printf %s "$NOMAD_TOKEN" > $NOMAD_ALLOC_DIR/token; exec sleep 3600'
+    submit(cluster, name, shell(script, Identity={"Env": True}), team=team)
+    path = f"/v1/client/fs/cat/{allocation(cluster, team, name, 'running')['ID']}"
+    token = wait(lambda: cluster.api.get(path, path="alloc/token", namespace=team), "its token")
+    return cluster.hosts[0].api(token)
+
+
+def statuses(apis, method, path, body=None, *, namespace, **query):
+    """Return the distinct statuses that some credentials get for one request."""
+    query["namespace"] = namespace
+    return {api.send(method, path, body, query=query).status for api in apis}
+
+
+def upload(cluster, api, team, script, content, key=None):
+    """Start a run of `work` with one input file, and return the response."""
+    with requests.Session() as session:
+        session.trust_env = False
+        return session.post(
+            f"https://{api.address}/v1/job/work/runs?namespace={team}",
+            headers={"X-Nomad-Token": api.token, "Idempotency-Key": key},
+            data={"script": script},
+            files={"input": ("input.txt", content)},
+            verify=cluster.site.environment["NOMAD_CACERT"],
+            timeout=60,
+        )
+
+
+def finished(api, run):
+    def poll():
+        latest = api.get(f"/v1/run/{run['ID']}", namespace=run["Namespace"], wait="5s")
+        return latest["Finished"] and latest
+
+    return wait(poll, "the run's result")
+
+
+@pytest.mark.parametrize("kind", ["deployer", "job token", "identity"])
+def test_runs_and_their_files_belong_to_one_team(cluster, teams, kind):
+    """Both teams use the same job ID and idempotency key."""
+    runs = {}
+    for team in "ab":
+        script = f"seq 1000; echo {team}; exit 3"
+        started = upload(cluster, teams[team][kind], team, script, f"of {team}", key=kind)
+        runs[team] = finished(teams[team][kind], started.json())
+    for team, other in ("ab", "ba"):
+        own, strangers, run = teams[team][kind], teams[other].values(), runs[team]
+        failed = f"/v1/run/{run['ID']}"
+        running = upload(cluster, own, team, "exec sleep 600", "waiting").json()
+        cancel = f"/v1/run/{running['ID']}/cancel"
+        for method, path, query in (
+            ("GET", failed, {}),
+            ("GET", f"{failed}/output", {"name": "copy"}),
+            ("GET", f"{failed}/stdout", {}),
+            ("POST", f"{failed}/retry", {}),
+            ("POST", cancel, {}),
+            ("DELETE", failed, {}),
+        ):
+            # The response must not even reveal that the run exists.
+            absent = re.sub(r"[0-9a-f]{8}-", "00000000-", path, count=1)
+            for api, namespace in itertools.product(strangers, (team, other, "*")):
+                sent = query | {"namespace": namespace}
+                reply = api.send(method, path, query=sent)
+                assert reply.status in (400, 403, 404), (method, path, namespace, reply)
+                assert reply == api.send(method, absent, query=sent)
+        assert statuses(strangers, "GET", "/v1/job/work/runs", namespace=team) == {403}
+        for api in strangers:
+            assert upload(cluster, api, team, "true", "planted").status_code == 403
+            listed = api.get("/v1/job/work/runs", namespace=other)
+            assert {row["Namespace"] for row in listed} == {other}
+
+        assert own.get("/v1/job/work/runs", namespace=team)[0]["ID"] == running["ID"]
+        assert own.get(f"{failed}/output", namespace=team, name="copy") == f"of {team}"
+        assert own.get(f"{failed}/stdout", namespace=team).endswith(f"\n1000\n{team}\n")
+        assert not own.get(f"/v1/run/{running['ID']}", namespace=team)["Finished"]
+        own.put(cancel, namespace=team)
+        assert finished(own, running)["State"] == "canceled"
+        assert finished(own, own.put(f"{failed}/retry", namespace=team))["ExitCode"] == 3
+        teams[team]["deployer"].delete(failed, namespace=team)
+        assert statuses([own], "GET", failed, namespace=team) == {404}
+
+
+def test_a_files_digest_gives_another_team_no_hold_on_it(cluster, teams):
+    a, b = teams["a"]["deployer"], teams["b"]["deployer"]
+    content = "the same bytes"
+    run = finished(a, upload(cluster, a, "a", "true", content).json())
+    assert run["Inputs"][0]["Digest"] == digest_of(content.encode())
+
+    task = shell('echo "<$(ls "$NOMAD_INPUT_DIR")>"')
+    spec = job("borrower", group(task, Networks=[{"Mode": "none"}]), kind="batch")
+    b.put("/v1/jobs", {"Job": spec | {"Namespace": "b", "RunInputs": run["Inputs"]}})
+    borrowed = finished(b, {"ID": "borrower", "Namespace": "b"})
+    assert borrowed["Instances"][0]["Tasks"][0]["Stdout"] == "<>\n"
+
+    twin = finished(b, upload(cluster, b, "b", "true", content).json())
+    assert b.get(f"/v1/run/{twin['ID']}/output", namespace="b", name="copy") == content
+    b.delete(f"/v1/run/{twin['ID']}", namespace="b")
+    assert a.get(f"/v1/run/{run['ID']}/output", namespace="a", name="copy") == content
+
+
+@pytest.fixture
+def receiver():
+    """A web server outside the cluster, which records each POST as its path, headers and body."""
+    posts = []
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(b"outside\n")
+
+        def do_POST(self):
+            body = self.rfile.read(int(self.headers["Content-Length"]))
+            posts.append((self.path, self.headers, body))
+            self.do_GET()
+
+    with http.server.ThreadingHTTPServer((LAN_HOST, 0), Handler) as server:
+        threading.Thread(target=server.serve_forever).start()
+        yield SimpleNamespace(port=server.server_port, posts=posts)
+        server.shutdown()
+
+
+def test_notices_go_only_to_a_teams_own_channel(cluster, teams, receiver):
+    """Both teams' channels have the same name."""
+    path, keys = "/v1/alerts/channel/results", {team: os.urandom(32) for team in "ab"}
+
+    def channel(team):
+        secret = "whsec_" + base64.b64encode(keys[team]).decode()
+        return {
+            "Name": "results",
+            "Type": "runs",
+            "URL": f"http://{LAN_HOST}:{receiver.port}/{team}",
+            "Secret": secret,
+        }
+
+    for team, other in ("ab", "ba"):
+        own, strangers = teams[team]["deployer"], teams[other].values()
+        # The receiver has a private address, which takes an operator.
+        own.put(path, channel(team), namespace=team)
+        with pytest.raises(Exception, match="only public addresses"):
+            own.put(f"{path}/test", namespace=team)
+        assert f"/{team}" not in [posted for posted, _, _ in receiver.posts]
+        cluster.api.put(path, channel(team), namespace=team)
+        own.put(f"{path}/test", namespace=team)
+        assert statuses(strangers, "PUT", path, channel(other), namespace=team) == {403}
+        assert statuses(strangers, "PUT", f"{path}/test", namespace=team) == {403}
+        assert statuses(strangers, "DELETE", path, namespace=team) == {403}
+    for team in "ab":
+        own = teams[team]["deployer"]
+        assert [row["Namespace"] for row in own.get("/v1/alerts/channels", namespace="*")] == [team]
+        run_id = upload(cluster, own, team, "true", "noticed").json()["ID"]
+        wait(
+            lambda run_id=run_id: any(run_id == post[1]["Webhook-Id"] for post in receiver.posts),
+            "the notice",
+        )
+    for team in "ab":
+        teams[team]["deployer"].delete(path, namespace=team)
+    for posted, headers, body in receiver.posts:
+        team, event = posted[1:], json.loads(body)
+        assert event["Type"] == "test" or event["Run"]["Namespace"] == team
+        signed = f"{headers['Webhook-Id']}.{headers['Webhook-Timestamp']}.".encode() + body
+        signature = base64.b64encode(hmac.digest(keys[team], signed, "sha256")).decode()
+        assert headers["Webhook-Signature"] == f"v1,{signature}"
+
+
+@pytest.fixture(scope="module")
+def stacks(cluster, teams, tmp_path_factory):
+    """Both teams' deployers have deployed the stack `site`, with a route and a volume."""
+    app = App(cluster.site, tmp_path_factory.mktemp("stacks") / "site")
+
+    def cli(team, *words, status=0):
+        token = teams[team]["deployer"].token
+        return app.cli(*words, NOMAD_NAMESPACE=team, NOMAD_TOKEN=token, status=status)
+
+    for team in "ab":
+        web = {
+            "image": IMAGE,
+            "init": True,
+            "restart": "always",
+            "command": [
+                "sh",
+                "-c",
+                f"echo site-{team} > /data/index.html; httpd -f -p 80 -h /data",
+            ],
+            "volumes": ["data:/data"],
+            "labels": {
+                "traefik.enable": "true",
+                "traefik.http.routers.site.rule": f"Host(`site-{team}.test`)",
+                "traefik.http.services.site.loadbalancer.server.port": "80",
+            },
+        }
+        app.define({"web": web}, volumes={"data": {}})
+        cli(team, "up")
+    yield SimpleNamespace(app=app, cli=cli)
+    for team in "ab":
+        cli(team, "down")
+
+
+@pytest.mark.usefixtures("stacks")
+def test_a_release_is_visible_to_its_own_team_and_changes_only_its_jobs(cluster, teams):
+    def version(team):
+        return cluster.api.get("/v1/job/site-web", namespace=team)["Version"]
+
+    for team, other in ("ab", "ba"):
+        own, rival, strangers = (
+            teams[team]["deployer"],
+            teams[other]["deployer"],
+            teams[other].values(),
+        )
+        release = own.get("/v1/releases", namespace=team, stack="site")[0]
+        path = f"/v1/release/{release['ID']}"
+        assert own.get(path, namespace=team)["Namespace"] == team
+        assert statuses(strangers, "GET", "/v1/releases", namespace=team) == {403}
+        assert statuses(strangers, "GET", path, namespace=team) == {403}
+        assert statuses([rival], "GET", path, namespace=other) == {404}
+        for namespace in (other, "*"):
+            assert release["ID"] not in str(
+                rival.send("GET", f"/v1/releases?namespace={namespace}")
+            )
+
+        spec = own.get("/v1/job/site-web", namespace=team)
+        spec["Meta"]["changed_by"] = team
+        body = {"Stack": "site", "Jobs": [{"Job": spec}], "IgnoreRequests": True}
+        before = version(team)
+        for extra in ({}, {"DryRun": True}, {"RollbackTo": 1}):
+            assert statuses(strangers, "PUT", "/v1/releases", body | extra, namespace=team) == {403}
+        # The job names this team's namespace, but the request's decides.
+        planted = job("planted", group(shell("true"), count=0), Meta={"nomadpy_stack": "planted"})
+        planted["TaskGroups"][0]["Networks"] = [{"Mode": "none"}]
+        smuggled = {"Stack": "planted", "Jobs": [{"Job": planted | {"Namespace": team}}]}
+        assert rival.put("/v1/releases", smuggled, namespace=other)["Release"]["Namespace"] == other
+        assert statuses([own], "GET", "/v1/job/planted", namespace=team) == {404}
+        rival.delete("/v1/job/planted", namespace=other, purge="true")
+        assert version(team) == before
+        own.put("/v1/releases", body, namespace=team)
+        wait(lambda team=team, before=before: version(team) > before, "the team's own release")
+
+
+@pytest.mark.usefixtures("stacks")
+def test_request_figures_and_logs_show_only_a_teams_own_routes(cluster, teams):
+    """Both teams' services have the same name."""
+    for team in "ab":
+        wait(functools.partial(serves, "", cluster.hosts[0].address, 80, f"site-{team}"), "a page")
+    for (team, other), route in itertools.product(("ab", "ba"), ("traffic", "requests")):
+        own, path = teams[team]["deployer"], f"/v1/ingress/{route}"
+        assert statuses(teams[other].values(), "GET", path, namespace=team) == {403}
+        assert statuses(teams[other].values(), "GET", path, namespace="*") <= {400, 403}
+        (service,) = own.get("/v1/ingress/requests", namespace=team, job="site-web")["Services"]
+        for query in ({}, {"job": "site-web"}, {"service": service}):
+            read = functools.partial(own.get, path, namespace=team, **query)
+            wait(lambda read=read, team=team: f"'Host': 'site-{team}.test'" in str(read()), route)
+            assert f"site-{other}" not in str(read())
+    # Paths can be private, so reading jobs is not enough.
+    reader = team_api(cluster, "a", "read")
+    assert statuses([reader], "GET", "/v1/ingress/requests", namespace="a") == {403}
+    figures = reader.get("/v1/ingress/traffic", namespace="a", job="site-web")
+    assert figures["Total"]["Requests"]
+    assert "'Path'" not in str(figures)
+
+
+def test_only_an_operator_exports_a_stack_or_moves_a_hosts_data_in(cluster, teams, stacks):
+    app, node_id = stacks.app, cluster.hosts[0].node("h1")["ID"]
+    label = "--label=com.docker.compose.project=old"
+    app.run(
+        "docker", "volume", "create", label, "--label=com.docker.compose.volume=data", "old_data"
+    )
+    app.run(
+        "docker",
+        "run",
+        "--rm",
+        "--network=none",
+        "-v=old_data:/data",
+        IMAGE,
+        "sh",
+        "-c",
+        "echo old > /data/row",
+    )
+    everyone = [*teams["a"].values(), *teams["b"].values()]
+    for team in "ab":
+        listed = cluster.api.get("/v1/volumes", type="host", namespace=team)
+        (volume,) = [row for row in listed if row["Name"] == "site-data"]
+        empty = create_volume(cluster, teams[team]["deployer"], team, "moved", "mkdir")
+        project = {"node_id": node_id, "project": "old"}
+        copy = project | {"source": "old_data", "volume_id": empty["ID"]}
+        for method, path, query in (
+            ("GET", "volumes/export", {"node_id": node_id, "volume_ids": volume["ID"]}),
+            ("GET", "compose-project", project),
+            ("POST", "compose-project/copy", copy),
+        ):
+            path = f"/v1/client/{path}"
+            assert statuses(everyone, method, path, namespace=team, **query) == {403}
+            assert os.listdir(empty["HostPath"]) == []
+            assert statuses([cluster.api], method, path, namespace=team, **query) == {200}
+        assert os.listdir(empty["HostPath"]) == ["row"]
+        cluster.api.delete(f"/v1/volume/host/{empty['ID']}", namespace=team)
+
+        assert "management token" in stacks.cli(team, "stack", "export", team, status=1)
+        app.cli("stack", "export", f"-namespace={team}", team)
+        (archive,) = (app.directory / team).glob("*.tar.gz")
+        with tarfile.open(archive) as files:
+            assert files.extractfile("data/index.html").read() == f"site-{team}\n".encode()
+
+
+def create_volume(cluster, api, team, name, plugin):
+    capability = {"AccessMode": "single-node-writer", "AttachmentMode": "file-system"}
+    volume = {
+        "Name": name,
+        "Namespace": team,
+        "PluginID": plugin,
+        "NodeID": cluster.hosts[0].node("h1")["ID"],
+        "RequestedCapabilities": [capability],
+    }
+    created = api.put("/v1/volume/host/create", {"Volume": volume}, namespace=team)["Volume"]
+    path = f"/v1/volume/host/{created['ID']}"
+    wait(lambda: api.get(path, namespace=team)["State"] == "ready", f"volume {name}")
+    return api.get(path, namespace=team)
+
+
+def test_outside_faults_and_splits_cut_only_a_teams_own_connections(cluster, teams, receiver):
+    """Both teams have the jobs `left` and `right`, and use the same outside dependency."""
+    script = "cd $NOMAD_TASK_DIR; echo $NOMAD_JOB_ID > index.html; exec busybox httpd -f -p 8080"
+    jobs = [*itertools.product("ab", ("left", "right")), ("b", "only-b")]
+    for team, name in jobs:
+        submit(cluster, name, shell(script), team=team)
+    links = {}
+    for team in "ab":
+        left, right = (allocation(cluster, team, name, "running") for name in ("left", "right"))
+        network = f"/run/nomadpy/network/{left['ID']}/netns"
+        links[team, "outside"] = network, LAN_HOST, receiver.port
+        links[team, "right"] = network, right["NetworkStatus"]["Address"], 8080
+
+    def broken():
+        return {key for key, link in links.items() if not serves(*link, key[1])}
+
+    own, strangers = teams["a"]["deployer"], teams["b"].values()
+    for spec, expected in (
+        (
+            {"Fault": "cut", "Caller": "left", "Job": f"{LAN_HOST}:{receiver.port}"},
+            {("a", "outside")},
+        ),
+        ({"Fault": "split", "Job": "left/right"}, {("a", "right")}),
+        # Naming the other team's address affects only the caller's own packets.
+        ({"Fault": "cut", "Caller": "left", "Job": f"{links['b', 'right'][1]}:8080"}, set()),
+    ):
+        wait(lambda: not broken(), "every link to work")
+        body = spec | {"Duration": 120 * SECOND}
+        assert statuses(strangers, "PUT", "/v1/faults", body, namespace="a") == {403}
+        path = f"/v1/fault/{own.put('/v1/faults', body, namespace='a')['ID']}"
+        assert broken() == expected
+        assert teams["b"]["deployer"].get("/v1/faults", namespace="*") == []
+        assert statuses(strangers, "DELETE", path, namespace="a") == {403}
+        assert own.delete(path, namespace="a")["Errors"] == []
+    for spec in (
+        {"Fault": "split", "Job": "left/only-b"},
+        {"Fault": "cut", "Caller": "only-b", "Job": f"{LAN_HOST}:{receiver.port}"},
+    ):
+        body = spec | {"Duration": SECOND}
+        assert statuses([own], "PUT", "/v1/faults", body, namespace="a") == {404}
+        assert statuses([teams["b"]["deployer"]], "PUT", "/v1/faults", body, namespace="b") == {200}
+        wait(lambda: not cluster.api.get("/v1/faults", namespace="*"), "the fault to end")
+    for team, name in jobs:
+        cluster.api.delete(f"/v1/job/{name}", namespace=team)
+
+
+def test_a_power_cut_discards_only_a_teams_own_writes(cluster, teams):
+    """Both teams have a preview with the same name on one node."""
+    stack = preview_name("shop", "chaos-0123abcd")
+    name, volumes = f"{stack}-db", {}
+    task = contained(IMAGE, "sleep 600", VolumeMounts=[{"Volume": "data", "Destination": "/data"}])
+    for team in "ab":
+        deployer = teams[team]["deployer"]
+        volumes[team] = create_volume(cluster, deployer, team, f"{stack}-data", "preview-disk")
+        mounted = {"data": {"Type": "host", "Source": f"{stack}-data"}}
+        submit(cluster, name, task, team=team, Volumes=mounted)
+    allocs = {team: allocation(cluster, team, name, "running") for team in "ab"}
+    spec = {"Fault": "power-cut", "Job": name}
+    assert statuses(teams["b"].values(), "PUT", "/v1/faults", spec, namespace="a") == {403}
+    rows = {team: Path(volume["HostPath"], "row") for team, volume in volumes.items()}
+    for row in rows.values():
+        row.write_text("not synced")
+    teams["a"]["deployer"].put("/v1/faults", spec, namespace="a")
+    allocation(cluster, "a", name, "failed")
+    wait(rows["a"].parent.exists, "the disk to return")
+    assert not rows["a"].exists() or rows["a"].read_text() == ""
+    assert rows["b"].read_text() == "not synced"
+    assert allocation(cluster, "b", name, "running")["TaskStates"] == allocs["b"]["TaskStates"]
+    for team in "ab":
+        cluster.api.delete(f"/v1/job/{name}", namespace=team)
+    for team, volume in volumes.items():
+        path = f"/v1/volume/host/{volume['ID']}"
+        wait(
+            lambda path=path, team=team: [cluster.api.delete(path, namespace=team)], "its deletion"
+        )
