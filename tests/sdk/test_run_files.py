@@ -168,6 +168,14 @@ def test_a_form_can_declare_its_character_set(client):
     assert (response.status_code, response.text) == (400, "the form must be encoded as UTF-8")
 
 
+def test_a_form_is_parsed_only_for_a_caller_with_access_and_only_up_to_a_limit(client):
+    empty = [("input", ("", b""))]
+    path = "/v1/job/work/runs"
+    assert http(client, "POST", path, files=empty * 256).status_code == 200
+    assert "256 empty file fields" in http(client, "POST", path, files=empty * 257).text
+    assert http(client, "POST", path, token="", files=empty * 257).status_code == 403
+
+
 def test_an_idempotency_key_covers_the_contents_of_the_inputs(client):
     options = {"payload": "true", "idempotency_key": "once"}
     first = client.call("work", inputs={"a": b"1"}, **options)

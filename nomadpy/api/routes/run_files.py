@@ -97,15 +97,23 @@ async def submit(api: Api, request: Request, job_id: str) -> Reply:
     form = _Form()
     inputs: list[RunFile] = []
     upload: Stream | None = None
+    empty_parts = 0
+    # Parsing a form can take a minute of CPU time, so only a caller with access gets that far.
+    await _check_early(api, request, job_id, form)
     async with contextlib.AsyncExitStack() as stack:
         async for part in multipart.parts(request, api.config.body_timeout_s):
             if part.name != FILE_FIELD or part.filename is None:
                 await form.add(part)
-            # A browser sends an empty part if no file is chosen.
-            elif part.filename or await part.read():
+            elif not part.filename and not await part.read():
+                # A browser sends an empty part if no file is chosen.
+                empty_parts += 1
+                if empty_parts > MAX_FIELDS:
+                    raise TooLargeError(f"the form has more than {MAX_FIELDS} empty file fields")
+            else:
                 _check_name(part.filename, inputs)
                 if upload is None:
-                    await _check_early(api, request, job_id, form)
+                    if "Meta" in form.values:
+                        await _check_early(api, request, job_id, form)
                     call = UploadRequest(
                         job_id=job_id,
                         node_id=api.local.node_id,
@@ -136,7 +144,7 @@ async def _check_early(api: Api, request: Request, job_id: str, form: _Form) -> 
 
 def _check_name(name: str, inputs: list[RunFile]) -> None:
     if problem := name_problem(name):
-        raise InvalidRequestError(f"invalid file name {name[:300]!r}: {problem}")
+        raise InvalidRequestError(f"invalid file name {name[:100]!r}: {problem}")
     if clashes(name, (file.name for file in inputs)):
         raise InvalidRequestError(f"file name {name!r} conflicts with another input; rename one")
 
