@@ -14,7 +14,7 @@ from nomadpy.agent.alloc_dir.safe_directories import open_below, remove_tree
 from nomadpy.agent.alloc_dir.task_dir import SHARED
 from nomadpy.agent.drivers.supervisor.process import boot_id
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
-from nomadpy.models.jobs.run_files import MAX_BYTES, MAX_FILES, name_problem
+from nomadpy.models.jobs.run_files import MAX_BYTES, name_problem
 from nomadpy.runtime.descriptors import open_fd
 from nomadpy.runtime.errors import InvalidRequestError
 
@@ -90,7 +90,7 @@ def open_regular(root: Path, relative: str) -> BinaryIO:
         return open(f"/proc/self/fd/{pinned}", "rb")
 
 
-def list_outputs(root: Path) -> dict[str, int]:
+def list_outputs(root: Path, max_files: int) -> dict[str, int]:
     """Return the size of each output by name, sorted. Raises InvalidRequestError or OSError."""
     if not os.path.lexists(root / OUTPUTS):
         return {}
@@ -110,9 +110,9 @@ def list_outputs(root: Path) -> dict[str, int]:
                     raise InvalidRequestError(
                         f"{name!r} is a link or a special file; write a regular file instead"
                     )
-                if len(sizes) > MAX_FILES or len(prefixes) > _MAX_DIRECTORIES:
+                if len(sizes) > max_files or len(prefixes) > _MAX_DIRECTORIES:
                     raise InvalidRequestError(
-                        f"there are more than {MAX_FILES} files or {_MAX_DIRECTORIES} directories; put them in an archive"
+                        f"there are more than {max_files} files or {_MAX_DIRECTORIES} directories; put them in an archive"
                     )
     if sum(sizes.values()) > MAX_BYTES:
         raise InvalidRequestError(

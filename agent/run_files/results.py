@@ -17,7 +17,13 @@ from nomadpy.agent.run_files.store import RunFileStore
 from nomadpy.agent.state.local_state import AllocRecord, LocalState
 from nomadpy.agent.task_env import group_of
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.jobs.run_files import INLINE_BYTES, AllocResult, RunFile, TaskOutput
+from nomadpy.models.jobs.run_files import (
+    INLINE_BYTES,
+    AllocResult,
+    RunFile,
+    TaskOutput,
+    max_outputs,
+)
 from nomadpy.models.jobs.task import Task
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
@@ -56,8 +62,10 @@ class ResultCollector:
         root = Path(self._root_of(alloc.id))
         outputs: tuple[RunFile, ...] = ()
         error = ""
+        groups = (alloc.job.task_groups if alloc.job else None) or ()
+        max_files = max_outputs(sum(group.count for group in groups))
         try:
-            if sizes := await asyncio.to_thread(directories.list_outputs, root):
+            if sizes := await asyncio.to_thread(directories.list_outputs, root, max_files):
                 if await asyncio.to_thread(directories.predates_boot, root):
                     raise OSError("the host restarted before they were synced to disk")
                 on_transfer()

@@ -8,6 +8,7 @@ import subprocess
 import sys
 from datetime import timedelta
 from pathlib import Path
+from urllib.parse import quote
 
 import pytest
 import requests
@@ -200,6 +201,26 @@ def test_a_run_fails_if_its_outputs_cannot_be_stored(client, script, reason):
     with pytest.raises(sdk.RunFailedError, match=reason) as raised:
         client.call("work", payload=script)
     assert not raised.value.run.instances[0].outputs
+
+
+def test_the_instances_of_a_large_job_share_the_limit_on_output_files(client):
+    job = script_job("wide", Resources={"CPU": 1, "MemoryMB": 10})
+    # These count as instances, but no node can run them.
+    nowhere = [{"LTarget": "${node.class}", "RTarget": "none", "Operand": "="}]
+    job["TaskGroups"].append(job["TaskGroups"][0] | {"Name": "rest", "Count": 499})
+    job["TaskGroups"][1]["Constraints"] = nowhere
+    client.request("PUT", "/v1/jobs", {"Job": job | {"RunPolicy": None}})
+    for count, status in ((100, "complete"), (101, "failed")):
+        body = {"Payload": base64.b64encode(b'cd "$OUT"; seq %d | xargs touch' % count).decode()}
+        run = client.request("POST", "/v1/job/wide/runs", body)
+        path = f"/v1/job/{quote(run['RunJobID'], safe='')}/allocations"
+
+        def ended(path=path):
+            allocs = client.request("GET", path)
+            return {alloc["ClientStatus"] for alloc in allocs} & {"complete", "failed"}
+
+        assert wait(ended) == {status}
+        client.request("POST", f"/v1/run/{run['ID']}/cancel")
 
 
 def test_inputs_over_the_quota_are_rejected(client):

@@ -18,6 +18,7 @@ MAX_BLOBS = 50_000
 """Distinct files per namespace."""
 INLINE_BYTES = 1024
 """How much of a task's stdout, and of its stderr, is part of the result itself."""
+_MIN_OUTPUTS = 50
 
 
 class RunFile(Wire, frozen=True, kw_only=True):
@@ -69,6 +70,15 @@ class RunBlob(Wire, frozen=True, kw_only=True):
     size: int
     nodes: tuple[str, ...]
     store_index: int
+
+
+def max_outputs(instances: int) -> int:
+    """Return how many output files each of a job's instances can have.
+
+    Servers keep every name in memory, and empty or identical files count toward no quota. This keeps the result of a run
+    with 1,000 instances to about the memory that a namespace's results can use.
+    """
+    return max(_MIN_OUTPUTS, min(MAX_FILES, MAX_BLOBS // max(instances, 1)))
 
 
 def name_problem(name: str) -> str:
