@@ -202,16 +202,19 @@ def _write_rest(client: Client, export: Export, directory: Path) -> None:
         archive = file_archive(part.written, part.file_name, now_ns // SECOND)
         replace_file(_archive_path(directory, part), archive, 0o600)
         client.report(one_line(f'Exported what "{part.written.task}" wrote to {part.written.path}'))
-    paths = [_archive_path(directory, part) for part in plan.parts]
     suffix = f"{_utc(now_ns):%Y%m%d-%H%M%S}"
     texts = {
-        compose_files.CHECKSUMS: "".join(f"{_digest(path)}  {path.name}\n" for path in paths),
         compose_files.OVERRIDE: compose_files.override_file(plan, suffix),
         compose_files.SCRIPT: compose_files.load_script(plan, suffix),
         "README.txt": f'The data of stack "{plan.stack}".\n\n{export.describe("THIS_DIRECTORY")}\n',
     }
     for name, text in texts.items():
         replace_file(directory / name, text.encode(), 0o644)
+    # With a truncated override file, the services would start without their data.
+    paths = [_archive_path(directory, part) for part in plan.parts]
+    paths.append(directory / compose_files.OVERRIDE)
+    checksums = "".join(f"{_digest(path)}  {path.name}\n" for path in paths)
+    replace_file(directory / compose_files.CHECKSUMS, checksums.encode(), 0o644)
 
 
 def _archive_path(directory: Path, part: Part) -> Path:

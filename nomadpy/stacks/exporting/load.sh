@@ -2,6 +2,7 @@
 # Load this export into Docker, and point the Compose project in the current directory at it.
 # This creates new volumes, and changes none that exist. Docker unpacks the archives, so root is not needed.
 set -eu
+unset CDPATH
 from=$(cd "$(dirname "$0")" && pwd)
 volumes="@VOLUMES@"
 files="@FILES@"
@@ -26,7 +27,7 @@ if has_any compose.override.y*ml docker-compose.override.y*ml; then
     override=compose.$suffix.yaml
 fi
 if command -v sha256sum >/dev/null; then checksum=sha256sum; else checksum="shasum -a 256"; fi
-(cd "$from" && $checksum -c SHA256SUMS >/dev/null) || fail "an archive is missing or damaged. Copy the export again."
+(cd "$from" && $checksum -c SHA256SUMS >/dev/null) || fail "a file is missing or damaged. Copy the export again."
 docker version >/dev/null
 for name in $volumes; do
     if docker volume inspect "$name-$suffix" >/dev/null 2>&1; then
