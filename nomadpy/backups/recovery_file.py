@@ -32,9 +32,11 @@ def parse(data: bytes, name: str) -> RecoveryFile:
         raise ConfigError(f"{name} is not a recovery file: it exceeds {MAX_BYTES >> 10} KiB")
     try:
         recovery = msgspec.json.decode(read_text(data), type=RecoveryFile)
-    except (ValueError, RecursionError, msgspec.DecodeError):
+    except (ValueError, RecursionError, msgspec.DecodeError) as error:
+        # msgspec names a position or a field, but no value.
+        cause = f" ({error})" if isinstance(error, msgspec.DecodeError) else ""
         raise ConfigError(
-            f"{name} is damaged, or is not a recovery file from `nomadpy backup enable`"
+            f"{name} is damaged{cause}, or is not a recovery file from `nomadpy backup enable`"
         ) from None
     if recovery.version > VERSION:
         raise ConfigError(f"{name} was written by a newer nomadpy; upgrade this one")

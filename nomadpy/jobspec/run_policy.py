@@ -24,6 +24,7 @@ _MIN_MEMORY_MB = 10
 _MAX_RESOURCE = 1 << 30
 _HOUR = 3600 * SECOND
 _YEAR = 365 * 24 * _HOUR
+_CEILINGS = {"max_count": MAX_INSTANCES, "max_time_limit": _YEAR, "max_retries": MAX_RETRIES}
 _DURATIONS = ("max_time_limit", "retention")
 _RETRY = ReschedulePolicy(interval=_YEAR, delay=5 * SECOND, delay_function="constant")
 
@@ -87,7 +88,8 @@ def with_overrides(child: Job, request: RunRequest) -> Job:
             continue
         problem = _range_error(setting, value, lowest, highest) if highest else "cannot be set"
         advice = f'. To allow it, set {setting} in the runs block of job "{child.parent_id}"'
-        raise InvalidRequestError(f"{field} {problem}{advice if value > highest else ''}")
+        can_be_allowed = highest < value <= _CEILINGS.get(setting, value)
+        raise InvalidRequestError(f"{field} {problem}{advice if can_be_allowed else ''}")
     if request.retries is not None and child.type == "sysbatch":
         raise InvalidRequestError("Retries cannot be set for a sysbatch job")
     return replace(

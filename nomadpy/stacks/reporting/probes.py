@@ -81,7 +81,7 @@ def probe_port(address: str, port: int, *, is_http: bool = False) -> Probe:
 def probe_url(url: SplitResult, address: str, context: ssl.SSLContext | None = None) -> Probe:
     """Request a URL from an address, whatever DNS says. It sends no credentials, and follows no redirect.
 
-    It uses GET, because an application without HEAD returns 501, which would count as a failed request in its figures.
+    It uses GET, because an application without HEAD returns 501, which would count as a failed request.
     """
     port = url.port or (443 if url.scheme == "https" else 80)
     try:
