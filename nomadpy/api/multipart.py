@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from email.message import Message
 from email.utils import collapse_rfc2231_value
 from typing import Any
@@ -19,6 +19,10 @@ from nomadpy.runtime.errors import InvalidRequestError
 CHUNK_BYTES = 256 * 1024
 _CHARSET_FIELD = "_charset_"
 """Browsers put the form's encoding in a hidden field with this name (RFC 7578, section 4.6)."""
+_MAX_CHARSET_FIELDS = 16
+_MAX_PREAMBLE_LINES = 100
+_MAX_DISPOSITION_LENGTH = 2048
+"""Enough for both forms of the longest file name. `email` takes quadratic time for a value with many semicolons."""
 
 
 class _PartReader(multipart.BodyPartReader):
@@ -33,7 +37,19 @@ class _PartReader(multipart.BodyPartReader):
 
 
 class _FormReader(multipart.MultipartReader):
+    """Limits the preamble, which aiohttp skips line by line without yielding to other tasks."""
+
     part_reader_cls = _PartReader
+    _preamble_lines = 0
+
+    async def _readline(self) -> bytes:
+        if self._at_bof:
+            if self._preamble_lines > _MAX_PREAMBLE_LINES:
+                raise ValueError(
+                    f"its first {_MAX_PREAMBLE_LINES} lines lack the boundary that Content-Type names"
+                )
+            self._preamble_lines += 1
+        return await super()._readline()
 
 
 class Part:
@@ -42,6 +58,10 @@ class Part:
     def __init__(self, reader: _PartReader, timeout_s: float) -> None:
         self._reader = reader
         self._timeout_s = timeout_s
+        if len(reader.disposition) > _MAX_DISPOSITION_LENGTH:
+            raise ValueError(
+                f"a Content-Disposition header exceeds {_MAX_DISPOSITION_LENGTH} characters; use a shorter name"
+            )
         # aiohttp's own parser drops leading slashes, and fails on semicolons.
         headers = Message()
         headers["Content-Disposition"] = reader.disposition.encode().decode()
@@ -67,11 +87,14 @@ def is_form(headers: Mapping[str, str]) -> bool:
     return headers.get("Content-Type", "").lower().startswith("multipart/form-data")
 
 
-async def parts(request: Request, timeout_s: float) -> AsyncIterator[Part]:
-    """Yield a form's fields. timeout_s: for each read."""
+async def parts(request: Request, timeout_s: float) -> AsyncGenerator[Part, None]:
+    """Yield a form's fields. The caller limits their number. timeout_s: for each read."""
     async with _reading(timeout_s):
         reader = _FormReader(request.headers, request.content)
+    charset_fields = 0
     while True:
+        # Reading from the buffer never yields to other tasks, and it can hold thousands of parts.
+        await asyncio.sleep(0)
         async with _reading(timeout_s):
             body = await reader.next()
             if body is None:
@@ -80,6 +103,11 @@ async def parts(request: Request, timeout_s: float) -> AsyncIterator[Part]:
                 raise InvalidRequestError("the form is invalid: parts cannot be nested")
             part = Part(body, timeout_s)
         if part.name == _CHARSET_FIELD:
+            charset_fields += 1
+            if charset_fields > _MAX_CHARSET_FIELDS:
+                raise InvalidRequestError(
+                    f"the form has more than {_MAX_CHARSET_FIELDS} {_CHARSET_FIELD} fields; send one"
+                )
             await _require_utf8(part)
         else:
             yield part
@@ -120,6 +148,5 @@ async def _reading(timeout_s: float) -> AsyncIterator[None]:
         ValueError,
         web.RequestPayloadError,
     ) as cause:
-        raise InvalidRequestError(
-            f"the form is invalid or incomplete: {str(cause)[:200]}"
-        ) from cause
+        reason = cause.message if isinstance(cause, HttpProcessingError) else str(cause)
+        raise InvalidRequestError(f"the form is invalid or incomplete: {reason[:200]}") from cause

@@ -157,13 +157,15 @@ async def read_form(headers, body, rng):
 
     fields = []
     feeder = asyncio.create_task(feed())
+    parts = multipart.parts(SimpleNamespace(headers=headers, content=stream), 5)
     try:
-        async for part in multipart.parts(SimpleNamespace(headers=headers, content=stream), 5):
+        async for part in parts:
             data = b""
             while chunk := await part.read():
                 data += chunk
             fields.append((part.name, part.filename, data))
     finally:
+        await parts.aclose()
         await feeder
     return fields
 
@@ -202,6 +204,41 @@ async def test_a_damaged_form_is_read_or_rejected():
     for header, text in cases:
         with contextlib.suppress(InvalidRequestError):
             await read_form({"Content-Type": header}, text.encode(), rng)
+
+
+def field(parameters, value="utf-8"):
+    return f"--b\r\nContent-Disposition: form-data; {parameters}\r\n\r\n{value}\r\n"
+
+
+@pytest.mark.parametrize(
+    ("start", "limit", "reason"),
+    [
+        (lambda count: field("name=_charset_") * count, 16, "more than 16 _charset_ fields"),
+        (lambda count: "\r\n" * count, 100, "first 100 lines lack the boundary"),
+        (lambda count: field('name="' + ";" * (count - 18) + '"'), 2048, "2048 characters"),
+        (lambda count: field("name=b" + "\r\nA: b" * (count - 1)), 128, "incomplete: Too many"),
+    ],
+)
+async def test_a_forms_framing_is_limited(start, limit, reason):
+    headers = {"Content-Type": "multipart/form-data; boundary=b"}
+    rest = field("name=a", "1") + "--b--"
+    fields = await read_form(headers, (start(limit) + rest).encode(), random.Random(1))
+    assert fields[-1] == ("a", None, b"1")
+    with pytest.raises(InvalidRequestError, match=reason):
+        await read_form(headers, (start(limit + 1) + rest).encode(), random.Random(1))
+
+
+async def test_other_tasks_run_between_the_parts_of_a_buffered_form():
+    loop = asyncio.get_running_loop()
+    stream = aiohttp.StreamReader(mock.Mock(), 2**16, loop=loop)
+    stream.feed_data((field("name=a") * 3 + "--b--").encode())
+    stream.feed_eof()
+    headers = {"Content-Type": "multipart/form-data; boundary=b"}
+    events = []
+    async for _ in multipart.parts(SimpleNamespace(headers=headers, content=stream), 5):
+        events.append("part")
+        loop.call_soon(events.append, "other")
+    assert events == ["part", "other"] * 3
 
 
 def sample_archive():

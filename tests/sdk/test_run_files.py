@@ -177,6 +177,18 @@ def test_a_form_is_parsed_only_for_a_caller_with_access_and_only_up_to_a_limit(c
     assert http(client, "POST", path, token="", files=empty * 257).status_code == 403
 
 
+def test_a_full_queue_is_reported_before_the_upload_if_the_fields_come_first(client):
+    job = script_job("full") | {"RunPolicy": {"MaxQueued": 1}}
+    job["ParameterizedJob"] = {"MetaRequired": ["width"]}
+    job["Constraints"] = [{"LTarget": "${node.class}", "RTarget": "none", "Operand": "="}]
+    client.request("PUT", "/v1/jobs", {"Job": job})
+    queued = client.start_run("full", meta={"width": "1"})
+    # The last field would cause a 400 if the agent read that far.
+    form = [("width", (None, "1")), ("input", ("a", b"a")), ("input", ("../b", b"b"))]
+    assert http(client, "POST", "/v1/job/full/runs", files=form).status_code == 429
+    client.cancel_run(queued)
+
+
 def test_an_idempotency_key_covers_the_contents_of_the_inputs(client):
     options = {"payload": "true", "idempotency_key": "once"}
     first = client.call("work", inputs={"a": b"1"}, **options)

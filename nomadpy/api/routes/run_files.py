@@ -100,8 +100,9 @@ async def submit(api: Api, request: Request, job_id: str) -> Reply:
     empty_parts = 0
     # Parsing a form can take a minute of CPU time, so only a caller with access gets that far.
     await _check_early(api, request, job_id, form)
-    async with contextlib.AsyncExitStack() as stack:
-        async for part in multipart.parts(request, api.config.body_timeout_s):
+    parts = multipart.parts(request, api.config.body_timeout_s)
+    async with contextlib.aclosing(parts), contextlib.AsyncExitStack() as stack:
+        async for part in parts:
             if part.name != FILE_FIELD or part.filename is None:
                 await form.add(part)
             elif not part.filename and not await part.read():
@@ -112,7 +113,7 @@ async def submit(api: Api, request: Request, job_id: str) -> Reply:
             else:
                 _check_name(part.filename, inputs)
                 if upload is None:
-                    if "Meta" in form.values:
+                    if form.values:
                         await _check_early(api, request, job_id, form)
                     call = UploadRequest(
                         job_id=job_id,
