@@ -14,7 +14,7 @@ from nomadpy.agent.alloc_dir.safe_directories import open_below, remove_tree
 from nomadpy.agent.alloc_dir.task_dir import SHARED
 from nomadpy.agent.drivers.supervisor.process import boot_id
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
-from nomadpy.models.jobs.run_files import MAX_BYTES, name_problem
+from nomadpy.models.jobs.run_files import MAX_BYTES, MAX_FILES, name_problem
 from nomadpy.runtime.descriptors import open_fd
 from nomadpy.runtime.errors import InvalidRequestError
 
@@ -110,15 +110,28 @@ def list_outputs(root: Path, max_files: int) -> dict[str, int]:
                     raise InvalidRequestError(
                         f"{name!r} is a link or a special file; write a regular file instead"
                     )
-                if len(sizes) > max_files or len(prefixes) > _MAX_DIRECTORIES:
-                    raise InvalidRequestError(
-                        f"there are more than {max_files} files or {_MAX_DIRECTORIES} directories; put them in an archive"
-                    )
+                _check_counts(len(sizes), len(prefixes) - 1, max_files)
     if sum(sizes.values()) > MAX_BYTES:
         raise InvalidRequestError(
             f"they exceed the limit of {MAX_BYTES >> 30} GiB; write large results to a volume"
         )
     return dict(sorted(sizes.items()))
+
+
+def _check_counts(files: int, directories: int, max_files: int) -> None:
+    if files > max_files:
+        cause = (
+            ", which is the limit for a job with this many instances"
+            if max_files < MAX_FILES
+            else ""
+        )
+        raise InvalidRequestError(
+            f"there are more than {max_files} files{cause}; put them in an archive"
+        )
+    if directories > _MAX_DIRECTORIES:
+        raise InvalidRequestError(
+            f"there are more than {_MAX_DIRECTORIES} directories; put them in an archive"
+        )
 
 
 @contextlib.contextmanager
