@@ -24,7 +24,6 @@ _MIN_MEMORY_MB = 10
 _MAX_RESOURCE = 1 << 30
 _HOUR = 3600 * SECOND
 _YEAR = 365 * 24 * _HOUR
-_CEILINGS = {"max_count": MAX_INSTANCES, "max_time_limit": _YEAR, "max_retries": MAX_RETRIES}
 _DURATIONS = ("max_time_limit", "retention")
 _RETRY = ReschedulePolicy(interval=_YEAR, delay=5 * SECOND, delay_function="constant")
 
@@ -64,8 +63,11 @@ def run_policy_errors(job: Job, max_priority: int) -> Iterator[str]:
         yield f"runs callers can name at most {MAX_CALLERS} jobs"
 
 
-def with_overrides(child: Job, request: RunRequest) -> Job:
-    """Return the child with the caller's settings. Raises InvalidRequestError for one that the job does not allow."""
+def with_overrides(child: Job, request: RunRequest, max_priority: int) -> Job:
+    """Return the child with the caller's settings. Raises InvalidRequestError for one that the job does not allow.
+
+    max_priority: the server's job_max_priority.
+    """
     policy = child.run_policy or RunPolicy()
     groups = child.task_groups or []
     # A caller can always ask for less time or a lower priority than the job has.
@@ -87,9 +89,9 @@ def with_overrides(child: Job, request: RunRequest) -> Job:
         if value is None or lowest <= value <= highest:
             continue
         problem = _range_error(setting, value, lowest, highest) if highest else "cannot be set"
-        advice = f'. To allow it, set {setting} in the runs block of job "{child.parent_id}"'
-        can_be_allowed = highest < value <= _CEILINGS.get(setting, value)
-        raise InvalidRequestError(f"{field} {problem}{advice if can_be_allowed else ''}")
+        if value > highest and _is_valid_bound(child, setting, value, max_priority):
+            problem += f'. To allow it, set {setting} in the runs block of job "{child.parent_id}"'
+        raise InvalidRequestError(f"{field} {problem}")
     if request.retries is not None and child.type == "sysbatch":
         raise InvalidRequestError("Retries cannot be set for a sysbatch job")
     return replace(
@@ -97,6 +99,12 @@ def with_overrides(child: Job, request: RunRequest) -> Job:
         priority=request.priority or child.priority,
         task_groups=[_group(group, request, policy) for group in groups],
     )
+
+
+def _is_valid_bound(job: Job, setting: str, value: int, max_priority: int) -> bool:
+    attribute = "max_memory_mb" if setting == "max_memory" else setting
+    policy = replace(job.run_policy or RunPolicy(), **{attribute: value})
+    return not any(run_policy_errors(replace(job, run_policy=policy), max_priority))
 
 
 def _range_error(setting: str, value: int, lowest: int, highest: int) -> str:

@@ -185,7 +185,7 @@ class RunWrites:
                 now_ns=now_ns,
                 random=random,
             )
-            child = with_overrides(_with_work(plain), request)
+            child = with_overrides(_with_work(plain), request, core.settings.job_max_priority)
             if replace(request, meta=None, payload=None) != RunRequest():
                 # Overrides must not get around the rules that the job passed when it was registered.
                 if errors := count_errors(child, core.settings.job_max_count):
