@@ -1,7 +1,10 @@
 """What an export contains, and which archives and streams it rejects."""
 
 import io
+import os
+import subprocess
 import tarfile
+from unittest import mock
 
 import pytest
 import yaml
@@ -14,6 +17,7 @@ from nomadpy.models.image_pins import ImagePin
 from nomadpy.stacks.deployed import StackState
 from nomadpy.stacks.exporting.archives import check_archive
 from nomadpy.stacks.exporting.compose_files import load_script, override_file
+from nomadpy.stacks.exporting.export import Export, _write_rest
 from nomadpy.stacks.exporting.plan import plan_export
 from nomadpy.stacks.record import Record
 
@@ -92,6 +96,44 @@ def test_a_written_files_names_stay_text():
 def test_a_written_file_that_cannot_be_fetched_fails_the_export():
     with pytest.raises(CliError, match="Cannot export what"):
         plan_export(state([], {}), [WrittenFile(task="web", path="/a")])
+
+
+@pytest.fixture
+def load(tmp_path):
+    """Write an export, and return a function that runs its script. A stand-in for Docker records its calls."""
+    for name in ("bin", "export", "project"):
+        (tmp_path / name).mkdir()
+    docker = tmp_path / "bin/docker"
+    docker.write_text('#!/bin/sh\necho "$1" >>../docker-calls\n')
+    docker.chmod(0o755)
+    plan = plan_export(state([], {}), [WrittenFile(task="web", path="/a", content=b"x")])
+    _write_rest(mock.Mock(), Export(plan, []), tmp_path / "export")
+
+    def run(script="../export/load.sh", **variables):
+        env = {"PATH": f"{docker.parent}:{os.environ['PATH']}", **variables}
+        return subprocess.run(
+            ["sh", script], cwd=tmp_path / "project", env=env, capture_output=True, text=True
+        )
+
+    return run
+
+
+@pytest.mark.parametrize("name", ["compose.override.yaml", "shop-web-a.tar.gz"])
+def test_the_script_names_a_truncated_file_and_loads_nothing(tmp_path, load, name):
+    path = tmp_path / "export" / name
+    path.write_bytes(path.read_bytes()[:-20])
+    result = load()
+    assert result.returncode == 1
+    assert f"{name}: FAILED" in result.stderr
+    assert not (tmp_path / "docker-calls").exists()
+    assert not list((tmp_path / "project").iterdir())
+
+
+def test_the_script_finds_its_export_whatever_cdpath_is(tmp_path, load):
+    (tmp_path / "export").rename(tmp_path / "project/export")
+    result = load("export/load.sh", CDPATH=".")
+    assert result.returncode == 0, result.stderr
+    assert "target: /a" in (tmp_path / "project/compose.override.yaml").read_text()
 
 
 def archive(path, *members):

@@ -27,7 +27,10 @@ if has_any compose.override.y*ml docker-compose.override.y*ml; then
     override=compose.$suffix.yaml
 fi
 if command -v sha256sum >/dev/null; then checksum=sha256sum; else checksum="shasum -a 256"; fi
-(cd "$from" && $checksum -c SHA256SUMS >/dev/null) || fail "a file is missing or damaged. Copy the export again."
+if ! results=$(cd "$from" && $checksum -c SHA256SUMS); then
+    echo "$results" | grep -v ': OK$' >&2 || true
+    fail "a file is missing or damaged, or was edited. Copy the export again, and edit the override file after loading it."
+fi
 docker version >/dev/null
 for name in $volumes; do
     if docker volume inspect "$name-$suffix" >/dev/null 2>&1; then
