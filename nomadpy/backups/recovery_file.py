@@ -31,7 +31,11 @@ def parse(data: bytes, name: str) -> RecoveryFile:
     if len(data) > MAX_BYTES:
         raise ConfigError(f"{name} is not a recovery file: it exceeds {MAX_BYTES >> 10} KiB")
     try:
-        recovery = msgspec.json.decode(read_text(data), type=RecoveryFile)
+        text = read_text(data)
+    except ValueError as error:
+        raise ConfigError(f"{name} {error}") from None
+    try:
+        recovery = msgspec.json.decode(text, type=RecoveryFile)
     except (ValueError, RecursionError, msgspec.DecodeError) as error:
         # msgspec names a position or a field, but no value.
         cause = f" ({error})" if isinstance(error, msgspec.DecodeError) else ""

@@ -44,6 +44,23 @@ def test_a_file_with_other_keys_is_never_replaced(tmp_path):
     assert recovery_file.read(path) == recovery
 
 
+@pytest.mark.parametrize(
+    ("data", "cause"),
+    [
+        (VERSION_1[:-9].encode(), "truncated"),
+        (
+            VERSION_1.replace('"Password"', '"Pasword"').encode(),
+            "missing required field `Password`",
+        ),
+        (VERSION_1.replace('"hunter2"}}', "2222}}").encode(), r"got `int` - at `\$.Keys.Password`"),
+        (VERSION_1.replace('"', "\u201c").encode("cp1252"), "line 1, column 2; save it as UTF-8"),
+    ],
+)
+def test_the_error_for_a_damaged_file_gives_the_cause(data, cause):
+    with pytest.raises(ConfigError, match=cause):
+        recovery_file.parse(data, "file")
+
+
 def test_a_damaged_file_causes_an_error_without_secrets():
     rng = random.Random(0)
     for _ in range(1000):
