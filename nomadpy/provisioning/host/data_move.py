@@ -105,9 +105,31 @@ def _finish_copy(report: Report, link: Path, state_dir: Path, destination: Path)
     _check_target(source, destination)
     files.remove(state_dir / _DIRECTORY_RECORDS)
     report("Copying the last changes, and comparing every file's checksum")
+    _remove_outdated_links(source, destination)
     # A write through a memory mapping need not change a file's size or time.
     run(*_rsync(source, destination), "--checksum", doing="copying the data", timeout_s=_LONG_S)
     run("sync", "--file-system", destination, doing="flushing the copy", timeout_s=_LONG_S)
+
+
+def _remove_outdated_links(source: Path, destination: Path) -> None:
+    """Remove the copies that are hard links although their originals no longer are.
+
+    rsync never separates them, so it would write one file's new contents into the other.
+    """
+    original_inodes: dict[int, int] = {}
+    for directory, _, names in os.walk(destination):
+        for name in names:
+            path = Path(directory, name)
+            status = path.lstat()
+            if status.st_nlink == 1:
+                continue
+            try:
+                original_inode = (source / path.relative_to(destination)).lstat().st_ino
+            except OSError:
+                path.unlink()
+                continue
+            if original_inodes.setdefault(status.st_ino, original_inode) != original_inode:
+                path.unlink()
 
 
 def _exchange(link: Path, destination: Path) -> None:
