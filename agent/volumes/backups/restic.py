@@ -81,6 +81,8 @@ Lock = Callable[[str], contextlib.AbstractAsyncContextManager[object]]
 """Excludes everyone else from creating or repairing the repository with this name."""
 
 _failed_pids = deque[int](maxlen=100)
+_locks_seen: dict[str, dict[str, float]] = {}
+"""When each lock was first listed, in loop time, by repository and lock ID."""
 
 
 _ORDER = "order="
@@ -434,17 +436,31 @@ class Repository:
             failed_pids=_failed_pids,
             has_process=stale_locks.process_exists,
         )
-        if (blocking := stale_locks.named_in(error)) and not host.is_stale(blocking):
+        blocking = stale_locks.named_in(error)
+        if blocking and not blocking.looks_expired and not host.is_stale(blocking):
             return
-        for lock_id in (await restic("list", "locks", "--no-lock")).decode().split():
+        lock_ids = (await restic("list", "locks", "--no-lock")).decode().split()
+        has_stale_lock = False
+        for lock_id, watched_s in self._watch_locks(lock_ids).items():
             # `unlock` also skips a lock that is unreadable or has been released.
             with contextlib.suppress(BackupError, ValueError, msgspec.DecodeError):
                 text = await restic("cat", "lock", lock_id, "--no-lock")
                 lock = msgspec.json.decode(text, type=stale_locks.LockFile)
                 age_s = now_s - datetime.fromisoformat(lock.time).timestamp()
-                if host.is_hazard(stale_locks.HeldLock(lock.hostname, lock.pid, age_s)):
+                held = stale_locks.HeldLock(lock.hostname, lock.pid, age_s, watched_s)
+                if host.is_hazard(held):
                     return
-        await restic("unlock")
+                has_stale_lock |= host.is_stale(held)
+        if has_stale_lock:
+            await restic("unlock")
+
+    def _watch_locks(self, lock_ids: list[str]) -> dict[str, float]:
+        """Record the repository's current locks, and return how long each has been watched."""
+        location = self._environment["RESTIC_REPOSITORY"]
+        now_s = asyncio.get_running_loop().time()
+        earlier = _locks_seen.get(location, {})
+        _locks_seen[location] = {lock_id: earlier.get(lock_id, now_s) for lock_id in lock_ids}
+        return {lock_id: now_s - seen_s for lock_id, seen_s in _locks_seen[location].items()}
 
     def _redacted(self, text: str) -> str:
         for value in self._block.environment.values():

@@ -1,8 +1,8 @@
 """Decide whether `restic unlock` is safe to run. Pure, except for `process_exists`.
 
-restic removes every lock that has not been refreshed for 30 minutes. For a younger lock with this host's name, it sends SIGHUP
-to the lock's PID, and removes the lock if that fails. After a reboot, that signal can kill an unrelated process. And if another
-host has the same name, the lock may be in use, so that a prune would delete the data of a backup in progress.
+restic removes every lock whose date is over 30 minutes old. For a younger lock with this host's name, it sends SIGHUP to the
+lock's PID, and removes the lock if that fails. After a reboot, that signal can kill an unrelated process. And if a clock is wrong,
+or another host has the same name, the lock may be in use, so that a prune would delete the data of a backup in progress.
 """
 
 from __future__ import annotations
@@ -19,16 +19,21 @@ from nomadpy.runtime.units import SECOND
 
 EXPIRY_S = 30 * 60
 UNREFRESHED_S = 10 * 60
-"""A running restic refreshes its lock every 5 minutes."""
+"""A running restic refreshes its lock every 5 minutes, which gives it a new ID."""
 _HOLDER = re.compile(r"already locked.* by PID (\d{1,9}) on (\S+) by .*?\((\S+) ago\)")
 
 
 class HeldLock(NamedTuple):
-    """A lock in the repository. age_s: since it was last refreshed."""
+    """A lock in the repository. age_s: since its date. watched_s: since this agent first saw its ID, by the monotonic clock."""
 
     hostname: str
     pid: int
     age_s: float
+    watched_s: float = 0.0
+
+    @property
+    def looks_expired(self) -> bool:
+        return self.age_s > EXPIRY_S
 
 
 class Host(NamedTuple):
@@ -41,7 +46,7 @@ class Host(NamedTuple):
 
     def is_stale(self, lock: HeldLock) -> bool:
         """Whether restic would remove the lock without a signal that reaches a process, and no process still needs it."""
-        if lock.age_s > EXPIRY_S:
+        if lock.looks_expired and lock.watched_s > UNREFRESHED_S:
             return True
         if lock.hostname != self.name or lock.pid <= 0 or self.has_process(lock.pid):
             return False
@@ -51,7 +56,7 @@ class Host(NamedTuple):
 
     def is_hazard(self, lock: HeldLock) -> bool:
         """Whether `restic unlock` must not run while the lock exists."""
-        return lock.hostname == self.name and not self.is_stale(lock)
+        return (lock.looks_expired or lock.hostname == self.name) and not self.is_stale(lock)
 
 
 class LockFile(msgspec.Struct):

@@ -1,6 +1,9 @@
 """Stale locks, damaged snapshots and misleading exit codes, with the real restic."""
 
 import asyncio
+import base64
+import hashlib
+import json
 import os
 import shutil
 import socket
@@ -8,6 +11,8 @@ import subprocess
 from unittest.mock import Mock
 
 import pytest
+from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
+from cryptography.hazmat.primitives.poly1305 import Poly1305
 
 from nomadpy.agent.protection import helpers
 from nomadpy.agent.volumes.backups import restic, stale_locks
@@ -49,6 +54,20 @@ async def leave_lock(repository, tmp_path, *command):
     return process.pid
 
 
+async def write_old_lock(repository, tmp_path):
+    """Write the lock that restic would on a host whose clock is years behind."""
+    keys = json.loads(await repository._restic("cat", "masterkey", "--no-lock"))
+    key, mac_k, mac_r = map(base64.b64decode, (keys["encrypt"], keys["mac"]["k"], keys["mac"]["r"]))
+    lock = json.dumps({"time": "2020-01-01T00:00:00Z", "hostname": "other", "pid": 1}).encode()
+    nonce = os.urandom(16)
+    ciphertext = Cipher(algorithms.AES(key), modes.CTR(nonce)).encryptor().update(lock)
+    mask = Cipher(algorithms.AES(mac_k), modes.ECB()).encryptor().update(nonce)
+    contents = nonce + ciphertext + Poly1305.generate_tag(mac_r + mask, ciphertext)
+    path = tmp_path / "default/locks" / hashlib.sha256(contents).hexdigest()
+    path.write_bytes(contents)
+    return path
+
+
 def replace_restic(tmp_path, monkeypatch, script):
     (tmp_path / "restic").write_text(f"#!/bin/sh\n{script}\n")
     (tmp_path / "restic").chmod(0o755)
@@ -61,9 +80,12 @@ def replace_restic(tmp_path, monkeypatch, script):
     ("lock", "is_stale", "is_hazard"),
     [
         pytest.param(HeldLock("other", 1, 1700), False, False, id="another host"),
-        pytest.param(HeldLock("other", 1, 1900), True, False, id="expired"),
+        pytest.param(HeldLock("other", 1, 1900, 610), True, False, id="expired"),
+        pytest.param(HeldLock("other", 1, 1900, 290), False, True, id="perhaps a wrong clock"),
+        pytest.param(HeldLock("web", 7, 1900), False, True, id="in use across a clock jump"),
+        pytest.param(HeldLock("web", 9, 1900), True, False, id="expired, and no process"),
         pytest.param(HeldLock("web", 7, 1700), False, True, id="PID in use"),
-        pytest.param(HeldLock("web", 7, 1900), True, False, id="expired, and PID in use"),
+        pytest.param(HeldLock("web", 7, 1900, 610), True, False, id="expired, and PID in use"),
         pytest.param(HeldLock("web", 8, 5), True, False, id="own failed run"),
         pytest.param(HeldLock("web", 9, 290), False, True, id="another host with this name"),
         pytest.param(HeldLock("web", 9, 410), True, False, id="before the agent started"),
@@ -97,6 +119,29 @@ async def test_a_lock_with_this_hosts_name_is_removed_only_once_its_owner_is_kno
         await assert_kept()
     await repository.delete([backup.id])
     assert await repository.backups() == []
+
+
+@pytest.mark.slow
+async def test_a_lock_with_an_old_date_is_kept_while_its_owner_refreshes_it(
+    repository, tmp_path, monkeypatch
+):
+    """https://github.com/restic/restic/issues/2452"""
+    (backup,) = await repository.backups()
+
+    async def assert_kept(lock):
+        with pytest.raises(BackupError, match="already locked") as caught:
+            await repository.delete([backup.id], wait_s=0)
+        await repository._remove_stale_locks(shutil.which("restic"), caught.value.message)
+        assert locks(tmp_path) == [lock]
+
+    lock = await write_old_lock(repository, tmp_path)
+    await assert_kept(lock)
+    monkeypatch.setattr(stale_locks, "UNREFRESHED_S", 0)
+    lock.unlink()
+    await assert_kept(await write_old_lock(repository, tmp_path))
+
+    await repository.delete([backup.id])
+    assert not locks(tmp_path)
 
 
 @pytest.mark.slow
