@@ -13,6 +13,7 @@ from nomadpy.models.network.requests import CLIENT_CLOSED, MAX_PATH, LoggedReque
 SAMPLES_PER_S = 100
 """The lines that are parsed for each service and outcome."""
 MILLISECOND = 10**6
+BAD_GATEWAY = 502
 
 _LINE = re.compile(
     rb"(?P<peer>[\w.:]{1,45}) \S+ route:(?P<namespace>[\w.-]+):(?P<service>[\w.-]+):\d+/"
@@ -42,7 +43,10 @@ def parse_line(line: bytes) -> LoggedRequest | None:
     if latency_ms < 0:
         # No instance responded. If the client left first, HAProxy logs a status that nobody received.
         latency_ms = duration_ms
-        if fields["ended_by"] == b"C" or status < 0:
+        if status < 0 and fields["ended_by"] in (b"S", b"s"):
+            # The instance dropped an upload, so HAProxy closed the connection without a response.
+            status = BAD_GATEWAY
+        elif fields["ended_by"] == b"C" or status < 0:
             status = CLIENT_CLOSED
     path = _ESCAPE.sub(rb"\1", fields["path"][:MAX_PATH])
     return LoggedRequest(

@@ -10,7 +10,7 @@ from pathlib import Path
 from nomadpy.agent.ingress.backends import backend_name
 from nomadpy.agent.ingress.requests.files import read_backward
 from nomadpy.agent.ingress.requests.grouping import path_group
-from nomadpy.agent.ingress.requests.lines import parse_line, time_ns
+from nomadpy.agent.ingress.requests.lines import BAD_GATEWAY, parse_line, time_ns
 from nomadpy.models.network.requests import (
     CLIENT_CLOSED,
     LoggedRequest,
@@ -58,6 +58,8 @@ def _prefilter(query: NodeSearchRequest) -> re.Pattern[bytes]:
     statuses = "|".join(re.escape(status).replace("x", ".") for status in query.statuses)
     if _has_status(CLIENT_CLOSED, query):
         statuses = r"\S+"
+    elif _has_status(BAD_GATEWAY, query):
+        statuses += "|-1"
     duration = rf"\S{{{len(str(query.min_latency_ms))},}}"
     word = max(query.path.removesuffix("...").split(":id"), key=len)
     path = f".*{re.escape(word)}" if re.fullmatch(r"[\w/.-]+", word) else ""

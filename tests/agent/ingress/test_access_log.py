@@ -9,7 +9,7 @@ import pytest
 from nomadpy.agent.ingress import haproxy
 from nomadpy.models.network.request_summary import Summary
 from nomadpy.models.network.requests import NodeFiguresRequest, NodeSearchRequest
-from tests.support.agent.ingress_world import HOST, ingress_node, route
+from tests.support.agent.ingress_world import HOST, ingress_node, instance_at, route
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.needs_root]
@@ -97,6 +97,24 @@ async def test_unusual_requests_are_counted_once_with_their_real_client(tmp_path
             "/a%22]%5C%3Cb%3E": 200,
             "/left": 499,
         }
+
+
+async def test_an_upload_that_its_instance_drops_is_an_error(tmp_path):
+    """https://github.com/jcmoraisjr/haproxy-ingress/issues/924"""
+
+    async def drop(reader, writer):
+        await reader.read(1)
+        writer.close()
+
+    server = await asyncio.start_server(drop, "127.0.0.1", 0)
+    async with server, ingress_node(tmp_path) as node:
+        await node.serve(route("web", instance_at("one", server.sockets[0].getsockname()[1])))
+        for _ in range(5):
+            await node.get(URL, "--data-binary", "@-", "-H", "Expect:", stdin=bytes(9_000_000))
+
+        summary = await summary_of(node, 5)
+        assert summary.total.errors == 5
+        assert len(await search(node, statuses=("502",))) == 5
 
 
 async def test_an_open_websocket_does_not_count_as_latency(tmp_path):
