@@ -447,9 +447,9 @@ class AllocRunner:
             self._changes.beat()
 
     def fence(self, reason: str) -> None:
-        """Stop all tasks without delays or poststop tasks. Unfinished batch work fails, so that it is rescheduled."""
-        is_rescheduled = self.alloc.job is not None and self.alloc.job.type == "batch"
-        failed = self._stop.failed if self._stop else is_rescheduled
+        """Stop all tasks without delays or poststop tasks. Unfinished batch work fails instead of counting as complete."""
+        is_batch = self.alloc.job is not None and self.alloc.job.type in ("batch", "sysbatch")
+        failed = self._stop.failed if self._stop else is_batch
         self._completed = reason
         self._stop = messages.Kill(reason=reason, no_delay=True, failed=failed)
         self._changes.beat()

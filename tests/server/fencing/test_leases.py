@@ -133,6 +133,17 @@ async def test_work_that_was_fenced_during_an_outage_runs_again(kind):
         await site.until(lambda: hosts(site), seconds=90)
 
 
+async def test_a_fenced_sysbatch_task_does_not_count_as_complete(monkeypatch):
+    monkeypatch.setattr(lease, "lease_s", lambda _: 10)
+    async with csi_world(1, plugin="", heartbeat_grace_s=300.0) as site:
+        host, alloc_id = await start(site, job(None, kind="sysbatch"))
+        site.cut_off(host)
+        await site.until(lambda: not hosts(site))
+        site.world.cluster.network.heal()
+        await site.until(lambda: site.world.state.alloc(alloc_id).client_status != "running")
+        assert site.world.state.alloc(alloc_id).client_status == "failed"
+
+
 @pytest.mark.parametrize("cause", ["older client", "invisible process"])
 async def test_a_client_without_a_watchdog_is_not_trusted(cause, monkeypatch):
     if cause == "older client":
