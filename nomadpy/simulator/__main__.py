@@ -277,6 +277,7 @@ def _replay_flags(options: argparse.Namespace) -> str:
         "kv",
         "planners",
         "releases",
+        "replicas",
         "runs",
         "sequences",
         "subnets",
