@@ -1,5 +1,8 @@
 """`ingress traffic`: its width, and what it prints about incomplete figures."""
 
+from types import SimpleNamespace
+
+from nomadpy.cli.commands.ingress.traffic_report import usage_table
 from tests.support.cli.faking import fake_agent, run
 
 START = 1_800_000_000
@@ -34,3 +37,9 @@ def test_an_older_cluster_is_told_to_upgrade(capsys, monkeypatch):
         code, _, err = run(capsys, "ingress", "requests")
     assert code == 1
     assert "nomadpy cluster upgrade" in err
+
+
+def test_usage_that_was_never_measured_is_not_shown_as_zero():
+    metrics = {"CPUMHz": [None], "MemoryBytes": [None], "Restarts": [2]}
+    usage = SimpleNamespace(series=[SimpleNamespace(job_id="a-web", metrics=metrics)])
+    assert usage_table(usage, "a").splitlines()[1].split() == ["web", "-", "-", "-", "-", "2"]

@@ -60,15 +60,15 @@ def usage_table(usage: UsageHistory, stack: str) -> str:
     """Format each service's latest and highest CPU and memory usage."""
     rows = []
     for series in usage.series:
-        cpu_mhz = [value for value in series.metrics["CPUMHz"] if value is not None] or [0]
-        memory = [value for value in series.metrics["MemoryBytes"] if value is not None] or [0]
+        cpu_mhz = [value for value in series.metrics["CPUMHz"] if value is not None]
+        memory = [value for value in series.metrics["MemoryBytes"] if value is not None]
         rows.append(
             [
                 series.job_id.removeprefix(f"{stack}-"),
-                f"{cpu_mhz[-1]:.0f} MHz",
-                f"{max(cpu_mhz):.0f} MHz",
-                size(memory[-1]),
-                size(max(memory)),
+                f"{cpu_mhz[-1]:.0f} MHz" if cpu_mhz else "-",
+                f"{max(cpu_mhz):.0f} MHz" if cpu_mhz else "-",
+                size(memory[-1]) if memory else "-",
+                size(max(memory)) if memory else "-",
                 round(sum(filter(None, series.metrics["Restarts"]))),
             ]
         )
