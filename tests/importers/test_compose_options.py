@@ -62,8 +62,14 @@ def test_gpus_become_a_device_request(gpus, count):
     assert (result.group().tasks[0].resources.devices[0].count, result.missing) == (count, [])
 
 
-def test_another_gpu_driver_is_reported():
+def test_a_reservation_without_a_count_or_device_ids_gets_a_gpu():
     """https://github.com/docker/docs/issues/21026"""
+    devices = "[{driver: nvidia, capabilities: [gpu]}]"
+    result = compose("deploy: {resources: {reservations: {devices: " + devices + "}}}")
+    assert result.group().tasks[0].resources.devices[0].count == 1
+
+
+def test_another_gpu_driver_is_reported():
     result = compose("gpus: [{driver: cdi, count: 1}]")
     [finding] = [row for row in result.report if row.path == "services.a.gpus[0].driver"]
     assert "`nvidia` driver" in str(finding)
