@@ -7,6 +7,7 @@ of the server with a row in every table. All of it, including the keys, is gener
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import hashlib
 import io
@@ -135,6 +136,7 @@ def write(api: ApiClient) -> None:
     store_keys(api)
     configure_network(api)
     store_settings(api)
+    store_run(api)
     by_clock = _job("yearly", "true", "batch")
     by_clock["Periodic"] = {"Enabled": True, "SpecType": "cron", "Spec": "0 0 1 1 *"}
     register(by_clock)
@@ -259,6 +261,18 @@ def store_settings(api: ApiClient) -> None:
         "acme.eab_hmac_key": "cmVjb3JkZWQ",
     }
     api.put("/v1/cluster/settings", {"Set": settings})
+
+
+def store_run(api: ApiClient) -> None:
+    """A run with stdout, an output file and a notice that cannot be delivered."""
+    channel = {"Name": "receiver", "Type": "runs", "URL": transient_rows.CLOSED_URL}
+    channel |= {"Namespace": "default", "Secret": f"whsec_{base64.b64encode(bytes(32)).decode()}"}
+    api.put("/v1/alerts/channel/receiver", channel)
+    script = 'echo rendered; echo precious > "$NOMAD_OUTPUT_DIR/page"'
+    render = _job("render", script, "batch", ParameterizedJob={}, RunPolicy={"Notify": "receiver"})
+    api.put("/v1/jobs", {"Job": render})
+    run = api.put("/v1/job/render/runs", {})
+    until(lambda: api.get(f"/v1/run/{run['ID']}")["Finished"], seconds=60, what="the run")
 
 
 def attach_volume(api: ApiClient, directory: Path) -> None:

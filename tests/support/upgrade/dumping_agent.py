@@ -20,6 +20,7 @@ from nomadpy.models.autoscaling.recommendation import Usage
 from nomadpy.models.cluster.backups import BackupRecord, RestoreTest
 from nomadpy.models.cluster.regions import RegionServer, SharedRows
 from nomadpy.models.cluster.trust import AgentCertificate
+from nomadpy.models.jobs.run import RETENTION_TICK_NS
 from nomadpy.models.nodes.volume_replica import ReplicaGeneration, ReplicationPolicy, VolumeReplica
 from nomadpy.state.persistence import persist
 from nomadpy.state.schema import HOST_VOLUMES
@@ -48,6 +49,7 @@ def _leader_commands():
         commands.PoolScalingSet(scaling=PoolScaling(pool="batch", add_after=_LATER_NS)),
         commands.UsageRecord(usages=[usage]),
         commands.AgentCertificatesUpsert(seen=[certificate]),
+        commands.RunsDelete(run_ids=[], clock_ns=RETENTION_TICK_NS),
     ]
 
 

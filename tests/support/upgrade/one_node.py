@@ -177,6 +177,13 @@ def api_state(api: ApiClient, *, logs: bool = True) -> dict[str, Any]:
         fetch("/v1/cluster/settings").pop("PendingNodes")
     with contextlib.suppress(ApiError):
         fetch("/v1/grants")
+    with contextlib.suppress(ApiError):
+        fetch("/v1/releases?stack=wiki")
+        for run in fetch("/v1/job/render/runs"):
+            fetch(f"/v1/run/{run['ID']}")
+            if logs:
+                fetch(f"/v1/run/{run['ID']}/stdout")
+                fetch(f"/v1/run/{run['ID']}/output?name=page")
     for policy in fetch("/v1/sentinel/policies"):
         fetch(f"/v1/sentinel/policy/{policy['Name']}")
     for framework in fetch("/v1/frameworks"):

@@ -83,12 +83,16 @@ def fill(api):
         method="PUT",
     )
     urllib.request.urlopen(register, timeout=30).close()
-    until(lambda: api.get("/v1/alerts/channels")[0]["Error"], seconds=400, what="a message")
+    until(lambda: _channel(api, "pager")["Error"], seconds=400, what="a message")
     api.put("/v1/faults", {"Fault": "dns", "Job": "live", "Duration": 60 * 10**9})
     _release_lock(api)
     _submit(api, _QUEUE)
     for _ in range(2):
         api.put("/v1/job/last/dispatch", {})
+
+
+def _channel(api, name):
+    return next(row for row in api.get("/v1/alerts/channels") if row["Name"] == name)
 
 
 def _submit(api, source):
