@@ -17,20 +17,30 @@ _KEYS = {
         "expose",
         "schedule",
         "secret-env",
+        "update-group",
     ),
     "a volume": ("replication", "shared"),
 }
+_PLACES = {name: place for place, names in _KEYS.items() for name in names}
 
 
 def report_unknown_keys(root: Field) -> None:
-    """Compose ignores every `x-` key, so a typo would otherwise go unnoticed."""
-    places = {name: place for place, names in _KEYS.items() for name in names}
+    """Compose ignores every `x-` key, so a typo or a missing value would otherwise go unnoticed."""
     holders = [root], root["services"].entries().values(), root["volumes"].entries().values()
     for place, fields in zip(_KEYS, holders, strict=True):
-        for key, entry in (pair for field in fields for pair in field.entries().items()):
-            name = key.removeprefix(_PREFIX)
-            if key.lower().startswith("x-nomad") and places.get(name) != place:
-                (nearest,) = difflib.get_close_matches(name, places, n=1, cutoff=0)
-                entry.skip(
-                    f"no such key exists here; the nearest is {_PREFIX}{nearest}, for {places[nearest]}"
-                )
+        for field in fields:
+            _report_keys_of(field, place)
+
+
+def _report_keys_of(field: Field, place: str) -> None:
+    for key, entry in field.entries().items():
+        if not key.lower().startswith("x-nomad"):
+            continue
+        name = key.removeprefix(_PREFIX)
+        if not entry:
+            field.differs(f"{key} has no value, so it is ignored")
+        elif _PLACES.get(name) != place:
+            (nearest,) = difflib.get_close_matches(name, _PLACES, n=1, cutoff=0)
+            entry.skip(
+                f"no such key exists here; the nearest is {_PREFIX}{nearest}, for {_PLACES[nearest]}"
+            )

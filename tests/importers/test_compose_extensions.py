@@ -1,0 +1,32 @@
+"""Warnings about a Compose file's `x-nomadpy-` keys."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from nomadpy.importers import compose
+from nomadpy.importers.compose import extensions
+from tests.support.import_samples import imported
+
+
+def reasons(field):
+    text = f"services:\n  a:\n    image: a\n    mem_limit: 1g\n    {field}"
+    result = imported("compose", text, options={"compose_semantics": True})
+    return [finding.reason for finding in result.report]
+
+
+def test_every_key_that_the_importer_reads_is_known():
+    sources = "".join(path.read_text() for path in Path(compose.__file__).parent.glob("*.py"))
+    assert set(re.findall(r'"x-nomadpy-([a-z-]+)"', sources)) <= extensions._PLACES.keys()
+
+
+def test_an_update_group_causes_no_warning():
+    assert reasons("x-nomadpy-update-group: brokers") == []
+
+
+@pytest.mark.parametrize("key", ["x-nomadpy-dispatch", "x-nomadpy-schedule"])
+def test_a_key_without_a_value_causes_a_warning(key):
+    """Otherwise, the task would become a long-running service unnoticed."""
+    assert reasons(f"{key}:") == [f"{key} has no value, so it is ignored"]
+    assert reasons(f"{key}: !reset null") == []
