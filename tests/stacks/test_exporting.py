@@ -129,6 +129,13 @@ def test_the_script_names_a_truncated_file_and_loads_nothing(tmp_path, load, nam
     assert not list((tmp_path / "project").iterdir())
 
 
+def test_a_truncated_script_fails_and_loads_nothing(tmp_path, load):
+    script = tmp_path / "export/load.sh"
+    script.write_text(script.read_text().partition("docker version")[0])
+    assert load().returncode != 0
+    assert not (tmp_path / "docker-calls").exists()
+
+
 def test_the_script_finds_its_export_whatever_cdpath_is(tmp_path, load):
     (tmp_path / "export").rename(tmp_path / "project/export")
     result = load("export/load.sh", CDPATH=".")

@@ -1,6 +1,8 @@
 #!/bin/sh
 # Load this export into Docker, and point the Compose project in the current directory at it.
 # This creates new volumes, and changes none that exist. Docker unpacks the archives, so root is not needed.
+# The braces make a truncated copy of this script fail before it does anything.
+{
 set -eu
 unset CDPATH
 from=$(cd "$(dirname "$0")" && pwd)
@@ -28,7 +30,7 @@ if has_any compose.override.y*ml docker-compose.override.y*ml; then
 fi
 if command -v sha256sum >/dev/null; then checksum=sha256sum; else checksum="shasum -a 256"; fi
 if ! results=$(cd "$from" && $checksum -c SHA256SUMS); then
-    echo "$results" | grep -v ': OK$' >&2 || true
+    echo "$results" | grep ': FAILED' >&2 || true
     fail "a file is missing or damaged, or was edited. Copy the export again, and edit the override file after loading it."
 fi
 docker version >/dev/null
@@ -83,3 +85,4 @@ else
     echo "Created $override, because the project already has an override file."
     echo "Name your Compose files with -f in every docker compose command, followed by: -f $override"
 fi
+}
