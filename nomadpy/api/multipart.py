@@ -64,9 +64,12 @@ class Part:
             )
         # aiohttp's own parser drops leading slashes, and fails on semicolons.
         headers = Message()
-        headers["Content-Disposition"] = reader.disposition.encode().decode()
-        self.name = _parameter(headers, "name") or ""
-        self.filename = _parameter(headers, "filename")
+        try:
+            headers["Content-Disposition"] = reader.disposition.encode().decode()
+            self.name = _parameter(headers, "name") or ""
+            self.filename = _parameter(headers, "filename")
+        except UnicodeError as cause:
+            raise ValueError(f"a name is not UTF-8: {reader.disposition!a}") from cause
         if not self.name:
             raise ValueError("a part has no name")
         encoding = reader.headers.get("Content-Transfer-Encoding", "binary").lower()

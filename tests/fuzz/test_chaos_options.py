@@ -50,7 +50,14 @@ def test_an_accepted_request_has_a_path_or_a_url(text):
     assert request.is_path or Target(url=request.location, timeout_s=1).name.startswith("http")
 
 
-@given(edited("slow=200ms:web/db@5s+10s, deploy=web#1@20s", "cut=db@1s+done\r\nloss=30%:db@1m"))
+@given(
+    edited(
+        "slow=200ms:web/db@5s+10s, deploy=web#1@20s",
+        "cut=db@1s+done\r\nloss=30%:db@1m",
+        "split=web+db#0/db#1+db#2@2s+20s, power-cut=db@30s",
+        "slow=2s:web/db.example.com:5432@1s+5s, cut=web/[2001:db8::1]:443@9s+1s",
+    )
+)
 def test_an_accepted_schedule_has_valid_times_and_targets(text):
     with contextlib.suppress(ValueError, UsageError):
         for step in parse_schedule(text, scheduled_names(text)):

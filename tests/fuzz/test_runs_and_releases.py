@@ -19,21 +19,25 @@ from nomadpy.agent.ingress.requests.lines import parse_line
 from nomadpy.agent.ingress.requests.search import search
 from nomadpy.api import multipart
 from nomadpy.api.routes.runs import parse_request
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.progress import Meter
 from nomadpy.api_client.routes.moving import decode_events
 from nomadpy.api_client.run_files.uploads import Form, Input
 from nomadpy.backups import keys, recovery_file
+from nomadpy.local.docker_logins import docker_login
 from nomadpy.models.cluster.alerts import AlertChannelSpec
 from nomadpy.models.cluster.backups import RecoveryFile, Storage
+from nomadpy.models.faults import parse_endpoint, parse_groups
 from nomadpy.models.jobs.run import RunRequest
 from nomadpy.models.jobs.run_files import name_problem
 from nomadpy.models.network.requests import NodeSearchRequest
+from nomadpy.resilience import sandbox
 from nomadpy.resilience.saved_options import read_saved_options
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import ConfigError, InvalidRequestError
 from nomadpy.server.requests import parameters
 from nomadpy.server.runs.notices import sample_notice, target_of
+from nomadpy.server.runs.reads import _parse_token
 from nomadpy.stacks.exporting.archives import check_archive
 from tests.support.agent.access_lines import line
 from tests.support.mutations import mutations
@@ -66,6 +70,11 @@ def run_request(text):
     return msgspec.msgpack.encode(parse_request(fields))
 
 
+def allowed_outside(text):
+    with mock.patch.object(sandbox, "resolve", return_value=["192.0.2.1"]):
+        return sandbox.new_sandbox(text.split(" "), SeededEntropy("ports"))
+
+
 def transfer(text):
     events = decode_events(iter([text.encode()]), "exporting")
     return [next(events) for _ in range(3)]
@@ -84,6 +93,11 @@ PARSERS = {
         '{"Meta":{"a":"b"},"Payload":"YQ==","Count":2,"TimeLimit":"90s","MemoryMB":64}',
         InvalidRequestError,
     ),
+    "page token": (_parse_token, "17.0b9f6c1e-5d0a-4c57-9a53-7e2f1c8d4b36", InvalidRequestError),
+    "outside address": (parse_endpoint, "[2001:db8::1]:443", ()),
+    "outside name": (parse_endpoint, "db.example.com:5432", ()),
+    "split": (parse_groups, "web+db#0/db#1+db#2", ()),
+    "allowed outside": (allowed_outside, "198.51.100.0/24 default/db pay.example.com", UsageError),
     "signing secret": (
         lambda text: sample_notice(target_of(AlertChannelSpec(url="http://a", secret=text)), 1),
         "whsec_" + "ab/c+123" * 4,
@@ -228,6 +242,13 @@ async def test_a_forms_framing_is_limited(start, limit, reason):
         await read_form(headers, (start(limit + 1) + rest).encode(), random.Random(1))
 
 
+async def test_a_file_name_in_another_encoding_is_named():
+    headers = {"Content-Type": "multipart/form-data; boundary=b"}
+    body = (field('name=input; filename="caf\xe9"') + "--b--").encode("latin-1")
+    with pytest.raises(InvalidRequestError, match=r"a name is not UTF-8: .*caf"):
+        await read_form(headers, body, random.Random(1))
+
+
 async def test_other_tasks_run_between_the_parts_of_a_buffered_form():
     loop = asyncio.get_running_loop()
     stream = aiohttp.StreamReader(mock.Mock(), 2**16, loop=loop)
@@ -322,3 +343,14 @@ def test_saved_chaos_options_are_read_or_rejected(tmp_path, monkeypatch):
         file.write_text(text)
         with contextlib.suppress(CliError):
             read_saved_options(str(file), {})
+
+
+def test_a_damaged_docker_configuration_yields_a_login_or_none(tmp_path, monkeypatch):
+    monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
+    file = tmp_path / "config.json"
+    sample = '{"auths": {"https://a.example:5000/v1/": {"auth": "YTpi", "identitytoken": "t"}}}'
+    file.write_text(sample)
+    assert docker_login("a.example:5000") == ("YTpi", "t")
+    for text in mutations(sample):
+        file.write_text(text)
+        assert all(isinstance(value, str) for value in docker_login("a.example:5000"))

@@ -113,7 +113,7 @@ def scaling_schedule(text):
 
 
 COMPOSE_FIELDS = [
-    "x-nomadpy-schedule: {cron: 0 3 * * 1-5, time_zone: Asia/Tokyo}",
+    "x-nomadpy-schedule: {cron: 0 3 * * 1-5, time_zone: Asia/Tokyo, retries: 2, retention: 2h, notify: a}",
     r"""command: sh -c 'a b' "c\n" `d` 2>e""",
     "environment: {A: 0x1f, B: 1.50, C: True, D: 2026-01-31}",
     "post_start: [{command: a b, user: 7, environment: [A=1]}]",
@@ -122,6 +122,8 @@ COMPOSE_FIELDS = [
     "pull_policy: every_1d12h",
     "x-nomadpy-dispatch: {parameters: {a: 1}, callers: [b], max_cpus: 1.5, max_memory: 2g, time_limit: 9s}",
     "x-nomadpy-update-group: brokers",
+    "x-nomadpy-exclusive-gpus: true\n  gpus: all",
+    "volumes: [m:/m]\nvolumes: {m: {x-nomadpy-shared: false}}",
 ]
 CONTEXT = json.dumps(contexts.Context("a", "https://[::1]:4646", "token", ssh="me@web")._asdict())
 FILES = {
