@@ -44,8 +44,8 @@ def parse(data: bytes, name: str) -> RecoveryFile:
         ) from None
     if recovery.version > VERSION:
         raise ConfigError(f"{name} was written by a newer nomadpy; upgrade this one")
-    if error := next(layout.storage_errors(recovery.storage), ""):
-        raise ConfigError(f"{name} has invalid storage settings: {error}")
+    if problem := next(layout.storage_errors(recovery.storage), ""):
+        raise ConfigError(f"{name} has invalid storage settings: {problem}")
     state_keys(recovery.keys, name)
     return recovery
 
