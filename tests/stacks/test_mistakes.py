@@ -199,6 +199,12 @@ def test_stored_variables_replace_dotenv_but_do_not_reach_previews(app, monkeypa
     assert app.env()["URL"] == "db://hunter3"
 
 
+@pytest.mark.parametrize("command", [["up", "-restore"], ["stack", "redeploy", "absent"]])
+def test_conflicting_flags_are_rejected_before_anything_else(app, command):
+    app.define(a={})
+    assert "cannot be combined" in app.cli(*command, "-monitor", "-detach", status=1)
+
+
 def test_consent_is_per_mount_and_returning_needs_none(app, monkeypatch):
     volumes = app.volumes("live", "dev", "new")
     app.define(volumes, a={"volumes": ["${DATA:-live}:/data"]})

@@ -138,6 +138,7 @@ def up(call: Call) -> int:
     options, branch = call.options, call.options.text("preview")
     if options.on("wait"):
         options.given.pop("detach", None)
+    _reject_detached_monitor(call)
     paths = application_files(options.many("f"))
     sources = sources_of(call, paths, options.text("name"), call.operands)
     restores = options.on("restore") or "restore-from" in options.given
@@ -182,6 +183,7 @@ def up(call: Call) -> int:
 @with_stack_screen
 def redeploy(call: Call) -> int:
     """Deploy a stack's saved project again."""
+    _reject_detached_monitor(call)
     is_dry_run = call.options.on("dry-run")
     with deploy_lock(call) as lock:
         for plan in plan_redeploy(
@@ -206,12 +208,15 @@ def deploy_preview(call: Call, sources: Sources, branch: str, ttl_ns: int) -> in
         return _deploy(call, plan_project(call.client, sources, name, lock))
 
 
+def _reject_detached_monitor(call: Call) -> None:
+    if call.options.on("monitor") and call.options.on("detach"):
+        raise UsageError("-monitor cannot be combined with -detach")
+
+
 def _deploy(call: Call, plan: StackPlan) -> int:
     scope = plan.scope._replace(ignore_requests=call.options.on("ignore-requests"))
     plan = dataclasses.replace(plan, scope=scope)
     stack, deployer = plan.checked.stack, Deployer(call.client, plan)
-    if call.options.on("monitor") and call.options.on("detach"):
-        raise UsageError("-monitor cannot be combined with -detach")
     show_plan(call, plan)
     applied = deployer.submit(allow_data_loss=call.options.on("allow-data-loss"))
     if call.options.on("monitor") and deployer.release is None:
