@@ -122,7 +122,11 @@ def visits(site):
             if (status := connection.getresponse().status) != 200:
                 raise ApiError(str(status))
 
-    before, stream = count_visits(site), Stream(send, site.running_hosts, 0.3)
+    # An election during the order delays the site's certificate by two minutes.
+    for host in site.running_hosts():
+        wait(lambda host=host: send(host, 0) or True, "a certificate", ignoring=OSError)
+    before = count_visits(site)
+    stream = Stream(send, site.running_hosts, 0.3)
     try:
         yield stream.requests
         stream.wait_until_steady()
