@@ -16,6 +16,7 @@ from tests.support.drill.year_checks import (
 )
 
 NS = 10**9
+FALSE_REVERT = {"Status": "failed", "Details": ["The cluster returned web to release 1."]}
 
 
 @pytest.fixture
@@ -85,7 +86,7 @@ def test_a_revert_needs_an_alert(day):
         (lambda day: day.facts.nights.clear(), "the nightly task has no recent output"),
         (lambda day: day.ps["db"].update(Health="failing"), "ps calls db failing"),
         (lambda day: day.reports.history[0].update(Status="submitted"), "has no result"),
-        (lambda day: day.reports.history[0].update(Status="failed"), "calls release 1 deployed"),
+        (lambda day: day.reports.history[0].update(FALSE_REVERT), "failed release still answers"),
         (lambda day: day.reports.alerts.append(alert("release-failed")), "is still raised"),
         (lambda day: day.attempts[-1].answers.add(7), "exited with 0, but"),
     ],

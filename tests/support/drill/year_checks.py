@@ -103,6 +103,12 @@ def _history_errors(facts, reports, attempts):
     newest = reports.history[0]
     if newest["Status"] == "submitted":
         yield f"the history has no result for release {newest['Release']}"
+    is_on_newest = set(facts.answers.values()) == {_version_of(newest, attempts)}
+    if newest["Status"] == "failed" and is_on_newest:
+        # A release stays if something else failed it, such as the loss of a host.
+        if claims := [text for text in newest["Details"] if "The cluster returned" in text]:
+            yield f"the failed release still answers, but the history says: {claims[0]}"
+        return
     deployed = next((row for row in reports.history if row["Status"] == "deployed"), None)
     if deployed is None:
         yield "the history has no deployed release, but the site works"

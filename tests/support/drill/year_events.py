@@ -251,7 +251,7 @@ def rotate_the_keys_during_a_backup(year):
     site = year.site
     (host,) = site.hosts_of("db")
     old_password = year.observer.recovery_file()["Keys"]["Password"]
-    old_id = year.observer.recovery_file()["Keys"]["ID"]
+    old_id = year.observer.recovery_file()["Keys"].get("ID", "")
     rotate = f"backup rotate-keys -recovery-file {site.project / disaster.RECOVERY_FILE}"
     with meanwhile(year.nomadpy, "backup run"), ThreadPoolExecutor(1) as pool:
         with _paused_backup(host):

@@ -106,7 +106,7 @@ class Observer:
         """Run restic on the repository that the recovery file names. Raises RuntimeError."""
         recovery = self.recovery_file()
         storage, keys = recovery["Storage"], recovery["Keys"]
-        directory = f"volumes-{keys['ID']}" if keys["ID"] else "volumes"
+        directory = f"volumes-{keys['ID']}" if keys.get("ID") else "volumes"
         ca_file = self._site.lab.shared / "bucket.pem"
         ca_file.write_text(storage["CaPem"])
         bucket = storage["URL"].removeprefix("s3://")
