@@ -48,7 +48,9 @@ class HealthWatch:
             return "works"
         if AWAITS_RUNS in health.reason and elapsed_s < PATIENCE_S:
             return "wait"
-        if health.state == states.DEGRADED and not health.task:
+        # A job whose hosts have all just stopped responding is only degraded, although nothing serves it.
+        is_down = health.desired > 0 and health.running == 0
+        if health.state == states.DEGRADED and not (health.task or is_down):
             return "wait" if is_on_probation else "warn"
         if health.state == states.FAILED or crashes >= _MAX_CRASHES:
             return "fails"

@@ -5,12 +5,14 @@ import contextlib
 
 import pytest
 
+from nomadpy.fsm.commands import NodeSuspicion
 from nomadpy.models.calls import JobDeregister, JobScale
 from nomadpy.models.stacks.release import ReleaseOrigin
 from nomadpy.rpc.methods import jobs, releases
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, PermissionDeniedError
 from nomadpy.server.releases.node_queries import NodeQueries
 from nomadpy.state.schema import RELEASES
+from tests.support.real_cluster import on_node
 from tests.support.server import release_world
 from tests.support.server.acl_world import Operator, managed
 from tests.support.server.release_world import (
@@ -43,6 +45,38 @@ async def test_a_failed_release_goes_back_as_a_whole(broken):
         assert (release.failure.job_id, release.reverts_to) == (broken, 1)
         assert app.running() == [("web", 1), ("worker", 1)]
         assert await app.history() == ["deployed", "failed"]
+
+
+@pytest.mark.parametrize(("returns", "status"), [(True, "deployed"), (False, "failed")])
+async def test_a_release_is_not_deployed_while_the_only_host_of_a_service_is_silent(
+    returns, status
+):
+    async with stack() as app:
+        db_host = App(app.world, await app.world.node("n1"))
+
+        def on(host, spec):
+            return spec | {"Constraints": [on_node(host)]}
+
+        async def deploy(version, until):
+            await app.submit(on("n0", web(version)), on("n1", service("db", 1)))
+            await app.world.sync_until([app, db_host], until)
+
+        async def suspect(is_silent):
+            await app.world.leader.server.core.propose(
+                NodeSuspicion(suspect={db_host.node.id: is_silent})
+            )
+
+        await deploy(1, lambda: app.release.has_result)
+        await suspect(True)
+        await deploy(2, lambda: app.release.phase != "rollout")
+        await asyncio.sleep(10)
+        assert app.release.status == "submitted"
+        await suspect(not returns)
+        release = await app.result()
+        assert release.status == status
+        assert app.running() == [("web", 2)]
+        if not returns:
+            assert 'node "n1"' in release.failure.reason
 
 
 async def test_a_return_that_fails_too_is_reported(monkeypatch):
