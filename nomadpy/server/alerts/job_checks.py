@@ -47,6 +47,8 @@ def health(facts: Facts) -> Results:
         job = facts.state.job(record.namespace, record.job_id)
         if job is None or reason.startswith("certificate for "):  # That has its own alert.
             continue
+        if state == states.DEGRADED and _missed_run(facts, job):  # So does that.
+            continue
         condition, is_batch = _condition("job-unhealthy", job), job.type in BATCH_TYPES
         if state == states.DEPLOYING:
             yield condition.unknown()
@@ -130,24 +132,30 @@ def deployments(facts: Facts) -> Results:
 
 def periodic_runs(facts: Facts) -> Results:
     """Report a run that is late, usually because an earlier one is stuck."""
-    jobs = facts.state.rows(schema.JOBS)
-    for job in select(jobs, "periodic", True):
-        if job.periodic is None or not is_launched(job):
-            continue
-        key = (job.namespace, job.id)
-        submitted_ns = job.submit_time if job.submit_time <= facts.now_ns else 0
-        last_ns = max(facts.state.last_launch(*key) or 0, submitted_ns) or facts.now_ns
-        reason = ""
-        runs_wait = job.periodic.prohibit_overlap or facts.state.count_queued_children(*key)
-        unfinished = select(jobs, "live_parent", key) if runs_wait else []
-        if launches := list(filter(None, map(launch_of, unfinished))):
-            last_ns, reason = min(launches), ", because an earlier run has not finished"
-        due_ns = launch_after(job, last_ns)
-        if due_ns is not None and facts.now_ns > due_ns + _LATE_NS:
-            cause = f"The run that was due at {timestamp(due_ns)} did not start{reason}"
+    for job in select(facts.state.rows(schema.JOBS), "periodic", True):
+        if cause := _missed_run(facts, job):
             yield _condition("periodic-run-missed", job).problem(
                 "warning", cause, _inspect(job), wait_s=45, group=_group(job)
             )
+
+
+def _missed_run(facts: Facts, job: Job) -> str:
+    """Return which of a job's scheduled runs is late, and why, or ""."""
+    if job.periodic is None or not is_launched(job):
+        return ""
+    key = (job.namespace, job.id)
+    submitted_ns = job.submit_time if job.submit_time <= facts.now_ns else 0
+    last_ns = max(facts.state.last_launch(*key) or 0, submitted_ns) or facts.now_ns
+    reason = ""
+    runs_wait = job.periodic.prohibit_overlap or facts.state.count_queued_children(*key)
+    unfinished = select(facts.state.rows(schema.JOBS), "live_parent", key) if runs_wait else []
+    if launches := list(filter(None, map(launch_of, unfinished))):
+        last_ns = min(launches)
+        reason = ", because an earlier run has not finished"
+    due_ns = launch_after(job, last_ns)
+    if due_ns is None or facts.now_ns <= due_ns + _LATE_NS:
+        return ""
+    return f"The run that was due at {timestamp(due_ns)} did not start{reason}"
 
 
 def certificates(facts: Facts) -> Results:

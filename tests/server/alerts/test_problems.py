@@ -427,6 +427,15 @@ async def test_a_problem_appears_and_clears(scenario, kind, heading, cause, cont
         await wait_for(lambda: not alerts(world, kind))
 
 
+async def test_a_stuck_run_raises_only_one_alert(context):
+    async with contextlib.AsyncExitStack() as stack:
+        world = await anext(steps := stuck_run(stack.enter_async_context, context))
+        await wait_for(lambda: alerts(world, "periodic-run-missed"))
+        await asyncio.sleep(400)
+        assert not alerts(world, "job-unhealthy")
+        await anext(steps, None)
+
+
 async def test_a_failover_is_announced_once_and_apart_from_the_jobs_other_alerts(context):
     async with contextlib.AsyncExitStack() as stack:
         world = await anext(steps := failover(stack.enter_async_context, context))
