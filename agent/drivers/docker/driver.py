@@ -93,6 +93,8 @@ log = logs.get(__name__)
 
 FINGERPRINT_TIMEOUT_S = 45.0
 LOG_IDLE_S = 5.0
+RESULT_IDLE_S = 60.0
+"""A run's stdout is its result, and a busy daemon can take far longer than LOG_IDLE_S to return it."""
 KILL_GRACE_S = 30.0
 POST_START_TIMEOUT_S = 120.0
 HEALTH_S = 1.0
@@ -131,10 +133,11 @@ class _Task:
         self.follower: asyncio.Task[None] | None = None
 
     async def log_written(self) -> None:
-        """Wait until the exited container's output is fully written, or has been idle for LOG_IDLE_S."""
+        """Wait until the exited container's output is fully written, or has been idle for too long."""
+        idle_s = RESULT_IDLE_S if self.config.has_result else LOG_IDLE_S
         while self.log is not None and self.follower is not None and not self.follower.done():
             before = self.log.batches
-            await asyncio.wait([self.follower], timeout=LOG_IDLE_S)
+            await asyncio.wait([self.follower], timeout=idle_s)
             if self.log.batches == before and not self.follower.done():
                 log.warning(
                     "docker stopped sending the logs of an exited container; they may be incomplete",

@@ -6,12 +6,14 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from nomadpy.agent.drivers.docker.driver import _Task
 from nomadpy.agent.drivers.docker.engine import LogFrame, _FramedLog, _TerminalLog, parse_timestamp
 from nomadpy.agent.drivers.docker.log_pacing import LogPacer
 from nomadpy.agent.drivers.docker.logs import LogFollower
@@ -320,3 +322,18 @@ def test_only_a_steady_stream_without_a_backlog_is_paused(batches, gap_ms, lag_m
     pacer = LogPacer()
     times = [BASE_NS + number * gap_ms * 10**6 for number in range(batches)]
     assert any(pacer.pause_s(now_ns - lag_ms * 10**6, now_ns) for now_ns in times) == pauses
+
+
+@pytest.mark.parametrize(
+    ("has_result", "delay_s", "is_written"),
+    [(True, 30, True), (True, 600, False), (False, 30, False)],
+)
+async def test_a_run_waits_longer_than_a_service_for_a_busy_daemons_log(
+    has_result, delay_s, is_written
+):
+    task = _Task("container", "", SimpleNamespace(id="task", has_result=has_result), None, None)
+    task.log = SimpleNamespace(batches=0)
+    task.follower = asyncio.create_task(asyncio.sleep(delay_s))
+    await task.log_written()
+    assert task.follower.done() == is_written
+    await task.follower
