@@ -158,7 +158,7 @@ def release_during_a_batch_flood(year):
         assert not flood.done(), "the release waited for the whole queue"
     assert flood.result().returncode == 0
     # A run uses the release that was current when it was submitted.
-    assert flood.result().stdout.split() == [str(before)] * RUNS
+    assert flood.result().stdout.splitlines()[-1].split() == [str(before)] * RUNS
 
 
 def _free_memory_mb(year, host):
