@@ -34,6 +34,7 @@ from nomadpy.api_client.roles import ensure_policy
 from nomadpy.api_client.routes.grants import grant_path
 from nomadpy.api_client.routes.run_tokens import create_run_token
 from nomadpy.api_client.routes.task_exec import stream
+from nomadpy.demo.client import ApiError
 from nomadpy.models.allocations.attach import COPY_IN, COPY_OUT
 from nomadpy.models.jobs.preview import preview_name
 from nomadpy.runtime import libc
@@ -131,7 +132,10 @@ def live_jobs(api):
 def allocation(cluster, team, name, *statuses):
     def poll():
         stubs = cluster.api.get(f"/v1/job/{name}/allocations", namespace=team)
-        return next((stub for stub in stubs if stub["ClientStatus"] in (*statuses, "failed")), None)
+        for stub in stubs:
+            if stub["ClientStatus"] in (*statuses, "failed"):
+                return stub
+        raise ApiError(cluster.api.get(f"/v1/job/{name}/health", namespace=team))
 
     stub = wait(poll, f"{name} to be {statuses}")
     assert stub["ClientStatus"] in statuses, events(stub)
@@ -351,11 +355,24 @@ def test_a_grant_reaches_only_its_own_stack(cluster, seed, tmp_path):
         assert ("Task started" in events(alloc)) == (request in grants)
     for team, stack, access in grants:
         name = names[team, stack, access]
-        allocation(cluster, team, name, "running")
+        alloc_id = allocation(cluster, team, name, "running")["ID"]
+        assert has_container(cluster, alloc_id)
         with pytest.raises(Exception, match="Permission denied"):
             teams[team].delete(grant_path(stack, access), namespace=team)
         cluster.api.delete(grant_path(stack, access), namespace=team)
-        assert "was revoked" in events(allocation(cluster, team, name, "failed"))
+        # The task stops, and then waits for a new grant.
+        path = f"/v1/job/{name}/health?namespace={team}"
+        wait(lambda path=path: cluster.api.get(path)["State"] == "blocked", "the task to wait")
+        assert "was revoked" in events(
+            cluster.api.get(f"/v1/allocation/{alloc_id}", namespace=team)
+        )
+        assert not has_container(cluster, alloc_id)
+        cluster.api.delete(f"/v1/job/{name}", namespace=team)
+
+
+def has_container(cluster, alloc_id):
+    command = ["docker", "-H", cluster.site.node_docker.endpoint, "ps", "--format", "{{.Names}}"]
+    return alloc_id in subprocess.check_output(command, text=True)
 
 
 def test_a_stacks_schedule_runs_with_only_its_own_teams_secrets_and_grants(cluster, tmp_path):
