@@ -27,6 +27,7 @@ RECORDED_FORMATS = {
     "a8e1baa": 13,
     "cc75a02": 13,
     "8c33f22": 13,
+    "6dcfe89": 14,
 }
 """The log format of each commit that has a data directory in recorded/."""
 

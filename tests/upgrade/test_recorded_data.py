@@ -44,7 +44,16 @@ FORMAT_13 = Path(__file__).parent / "recorded/cc75a02.tar.xz"
 # These have `full/`, with a row in every table.
 WITH_EVERY_TABLE = [
     Path(__file__).parent / f"recorded/{commit}.tar.xz"
-    for commit in ("8c33f22", "cc75a02", "a8e1baa", "f042360", "2b10440", "2f6839c", "221f390")
+    for commit in (
+        "6dcfe89",
+        "8c33f22",
+        "cc75a02",
+        "a8e1baa",
+        "f042360",
+        "2b10440",
+        "2f6839c",
+        "221f390",
+    )
 ]
 
 pytestmark = pytest.mark.real_time
@@ -209,8 +218,8 @@ def test_a_saved_snapshot_passes_verification(stored: Path) -> None:
 
 def test_saved_snapshot_restores_without_loss(stored: Path) -> None:
     recorded = json.loads((stored / "told.json").read_text())
-    # Snapshots have no allocation files, and the new cluster keeps its own join credentials.
-    not_restored = ("/v1/client/", "/v1/cluster/")
+    # Snapshots have no files of allocations or runs, and the new cluster keeps its own join credentials.
+    not_restored = ("/v1/client/", "/output?", "/stdout", "/v1/cluster/")
     kept = {
         path: response
         for path, response in recorded.items()
