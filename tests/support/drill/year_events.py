@@ -59,7 +59,7 @@ with sdk.Client() as client:
 
 
 @contextlib.contextmanager
-def meanwhile(action, *arguments):
+def in_background(action, *arguments):
     """Run an action during the block, and then wait for it. Yields its future."""
     with ThreadPoolExecutor(1) as pool:
         future = pool.submit(action, *arguments)
@@ -93,7 +93,7 @@ def upgrade_nomadpy(year):
 
 
 def release_during_the_upgrade(year):
-    with meanwhile(year.nomadpy, "cluster upgrade -yes") as upgrading:
+    with in_background(year.nomadpy, "cluster upgrade -yes") as upgrading:
         wait_during(upgrading, lambda: __version__ in versions(year.site), "an upgraded server")
         year.change_code()
         year.try_to_deploy()
@@ -144,11 +144,11 @@ def release_during_a_batch_flood(year):
     (host,) = site.hosts_of("web")
     script = site.laptop.host.home / "flood.py"
     script.write_text(FLOOD)
-    # Two runs then leave no room for a new instance on the only host that has its volumes.
+    # Two runs then leave no capacity for a new instance on the only host that has its volumes.
     memory_mb = _free_memory_mb(year, host) // 2
     command = f"PYTHONPYCACHEPREFIX=/var/tmp/bytecode {sys.executable} {script} {RUNS} {memory_mb}"
     before = year.version
-    with meanwhile(year.attempt, command) as flood:
+    with in_background(year.attempt, command) as flood:
         wait_during(flood, lambda: site.hosts_of("convert").count(host) == 2, "a full host")
         wait_during(
             flood, lambda: len(site.get("/v1/job/django-convert/runs")) == RUNS, "a full queue"
@@ -179,7 +179,7 @@ def release_during_a_restore(year):
     year.nomadpy("backup run")
     moment = timestamp(time.time_ns())
     year.nomadpy("exec db psql -U postgres -c 'DELETE FROM shop_item'")
-    with meanwhile(year.nomadpy, f"backup restore -yes -to {moment} django") as restoring:
+    with in_background(year.nomadpy, f"backup restore -yes -to {moment} django") as restoring:
         wait_during(restoring, lambda: not year.site.hosts_of("web"), "the stop of the site")
         year.change_code()
         year.try_to_deploy()
@@ -191,7 +191,7 @@ def release_during_the_loss_of_a_host(year):
     (old,) = site.hosts_of("db")
     new = rent(site.laptop, "spare")
     year.change_code()
-    with meanwhile(year.try_to_deploy) as deploying:
+    with in_background(year.try_to_deploy) as deploying:
         wait_during(deploying, lambda: len(site.hosts_of("web")) == 2, "a new instance")
         _allow_loss_since_replicas(year)
         old.power_off()
@@ -253,7 +253,7 @@ def rotate_the_keys_during_a_backup(year):
     old_password = year.observer.recovery_file()["Keys"]["Password"]
     old_id = year.observer.recovery_file()["Keys"].get("ID", "")
     rotate = f"backup rotate-keys -recovery-file {site.project / disaster.RECOVERY_FILE}"
-    with meanwhile(year.nomadpy, "backup run"), ThreadPoolExecutor(1) as pool:
+    with in_background(year.nomadpy, "backup run"), ThreadPoolExecutor(1) as pool:
         with _paused_backup(host):
             rotating = pool.submit(year.nomadpy, rotate)
             wait_during(
