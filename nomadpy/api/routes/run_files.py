@@ -98,7 +98,7 @@ async def submit(api: Api, request: Request, job_id: str) -> Reply:
     inputs: list[RunFile] = []
     upload: Stream | None = None
     empty_parts = 0
-    # Parsing a form can take a minute of CPU time, so only a caller with access gets that far.
+    # Parsing a large form takes seconds of CPU time, so only a caller with access gets that far.
     await _check_early(api, request, job_id, form)
     parts = multipart.parts(request, api.config.body_timeout_s)
     async with contextlib.aclosing(parts), contextlib.AsyncExitStack() as stack:

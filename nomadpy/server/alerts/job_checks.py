@@ -47,7 +47,7 @@ def health(facts: Facts) -> Results:
         job = facts.state.job(record.namespace, record.job_id)
         if job is None or reason.startswith("certificate for "):  # That has its own alert.
             continue
-        if state == states.DEGRADED and _missed_run(facts, job):  # So does that.
+        if state == states.DEGRADED and _missed_run(facts, job):  # That has its own alert.
             continue
         condition, is_batch = _condition("job-unhealthy", job), job.type in BATCH_TYPES
         if state == states.DEPLOYING:
