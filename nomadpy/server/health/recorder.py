@@ -142,6 +142,17 @@ class HealthRecorder(Duty):
                 self._dirty.update(dict.fromkeys(keys))
                 raise
 
+    async def keep_result(self, key: JobKey) -> None:
+        """Record a finished run as its parent's last run, before it is stopped or purged. Raises NomadError."""
+        snapshot = self._core.snapshot()
+        job = snapshot.job(*key)
+        if job is None or not job.parent_id or job.status != "dead":
+            return
+        parent = snapshot.rows(schema.JOB_HEALTH).get((job.namespace, job.parent_id))
+        last_run = parent.health.last_run if parent else None
+        if last_run is None or last_run.create_index < job.create_index:
+            await self.flush()
+
     async def _mark_all(self) -> None:
         snapshot = self._core.snapshot()
         for table in (snapshot.rows(schema.JOBS), snapshot.rows(schema.JOB_HEALTH)):

@@ -222,6 +222,7 @@ class JobWrites:
         """Stop or purge a job. An evaluation stops its allocations."""
         core = self._core
         namespace = single(request.options)
+        await self._services.duties.health_recorder.keep_result((namespace, request.job_id))
         job = core.snapshot().job(namespace, request.job_id)
         if job is None:
             return written(JobDeregisterResponse())

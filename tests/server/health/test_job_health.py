@@ -207,6 +207,20 @@ async def test_only_a_run_of_the_jobs_own_command_replaces_its_last_run(meta, ex
         assert (await health(world, "etl"))[0] == expected
 
 
+@pytest.mark.parametrize("purges", [[True], [False, True]])
+async def test_a_run_that_is_removed_as_soon_as_it_fails_is_still_the_last_run(purges) -> None:
+    async with running() as world:
+        node = await world.node()
+        await world.register(batch("etl", ParameterizedJob={}))
+        run = body(await world.call(jobs.DISPATCH, JobDispatch(job_id="etl")))["DispatchedJobID"]
+        (alloc,) = await world.until(node.wanted)
+        await node.report(alloc, status="failed", tasks=crashed(world, "dead"))
+        await world.until(lambda: world.state.job("default", run).status == "dead")
+        for purge in purges:
+            await world.call(jobs.DEREGISTER, JobDeregister(job_id=run, purge=purge))
+        assert await health(world, "etl") == ("failed", f"last run: {EXITED}")
+
+
 async def test_a_job_that_is_purged_and_submitted_again_has_no_last_run() -> None:
     async with running() as world:
         node = await world.node()
