@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 from jepsen_style.workload.leaks import Leaks
+from jepsen_style.workload.stack import is_volume_metadata
 
 from nomadpy.faults.checkers.cluster.leaks import Remains
 from nomadpy.faults.workloads.base import Request
@@ -22,3 +23,17 @@ def test_the_final_count_of_open_files(monkeypatch, counts, limit_s, reported):
     monkeypatch.setattr(workload, "patience", lambda _: limit_s)
     workload.perform(client, Request(f="measure"))
     assert workload.perform(client, Request(f="drain")).value["files"] == {"agent-1": reported}
+
+
+@pytest.mark.parametrize(
+    ("name", "is_needed"),
+    [
+        (".marks/here", True),
+        (".marks/moved", False),
+        (".replicas/index.json", True),
+        (".replicas/here", False),
+    ],
+)
+def test_a_volumes_marks_are_a_leak_only_once_the_volume_is_gone(tmp_path, name, is_needed):
+    (tmp_path / "here").mkdir()
+    assert is_volume_metadata(tmp_path / name) is is_needed

@@ -105,6 +105,15 @@ class AnnouncedLoss(NamedTuple):
     until_ns: int
 
 
+def is_volume_metadata(path: Path) -> bool:
+    """Whether a node still needs this file in its volumes directory, although it holds no data."""
+    if path.parent.name == ".marks":
+        return (path.parent.parent / path.name).is_dir()
+    # The index outlives the replicas, so that the node still rejects a delayed transfer.
+    # A crash can leave its temporary file, which a later write deletes.
+    return path.match(".replicas/*index.json*")
+
+
 class _VolumeLeaks(Leaks):
     """Also deletes the host volumes, and counts their directories."""
 
@@ -116,9 +125,7 @@ class _VolumeLeaks(Leaks):
             for name in self.cluster.agent_names
             for pattern in ("host_volumes/[!.]*", "host_volumes/.*/*")
             for path in sorted(self.cluster.hosts[name].data.glob(pattern))
-            # This file outlives the replicas, so that the node still rejects a delayed transfer.
-            # A crash can leave its temporary file, which a later write deletes.
-            if not path.match(".replicas/*index.json*")
+            if not is_volume_metadata(path)
         ]
 
     def track(self, allocs: list[dict[str, Any]]) -> None:
