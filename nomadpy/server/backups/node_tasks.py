@@ -11,7 +11,7 @@ from nomadpy.models.cluster.backup_calls import BackupTask, MemberReport, TaskRe
 from nomadpy.models.cluster.backups import BackupItem
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods.backups import RUN_TASK
-from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.errors import IndefiniteError, NomadError
 from nomadpy.server.backups.policy import has_current_settings, policy_of
 from nomadpy.server.core import Core
 from nomadpy.server.host_volumes.rules import backup_problem
@@ -79,6 +79,8 @@ class NodeTasks:
             return await self.run(
                 replace(task, disk_bytes=disk_bytes, download_bytes=download_bytes)
             )
+        except IndefiniteError as error:
+            return TaskResult(note=f"Not tested, because its node did not respond: {error.message}")
         except NomadError as error:
             return TaskResult(
                 note=f"Not tested, because its node is unreachable or needs an upgrade: {error.message}"

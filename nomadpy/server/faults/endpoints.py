@@ -22,7 +22,6 @@ from nomadpy.rpc.authorization import namespace_of
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import faults as methods
 from nomadpy.runtime import logs
-from nomadpy.runtime.errors import ConflictError
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.alerts.problems import MAX_TEXT, digest
 from nomadpy.server.core import Core
@@ -58,8 +57,8 @@ class FaultEndpoints:
         key = (namespace, digest(namespace, request.options.request_id))
         if (await self._current_state()).rows(SERVICE_FAULTS).get(key) is None:
             fault = await self._keeper.begin(self._new_fault(request, key[1]))
-        elif not (fault := await self._keeper.status(key)).start_time:
-            raise ConflictError("the leader changed while the fault was starting; try again")
+        else:
+            fault = await self._keeper.repeat(key)
         log.warning(
             "fault started", fault=fault.fault, id=fault.id, namespace=namespace, job=fault.job
         )

@@ -19,7 +19,14 @@ from nomadpy.models.faults import (
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import faults as methods
 from nomadpy.runtime import logs
-from nomadpy.runtime.errors import DeadlineError, InvalidRequestError, NomadError, NotFoundError
+from nomadpy.runtime.errors import (
+    ConflictError,
+    DeadlineError,
+    IndefiniteError,
+    InvalidRequestError,
+    NomadError,
+    NotFoundError,
+)
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.endpoint_base import Services
 from nomadpy.server.faults.targets import can_inject, destination_of, member_destinations, nodes_of
@@ -72,24 +79,37 @@ class FaultKeeper(Duty):
             raise _start_error(status)
 
     async def begin(self, row: StoredFault) -> ServiceFault:
-        """Inject a fault everywhere, or undo it and raise InvalidRequestError. Its duration counts from then."""
+        """Inject a fault everywhere. Its duration counts from then.
+
+        Otherwise, undo it and raise InvalidRequestError, or IndefiniteError if a node did not respond.
+        """
         await self.check(row)
         async with self._lock(row.key):
             if self._core.snapshot().rows(SERVICE_FAULTS).get(row.key):
-                return await self._sync(row.key)  # A retry overlapped with its first attempt.
+                # A retry overlapped with its first attempt.
+                return _require_started(await self._sync(row.key))
             now_ns, duration = self._core.clock.now_ns(), row.status.duration
             end_time = now_ns + duration + int(SERVICE_START_S * SECOND)
             row = replace(row, node_ids=nodes_of(self._core.snapshot(), row))
-            await self._store(row, replace(row.status, end_time=end_time))
-            status, _ = await self._call_nodes(methods.APPLY, row, (end_time - now_ns) / SECOND)
-            has_failed = bool(status.errors) or not status.allocations
+            row = replace(row, status=replace(row.status, end_time=end_time))
+            await self._store(row, row.status)
+            status, is_confirmed = await self._call_nodes(
+                methods.APPLY, row, (end_time - now_ns) / SECOND
+            )
+            if status.errors or not status.allocations:
+                await self._store(row, status)
+                await self._sync(row.key)
+                if not is_confirmed:
+                    raise _unconfirmed_error(status, "; ".join(status.errors))
+                raise _start_error(status)
             now_ns = self._core.clock.now_ns()
-            end_time = now_ns if has_failed or status.fault in INSTANT_KINDS else now_ns + duration
+            end_time = now_ns if status.fault in INSTANT_KINDS else now_ns + duration
             await self._store(row, replace(status, start_time=now_ns, end_time=end_time))
-            current = await self._sync(row.key)
-        if has_failed:
-            raise _start_error(status)
-        return current
+            return await self._sync(row.key)
+
+    async def repeat(self, key: FaultKey) -> ServiceFault:
+        """Answer a retry of `begin` without injecting again. Raises NomadError unless the first attempt succeeded."""
+        return _require_started(await self.status(key))
 
     async def status(self, key: FaultKey) -> ServiceFault:
         """Bring the nodes up to date, and return what they have measured. Raises NotFoundError."""
@@ -123,7 +143,7 @@ class FaultKeeper(Duty):
         stored = row.status
         if stored.ended:
             return stored
-        # Without a start time, the leader changed before the start was confirmed to the caller.
+        # Without a start time, the start failed, or the leader changed before it was confirmed.
         remaining_ns = max(0, min(stored.end_time - now_ns, stored.duration))
         remaining_s = remaining_ns / SECOND if stored.start_time else 0
         if remaining_s and (node_ids := nodes_of(self._core.snapshot(), row)) != row.node_ids:
@@ -161,6 +181,8 @@ class FaultKeeper(Duty):
             )
             try:
                 report = await self._router.call(method, order, timeout_s=SERVICE_START_S)
+            except IndefiniteError as error:
+                errors.append(f"node {name} did not respond: {error.message}")
             except NomadError as error:
                 errors.append(f"node {name} is unreachable or needs an upgrade: {error.message}")
             else:
@@ -195,3 +217,19 @@ class FaultKeeper(Duty):
 def _start_error(status: ServiceFault) -> InvalidRequestError:
     reason = "; ".join(status.errors) or "none of its tasks is running; see `nomadpy job status`"
     return InvalidRequestError(f"cannot inject {status.fault} into {status.target}: {reason}")
+
+
+def _unconfirmed_error(status: ServiceFault, reason: str) -> IndefiniteError:
+    return IndefiniteError(
+        f"cannot confirm {status.fault} on {status.target}: {reason}. It may have happened, or may "
+        "still happen; check the job with `nomadpy job status` before you inject another fault"
+    )
+
+
+def _require_started(status: ServiceFault) -> ServiceFault:
+    if status.start_time:
+        return status
+    reason = "the first attempt failed, or the leader changed while the fault was starting"
+    if status.ended and status.fault not in INSTANT_KINDS:
+        raise ConflictError(f"{reason}; try again")
+    raise _unconfirmed_error(status, reason)

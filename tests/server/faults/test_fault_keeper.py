@@ -37,6 +37,7 @@ class Injector:
     def __init__(self, node):
         self.node, self.dispatcher, self.link = node, Dispatcher(None), contextlib.AsyncExitStack()
         self.started, self.ended, self.errors = set(), set(), ()
+        self.start_s = 0.2
         self.dispatcher.register(faults.APPLY, self.apply)
         self.dispatcher.register(faults.CHECK_ON_NODE, self.check)
 
@@ -53,7 +54,7 @@ class Injector:
 
     async def apply(self, _, order):
         (self.started if order.remaining_s else self.ended).add(order.stored.status.id)
-        await asyncio.sleep(0.2)
+        await asyncio.sleep(self.start_s if order.remaining_s else 0.2)
         return ServiceFaultProgress(allocations=(self.node.id,), count=3, errors=self.errors)
 
 
@@ -116,6 +117,32 @@ async def test_a_fault_that_fails_on_one_node_is_undone_on_the_others():
             await start(world, "cut=web")
         assert world.injectors[1].started
         assert holders(world) == await world.get(faults.LIST_SERVICES) == []
+
+
+@pytest.mark.parametrize("text", ["kill=db", "cut=db"])
+async def test_a_start_that_a_slow_node_may_still_carry_out_is_not_reported_as_rejected(text):
+    async with cluster() as world:
+        for injector in world.injectors:
+            injector.start_s = 60
+        with pytest.raises(IndefiniteError, match=r"did not respond.*may still happen") as raised:
+            await start(world, text)
+        assert raised.value.status == 500
+        assert sum(len(injector.started) for injector in world.injectors) == 1
+        assert holders(world) == await world.get(faults.LIST_SERVICES) == []
+
+
+@pytest.mark.parametrize(
+    ("text", "error"), [("kill=db", IndefiniteError), ("cut=db", ConflictError)]
+)
+async def test_the_retry_of_a_failed_start_fails_too(text, error):
+    async with cluster() as world:
+        for injector in world.injectors:
+            injector.errors = ("no queue",)
+        attempts = [start(world, text, request_id="r") for _ in range(2)]
+        results = await asyncio.gather(*attempts, return_exceptions=True)
+        assert {type(result) for result in results} == {InvalidRequestError, error}
+        with pytest.raises(error, match="the first attempt failed"):
+            await start(world, text, request_id="r")
 
 
 async def test_a_stop_is_not_confirmed_until_an_unreachable_node_has_heard_it():
