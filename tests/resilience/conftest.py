@@ -1,6 +1,7 @@
 """One real host for a file's tests, and the application with planted bugs."""
 
 import os
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -26,7 +27,8 @@ def site():
 
 @pytest.fixture(scope="module")
 def project(site, tmp_path_factory):
-    """Return a function that writes a Compose project."""
+    """Return a function that writes a Compose project. Threads may call it, unlike `tmp_path_factory`."""
+    projects = tmp_path_factory.mktemp("projects")
 
     def write(name, bug="", *, replicas=1, has_worker=False):
         def service(role, *volumes, **fields):
@@ -51,7 +53,7 @@ def project(site, tmp_path_factory):
             "web": service("web", **after_db, **{"x-nomadpy-expose": f"{name}.example:8000"}),
             **({"worker": service("worker", **after_db)} if has_worker else {}),
         }
-        app = App(site, tmp_path_factory.mktemp("project") / name)
+        app = App(site, Path(tempfile.mkdtemp(dir=projects)) / name)
         app.write("app.py", Path(planted_app.__file__).read_text())
         app.define(services, volumes={"data": {}})
         return app
