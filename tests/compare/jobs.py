@@ -32,7 +32,10 @@ def task(script: str = "true", name: str = "t", driver: str = "raw_exec", **fiel
 
 
 def daemon(script: str = "true", **fields: Any) -> dict:
-    """A task that runs a script, marks the end of its output, and keeps running."""
+    """A task that runs a script, marks the end of its output, and keeps running.
+
+    Use it to read a Docker task's output, which Nomad can lose if the container exits quickly (hashicorp/nomad#6931).
+    """
     return task(f"{script}\necho '{_END}'\n{SLEEP}", **fields)
 
 

@@ -1,6 +1,6 @@
 """Docker options that interact with the group's network or with defaults."""
 
-from tests.compare.jobs import group, run, task
+from tests.compare.jobs import daemon, group, run, task
 from tests.compare.registry import probe
 
 BRIDGE = [{"Mode": "bridge", "DNS": {"Servers": ["192.0.2.53"]}}]
@@ -10,7 +10,7 @@ BRIDGE = [{"Mode": "bridge", "DNS": {"Servers": ["192.0.2.53"]}}]
 def own_options_keep_the_groups_names(agent):
     script = 'grep -c -w "$(hostname)" /etc/hosts; grep -c -w db /etc/hosts; grep ^nameserver /etc/resolv.conf'
     config = {"extra_hosts": ["db:192.0.2.9"], "dns_options": ["ndots:2"]}
-    task_group = group(task(script, driver="docker", Config=config), Networks=BRIDGE)
+    task_group = group(daemon(script, driver="docker", Config=config), Networks=BRIDGE)
     return {"output": run(agent, "docker-own-names", task_group).output()}
 
 

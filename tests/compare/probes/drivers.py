@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from tests.compare.jobs import daemon, group, pairs, run, sections, task, template
+from tests.compare.jobs import daemon, group, pairs, run, sections, template
 from tests.compare.registry import probe
 
 DRIVERS = ("raw_exec", "exec", "docker")
@@ -78,7 +78,7 @@ def dns(agent, driver, mode):
     if (driver, mode) == ("docker", "bridge"):
         network["Hostname"] = "${NOMAD_META_zone}-${NOMAD_ALLOC_INDEX}-${meta.rack}"
         script += "; echo '## hostname'; hostname"
-    task_group = group(task(script, driver=driver), Networks=[network], Meta={"zone": "north"})
+    task_group = group(daemon(script, driver=driver), Networks=[network], Meta={"zone": "north"})
     return sections(run(agent, f"dns-{driver}-{mode}", task_group).output())
 
 
@@ -89,7 +89,7 @@ def user(agent, driver):
     echo template=$(stat -c '%a %u:%g' $NOMAD_TASK_DIR/out)
     echo token=$(stat -c '%a %u:%g' $NOMAD_SECRETS_DIR/nomad_token)
     """
-    probe_task = task(
+    probe_task = daemon(
         script, driver=driver, User="nobody", Templates=[template("x")], Identity={"File": True}
     )
     return pairs(run(agent, f"user-{driver}", group(probe_task)).output())

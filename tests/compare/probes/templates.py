@@ -111,10 +111,10 @@ def files_under_alloc(agent):
     """Whether a relative `alloc/` is the shared directory depends on the driver."""
     drivers = ("docker", "exec", "raw_exec")
     tasks = [
-        task(
+        daemon(
             f"cat $NOMAD_ALLOC_DIR/data/{driver} || echo missing",
-            driver,
-            driver,
+            name=driver,
+            driver=driver,
             Templates=[template("shared", f"alloc/data/{driver}")],
         )
         for driver in drivers
