@@ -215,7 +215,10 @@ class FaultKeeper(Duty):
 
 
 def _start_error(status: ServiceFault) -> InvalidRequestError:
-    reason = "; ".join(status.errors) or "none of its tasks is running; see `nomadpy job status`"
+    reason = "; ".join(status.errors) or (
+        "none of its tasks is running, or a restarted agent is still restoring their networks; "
+        "see `nomadpy job status`"
+    )
     return InvalidRequestError(f"cannot inject {status.fault} into {status.target}: {reason}")
 
 
