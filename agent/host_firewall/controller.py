@@ -12,9 +12,10 @@ from pathlib import Path
 
 from nomadpy.agent import task_env
 from nomadpy.agent.host_firewall.access import Access, Port, load, owner_id, save
+from nomadpy.agent.network.netlink import split_events
 from nomadpy.agent.overlay.host import OverlayError
 from nomadpy.agent.overlay.membership import BRIDGE, Membership
-from nomadpy.agent.policy.kernel import open_events, split_events
+from nomadpy.agent.policy.kernel import open_events
 from nomadpy.agent.proxy.listen_addresses import docker_bridges
 from nomadpy.agent.proxy.table import ANYWHERE, LOOPBACK, Listener, Table, name_listeners, split
 from nomadpy.models.allocations.allocation import Allocation

@@ -5,11 +5,11 @@ from __future__ import annotations
 import hashlib
 import itertools
 import socket
-import struct
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable
 from ipaddress import IPv4Network
 
 from nomadpy.agent.network.generation import NETLINK_NETFILTER, RulesetCheck
+from nomadpy.agent.network.netlink import split_events
 from nomadpy.agent.overlay.host import OverlayError, run
 from nomadpy.agent.overlay.membership import Member
 from nomadpy.agent.policy import holds, nft_script
@@ -23,7 +23,6 @@ log = logs.get(__name__)
 # From linux/netfilter/nfnetlink.h and nf_tables.h.
 _NFTABLES_GROUP = 1 << 6
 _TABLE_DELETED = 10 << 8 | 2
-_HEADER = struct.Struct("=IH")
 _UNPINNED = (("-p", "udp"), ("-p", "tcp", "--state", "SYN_SENT"))
 
 
@@ -141,12 +140,3 @@ def open_events() -> socket.socket:
 def deletes_table(data: bytes) -> bool:
     """Whether a datagram from `open_events` reports that a table was deleted, as a firewall reload does."""
     return any(kind == _TABLE_DELETED for kind, _ in split_events(data))
-
-
-def split_events(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield the type and contents of each message in a datagram from `open_events`."""
-    offset = 0
-    while offset + _HEADER.size <= len(data):
-        length, kind = _HEADER.unpack_from(data, offset)
-        yield kind, data[offset : offset + length]
-        offset += max((length + 3) & ~3, _HEADER.size)

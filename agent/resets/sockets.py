@@ -14,7 +14,7 @@ import struct
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from nomadpy.agent.policy.kernel import split_events
+from nomadpy.agent.network.netlink import split_events
 from nomadpy.agent.proxy.namespace_sockets import socket_in
 
 # From linux/netlink.h, sock_diag.h, inet_diag.h and tcp.h.

@@ -18,6 +18,7 @@ from pathlib import Path
 
 import msgspec
 
+from nomadpy.agent.resets.sockets import abort, list_sockets
 from nomadpy.faults.injector.instructions import Link
 from nomadpy.faults.injector.iptables_rules import COMMAND_S, program_for
 from nomadpy.faults.injector.network import PacketVerdicts
@@ -98,8 +99,6 @@ class _Injector:
 
     def _reset_open_connections(self) -> None:
         """An idle connection has no packet to reject."""
-        from nomadpy.agent.resets.sockets import abort, list_sockets
-
         for connection in list(list_sockets("")):
             if self._traffic.has_connection(connection.local, connection.peer):
                 abort(connection)
