@@ -10,6 +10,7 @@ from collections.abc import Collection
 
 from nomadpy.agent.policy.nft_script import TABLE, Set
 from nomadpy.agent.policy.view import View
+from nomadpy.agent.resets.sockets import FAULT_RESET_DSCP
 from nomadpy.models.nodes.proxy import DEFAULT_WAIT_S
 
 HOLD_S = round(DEFAULT_WAIT_S)
@@ -19,7 +20,10 @@ RULES = (
     # Without an instance, the destination was not translated.
     f"ip daddr @{HELD} tcp flags & (syn | ack) == syn drop",
     # An instance does not listen yet. Only the reset that answers a SYN has this sequence number.
-    f"tcp flags & rst == rst tcp sequence 0 ct original ip daddr @{HELD} drop",
+    (
+        f"tcp flags & rst == rst tcp sequence 0 ip dscp != {FAULT_RESET_DSCP} "
+        f"ct original ip daddr @{HELD} drop"
+    ),
 )
 
 

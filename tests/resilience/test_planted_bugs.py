@@ -44,9 +44,8 @@ BUGS = {
         "cut=web/db@1s+25s,kill=web@2s",
         "web did not recover after it started while db was unavailable",
     ),
-    # The worker survives a timeout, so the fault must last for several of its attempts on a busy machine.
     "dead-worker": Bug(
-        f"reset=db@2s+8s {ORDERS.replace('POST /orders', 'POST /queue')}",
+        f"reset=db@2s+3s {ORDERS.replace('POST /orders', 'POST /queue')}",
         "a worker seems not to have come back",
     ),
 }

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 import msgspec
 
 from nomadpy.agent.proxy.namespace_sockets import MARK as PROXY_MARK
+from nomadpy.agent.resets.sockets import FAULT_RESET_DSCP
 
 REJECT_MARK = 0x6E710000
 """Only the fault's process sets this mark, so the rules that reject packets have no effect without it."""
@@ -70,8 +71,13 @@ def rules_for(kind: str, traffic: Traffic, queue: int, ip_version: int) -> dict[
         filters = []
     if traffic.external and kind != "dns":
         matches += _proxy_matches(kind, traffic)
-    queued = [f"{match} -j NFQUEUE --queue-num {queue} --queue-bypass" for match in matches]
-    return {"mangle": queued, "filter": filters}
+    mangles = [f"{match} -j NFQUEUE --queue-num {queue} --queue-bypass" for match in matches]
+    if kind == "reset" and ip_version == 4:
+        # A packet loses its mark when it leaves the namespace, but keeps its DSCP.
+        mangles.append(
+            f"POSTROUTING -p tcp --tcp-flags RST RST -j DSCP --set-dscp {FAULT_RESET_DSCP}"
+        )
+    return {"mangle": mangles, "filter": filters}
 
 
 def query_labels(packet: bytes) -> list[str]:
