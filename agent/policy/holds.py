@@ -20,6 +20,7 @@ RULES = (
     # Without an instance, the destination was not translated.
     f"ip daddr @{HELD} tcp flags & (syn | ack) == syn drop",
     # An instance does not listen yet. Only the reset that answers a SYN has this sequence number.
+    # The resets of an injected fault are exempt, because they must reach the client.
     (
         f"tcp flags & rst == rst tcp sequence 0 ip dscp != {FAULT_RESET_DSCP} "
         f"ct original ip daddr @{HELD} drop"

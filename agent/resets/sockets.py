@@ -18,7 +18,7 @@ from nomadpy.agent.network.netlink import split_events
 from nomadpy.agent.proxy.namespace_sockets import socket_in
 
 FAULT_RESET_DSCP = 3
-"""Marks the resets of an injected fault, so that a held connection does not wait instead. RFC 2474 reserves it for local use."""
+"""Marks the resets of an injected fault, so that connection holds do not drop them. RFC 2474 reserves this value for local use."""
 
 # From linux/netlink.h, sock_diag.h, inet_diag.h and tcp.h.
 _NETLINK_SOCK_DIAG = 4

@@ -81,7 +81,7 @@ class FaultKeeper(Duty):
     async def begin(self, row: StoredFault) -> ServiceFault:
         """Inject a fault everywhere. Its duration counts from then.
 
-        Otherwise, undo it and raise InvalidRequestError, or IndefiniteError if a node did not respond.
+        If that fails, undo it. Raises IndefiniteError if a node did not respond, and otherwise InvalidRequestError.
         """
         await self.check(row)
         async with self._lock(row.key):
