@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import IO
 
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
+from nomadpy.runtime.bounded_tar import BoundedTarFile
 
 _CHUNK = 1 << 20
 # PowerShell 5 uses backslashes as path separators in zip archives.
@@ -83,7 +84,7 @@ def unpack(
         if kind == "zip":
             _unzip(archive, target)
         elif kind in _TARS:
-            _untar(archive, _TARS[kind], target)
+            _untar(archive, _TARS[kind], target, settings.most_files)
         else:
             suffix = f".{kind}"
             has_suffix = file_name.lower().endswith(suffix)
@@ -174,8 +175,9 @@ def _create_directory(path: Path) -> None:
     path.chmod(0o755)
 
 
-def _untar(archive: Path, compression: str, target: _Target) -> None:
-    with tarfile.open(archive, f"r:{compression}") as tar:  # type: ignore[call-overload]
+def _untar(archive: Path, compression: str, target: _Target, max_entries: int) -> None:
+    with BoundedTarFile.open(archive, f"r:{compression}") as tar:  # type: ignore[call-overload]
+        tar.max_entries = max_entries
         for member in tar:
             if member.isdir():
                 target.directory(member.name, member.mode)

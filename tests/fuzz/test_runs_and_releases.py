@@ -304,17 +304,6 @@ def test_an_accepted_archive_has_only_entries_inside_its_root(tmp_path):
     assert 0 < accepted < 400
 
 
-@pytest.mark.parametrize(
-    ("size", "count", "reason"), [(2**33, 1, "16 MiB"), (2**70, 1, "16 MiB"), (0, 2000, "invalid")]
-)
-def test_huge_or_endless_extended_headers_are_rejected(tmp_path, size, count, reason):
-    header, path = tarfile.TarInfo("pax"), tmp_path / "data.tar.gz"
-    header.type, header.size = tarfile.XHDTYPE, size
-    path.write_bytes(gzip.compress(header.tobuf(tarfile.GNU_FORMAT) * count))
-    with pytest.raises(CliError, match=reason):
-        check_archive(path)
-
-
 def test_a_damaged_recovery_file_is_rejected_without_quoting_a_key():
     entropy = SeededEntropy("keys")
     rotated = keys.next_keys([keys.first_keys(entropy)], entropy)

@@ -11,6 +11,7 @@ from pathlib import Path
 from nomadpy.api_client.errors import CliError
 from nomadpy.models.allocations.written_file import WrittenFile
 from nomadpy.models.nodes.volume_transfer import ARCHIVE_ROOT
+from nomadpy.runtime.bounded_tar import BoundedTarFile
 from nomadpy.runtime.printable import one_line
 
 MAX_ENTRIES = 2_000_001
@@ -22,17 +23,7 @@ _PLAIN_TYPES = (
     tarfile.LNKTYPE,
     tarfile.FIFOTYPE,
 )
-_MAX_HEADER_BYTES = 16 << 20
 _DAMAGE = (tarfile.TarError, gzip.BadGzipFile, zlib.error, EOFError, RecursionError, ValueError)
-
-
-class _BoundedGzipFile(gzip.GzipFile):
-    """`tarfile` reads an extended header into memory, whatever size it claims. It skips the contents of files."""
-
-    def read(self, size: int | None = -1) -> bytes:
-        if size is None or not 0 <= size <= _MAX_HEADER_BYTES:
-            raise tarfile.TarError(f"it has a header of over {_MAX_HEADER_BYTES >> 20} MiB")
-        return super().read(size)
 
 
 def file_archive(file: WrittenFile, name: str, time_s: int) -> bytes:
@@ -64,12 +55,15 @@ def check_archive(path: Path, file_name: str = "") -> int:
     """
     types: dict[str, bytes] = {}
     try:
-        with _BoundedGzipFile(path) as stream, tarfile.open(fileobj=stream, mode="r:") as archive:
+        with (
+            gzip.GzipFile(path) as stream,
+            BoundedTarFile.open(fileobj=stream, mode="r:") as archive,
+        ):
             while member := archive.next():
                 if problem := _problem(member, types):
                     raise tarfile.TarError(f"{member.name[:200]!r} {problem}")
                 types[member.name] = member.type
-                archive.members.clear()  # type: ignore[attr-defined]
+                archive.forget_entries()
             # `tarfile` takes a damaged header for the end. This also verifies gzip's checksum.
             while rest := stream.read(1 << 20):
                 if rest.strip(b"\0"):

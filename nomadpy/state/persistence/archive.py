@@ -20,6 +20,7 @@ import msgspec
 from nomadpy.models.access.auth_method import sanitized
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.cluster.trust import TrustState
+from nomadpy.runtime.bounded_tar import BoundedTarFile
 from nomadpy.runtime.errors import CorruptionError
 from nomadpy.state.engine.incremental_free import release
 from nomadpy.state.engine.snapshot import Snapshot
@@ -122,7 +123,7 @@ def _read(source: IO[bytes], state: IO[bytes], present: Present | None) -> Conte
     meta_data = sums = b""
     size = 0
     try:
-        with tarfile.open(fileobj=source, mode="r|gz") as tar:
+        with BoundedTarFile.open(fileobj=source, mode="r|gz") as tar:
             for member in tar:
                 file = tar.extractfile(member)
                 if file is None or member.name not in (META, STATE, SUMS) or member.name in digests:
@@ -145,7 +146,7 @@ def _read(source: IO[bytes], state: IO[bytes], present: Present | None) -> Conte
             # Read past the end of the tar, to check the gzip checksum and any trailing data.
             while source.read(_READ):
                 pass
-    except (tarfile.TarError, EOFError, zlib.error, OSError) as error:
+    except (tarfile.TarError, EOFError, zlib.error, OSError, RecursionError) as error:
         raise CorruptionError(f"not a snapshot, or a damaged one: {error}") from error
     lines = [line.partition("  ") for line in sums.decode("latin-1").splitlines()]
     expected = {name: digest for digest, _, name in lines}
