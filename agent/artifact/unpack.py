@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import IO
 
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
-from nomadpy.runtime.bounded_tar import BoundedTarFile
+from nomadpy.runtime.archives.bounded_tar import BoundedTarFile
 
 _CHUNK = 1 << 20
 # PowerShell 5 uses backslashes as path separators in zip archives.

@@ -11,7 +11,7 @@ from pathlib import Path
 from nomadpy.api_client.errors import CliError
 from nomadpy.models.allocations.written_file import WrittenFile
 from nomadpy.models.nodes.volume_transfer import ARCHIVE_ROOT
-from nomadpy.runtime.bounded_tar import BoundedTarFile
+from nomadpy.runtime.archives.bounded_tar import BoundedTarFile
 from nomadpy.runtime.printable import one_line
 
 MAX_ENTRIES = 2_000_001

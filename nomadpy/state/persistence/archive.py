@@ -20,7 +20,7 @@ import msgspec
 from nomadpy.models.access.auth_method import sanitized
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.cluster.trust import TrustState
-from nomadpy.runtime.bounded_tar import BoundedTarFile
+from nomadpy.runtime.archives.bounded_tar import BoundedTarFile
 from nomadpy.runtime.errors import CorruptionError
 from nomadpy.state.engine.incremental_free import release
 from nomadpy.state.engine.snapshot import Snapshot

@@ -1,0 +1,1 @@
+"""Read untrusted archives within limits."""
