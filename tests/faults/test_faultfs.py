@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import random
@@ -438,6 +439,19 @@ def test_full_disk_accepts_a_partial_write_and_then_fails() -> None:
 # -- through FUSE -------------------------------------------------------------------------------------------------
 
 
+def test_a_cut_drops_an_unsynced_directory_with_the_older_changes_inside_it(tmp_path: Path) -> None:
+    disk = fresh(tmp_path)
+    for directory in ("/source", "/source/moved", "/target"):
+        disk.mkdir(directory, 0o700)
+    disk.all_synced()
+    os.close(disk.create("/source/moved/file", os.O_RDWR, 0o600))
+    disk.mkdir("/target/new", 0o700)
+    disk.rename("/source/moved", "/target/new/moved")
+    disk.directory_synced("/source")
+    disk.cut(SeededEntropy("cut"))
+    assert tree_on_disk(disk.tree) == {"source": {}, "target": {}}
+
+
 @pytest.fixture
 def mount(tmp_path: Path) -> Iterator[Mount]:
     notes = UndoList(tmp_path / "undo")
@@ -489,6 +503,63 @@ def _backing(path: Path) -> int:
     """The inode behind a mounted file, which two names may share."""
     mounted = str(path)
     return os.stat(mounted.replace("/mount/", "/backing/tree/")).st_ino
+
+
+def sync_directory(directory: Path) -> None:
+    handle = os.open(directory, os.O_RDONLY)
+    os.fsync(handle)
+    os.close(handle)
+
+
+@pytest.mark.needs_root
+@needs_fuse
+def test_an_open_file_outlives_its_name_and_leaves_no_entry_behind(mount: Mount) -> None:
+    directory = mount.mounted_at / "logs"
+    directory.mkdir()
+    with (directory / "old").open("w+b", buffering=0) as opened:
+        (directory / "old").unlink()
+        opened.write(b"still here")
+        os.fchmod(opened.fileno(), 0o640)
+        status = os.fstat(opened.fileno())
+        assert (status.st_size, status.st_mode & 0o777) == (10, 0o640)
+        assert os.pread(opened.fileno(), 100, 0) == b"still here"
+        assert os.listdir(directory) == []
+        sync_directory(directory)
+        sync_directory(mount.mounted_at)
+        mount.ask("cut")
+        assert tree_on_disk(mount.backing / "tree") == {"logs": {}}
+
+
+@pytest.mark.needs_root
+@needs_fuse
+def test_a_directory_is_empty_while_its_unlinked_file_is_still_open(mount: Mount) -> None:
+    directory = mount.mounted_at / "logs"
+    directory.mkdir()
+    handle = os.open(directory / "old", os.O_CREAT | os.O_WRONLY)
+    try:
+        (directory / "old").unlink()
+        directory.rmdir()
+    finally:
+        os.close(handle)
+    assert os.listdir(mount.mounted_at) == []
+
+
+@pytest.mark.needs_root
+@needs_fuse
+def test_replacing_an_open_file_is_one_change_that_never_loses_the_name(mount: Mount) -> None:
+    state, update = mount.mounted_at / "state", mount.mounted_at / "update"
+    state.write_bytes(b"old")
+    update.write_bytes(b"new")
+    sync_directory(mount.mounted_at)
+    mount.ask("fault", operations=["rename"], pattern="state", error="EIO")
+    with state.open("rb", buffering=0) as opened:
+        with contextlib.suppress(OSError):
+            update.rename(state)
+        assert state.exists()
+        assert opened.read() == b"old"
+        assert mount.ask("state")["names"] <= 1
+    mount.cut(0.0)
+    assert sorted(os.listdir(mount.mounted_at)) == ["state", "update"]
 
 
 @pytest.mark.needs_root
@@ -546,9 +617,7 @@ def test_lying_disk_acknowledges_fsync_and_loses_the_data(mount: Mount) -> None:
         with file.open("ab", buffering=0) as opened:
             opened.write(data)
             os.fsync(opened)
-        handle = os.open(file.parent, os.O_RDONLY)
-        os.fsync(handle)
-        os.close(handle)
+        sync_directory(file.parent)
 
     write(honest, b"true")
     mount.ask("fault", operations=["fsync", "fsyncdir"], lie=True)

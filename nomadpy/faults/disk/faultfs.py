@@ -12,6 +12,10 @@ Operations pass through to BACKING/tree. The Unix socket accepts one JSON comman
 
 direct_io bypasses the page cache, so every write reaches this process. Shared memory mappings, such as SQLite's WAL
 index, require --map. In that case, kill the process before cutting the power.
+
+Before libfuse unlinks or replaces a file that is open, it renames the file to a hidden name. That includes a file that
+was just closed, because the kernel reports a close asynchronously. The hidden name never reaches the tree. Both cases
+look the same here, so both meet the rules for "unlink". Such a file is unusable once its directory has been removed.
 """
 
 from __future__ import annotations
@@ -19,6 +23,8 @@ from __future__ import annotations
 import argparse
 import errno
 import os
+import re
+import shutil
 import socket
 import threading
 from pathlib import Path
@@ -34,6 +40,7 @@ from nomadpy.runtime.entropy import SeededEntropy
 TREE = "tree"
 SPARE = "spare"
 
+_HIDDEN_NAME = re.compile(r"\.fuse_hidden[0-9a-f]{16}")
 _STATUS = ("st_mode", "st_nlink", "st_size", "st_uid", "st_gid", "st_ino", "st_blocks")
 _SPACE = (
     "f_bavail", "f_bfree", "f_blocks", "f_bsize", "f_favail", "f_ffree", "f_files", "f_flag", "f_frsize", "f_namemax",
@@ -62,12 +69,15 @@ class FaultFS(mfusepy.Operations):  # type: ignore[misc]
     def __init__(self, backing: Path, seed: str) -> None:
         self.tree = backing / TREE
         spare = backing / SPARE
+        shutil.rmtree(spare, ignore_errors=True)
         for directory in (self.tree, spare):
             directory.mkdir(parents=True, exist_ok=True)
         self.rules = Rules(SeededEntropy(f"{seed}/rules"))
         self._entropy = SeededEntropy(f"{seed}/cut")
         self._space = Space()
         self._unsynced = Unsynced(self.tree, spare)
+        self._hidden: dict[str, str] = {}
+        """Maps each hidden name to its file's path outside the tree."""
         self._lock = threading.RLock()
         self._off = False
 
@@ -119,7 +129,7 @@ class FaultFS(mfusepy.Operations):  # type: ignore[misc]
             raise OSError(errno.EIO, "the power is off")
 
     def _real(self, path: str) -> str:
-        return f"{self.tree}{path}"
+        return self._hidden.get(os.path.basename(path), f"{self.tree}{path}")
 
     # -- reading ----------------------------------------------------------------------------------------------
 
@@ -225,13 +235,33 @@ class FaultFS(mfusepy.Operations):  # type: ignore[misc]
             return self._unsynced.create(path, (flags & os.O_EXCL) | os.O_RDWR, mode)
 
     def rename(self, old: str, new: str) -> int:
-        self._apply_rules("rename", new)
+        if _HIDDEN_NAME.fullmatch(os.path.basename(new)):
+            self._hide(old, os.path.basename(new))
+            return 0
+        with self._lock:
+            has_begun = self._unsynced.replaces_open_file(new)
+        # An error halfway through a replacement would delete the target, which no real rename does.
+        if not has_begun:
+            self._apply_rules("rename", new)
         with self._lock:
             self._check_power()
             self._unsynced.rename(old, new)
         return 0
 
+    def _hide(self, path: str, hidden_name: str) -> None:
+        self._apply_rules("unlink", path)
+        with self._lock:
+            self._check_power()
+            size = os.lstat(self._real(path)).st_size
+            self._hidden[hidden_name] = self._unsynced.unlink_open(path)
+            self._space.give(size)
+
     def unlink(self, path: str) -> int:
+        with self._lock:
+            if kept := self._hidden.pop(os.path.basename(path), None):
+                self._check_power()
+                self._unsynced.discard(kept)
+                return 0
         self._apply_rules("unlink", path)
         with self._lock:
             self._check_power()

@@ -43,7 +43,7 @@ class _Bytes:
 class _Change:
     """A change to directory entries. directory, source: inode numbers. kept: where an unlinked file is preserved.
 
-    directories: every affected directory, including one that was removed.
+    directories: every affected directory, including one that was removed. was_open: the removed file was still open.
     """
 
     kind: Kind
@@ -53,6 +53,7 @@ class _Change:
     source_name: str = ""
     kept: str = ""
     directories: set[int] = field(default_factory=set)
+    was_open: bool = False
 
 
 @dataclass(frozen=True)
@@ -167,6 +168,34 @@ class Unsynced:
             raise IsADirectoryError(errno.EISDIR, "is a directory", path)
         self._remove(path)
 
+    def unlink_open(self, path: str) -> str:
+        """Unlink a file that is still open. Return a path outside the tree that reaches it until `discard`."""
+        kept = self._spare_path()
+        os.link(self._real(path), kept)
+        self._remove(path)
+        self._changes[-1].was_open = True
+        return kept
+
+    def discard(self, kept: str) -> None:
+        """Delete a name in the spare directory."""
+        status = os.lstat(kept)
+        if stat.S_ISDIR(status.st_mode):
+            os.rmdir(kept)
+        else:
+            if status.st_nlink == 1:
+                self._forget(status.st_ino)
+            os.unlink(kept)
+
+    def replaces_open_file(self, path: str) -> bool:
+        """Return whether a rename to `path` would complete the replacement that `unlink_open` began."""
+        return self._open_removal(path) is not None
+
+    def _open_removal(self, path: str) -> _Change | None:
+        parent, name = os.path.split(self._real(path))
+        directory = os.lstat(parent).st_ino
+        latest = next((c for c in reversed(self._changes) if directory in c.directories), None)
+        return latest if latest and latest.was_open and latest.name == name else None
+
     def rmdir(self, path: str) -> None:
         """Remove an empty directory."""
         if os.listdir(self._real(path)):
@@ -189,6 +218,10 @@ class Unsynced:
                 # The replacement must be atomic, as rename guarantees.
                 os.link(self._real(new), kept, follow_symlinks=False)
         os.rename(self._real(old), self._real(new))
+        if removal := self._open_removal(new):
+            # A power cut must not separate the two steps.
+            self._changes.remove(removal)
+            kept = removal.kept
         source, source_name = self._locate(old)
         self._note("rename", new, source=source, source_name=source_name, kept=kept)
 
@@ -229,15 +262,8 @@ class Unsynced:
         self._changes.append(_Change(kind, directory, name, source, source_name, kept, directories))
 
     def _commit(self, change: _Change) -> None:
-        if not change.kept:
-            return
-        status = os.lstat(change.kept)
-        if stat.S_ISDIR(status.st_mode):
-            os.rmdir(change.kept)
-        else:
-            if status.st_nlink == 1:
-                self._forget(status.st_ino)
-            os.unlink(change.kept)
+        if change.kept:
+            self.discard(change.kept)
 
     def all_synced(self) -> None:
         """Mark everything as durable, as when a disk flushes its write cache."""
@@ -278,7 +304,8 @@ class Unsynced:
         if change.kind == "made":
             os.unlink(change.name, dir_fd=directory_fd)
         elif change.kind == "mkdir":
-            shutil.rmtree(change.name, dir_fd=directory_fd)
+            # It may hold directories with older changes that have yet to be undone.
+            os.rename(change.name, self._spare_path(), src_dir_fd=directory_fd)
         elif change.kind == "rename":
             os.rename(
                 change.name,
