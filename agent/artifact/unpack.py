@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import IO
 
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
-from nomadpy.runtime.archives.bounded_tar import BoundedTarFile
+from nomadpy.runtime.archives.bounded_tar import BoundedTarFile, TooManyEntriesError
 
 _CHUNK = 1 << 20
 # PowerShell 5 uses backslashes as path separators in zip archives.
@@ -91,10 +91,19 @@ def unpack(
             with _SINGLE[kind](archive) as source:
                 target.file(file_name[: -len(suffix)] if has_suffix else file_name, 0o644, source)
         target.check_links()
+    except TooManyEntriesError as cause:
+        raise _too_many_files(settings) from cause
     except _ERRORS as cause:
         raise ArtifactError(
             f"cannot extract the archive: {cause or type(cause).__name__}"
         ) from cause
+
+
+def _too_many_files(settings: ArtifactSettings) -> ArtifactError:
+    return ArtifactError(
+        f"the archive has more than {settings.most_files:,} files, the limit set by "
+        "artifact.decompression_file_count_limit"
+    )
 
 
 class _Target:
@@ -150,10 +159,7 @@ class _Target:
         """Return an entry's destination, creating its parent directories."""
         self._files += 1
         if self._files > self._settings.most_files:
-            raise ArtifactError(
-                f"the archive has more than {self._settings.most_files:,} files, the limit set by "
-                "artifact.decompression_file_count_limit"
-            )
+            raise _too_many_files(self._settings)
         parts = [part for part in name.split("/") if part not in ("", ".")]
         if ".." in parts or name.startswith("/") or "\0" in name:
             raise ArtifactError(f"archive entry {name!r} would be written outside the destination")

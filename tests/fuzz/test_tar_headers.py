@@ -3,6 +3,7 @@
 import gzip
 import io
 import tarfile
+import tracemalloc
 
 import pytest
 
@@ -81,6 +82,28 @@ def test_the_limit_does_not_count_contents_padding_or_freed_entries(tmp_path):
     assert check_archive(write_archive(tmp_path, members, padding_bytes=17 * MIB)) == 19
 
 
+def test_global_headers_add_up_across_freed_entries(tmp_path):
+    blocks = [entry("data", tarfile.DIRTYPE).tobuf()]
+    for number in range(17):
+        blocks.append(tarfile.TarInfo.create_pax_global_header({f"key{number}": "x" * MIB}))
+        blocks.append(entry(f"data/{number}").tobuf())
+    path = tmp_path / "data.tar.gz"
+    path.write_bytes(gzip.compress(b"".join(blocks) + bytes(1024), 1))
+    with pytest.raises(CliError, match="16 MiB"):
+        check_archive(path)
+
+
+def test_long_names_do_not_add_up_in_memory(tmp_path):
+    path = write_archive(tmp_path, [entry(f"data/{number}{'x' * MIB}") for number in range(40)])
+    tracemalloc.start()
+    try:
+        assert check_archive(path) == 41
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 20 * MIB
+
+
 def test_the_headers_of_an_artifacts_entries_add_up(tmp_path):
     with pytest.raises(ArtifactError, match="16 MiB"):
         unpack_artifact(write_archive(tmp_path, entries_with_large_headers()))
@@ -96,5 +119,5 @@ def test_an_artifact_with_many_ordinary_headers_is_unpacked(tmp_path):
 def test_a_hard_link_does_not_load_more_entries_than_the_limit(tmp_path):
     members = [entry("data/file"), entry("data/link", tarfile.LNKTYPE, linkname="data/file")]
     members += [entry(f"data/{number}") for number in range(100)]
-    with pytest.raises(ArtifactError, match="more than 10 entries"):
+    with pytest.raises(ArtifactError, match="more than 10 files.*decompression_file_count_limit"):
         unpack_artifact(write_archive(tmp_path, members), most_files=10)

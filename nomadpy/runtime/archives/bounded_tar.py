@@ -7,9 +7,13 @@ import tarfile
 from typing import Any
 
 MAX_HEADER_BYTES = 16 << 20
-"""The limit for all headers that are in memory at once."""
+"""The limit for all headers that are in memory at the same time."""
 _ALLOWANCE_PER_ENTRY_BYTES = 16 << 10
 """Each entry in memory raises the limit by this much, so that ordinary entries never reach it."""
+
+
+class TooManyEntriesError(tarfile.TarError):
+    """The archive has more than `max_entries` entries."""
 
 
 class BoundedTarFile(tarfile.TarFile):
@@ -26,7 +30,7 @@ class BoundedTarFile(tarfile.TarFile):
 
     def next(self) -> tarfile.TarInfo | None:
         if len(self.members) > self.max_entries:
-            raise tarfile.TarError(f"it has more than {self.max_entries:,} entries")
+            raise TooManyEntriesError(f"it has more than {self.max_entries:,} entries")
         limit_bytes = MAX_HEADER_BYTES + len(self.members) * _ALLOWANCE_PER_ENTRY_BYTES
         source = self.fileobj
         reader = _LimitedReader(source, limit_bytes - self._header_bytes)
@@ -40,7 +44,8 @@ class BoundedTarFile(tarfile.TarFile):
     def forget_entries(self) -> None:
         """Free the entries that have been read. Hard links to them can no longer be extracted."""
         self.members.clear()
-        self._header_bytes = 0
+        # Global headers apply to all later entries, so they stay in memory.
+        self._header_bytes = sum(len(key) + len(value) for key, value in self.pax_headers.items())
 
 
 class _LimitedReader:

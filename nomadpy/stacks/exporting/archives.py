@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import hashlib
 import io
 import tarfile
 import zlib
@@ -53,7 +54,7 @@ def check_archive(path: Path, file_name: str = "") -> int:
 
     Whatever unpacks it later, it creates nothing outside of its root, and no device. file_name: a regular file that it must have.
     """
-    types: dict[str, bytes] = {}
+    types: dict[bytes, bytes] = {}
     try:
         with (
             gzip.GzipFile(path) as stream,
@@ -62,13 +63,13 @@ def check_archive(path: Path, file_name: str = "") -> int:
             while member := archive.next():
                 if problem := _problem(member, types):
                     raise tarfile.TarError(f"{member.name[:200]!r} {problem}")
-                types[member.name] = member.type
+                types[_digest(member.name)] = member.type
                 archive.forget_entries()
             # `tarfile` takes a damaged header for the end. This also verifies gzip's checksum.
             while rest := stream.read(1 << 20):
                 if rest.strip(b"\0"):
                     raise tarfile.TarError("it has data after its last entry")
-        mounted_type = types.get(f"{ARCHIVE_ROOT}/{file_name}")
+        mounted_type = types.get(_digest(f"{ARCHIVE_ROOT}/{file_name}"))
         if file_name and mounted_type not in (tarfile.REGTYPE, tarfile.LNKTYPE):
             raise tarfile.TarError(f"{file_name!r} is not a regular file")
     except _DAMAGE as error:
@@ -76,16 +77,21 @@ def check_archive(path: Path, file_name: str = "") -> int:
     return len(types)
 
 
-def _problem(member: tarfile.TarInfo, earlier: dict[str, bytes]) -> str:
+def _digest(name: str) -> bytes:
+    """Return a key of fixed size, because names can be megabytes long and compress to almost nothing."""
+    return hashlib.sha256(name.encode(errors="surrogatepass")).digest()
+
+
+def _problem(member: tarfile.TarInfo, earlier: dict[bytes, bytes]) -> str:
     parent, _, name = member.name.rpartition("/")
     if not earlier:
         return "" if member.name == ARCHIVE_ROOT and member.isdir() else "is not its root directory"
-    if earlier.get(parent) != tarfile.DIRTYPE or name in ("", ".", ".."):
+    if earlier.get(_digest(parent)) != tarfile.DIRTYPE or name in ("", ".", ".."):
         return "is not in one of its directories"
-    if member.name in earlier:
+    if _digest(member.name) in earlier:
         return "occurs twice"
     if member.type not in _PLAIN_TYPES:
         return "is a device or another special file"
-    if member.islnk() and earlier.get(member.linkname) != tarfile.REGTYPE:
+    if member.islnk() and earlier.get(_digest(member.linkname)) != tarfile.REGTYPE:
         return "is a hard link to something other than one of its files"
     return f"exceeds the limit of {MAX_ENTRIES:,} entries" if len(earlier) >= MAX_ENTRIES else ""
