@@ -57,12 +57,13 @@ _HOST = "req.fhdr(host),field(1,:),lower,rtrim(.)"
 _SSL = "ssl strict-sni alpn h2,http/1.1 crt-list"
 _LOG_FORMAT = (
     "%ci [%tr] %b/%s %ST %B %Ta %tsc %HM %{+Q,+E}[var(txn.site)] "
-    "%{+Q,+E}[var(txn.path),bytes(0,2000)] %HV %Tr %[var(txn.real_ip)] %[date(0,ms)]"
+    "%{+Q,+E}[var(txn.path),bytes(0,2000)] %HV %Tr %[var(txn.real_ip)] %[var(txn.body)] %[date(0,ms)]"
 )
 """Without the query string, which often has secrets. requests/lines.py parses it."""
 _FORWARDED = ("forwarded", "real-ip", "real_ip")
 """Parts of header names. Many frameworks treat underscores like hyphens, and a regular expression would be slower."""
 _NOT_HTTPS = "!{ req.hdr(x-forwarded-proto) -m str https }"
+_IS_EVENT_STREAM = "{ res.hdr(content-type) -i -m beg text/event-stream }"
 _REWRITE_KB = 16
 """The part of each buffer that is reserved for added headers."""
 
@@ -272,6 +273,7 @@ class _Writer:
         if self._settings.access_log:
             yield from ("log global", "option dontlognull", f"log-format '{_LOG_FORMAT}'")
             yield f"http-request set-log-level silent if {{ src {PROBE_SOURCE} }}"
+            yield f"http-response set-var(txn.body) str(events) if {_IS_EVENT_STREAM}"
             if self._settings.trusted_proxies:
                 yield "http-request set-var(txn.real_ip) req.hdr_ip(x-real-ip)"
 

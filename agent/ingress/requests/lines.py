@@ -13,13 +13,15 @@ from nomadpy.models.network.requests import CLIENT_CLOSED, MAX_PATH, LoggedReque
 SAMPLES_PER_S = 100
 """The lines that are parsed for each service and outcome."""
 MILLISECOND = 10**6
+SWITCHING_PROTOCOLS = 101
 BAD_GATEWAY = 502
 
 _LINE = re.compile(
     rb"(?P<peer>[\w.:]{1,45}) \S+ route:(?P<namespace>[\w.-]+):(?P<service>[\w.-]+):\d+/"
     rb"(?:(?P<alloc_id>[\w.-]+):)?\S+ (?P<status>-1|\d{1,3}) (?P<bytes>\d{1,18}) "
-    rb'(?P<duration>-1|\d{1,12}) (?P<ended_by>\S)\S+ (?P<method>\S+) "(?P<host>[\w.*-]*)" '
-    rb'"(?P<path>\S*)" \S+ (?P<latency>-1|\d{1,12}) (?P<client>-|[\w.:]{1,45}) (?P<time>\d{13})'
+    rb'(?P<duration>-1|\d{1,12}) (?P<ended_by>\S)(?P<phase>\S)\S* (?P<method>\S+) "(?P<host>[\w.*-]*)" '
+    rb'"(?P<path>\S*)" \S+ (?P<latency>-1|\d{1,12}) (?P<client>-|[\w.:]{1,45}) '
+    rb"(?:(?P<body>-|events) )?(?P<time>\d{13})"
 )
 _ESCAPE = re.compile(rb'\\(["\\\]])')
 _URL_CHARACTERS = "/%:@!$&'()*+,;=[]"
@@ -48,6 +50,8 @@ def parse_line(line: bytes) -> LoggedRequest | None:
             status = BAD_GATEWAY
         elif fields["ended_by"] == b"C" or status < 0:
             status = CLIENT_CLOSED
+    elif _broke_off(fields) and status != SWITCHING_PROTOCOLS:
+        status = BAD_GATEWAY
     path = _ESCAPE.sub(rb"\1", fields["path"][:MAX_PATH])
     return LoggedRequest(
         time=int(fields["time"]) * MILLISECOND,
@@ -63,6 +67,11 @@ def parse_line(line: bytes) -> LoggedRequest | None:
         response_bytes=int(fields["bytes"]),
         alloc_id=(fields["alloc_id"] or b"").decode(),
     )
+
+
+def _broke_off(fields: re.Match[bytes]) -> bool:
+    """Return whether the instance closed or stalled in the middle of its body, which is how event streams normally end."""
+    return fields["ended_by"] in (b"S", b"s") and fields["phase"] == b"D" and fields["body"] == b"-"
 
 
 def time_ns(line: bytes) -> int:
@@ -84,7 +93,9 @@ def sample(lines: list[bytes]) -> Iterator[Weighted]:
             continue
         second = line[-13:-3]
         took_a_second = len(duration_ms) > 3
-        strata[server.partition(b"/")[0], status, state, took_a_second, second].append(line)
+        is_event_stream = line.endswith(b" events ", 0, -13)
+        route = server.partition(b"/")[0]
+        strata[route, status, state, is_event_stream, took_a_second, second].append(line)
     for similar in strata.values():
         stride = -(-len(similar) // SAMPLES_PER_S)
         for start in range(0, len(similar), stride):

@@ -1,6 +1,7 @@
 """Request figures and search, from the log of a real HAProxy."""
 
 import asyncio
+import contextlib
 from unittest.mock import Mock
 
 import aiohttp
@@ -115,6 +116,55 @@ async def test_an_upload_that_its_instance_drops_is_an_error(tmp_path):
         summary = await summary_of(node, 5)
         assert summary.total.errors == 5
         assert len(await search(node, statuses=("502",))) == 5
+
+
+@pytest.mark.parametrize("limits", [{}, {"max_body_mb": 1}])
+async def test_a_response_that_breaks_off_is_an_error_unless_it_is_an_event_stream(
+    tmp_path, limits
+):
+    chunked = b"Transfer-Encoding: chunked\r\n\r\n2\r\nok\r\n"
+    responses = {
+        "/short": b"Content-Length: 100\r\n\r\nok",
+        "/unfinished": chunked,
+        "/stalled": chunked,
+        "/events": b"Content-Type: text/event-stream; charset=utf-8\r\n" + chunked,
+        "/whole": b"Content-Length: 2\r\n\r\nok",
+        "/finished": chunked + b"0\r\n\r\n",
+        "/until-close": b"\r\nok",
+    }
+
+    async def respond(reader, writer):
+        with contextlib.closing(writer), contextlib.suppress(EOFError, ConnectionError):
+            path = (await reader.readuntil(b"\r\n\r\n")).split()[1].decode()
+            writer.write(b"HTTP/1.1 200 OK\r\nConnection: close\r\n" + responses[path])
+            if path == "/stalled":
+                await reader.read()
+            else:
+                # The headers must reach the client before the connection closes.
+                await asyncio.sleep(0.3)
+
+    server = await asyncio.start_server(respond, "127.0.0.1", 0)
+    async with (
+        server,
+        ingress_node(tmp_path) as node,
+        aiohttp.ClientSession(headers={"Host": HOST}) as session,
+    ):
+        instance = instance_at("one", server.sockets[0].getsockname()[1])
+        await node.serve(route("web", instance, timeout_s=2, **limits))
+        incomplete = set()
+        for path in responses:
+            async with session.post(f"http://127.0.0.1:{node.http}{path}", chunked=True) as reply:
+                assert reply.status == 200
+                try:
+                    await reply.read()
+                except aiohttp.ClientPayloadError:
+                    incomplete.add(path)
+
+        summary = await summary_of(node, len(responses))
+        failed = {request.path for request in await search(node, statuses=("5xx",))}
+    assert incomplete == {"/short", "/unfinished", "/stalled", "/events"}
+    assert failed == incomplete - {"/events"}
+    assert summary.total.errors == 3
 
 
 async def test_an_open_websocket_does_not_count_as_latency(tmp_path):
