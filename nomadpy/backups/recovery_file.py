@@ -17,9 +17,9 @@ from nomadpy.backups.access import REQUEST_TIMEOUT_S, in_thread
 from nomadpy.backups.keys import state_keys
 from nomadpy.backups.s3 import StorageError, StoredBackup
 from nomadpy.hcl.text_files import read_text
-from nomadpy.models.cluster.backups import RecoveryFile, Storage
+from nomadpy.models.cluster.backups import EncryptionKeys, RecoveryFile, Storage
 from nomadpy.runtime.atomic_file import replace_file
-from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.errors import ConfigError, CorruptionError
 
 VERSION = 2
 """Only a file with rotated keys has version 2, so that earlier releases still read the others."""
@@ -128,10 +128,24 @@ def replaced_warning(recovery: RecoveryFile) -> str:
     return "`nomadpy backup rotate-keys` has replaced this recovery file, so it opens no backup from after that."
 
 
-def download(recovery: RecoveryFile, snapshot: StoredBackup, target: IO[bytes]) -> None:
-    """Decrypt a snapshot into `target`, and rewind it. Raises StorageError, CorruptionError and OSError."""
+def download(recovery: RecoveryFile, snapshot: StoredBackup, target: IO[bytes]) -> bool:
+    """Decrypt a snapshot into `target`, and rewind it. Raises StorageError, CorruptionError and OSError.
+
+    Return whether the current keys opened it. If not, anyone with an earlier recovery file could have written it.
+    """
     with tempfile.TemporaryFile() as encrypted:
         layout.open_bucket(recovery.storage).download(snapshot.key, encrypted)
-        encrypted.seek(0)
-        state_keys(recovery.keys, "the recovery file").decrypt(encrypted, target)
+        try:
+            _decrypt(recovery.keys.current, encrypted, target)
+        except CorruptionError:
+            if not recovery.keys.earlier:
+                raise
+            _decrypt(recovery.keys, encrypted, target)
+            return False
+    return True
+
+
+def _decrypt(keys: EncryptionKeys, encrypted: IO[bytes], target: IO[bytes]) -> None:
+    encrypted.seek(0)
+    state_keys(keys, "the recovery file").decrypt(encrypted, target)
     target.seek(0)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import io
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -91,16 +92,43 @@ def _newest_intact(
         raise CliError(
             f"The oldest snapshot is from {timestamp(_time_ns(stored[0]))}. Choose a later time."
         )
-    for backup in reversed(candidates):
+    intact = _intact_snapshots(recovery, reversed(candidates), warn)
+    if (newest := next(intact, None)) is None:
+        raise CliError(
+            "No snapshot is readable. Check that this is the cluster's latest recovery file."
+        )
+    if newest.has_current_keys or until_ns:
+        return newest.contents
+    problem = f"The snapshot from {newest.time} has keys that `backup rotate-keys` replaced"
+    if trusted := next((each for each in intact if each.has_current_keys), None):
+        warn(
+            f"{problem} before it was saved, so someone with an earlier recovery file may have written it. "
+            f"Using the one from {trusted.time} instead. To restore the newer one anyway, add -to TIME."
+        )
+        return trusted.contents
+    warn(f"{problem}, and no readable snapshot has the new keys.")
+    return newest.contents
+
+
+class _Intact(NamedTuple):
+    time: str
+    contents: archive.Contents
+    has_current_keys: bool
+
+
+def _intact_snapshots(
+    recovery: RecoveryFile, backups: Iterable[StoredBackup], warn: Callable[[str], None]
+) -> Iterator[_Intact]:
+    for backup in backups:
+        time = timestamp(_time_ns(backup))
         try:
             with tempfile.TemporaryFile() as file:
-                recovery_file.download(recovery, backup, file)
-                return archive.read(file)
+                has_current_keys = recovery_file.download(recovery, backup, file)
+                contents = archive.read(file)
         except CorruptionError as error:
-            warn(f"Skipping the snapshot from {timestamp(_time_ns(backup))}: {error.message}")
-    raise CliError(
-        "No snapshot is readable. Check that this is the cluster's latest recovery file."
-    )
+            warn(f"Skipping the snapshot from {time}: {error.message}")
+        else:
+            yield _Intact(time, contents, has_current_keys)
 
 
 def _time_ns(backup: StoredBackup) -> int:

@@ -119,5 +119,5 @@ def test_an_artifact_with_many_ordinary_headers_is_unpacked(tmp_path):
 def test_a_hard_link_does_not_load_more_entries_than_the_limit(tmp_path):
     members = [entry("data/file"), entry("data/link", tarfile.LNKTYPE, linkname="data/file")]
     members += [entry(f"data/{number}") for number in range(100)]
-    with pytest.raises(ArtifactError, match="more than 10 files.*decompression_file_count_limit"):
+    with pytest.raises(ArtifactError, match=r"more than 10 files.*decompression_file_count_limit"):
         unpack_artifact(write_archive(tmp_path, members), most_files=10)

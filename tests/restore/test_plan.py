@@ -1,6 +1,9 @@
 """Choosing a snapshot from a bucket."""
 
+import contextlib
 import io
+import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -8,14 +11,16 @@ import pytest
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.backups import recovery_file
-from nomadpy.backups.encryption import BackupKeys, generate_key
+from nomadpy.backups.encryption import BackupKeys
+from nomadpy.backups.keys import first_keys, next_keys
 from nomadpy.backups.s3 import backup_name
 from nomadpy.models.access.root_key import RootKey
-from nomadpy.models.cluster.backups import EncryptionKeys, RecoveryFile, Storage
+from nomadpy.models.cluster.backups import RecoveryFile, Storage
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.restore.plan import check_no_newer_snapshot, plan_cluster
+from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.units import SECOND
 from nomadpy.state import schema
 from nomadpy.state.engine.store import StateStore
@@ -25,17 +30,21 @@ from tests.support.s3_servers import ACCESS_KEY, SECRET_KEY, s3_server
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 
-@pytest.fixture(scope="module")
-def recovery():
-    """A cluster with snapshots from the seconds 10, 20 and 30. The last one is truncated."""
-    store, keys = StateStore(), EncryptionKeys(state_key=generate_key(), password="unused")
+FIRST_KEYS = first_keys(SystemEntropy())
+ROTATED_KEYS = next_keys([FIRST_KEYS], SystemEntropy())
+
+
+@contextlib.contextmanager
+def bucket_with(snapshots, file_keys):
+    """Yield a recovery file. snapshots: each one's second, its keys, and the length to truncate it to."""
+    store = StateStore()
     with store.transaction(1) as tx:
         ca = RootKey(key_id="ca", ca_certificate_pem=create_ca(now_ns=time.time_ns())[0])
         tx.put(schema.NODE_AUTHORITY, schema.ONLY, ca)
         tx.put(schema.CLUSTER_NETWORK, schema.ONLY, ClusterNetwork(allow_unencrypted=True))
     with s3_server() as s3:
         bucket = s3.new_bucket()
-        for second, length in ((10, None), (20, None), (30, -1)):
+        for second, keys, length in snapshots:
             plain, encrypted = io.BytesIO(), io.BytesIO()
             meta = archive.Meta(id="test", index=1, term=1, created=from_ns(second * SECOND))
             archive.write(plain, meta, persist.write(store.snapshot()))
@@ -51,7 +60,14 @@ def recovery():
             access_key_id=ACCESS_KEY,
             secret_access_key=SECRET_KEY,
         )
-        yield RecoveryFile(cluster_id="0123abcd", storage=storage, keys=keys)
+        yield RecoveryFile(cluster_id="0123abcd", storage=storage, keys=file_keys)
+
+
+@pytest.fixture(scope="module")
+def recovery():
+    snapshots = [(10, FIRST_KEYS, None), (20, FIRST_KEYS, None), (30, FIRST_KEYS, -1)]
+    with bucket_with(snapshots, FIRST_KEYS) as file:
+        yield file
 
 
 @pytest.mark.parametrize(("until_s", "saved_s", "skipped"), [(0, 20, 1), (19, 10, 0)])
@@ -61,6 +77,36 @@ def test_the_newest_intact_snapshot_up_to_the_time_is_used(recovery, until_s, sa
         recovery, is_rehearsal=False, until_ns=until_s * SECOND, warn=warnings.append
     )
     assert (journal.saved_ns, len(warnings)) == (saved_s * SECOND, skipped)
+
+
+def restored_second(recovery, until_s=0):
+    warnings = []
+    journal, _ = plan_cluster(
+        recovery, is_rehearsal=False, until_ns=until_s * SECOND, warn=warnings.append
+    )
+    return journal.saved_ns // SECOND, " ".join(warnings)
+
+
+def test_a_snapshot_written_with_replaced_keys_is_neither_verified_nor_restored(tmp_path):
+    snapshots = [(10, FIRST_KEYS, None), (20, ROTATED_KEYS, None), (30, FIRST_KEYS, None)]
+    with bucket_with(snapshots, ROTATED_KEYS) as recovery:
+        second, warning = restored_second(recovery)
+        assert second == 20
+        assert "earlier recovery file may have written it" in warning
+        assert restored_second(recovery, until_s=30) == (30, "")
+
+        recovery_file.write(tmp_path / "recovery.json", recovery)
+        command = [sys.executable, "-m", "nomadpy", "backup", "verify", tmp_path / "recovery.json"]
+        verified = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert verified.returncode == 1
+    assert "still opens with an earlier recovery file" in verified.stderr
+
+
+def test_an_unfinished_rotation_restores_the_newest_snapshot_with_a_warning():
+    with bucket_with([(10, FIRST_KEYS, None), (20, FIRST_KEYS, None)], ROTATED_KEYS) as recovery:
+        second, warning = restored_second(recovery)
+    assert second == 20
+    assert "no readable snapshot has the new keys" in warning
 
 
 @pytest.mark.parametrize("is_rehearsal", [False, True])

@@ -263,7 +263,13 @@ def verify(call: Call) -> int:
             raise CliError(f"Verification failed: {replaced} Use the newer file.")
         newest = recovery_file.snapshots(recovery)[-1]
         with tempfile.TemporaryFile() as file:
-            recovery_file.download(recovery, newest, file)
+            has_current_keys = recovery_file.download(recovery, newest, file)
+            if not has_current_keys and not recovery.is_unconfirmed:
+                raise CliError(
+                    f"Verification failed: The newest snapshot, {newest.key}, still opens with an earlier recovery file. "
+                    "Either a key rotation is unfinished, or someone with that file wrote it. "
+                    "Run `nomadpy backup rotate-keys` with this file, and replace the bucket's access key if it may be exposed."
+                )
             report = run_scratch_server(
                 file,
                 file_key=base64.b64decode(recovery.keyring_key),
@@ -274,6 +280,11 @@ def verify(call: Call) -> int:
         raise CliError(f"Verification failed: {error}") from error
     for need in recovery.also_needed:
         warn(f"Warning: {need}")
+    if recovery.is_unconfirmed:
+        warn(
+            "Warning: This file's key rotation is unfinished, so earlier recovery files may open new backups. "
+            "Run `nomadpy backup rotate-keys` with it again."
+        )
     if "Error" in report:
         raise CliError(f"Verification of {newest.key} failed: {report['Error']}")
     rows = [
