@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import itertools
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from typing import TypeVar
 
 import msgspec
@@ -217,6 +217,20 @@ def collect(
     )
 
 
+def without_results(snapshot: Snapshot, keys: Iterable[JobKey]) -> list[JobKey]:
+    """Return the dispatched jobs among `keys` that have ended, and that neither a result nor another job refers to."""
+    needed = _needed(snapshot)
+    return [
+        key
+        for key in keys
+        if key not in needed
+        and (job := snapshot.job(*key)) is not None
+        and job.dispatched
+        and job.status == "dead"
+        and snapshot.run_of(job) is None
+    ]
+
+
 def _explains_history(snapshot: Snapshot, deployment: Deployment) -> bool:
     """Whether `job history` needs the deployment to show that a version it lists failed."""
     if deployment.status != "failed":
@@ -295,7 +309,7 @@ class Garbage(Duty):
     """Runs periodic garbage collection and cleans up after purged jobs."""
 
     name = "garbage"
-    tables = ("jobs",)
+    tables = ("jobs", "runs")
 
     def __init__(
         self,
@@ -308,6 +322,7 @@ class Garbage(Duty):
         self._core = core
         self._run_blocking = run_blocking
         self._purged: dict[tuple[str, str], None] = {}
+        self._lost_results: dict[JobKey, None] = {}
         self._wake = asyncio.Event()
 
     async def _resume_purges(self) -> None:
@@ -321,10 +336,17 @@ class Garbage(Duty):
             self._purge(namespace, job_id)
 
     def changed(self, changes: ChangeSet) -> None:
-        """Start purging every deleted job."""
+        """Start purging every deleted job, and the job of every deleted result."""
         for change in changes.changes:
-            if change.table == "jobs" and change.after is None:
+            if change.after is not None:
+                continue
+            if change.table == "jobs":
                 self._purge(change.before.namespace, change.before.id)
+            # Only the runs API sets a fingerprint. Jobs from Nomad's dispatch route stay as long as they do in Nomad.
+            elif change.table == "runs" and change.before.fingerprint:
+                run = change.before.run
+                self._lost_results[run.namespace, run.run_job_id] = None
+                self._wake.set()
 
     def _purge(self, namespace: str, job_id: str) -> None:
         """Delete the allocations and evaluations of a deleted job once its tasks have ended."""
@@ -339,13 +361,15 @@ class Garbage(Duty):
         while True:
             try:
                 async with asyncio.timeout_at(next_sweep):
-                    if not self._purged:
+                    if not (self._purged or self._lost_results):
                         self._wake.clear()
                         await self._wake.wait()
                     await asyncio.sleep(PURGE_LOOK_S)
             except TimeoutError:
                 next_sweep = loop.time() + self._core.settings.gc_interval_s
                 await self._attempt(self.sweep(force=False))
+            if self._lost_results:
+                await self._attempt(self._purge_without_results())
             if self._purged:
                 await self._attempt(self._finish_purges())
 
@@ -354,6 +378,15 @@ class Garbage(Duty):
             await work
         except NomadError as error:
             log.warning("garbage collection failed", error=error.message)
+
+    async def _purge_without_results(self) -> None:
+        """Extend the limit on a namespace's results to their jobs. If this fails, a later sweep deletes them."""
+        keys = self._lost_results
+        self._lost_results = {}
+        if self._before_deleting is not None:
+            await self._before_deleting()
+        for jobs in _drain_batches(without_results(self._core.snapshot(), keys)):
+            await self._core.propose(JobBatchPurge(jobs=jobs, only_dead=True))
 
     async def _finish_purges(self) -> None:
         async for key in in_steps(list(self._purged)):

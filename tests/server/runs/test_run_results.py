@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from nomadpy.models.calls import JobDeregister, JobDispatch, JobEvaluate
+from nomadpy.models.calls import JobDeregister, JobDispatch, JobEvaluate, Write
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.rpc.methods import jobs, runs
 from nomadpy.runtime.errors import DefiniteError, NotFoundError
@@ -203,6 +203,26 @@ async def test_a_flood_displaces_only_its_own_oldest_results(monkeypatch):
         assert 3 < len(kept) < 12
         assert kept == flood[-len(kept) :]
         assert await world.get(runs.GET, quiet["ID"]) == quiet
+
+
+async def test_a_flood_of_canceled_runs_leaves_only_the_jobs_that_have_results(monkeypatch):
+    monkeypatch.setattr(run_limits, "MAX_RESULT_BYTES", 40_000)
+    async with running() as world:
+        await world.register(work())
+        dispatched = body(await world.call(jobs.DISPATCH, JobDispatch(job_id="work")))
+        await world.call(jobs.DEREGISTER, JobDeregister(job_id=dispatched["DispatchedJobID"]))
+        queued = await submit(world)
+        for _ in range(30):
+            await world.call(runs.CANCEL, Write(id=(await submit(world))["ID"]))
+        await asyncio.sleep(5)
+
+        with_results = {run["RunJobID"] for run in await world.get(runs.LIST, "work")}
+        assert queued["RunJobID"] in with_results
+        assert dispatched["DispatchedJobID"] not in with_results
+        assert len(with_results) < 12
+        children = {job.id for job in world.state.jobs_by_parent("default", "work")}
+        assert children == {*with_results, dispatched["DispatchedJobID"]}
+        assert {evaluation.job_id for evaluation in world.state.evals()} <= children
 
 
 async def test_nothing_is_recorded_before_the_upgrade_is_finalized():
