@@ -126,6 +126,30 @@ def test_a_plain_deployment_names_the_hosts_data_and_ports(converted):
     assert "shop-my_db-1 (443)" in ports
 
 
+@pytest.mark.parametrize("holders", [[159], [0, 159]])
+def test_a_copy_searches_every_host_of_a_large_cluster(monkeypatch, holders):
+    def project_on(_client, node_id, *_, **__):
+        return ComposeProject(data=[ROWS] if int(node_id) in holders else [])
+
+    docker = {"docker": {"Healthy": True}}
+    nodes = [
+        {"ID": str(n), "Name": f"h{n}", "Status": "ready", "CreateIndex": n, "Drivers": docker}
+        for n in range(160)
+    ]
+    monkeypatch.setattr(moving_in, "compose_project", project_on)
+    monkeypatch.setattr(moving_in.local_docker, "compose_volumes", lambda _: {})
+    with (
+        fake_agent({"GET /v1/nodes": nodes}, monkeypatch) as agent,
+        contextlib.closing(Client(Settings(agent.address))) as client,
+    ):
+        moving = moving_in.MovingIn(client, Sources(paths=[], copy_volumes=True), "shop")
+        if len(holders) == 1:
+            assert moving.source.name == "h159"
+        else:
+            with pytest.raises(CliError, match="has data on h0 and h159"):
+                _ = moving.source
+
+
 def test_volumes_that_share_a_service_are_placed_with_the_data(converted):
     stack, storage = converted(host(ROWS), "rows:/rows", "other:/other")
     state = StackState("shop", "default", {}, [], Record())

@@ -106,7 +106,7 @@ class MovingIn:
 
     @cached_property
     def _hosts(self) -> list[ComposeHost]:
-        """Those that have anything of the project. Unless the user names one, only the oldest MAX_NODES are queried."""
+        """Those that have anything of the project. For a mere notice, only the oldest MAX_NODES are queried."""
         if self._node_name == LOCAL:
             return []
         if (nodes := docker_nodes(self._client)) is None:
@@ -120,7 +120,9 @@ class MovingIn:
                         f'No changes were made: "{self._node_name}" is not one of the ready hosts that run Docker ({names}).'
                     )
                 )
-        nodes = sorted(nodes, key=lambda node: node.create_index)[:MAX_NODES]
+        nodes = sorted(nodes, key=lambda node: node.create_index)
+        if not self._sources.copy_volumes:
+            del nodes[MAX_NODES:]
         with ThreadPoolExecutor(MAX_NODES) as pool:
             hosts = filter(None, pool.map(self._search, nodes))
             return [host for host in hosts if host.found.data or host.found.containers]
