@@ -232,11 +232,12 @@ def last_index(cluster, server):
 
 def recover(cluster, saved, file, examples=None, prepare=()):
     """Lose every server, and follow "All servers lost" on a host with a new address. saved: when the backup began."""
-    defaults = cluster.console.path("/etc/nomadpy/00-cluster-defaults.hcl")
+    defaults_path = "/etc/nomadpy/00-cluster-defaults.hcl"
+    defaults = cluster.console.path(defaults_path).read_text()
     cluster.lose(*cluster.servers)
     cluster.rolled_back = (saved, time.time())
     host = cluster.new_host("server")
-    host.write(f"/etc/nomadpy/{defaults.name}", defaults.read_text())
+    host.write(defaults_path, defaults)
     shutil.copy(file, host.home)
     type_in(host, *prepare, *Section("how-to/repair", "All servers lost").steps, examples=examples)
     cluster.adopt(host)
