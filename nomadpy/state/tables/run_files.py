@@ -60,7 +60,7 @@ def check_quota(
     used = rows.total(namespace)
     divisor = 2 if is_stdout else 1
     limit = "the limit for storing stdout" if is_stdout else "the limit"
-    advice = "delete finished runs with `nomadpy runs delete`"
+    advice = "delete finished runs with `nomadpy runs delete` and wait two minutes"
     if used.get("blobs", 0) + len(new) > MAX_BLOBS // divisor:
         raise ConflictError(
             f'namespace "{namespace}" would have more than {MAX_BLOBS // divisor} run files, which is {limit}; {advice}',
