@@ -69,7 +69,8 @@ async def start_async(*command: str | os.PathLike[str], **options: Any) -> Proce
         with contextlib.suppress(OSError):
             process = await starting
             os.killpg(process.pid, signal.SIGKILL)
-            await asyncio.wait_for(process.wait(), _KILL_WAIT_S)
+            async with asyncio.timeout(_KILL_WAIT_S):
+                await process.wait()
         raise
 
 
@@ -96,7 +97,8 @@ async def run_async(
                 os.killpg(process.pid, signal.SIGKILL)
             if process.returncode is None:
                 process.kill()
-                await asyncio.wait_for(process.wait(), _KILL_WAIT_S)
+                async with asyncio.timeout(_KILL_WAIT_S):
+                    await process.wait()
     return subprocess.CompletedProcess(command, process.returncode or 0, stdout, stderr)
 
 

@@ -594,4 +594,5 @@ async def _interrupt(process: asyncio.subprocess.Process) -> None:
         if process.returncode is None:
             with contextlib.suppress(ProcessLookupError, TimeoutError):
                 process.send_signal(number)
-                await asyncio.wait_for(process.wait(), _EXIT_GRACE_S)
+                async with asyncio.timeout(_EXIT_GRACE_S):
+                    await process.wait()

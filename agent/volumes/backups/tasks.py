@@ -35,6 +35,7 @@ from nomadpy.rpc.methods import client
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import NomadError, NotFoundError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.fair_slots import FairSlots
 
 if TYPE_CHECKING:
@@ -97,8 +98,7 @@ class BackupTasks:
     async def await_settings(self) -> None:
         """A restarted agent gets requests before it has fetched the cluster's settings again, so wait briefly for those."""
         if not self._block.repository:
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._ready.wait(), SETTINGS_WAIT_S)
+            await wait_at_most(self._ready, SETTINGS_WAIT_S)
 
     def serve(self, registry: Registry) -> None:
         """Register the RPC handlers."""

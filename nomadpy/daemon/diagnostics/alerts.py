@@ -90,7 +90,8 @@ class HostChecks:
         if self._agent is not None and self._full - known:
             # The volume that has just filled the disk was smaller at its last scan.
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._agent.volumes.meter.refresh(), _RESCAN_S)
+                async with asyncio.timeout(_RESCAN_S):
+                    await self._agent.volumes.meter.refresh()
             report = await self._measure(request, now_ns)
         if self._agent is None or (guard := self._agent.memory) is None:
             return report

@@ -109,7 +109,8 @@ async def undo(fault: Fault) -> str:
     with tempfile.TemporaryFile() as output:
         try:
             process = await launch(fault.stop, output)
-            code = await asyncio.wait_for(process.wait(), UNDO_S)
+            async with asyncio.timeout(UNDO_S):
+                code = await process.wait()
         except TimeoutError:
             return f"the stop command did not finish within {UNDO_S:g} s and was left running"
         except OSError as cause:
@@ -239,7 +240,8 @@ class Guardian:
     async def _terminate(self, process: asyncio.subprocess.Process) -> None:
         end_group(process.pid, signal.SIGTERM)
         try:
-            await asyncio.wait_for(process.wait(), END_S)
+            async with asyncio.timeout(END_S):
+                await process.wait()
         except TimeoutError:
             end_group(process.pid, signal.SIGKILL)
             await process.wait()

@@ -90,7 +90,8 @@ class GuardianClient:
         self._process.stdin.close()
         await asyncio.wait((self._reader_task,), timeout=LONGEST_UNDO_S)
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._process.wait(), READY_S)
+            async with asyncio.timeout(READY_S):
+                await self._process.wait()
 
     async def _read_events(self, process: asyncio.subprocess.Process) -> None:
         assert process.stdout is not None

@@ -163,7 +163,8 @@ async def _run(command: str | Request, env: dict[str, str], *, quiet: bool, capt
         with contextlib.suppress(OSError):
             os.killpg(process.pid, signal.SIGKILL)
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(process.communicate(), _RETRY_S)
+            async with asyncio.timeout(_RETRY_S):
+                await process.communicate()
         raise
     if code:
         raise _CommandError(f"exit code {code}")

@@ -23,6 +23,7 @@ from nomadpy.faults.chaos.verdict import TRAFFIC
 from nomadpy.faults.history import FOREVER, Call, Op
 from nomadpy.pki.pem import system_context
 from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 
 MAX_OPEN = 5000
 """The maximum number of requests in flight, across all probes."""
@@ -260,14 +261,8 @@ class Prober:
             while not stopping.is_set():
                 due = self._started_at + first + number / rate
                 wait = due - self._clock.monotonic()
-                if wait > 0:
-                    with_end = asyncio.wait_for(stopping.wait(), wait)
-                    try:
-                        await with_end
-                    except TimeoutError:
-                        pass
-                    else:
-                        return
+                if wait > 0 and await wait_at_most(stopping, wait):
+                    return
                 if self._clock.monotonic() - due > MAX_LAG_S:
                     self.unsent_ns.append(self._ns(due))
                     number += 1

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import functools
 import itertools
 import signal
@@ -34,6 +33,7 @@ from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import Call
 from nomadpy.faults.schedule import MAX_S, Step
 from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 
 AFTER_S = 5.0
 """How long an aborted run keeps probing for recovery."""
@@ -467,8 +467,7 @@ class ChaosRun:
     async def _wait_until(self, time_s: float) -> bool:
         """Wait until a time in the run. Return False if the run ends first."""
         remaining_s = self._started_at + time_s - self._clock.monotonic()
-        with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._halt.wait(), max(0.0, remaining_s))
+        await wait_at_most(self._halt, max(0.0, remaining_s))
         return not self._halt.is_set()
 
     async def _watch_abort_conditions(self) -> None:

@@ -92,7 +92,8 @@ class ActiveFaults:
             )
         entry.stop = True
         try:
-            await asyncio.wait_for(entry.ended.wait(), STOP_S)
+            async with asyncio.timeout(STOP_S):
+                await entry.ended.wait()
         except TimeoutError as cause:
             raise DeadlineError(
                 f"{entry.fault.node} did not confirm within {STOP_S:g} seconds that "

@@ -31,7 +31,8 @@ class OutsideAddresses:
         if self.traffic_of(alloc).peers:
             return
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._resolve(), _LOOKUP_S)
+            async with asyncio.timeout(_LOOKUP_S):
+                await self._resolve()
         if not self._addresses:
             raise InvalidRequestError(
                 f'cannot resolve "{self._host}"; check the name, or use its IP address'

@@ -29,6 +29,7 @@ from nomadpy.faults.injector.reporter import Reporter
 from nomadpy.models.faults import KINDS
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import InvalidRequestError, NomadError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.event_loop.timeouts import repair_timeouts
 
 PREDECESSOR_S = 2.0
@@ -91,8 +92,7 @@ class FaultProcess:
             reporter.ends_at = loop.time() + self._order.fault.duration / 1e9
             reporter.record(measure())
             while loop.time() < reporter.ends_at and self._should_continue():
-                with contextlib.suppress(TimeoutError):
-                    await asyncio.wait_for(self._finished.wait(), LOOK_EVERY_S)
+                await wait_at_most(self._finished, LOOK_EVERY_S)
                 reporter.record(measure())
 
     async def _begin(self, undo: contextlib.AsyncExitStack) -> Measure:

@@ -6,7 +6,6 @@ Steps are idempotent and recorded in the log, so a new leader repeats the one th
 from __future__ import annotations
 
 import asyncio
-import contextlib
 
 from msgspec.structs import replace
 
@@ -18,6 +17,7 @@ from nomadpy.models.nodes.volume_replica import REPLICA_FORMAT
 from nomadpy.rpc.methods import client
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NomadError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.core import Core
 from nomadpy.server.forward import Router
@@ -100,8 +100,7 @@ class VolumeOperations(Duty):
             except NomadError as error:
                 log.debug("failed to record volume operation", volume_id=key[1], error=str(error))
                 wait_s = RETRY_S
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(wake.wait(), wait_s)
+            await wait_at_most(wake, wait_s)
         del self._wakes[key]
 
     async def _schedule(self, volume: HostVolume) -> float:

@@ -6,7 +6,6 @@ Nothing is remembered across terms. A new leader starts an interrupted transfer 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import NamedTuple
@@ -25,6 +24,7 @@ from nomadpy.models.nodes.volume_replica import (
 )
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.server.core import Core
 from nomadpy.server.forward import Router
 from nomadpy.server.host_volumes.rules import replica_problem
@@ -98,8 +98,7 @@ class ReplicaKeeper(Duty):
                 is_in_use = len(snapshot.rows(VOLUME_REPLICAS)) or any(
                     volume.is_replicated for volume in snapshot.host_volumes()
                 )
-                with contextlib.suppress(TimeoutError):
-                    await asyncio.wait_for(self._wake.wait(), _MAX_SWEEP_S if is_in_use else None)
+                await wait_at_most(self._wake, _MAX_SWEEP_S if is_in_use else None)
                 await asyncio.sleep(_MIN_SWEEP_S)
 
     @counted
