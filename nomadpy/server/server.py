@@ -403,6 +403,8 @@ class Server:
 
     def _restart_after_restore(self, changes: ChangeSet) -> None:
         if changes.restored or any(change.key == RESTORE_HOLD for change in changes.changes):
+            # The new state may forbid a duty that is running, as in a rehearsal.
+            self.duties.interrupt()
             self._replaced.set()
 
     def _add_autoscaling(self, settings: AutoscalerSettings, web: Web, clock: Clock) -> None:

@@ -23,7 +23,9 @@ from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server.garbage_collection.collector import collect
 from nomadpy.server.ingress.node_roles import floating_peers
+from nomadpy.server.leader.duty import Duty
 from nomadpy.state.persistence import archive, persist
+from nomadpy.state.tables.restore_mode import is_rehearsal
 from tests.server.snapshots.test_snapshots import restore, save
 from tests.support.server.alert_world import Outbox, obey
 from tests.support.server.server_world import job, running
@@ -126,6 +128,32 @@ async def test_a_rehearsal_has_no_effect_outside_and_keeps_its_stopped_jobs():
                 await change(world, **fields)
         await world.register(job("db", group={"Volumes": VOLUMES}))
         await new.runs_and_is_idle()
+
+
+async def test_an_external_duty_never_sees_a_rehearsals_state():
+    """The first server already leads an empty cluster when it loads the snapshot."""
+
+    class Sender(Duty):
+        name = "sender"
+        is_external = True
+
+        def changed(self, _):
+            wake.set()
+
+        async def run(self):
+            while await wake.wait():
+                wake.clear()
+                seen.append(is_rehearsal(world.state))
+
+    wake, seen = asyncio.Event(), []
+    async with running() as world:
+        world.leader.server.duties.add(Sender())
+        await restore(world, await save(world))
+        await asyncio.sleep(5)
+        await restore(world, rewritten(world, rehearsal=True))
+        await asyncio.sleep(5)
+        assert is_rehearsal(world.state)
+    assert set(seen) == {False}
 
 
 @pytest.mark.slow

@@ -76,6 +76,7 @@ class LeaderDuties:
         self.traffic = Traffic()
         self.autoscaler: Autoscaler | None = None
         self._duties: list[Duty] = []
+        self._tasks: list[asyncio.Task[None]] = []
         self._listeners = Listeners()
         for duty in (
             NewCluster(core, self.keys),
@@ -123,12 +124,20 @@ class LeaderDuties:
         try:
             self._restore()
             async with asyncio.TaskGroup() as tasks:
-                for duty in filter(self._may_run, self._duties):
+                self._tasks = [
                     tasks.create_task(duty.run(), name=duty.name)
+                    for duty in filter(self._may_run, self._duties)
+                ]
         finally:
             self.active = False
+            self._tasks = []
             for duty in self._duties:
                 duty.stop()
+
+    def interrupt(self) -> None:
+        """Cancel every duty before it can take another step. Canceling `run` takes several turns of the event loop."""
+        for task in self._tasks:
+            task.cancel()
 
     def loops(self) -> list[LeaderLoop]:
         """Return each duty's latest activity, sorted by name."""
