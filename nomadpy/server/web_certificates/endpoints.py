@@ -41,6 +41,7 @@ from nomadpy.server.web_certificates.private_keys import PrivateKeys
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select, values
 from nomadpy.state.schema import CLUSTER_SETTINGS, WEB_CERTIFICATES
+from nomadpy.state.tables import restore_mode
 
 log = logs.get(__name__)
 
@@ -164,7 +165,12 @@ class WebCertificates:
 
     def _build(self, snapshot: Snapshot) -> Bundles:
         table = snapshot.rows(WEB_CERTIFICATES)
-        in_use = sorted((row for row in values(table) if row.jobs), key=lambda row: row.key)
+        # A rehearsal does not update the rows' jobs, so it cannot tell which certificates it needs.
+        serves_unused = restore_mode.is_rehearsal(snapshot)
+        in_use = [
+            row for row in values(table) if row.jobs or (serves_unused and row.kind == "acme")
+        ]
+        in_use.sort(key=lambda row: row.key)
         hosts: dict[CertificateKey, list[str]] = {}
         sources: dict[CertificateKey, StoredCertificate] = {}
         for row in in_use:

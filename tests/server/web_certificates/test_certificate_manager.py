@@ -33,6 +33,8 @@ from nomadpy.server.web_certificates import orders, renewal_info
 from nomadpy.server.web_certificates.order_error import ChallengeError, OrderError
 from nomadpy.server.web_certificates.plan import Issuers, plan
 from nomadpy.state import schema
+from tests.restore.test_rewrite import rewritten
+from tests.server.snapshots.test_snapshots import restore
 from tests.support.server.routed_jobs import routed_job
 from tests.support.server.server_world import body, running
 
@@ -100,6 +102,24 @@ async def upload(world, pair, name="shop", namespace="default"):
 
 def health(world):
     return assess(world.state, world.state.job("default", "web"), now_ns(world)).health
+
+
+async def test_a_rehearsal_serves_the_certificate_of_a_job_that_was_stopped(ca):
+    async with running(acme=ACME) as world:
+        ca.world = world
+        await world.register(site())
+        chain_pem = await world.until(lambda: row(world).chain_pem)
+        await world.call(jobs.DEREGISTER, calls.JobDeregister(job_id="web"))
+        await world.until(lambda: not row(world).jobs)
+        assert not (await bundles(world, await world.node())).bundles
+
+        await restore(world, rewritten(world, rehearsal=True))
+        await world.register(site())
+        (bundle,) = (await bundles(world, await world.node("copy"))).bundles
+        assert bundle.host_names == [HOST]
+        assert bundle.pem.startswith(chain_pem)
+        await asyncio.sleep(120)
+        assert len(ca.orders) == 1
 
 
 async def test_a_certificate_is_ordered_once_and_renewed_by_the_next_leader(ca):
