@@ -34,7 +34,7 @@ from nomadpy.server.web_certificates.order_error import ChallengeError, OrderErr
 from nomadpy.server.web_certificates.plan import Issuers, plan
 from nomadpy.state import schema
 from tests.restore.test_rewrite import rewritten
-from tests.server.snapshots.test_snapshots import restore
+from tests.server.snapshots.test_snapshots import restore, save
 from tests.support.server.routed_jobs import routed_job
 from tests.support.server.server_world import body, running
 
@@ -107,15 +107,17 @@ def health(world):
 async def test_a_rehearsal_serves_the_certificate_of_a_job_that_was_stopped(ca):
     async with running(acme=ACME) as world:
         ca.world = world
+        empty = await save(world)
         await world.register(site())
         chain_pem = await world.until(lambda: row(world).chain_pem)
         await world.call(jobs.DEREGISTER, calls.JobDeregister(job_id="web"))
         await world.until(lambda: not row(world).jobs)
         assert not (await bundles(world, await world.node())).bundles
 
-        await restore(world, rewritten(world, rehearsal=True))
+        for snapshot in (empty, rewritten(world, rehearsal=True)):
+            await restore(world, snapshot)
         await world.register(site())
-        (bundle,) = (await bundles(world, await world.node("copy"))).bundles
+        (bundle,) = (await bundles(world, await world.node("n9"))).bundles
         assert bundle.host_names == [HOST]
         assert bundle.pem.startswith(chain_pem)
         await asyncio.sleep(120)
