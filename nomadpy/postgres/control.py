@@ -120,14 +120,21 @@ def restored_to_s(client: Client, running: list[Member]) -> int:
 
 
 def wait_for_synchronous_replica(client: Client, name: str) -> None:
-    """Wait until commits no longer wait for a replica to follow a new primary. Raises CliError."""
+    """Wait until a replica follows a new primary, and could take over from it. Raises CliError."""
     for _ in poll(STALL_S):
-        leader = members.primary_of(members.read(client, name))
-        if leader and any(replica.sync for replica in leader.replicas.values()):
+        if has_synchronous_replica(members.read(client, name)):
             return
     raise StalledError(
         f'Database "{name}" has no synchronous replica, so commits may be waiting. See: {hint(client, "status", name)}'
     )
+
+
+def has_synchronous_replica(current: list[Member]) -> bool:
+    """Return whether PostgreSQL and Patroni agree on a synchronous replica. Pure."""
+    leader = members.primary_of(current)
+    replicas = leader.replicas if leader else {}
+    unrecorded = {member.name for member in current if member.is_sync_standby is False}
+    return any(replica.sync and name not in unrecorded for name, replica in replicas.items())
 
 
 def perform(run: Runner, member: Member, action: str) -> None:

@@ -38,6 +38,7 @@ class Member(msgspec.Struct, kw_only=True):
     """problems: the reason for each failing check. Only the primary reports `replicas` and backups.
 
     revision: of its image. unarchived: the WAL segments that it keeps from its time as the primary.
+    is_sync_standby: whether Patroni has recorded that role, which is a moment after PostgreSQL. Older images omit it.
     """
 
     alloc_id: str
@@ -59,6 +60,7 @@ class Member(msgspec.Struct, kw_only=True):
     pending_restart: list[str] = []
     unarchived: int = 0
     can_take_over: bool = False
+    is_sync_standby: bool | None = None
     failover_s: int = 0
     connections: int | None = None
     connection_limit: int | None = None

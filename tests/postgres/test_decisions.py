@@ -18,7 +18,7 @@ from nomadpy.cli.core.flags import Options
 from nomadpy.local import hcl_job
 from nomadpy.models.allocations.allocation import Allocation, AllocationListStub
 from nomadpy.models.jobs.health import JobHealth
-from nomadpy.postgres import job, members, record, status, volumes
+from nomadpy.postgres import control, job, members, record, status, volumes
 from nomadpy.postgres.changes import Changes, restore_time, with_changes
 from nomadpy.postgres.image.member import backups, configuration, monitor, rebuild, seed
 from nomadpy.postgres.image.member.local import MemberError
@@ -315,3 +315,19 @@ def test_the_reason_for_a_failed_start_comes_from_the_log():
     assert not status.start_error(log + "[8] LOG:  database system is ready to accept connections")
     log += '[8] LOG:  invalid value for parameter "work_mem": "x"\n[8] FATAL:  configuration file "f" contains errors'
     assert "work_mem" in status.start_error(log)
+
+
+@pytest.mark.parametrize(
+    ("in_postgres", "in_patroni", "is_ready"),
+    [(True, True, True), (True, None, True), (True, False, False), (False, True, False)],
+)
+def test_a_switchover_ends_when_patroni_knows_the_synchronous_replica(
+    in_postgres, in_patroni, is_ready
+):
+    place = {"alloc_id": "", "node_id": "", "node": ""}
+    replicas = {"b": members.Replica(sync=in_postgres, lag_bytes=0)}
+    current = [
+        members.Member(**place, name="a", state="running", role="primary", replicas=replicas),
+        members.Member(**place, name="b", state="streaming", is_sync_standby=in_patroni),
+    ]
+    assert control.has_synchronous_replica(current) == is_ready

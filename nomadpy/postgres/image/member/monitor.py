@@ -122,6 +122,7 @@ class Monitor:
             else:
                 self._rebuilder.observe(patroni)
             status = self._of_replica(settings, state)
+            status["is_sync_standby"] = bool(patroni.get("sync_standby"))
         return status | {
             "state": state,
             "version": patroni.get("server_version", 0),
