@@ -128,7 +128,7 @@ def test_verify_notices_a_destination_that_gets_no_more_backups(
     path.write_bytes(msgspec.json.encode(recovery))
     name = backup_name("state", now_ns() - age_hours * HOUR_NS, 1, CLUSTER_ID)
     s3.put(bucket, layout.directory(recovery.storage, layout.STATE) + name)
-    monkeypatch.setattr(recovery_file, "download", lambda *_: None)
+    monkeypatch.setattr(recovery_file, "download", lambda *_: True)
     monkeypatch.setattr(backup, "run_scratch_server", lambda *_, **__: {"Jobs": 1})
     status, _, error = run(capsys, "backup", "verify", str(path))
     assert (status, "saved 3 days ago" in error, bool(error)) == (0, is_reported, is_reported)
