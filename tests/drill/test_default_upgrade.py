@@ -37,13 +37,13 @@ with sdk.Client() as client:
 
 
 @contextlib.contextmanager
-def previous_cli(site):
-    """Make `nomadpy` on the laptop the previous release."""
+def previous_cli(site, version=PREVIOUS_VERSION):
+    """Make `nomadpy` on the laptop the release in its directory `previous`, which must be `version`."""
     host = site.laptop.host
     current = host.run(f"cat {CLI}")
     host.write(CLI, current.replace("\n", f"\nPYTHONPATH={host.home}/previous ", 1))
     try:
-        assert PREVIOUS_VERSION in site.nomadpy("version")
+        assert version in site.nomadpy("version")
         yield
     finally:
         host.write(CLI, current)

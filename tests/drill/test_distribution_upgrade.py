@@ -11,7 +11,6 @@ from jepsen_style.lab.lab import on_each
 from tests.drill.test_default_upgrade import previous_cli
 from tests.drill.test_random_power_cuts import Cutter, identity
 from tests.support.drill.default_site import default_site
-from tests.support.drill.drill_releases import PREVIOUS, PREVIOUS_VERSION
 from tests.support.drill.laptop import package_index
 from tests.support.upgrade.joined_cluster import release
 from tests.support.waiting import wait
@@ -19,6 +18,9 @@ from tests.support.waiting import wait
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
 OLD, NEW = "bookworm", "trixie"
+FRAGILE_RELEASE = "f042360d"
+"""The last release whose agent cannot rebuild its own environment after Python changes."""
+FRAGILE_VERSION = f"0.2.0+g{FRAGILE_RELEASE}"
 APT = (
     "DEBIAN_FRONTEND=noninteractive apt-get -qy "
     "-o Dpkg::Options::=--force-confold -o Dpkg::Options::=--force-unsafe-io"
@@ -96,10 +98,10 @@ def test_each_host_is_upgraded_under_load_and_no_write_is_lost(site):
         assert python_of(host) == "python3.13"
 
 
-def test_hosts_of_the_previous_release_are_repaired(site):
+def test_hosts_of_a_release_that_cannot_rebuild_itself_are_repaired(site):
     first, second, third = site.hosts
-    release(PREVIOUS, site.laptop.host.home / "previous")
-    with previous_cli(site):
+    release(FRAGILE_RELEASE, site.laptop.host.home / "previous")
+    with previous_cli(site, FRAGILE_VERSION):
         site.nomadpy(f"cluster init -ssh root@{first.address}")
         site.nomadpy(f"cluster add root@{second.address}")
     before = identity(site)
@@ -125,12 +127,12 @@ def test_hosts_of_the_previous_release_are_repaired(site):
     pid = second.main_pid("nomadpy")
     site.nomadpy(repair)
     assert second.main_pid("nomadpy") == pid
-    assert PREVIOUS_VERSION in second.run("nomadpy version")
+    assert FRAGILE_VERSION in second.run("nomadpy version")
     wait(lambda: {node["Status"] for node in site.get("/v1/nodes")} == {"ready"}, "both nodes")
     site.nomadpy("cluster upgrade")
     assert identity(site) == before
 
-    # From this release on, an agent needs no command, even as an unprivileged server in a sandbox.
+    # A current agent needs no command, even as an unprivileged server in a sandbox.
     site.nomadpy(f"cluster add -server root@{third.address}")
     assert not replace_python(third)
     assert python_of(third) == "python3.13"
