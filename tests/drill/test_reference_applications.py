@@ -83,9 +83,7 @@ def check_releases(application, measure, deploys):
     is_control = isinstance(application.platform, OnCompose)
     times = min(deploys, CONTROL_DEPLOYS) if is_control else deploys
     errors = measure(application, "Deploy", application.update, times)
-    errors += measure(
-        application, "Restart", lambda: application.type_in(f"restart {application.server}")
-    )
+    errors += measure(application, "Restart", application.restart)
     errors += measure(application, "Roll back", application.roll_back)
     # Compose stops a container first, so its failures show that the clients notice an outage.
     assert bool(errors) == is_control, errors

@@ -60,6 +60,9 @@ class OnCluster:
     def up(self, application):
         return application.type_in("up")
 
+    def restart(self, application):
+        application.type_in(f"restart {application.server}")
+
     def roll_back(self, application):
         application.type_in("rollback")
 
@@ -88,10 +91,18 @@ class OnCompose:
         override = {"services": {service: {"ports": [f"{self._PORT}:{port}"]}}}
         (application.directory / "compose.override.yaml").write_text(json.dumps(override))
         output = application.type_in("up --detach --build")
-        if service == "nginx":
-            # It keeps the address that it resolved at its start, and the new container may have another.
-            application.type_in("kill --signal HUP nginx")
+        self._reload_proxy(application)
         return output
+
+    def restart(self, application):
+        application.type_in(f"restart {application.server}")
+        self._reload_proxy(application)
+
+    def _reload_proxy(self, application):
+        """nginx keeps the address that it resolved at its start, and a new or restarted container may get another."""
+        service, _ = application.entry
+        if service == "nginx":
+            application.type_in("kill --signal HUP nginx")
 
     def roll_back(self, application):
         self.up(application)
@@ -148,6 +159,9 @@ class ReferenceApplication:
             output = self.platform.up(self)
         self._wait_for_release()
         return output
+
+    def restart(self):
+        self.platform.restart(self)
 
     def roll_back(self):
         self._set_release(self.release - 1)
