@@ -354,13 +354,13 @@ class IngressController:
             key: server for key, server in config.servers.items() if key[0] not in self._withheld
         }
         try:
-            draining = await self.haproxy.api.set_servers(servers)
+            needs_reload = await self.haproxy.api.set_servers(servers)
         except HaproxyError as error:
             if worker.mark == config.mark:
                 log.warning("reloading HAProxy to update its servers", error=error.message)
             self._synced = None
         else:
-            self._synced = (worker, "" if draining else config.text)
+            self._synced = None if needs_reload else (worker, config.text)
 
     async def _load(self, program: Program, config: Configuration, worker: Worker | None) -> None:
         now_s = asyncio.get_running_loop().time()

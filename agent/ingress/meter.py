@@ -26,7 +26,11 @@ _RESPONSES = ("hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx", "hrsp_5xx", "hrsp_
 _NO_RESPONSE = ("econ", "eresp", "wredis")
 """A server's failed connections, broken or late responses, and requests that were retried elsewhere."""
 _COLUMNS = frozenset(
-    (*"pxname svname qtime ctime rtime bin bout scur smax".split(), *_RESPONSES, *_NO_RESPONSE)
+    (
+        *"pxname svname status qtime ctime rtime bin bout scur smax".split(),
+        *_RESPONSES,
+        *_NO_RESPONSE,
+    )
 )
 
 Listener = Callable[[list[RouteCounts], list[ServiceTraffic]], None]
@@ -91,7 +95,7 @@ def _counts_by_service(text: str) -> list[RouteCounts]:
             counts.bytes_in += _sum(row, "bin")
             counts.bytes_out += _sum(row, "bout")
             counts.concurrency += max(_sum(row, "scur"), _sum(row, "smax"))
-        elif ":canary:" in row["svname"]:
+        elif ":canary:" in row["svname"] and not _is_retired(row):
             alloc_id = row["svname"].partition(":")[0]
             requests, errors = counts.canaries.get(alloc_id, (0, 0))
             counts.canaries[alloc_id] = (
@@ -99,6 +103,11 @@ def _counts_by_service(text: str) -> list[RouteCounts]:
                 errors + _sum(row, "hrsp_5xx", *_NO_RESPONSE),
             )
     return list(services.values())
+
+
+def _is_retired(row: dict[str, str]) -> bool:
+    """Whether a server was removed and has finished its requests. It stays in the statistics until a reload."""
+    return row.get("status") == "MAINT" and not _sum(row, "scur", *_RESPONSES, *_NO_RESPONSE)
 
 
 class Rates:

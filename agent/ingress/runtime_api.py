@@ -15,6 +15,8 @@ from nomadpy.runtime.descriptors import open_fd
 from nomadpy.runtime.errors import DefiniteError
 
 ANSWER_S = 10.0
+MAX_RETIRED = 500
+"""How many removed servers a worker keeps before it needs a reload. A worker with more servers in use may keep as many."""
 _FORCED_MAINTENANCE = 0x01
 
 
@@ -81,7 +83,11 @@ class RuntimeApi:
         return Worker(int(info["Pid"]), info.get("description", ""))
 
     async def set_servers(self, wanted: Servers) -> bool:
-        """Add, reweight and drain servers. Returns whether some drained ones still have connections."""
+        """Add, reweight and disable servers. Returns whether a reload should drop the disabled ones.
+
+        `del server` is unsafe: HAProxy 2.6 frees a server that a request is still retrying, and can then crash.
+        See https://github.com/haproxy/haproxy/issues/2298.
+        """
         states = await self._states()
         if lines := list(changes(states, wanted)):
             for line in lines:
@@ -89,8 +95,7 @@ class RuntimeApi:
             states = await self._states()
         if remaining := next(changes(states, wanted), None):
             raise HaproxyError(f"HAProxy did not apply the command: {remaining}")
-        drained = [f"del server {key[0]}/{key[1]}" for key in states if key not in wanted]
-        return not all(["deleted" in await self.command(line) for line in drained])
+        return len(states.keys() - wanted.keys()) > max(MAX_RETIRED, len(wanted))
 
     async def _states(self) -> States:
         rows = (

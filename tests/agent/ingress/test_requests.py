@@ -265,11 +265,6 @@ async def test_canaries_get_their_percentage_without_a_reload(tmp_path):
         assert set(await node.names(PLAIN, 30)) == {"a", "b"}
         assert await node.haproxy.api.worker() == worker
 
-        async def removed():
-            return "c:stable" not in await node.haproxy.api.command("show servers state")
-
-        await until(removed)
-
 
 async def test_a_dead_instance_is_skipped_and_a_removed_one_finishes_its_requests(tmp_path):
     async with ingress_node(tmp_path) as node:
