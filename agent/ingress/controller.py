@@ -303,6 +303,9 @@ class IngressController:
     async def _apply(self, program: Program, desired: _DesiredState, problems: list[str]) -> None:
         haproxy = self.haproxy
         worker = await haproxy.api.worker()
+        if worker is None and self._installed:
+            self._installed = ""
+            log.warning("HAProxy exited unexpectedly", output=haproxy.last_alerts())
         site = await asyncio.to_thread(self._site, desired, problems, is_running=worker is not None)
         if not site.http and not site.https:
             await self._stop()

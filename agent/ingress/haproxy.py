@@ -159,6 +159,10 @@ class Haproxy:
         if self._child is not None and self._child.poll() is not None:
             self._child = None
 
+    def last_alerts(self) -> str:
+        """Return HAProxy's alerts since its last start or reload, such as a worker's exit code."""
+        return _alerts(self._output())
+
     @property
     def is_log_full(self) -> bool:
         """Whether the access log needs to be rotated."""
@@ -212,7 +216,7 @@ class Haproxy:
             if old is not None and now() >= signal_s and _signal_master(old, signal.SIGUSR2):
                 signal_s = now() + RESIGNAL_S
             await asyncio.sleep(min(_POLL_S + (now() - started_s) / 4, _MAX_POLL_S))
-        raise HaproxyError(f"HAProxy failed to load its configuration: {_alerts(self._output())}")
+        raise HaproxyError(f"HAProxy failed to load its configuration: {self.last_alerts()}")
 
     async def _until_closed(self, number: signal.Signals) -> None:
         now = asyncio.get_running_loop().time

@@ -68,6 +68,25 @@ async def test_haproxy_outlives_the_agent_and_restarts_without_the_servers(tmp_p
         await until(stopped)
 
 
+async def test_a_crash_is_logged_with_its_cause_but_a_planned_stop_is_not(tmp_path, monkeypatch):
+    monkeypatch.setattr(controller, "log", log := mock.Mock())
+    async with ingress_node(tmp_path) as node:
+        web = route("web", await node.instance("one"))
+        await node.serve(web)
+        await node.serve()
+        await until(lambda: not node.haproxy.is_configured)
+        await node.serve(web)
+        started = mock.call("HAProxy started", version=mock.ANY)
+        await until(lambda: log.info.call_args == started)
+        log.warning.assert_not_called()
+
+        os.kill((await node.haproxy.api.worker()).pid, signal.SIGKILL)
+        await until(lambda: log.warning.called)
+        await until(lambda: node.responds(PLAIN))
+        log.warning.assert_called_once_with("HAProxy exited unexpectedly", output=mock.ANY)
+        assert "exited with code 137" in log.warning.call_args.kwargs["output"]
+
+
 async def test_reloads_lose_no_request(tmp_path):
     async with ingress_node(tmp_path) as node:
         backend = await node.instance("one")
