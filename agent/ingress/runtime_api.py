@@ -16,7 +16,7 @@ from nomadpy.runtime.errors import DefiniteError
 
 ANSWER_S = 10.0
 MAX_RETIRED = 500
-"""How many removed servers a worker keeps before it needs a reload. A worker with more servers in use may keep as many."""
+"""HAProxy is reloaded once its disabled servers exceed both this number and the number of active servers."""
 _FORCED_MAINTENANCE = 0x01
 
 
