@@ -72,7 +72,7 @@ class RaftCore(Replica):
         self._echo_round = 0
         self._spread_at: float | None = None
         self._heartbeat_due = False
-        self._voters: set[tuple[int, str]] = set()
+        self._last_vote_terms: dict[str, int] = {}
         self._pre_vote_attempt = 0
         self._pre_votes: set[str] | None = None
         self._pre_vote_won = False
@@ -244,7 +244,6 @@ class RaftCore(Replica):
 
     def may_campaign(self) -> bool:
         """Whether to campaign after an election timeout, which requires a transfer or a successful pre-vote (M5)."""
-        self._voters = set()
         self._campaign_by_transfer = False
         position = (self.journal.last_term, self.journal.last_index)
         if self.is_voter() and self._may_vote(self.term() + 1, *position):
@@ -559,9 +558,9 @@ class RaftCore(Replica):
         self.handle_vote_request(peer, message.term, message.last_index, message.last_term)
 
     def _on_vote_reply(self, peer: PeerSpec, message: wire.VoteReply) -> None:
-        key = (message.term, peer.id)
-        if key not in self._voters and self._votes(peer):
-            self._voters.add(key)
+        """Pass on each server's vote once per term, because PySyncObj counts messages and not voters (M5)."""
+        if message.term > self._last_vote_terms.get(peer.id, 0) and self._votes(peer):
+            self._last_vote_terms[peer.id] = message.term
             self.handle_vote(peer, message.term)
 
     def _on_pre_vote_request(self, peer: PeerSpec, message: wire.PreVoteRequest) -> None:

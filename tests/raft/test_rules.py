@@ -90,6 +90,29 @@ def test_5_2_and_m5_a_candidate_needs_this_terms_votes_from_a_majority(voters, v
     assert server.core.is_leader() == wins
 
 
+def test_m5_a_vote_still_counts_once_after_the_candidate_times_out():
+    # A pre-vote does not raise the term, so the election is still open.
+    server = candidate(voters="abcde")
+    server.receive("b", wire.VoteReply(3))
+    server.time_out()
+    server.receive("b", wire.VoteReply(3))
+    assert (server.core.term(), server.core.is_leader()) == (3, False)
+    server.receive("c", wire.VoteReply(3))
+    assert (server.core.term(), server.core.is_leader()) == (3, True)
+
+
+def test_5_2_each_election_counts_its_own_votes():
+    server = candidate(voters="abcde")
+    server.receive("b", wire.VoteReply(3))
+    for voter, request in server.time_out()[:2]:
+        server.receive(voter, wire.PreVoteReply(3, True, request.attempt))
+    for voter, term in (("c", 4), ("d", 3), ("c", 3), ("c", 4)):
+        server.receive(voter, wire.VoteReply(term))
+    assert (server.core.term(), server.core.is_leader()) == (4, False)
+    server.receive("b", wire.VoteReply(4))
+    assert server.core.is_leader()
+
+
 def test_5_2_a_candidate_yields_to_a_leader_of_its_term():
     server = candidate()
     server.receive("b", append(3))
