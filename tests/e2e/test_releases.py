@@ -172,6 +172,24 @@ def test_a_release_whose_published_port_stops_responding_is_undone(site, tmp_pat
     app.cli("down")
 
 
+def test_a_broken_service_is_undone_next_to_one_with_200_host_names(site, tmp_path):
+    app = App(site, tmp_path / "domains")
+    app.write("www/cgi-bin/index.cgi", PAGE)
+    (app.directory / "www/cgi-bin/index.cgi").chmod(0o755)
+    app.write("Dockerfile", f"FROM {IMAGE}\nCOPY www /www\n")
+    server = BASE | {"command": "httpd -f -p 8000 -h /www", "expose": [8000]}
+    blogs = [f"blog{number}.example.test" for number in range(200)]
+    web = {"environment": ["VERSION", "BROKEN"], "x-nomadpy-expose": f"{app.name}.example.test"}
+    app.define({"blog": server | {"x-nomadpy-expose": blogs}, "web": server | web})
+    app.cli("up", VERSION="1", BROKEN="none")
+    output = app.cli("up", VERSION="2", BROKEN="all", status=1)
+    assert f"{app.name}.example.test" in output
+    with visits(app) as results:
+        until(lambda: len(results) > 20, seconds=60, what="later traffic")
+    assert {result for _, result in results} == {"200 1", "500 1"}
+    app.cli("down")
+
+
 def test_thirty_good_releases_stay_despite_background_errors(site, tmp_path):
     app = shop(site, tmp_path / "good")
     with visits(app) as results:

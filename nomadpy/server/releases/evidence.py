@@ -60,8 +60,9 @@ async def with_baseline(
     # A request to a service that is down would wait for it, and so delay its repair.
     serving = [job for job in jobs if is_serving(state, job.namespace, job.id)]
     updated = [job for job in serving if job.id in changed]
+    unchanged = [job for job in serving if job.id not in changed]
     statuses, traffic, ports = await asyncio.gather(
-        nodes.statuses(nodes.urls(serving)),
+        nodes.statuses(nodes.sample_urls([*updated, *unchanged])),
         _traffic_before(services, jobs, previous),
         asyncio.gather(*map(nodes.ports, updated)),
     )
@@ -193,7 +194,7 @@ class EvidenceCollector:
             for job in stack_jobs(self._core.snapshot(), release.namespace, release.stack)
             if any(group.count for group in job.task_groups or ())
         ]
-        urls = self._nodes.urls(jobs) if release.checked_urls else []
+        urls = set(self._nodes.urls(jobs) if release.checked_urls else ())
         self._urls = {url: UrlJudge(url) for url in release.checked_urls if url in urls}
         self._next_probe_s = 0.0
         routes = self._nodes.routes(jobs) if row.baseline.traffic else []

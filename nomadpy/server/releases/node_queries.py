@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Collection, Sequence
+from itertools import chain, zip_longest
 from typing import Any
 
 import msgspec
@@ -30,6 +32,8 @@ from nomadpy.server.requests.figures import request_figures
 log = logs.get(__name__)
 
 MAX_URLS = 20
+"""A release checks more URLs than this only to include one of each service."""
+MAX_SERVICES = 100
 _TIMEOUT_S = 3.0
 _PROBED_NODES = 2
 
@@ -52,19 +56,38 @@ class NodeQueries:
         ]
 
     def urls(self, jobs: Sequence[Job]) -> list[str]:
-        """Return the first URLs of these jobs: their routes, and then the published ports that may serve HTTP."""
-        urls = [
-            f"{'http' if route.certificate is None or not route.redirect else 'https'}://{prefix.removesuffix(EXACT)}"
-            for route in self.routes(jobs)
-            for prefix in route.prefixes
-            if not prefix.startswith(("*", "/"))
-        ]
-        for service in (service for job in jobs for service in proxied_services_of(job)):
-            proxy = service.proxy
-            is_published = proxy is not None and proxy.publish and proxy.protocol != "udp"
-            if proxy and is_published and scheme_of(service.port_label.removeprefix("p")) == "http":
-                urls.append(f"http://localhost:{proxy.port}/")
-        return list(dict.fromkeys(urls))[:MAX_URLS]
+        """Return the URLs of these jobs: their routes, and the published ports that may serve HTTP."""
+        return list(dict.fromkeys(chain.from_iterable(self._urls_by_service(jobs))))
+
+    def sample_urls(self, jobs: Sequence[Job]) -> list[str]:
+        """Return the URLs to check, taking one from each service in turn. If there are too many services, the first jobs win."""
+        services = self._urls_by_service(jobs)
+        if len(services) > MAX_SERVICES:
+            log.warning(
+                "a release has too many services to check the URLs of all of them",
+                namespace=jobs[0].namespace,
+                first_job=jobs[0].id,
+                unchecked=len(services) - MAX_SERVICES,
+            )
+            services = services[:MAX_SERVICES]
+        turns = zip_longest(*(urls[:MAX_URLS] for urls in services))
+        sample = dict.fromkeys(url for turn in turns for url in turn if url)
+        return list(sample)[: max(MAX_URLS, len(services))]
+
+    def _urls_by_service(self, jobs: Sequence[Job]) -> list[list[str]]:
+        """Return the URLs of each service that has any, in the order of the jobs. Each published port counts as a service."""
+        routes_by_job: dict[str, list[Route]] = defaultdict(list)
+        for route in self.routes(jobs):
+            for job_id in route.jobs:
+                routes_by_job[job_id].append(route)
+        services: list[list[str]] = []
+        for job in jobs:
+            routed: dict[str, list[str]] = defaultdict(list)
+            for route in routes_by_job[job.id]:
+                routed[route.service] += _route_urls(route)
+            services += [urls for urls in routed.values() if urls]
+            services += [[url] for url in _port_urls(job)]
+        return services
 
     async def statuses(
         self, urls: Sequence[str], retired: Sequence[str] = (), first_response_s: float = 0.0
@@ -141,3 +164,22 @@ class NodeQueries:
                 "failed to inspect a release's allocation", alloc_id=alloc.id, error=str(error)
             )
             return None
+
+
+def _route_urls(route: Route) -> list[str]:
+    scheme = "http" if route.certificate is None or not route.redirect else "https"
+    return [
+        f"{scheme}://{prefix.removesuffix(EXACT)}"
+        for prefix in route.prefixes
+        if not prefix.startswith(("*", "/"))
+    ]
+
+
+def _port_urls(job: Job) -> list[str]:
+    urls = []
+    for service in proxied_services_of(job):
+        proxy = service.proxy
+        is_published = proxy is not None and proxy.publish and proxy.protocol != "udp"
+        if proxy and is_published and scheme_of(service.port_label.removeprefix("p")) == "http":
+            urls.append(f"http://localhost:{proxy.port}/")
+    return urls

@@ -268,7 +268,7 @@ async def routed(monkeypatch):
             version = dict(app.running()).get("web")
             return {url: [app.status.get(version, 200)] * 3 for url in urls}
 
-        monkeypatch.setattr(NodeQueries, "urls", lambda *_: ["https://site/"])
+        monkeypatch.setattr(NodeQueries, "_urls_by_service", lambda *_: [["https://site/"]])
         monkeypatch.setattr(NodeQueries, "statuses", statuses)
         await app.up(web(1), service("db", 1))
         yield app
