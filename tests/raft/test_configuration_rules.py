@@ -89,3 +89,8 @@ def test_an_override_applies_until_a_later_term_records_a_configuration(source, 
 def test_every_version_derives_the_same_cluster_name_from_the_same_servers():
     # printf 'a\nb' | sha256sum | cut -c1-32
     assert conf.begin([peer("b"), peer("a")]).cluster == "7e18f737311b2dc3b2f269dd78396b03"
+
+
+def test_a_recovery_before_the_first_election_still_has_to_be_recorded():
+    history = conf.ConfigurationHistory(conf.Override(0, voters("x")))
+    assert history.unstated == voters("x")

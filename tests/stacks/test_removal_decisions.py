@@ -233,3 +233,16 @@ def test_image_pins_last_as_long_as_any_data(cluster, remains, has_data):
     cluster.record = Record(kept_pins={"web": "pin"}, **remains)
     cluster.down(volumes=False)
     assert bool(cluster.record.kept_pins) is has_data
+
+
+def test_only_the_copies_that_predate_the_deletion_are_reported(cluster):
+    reasons = {"db": "replaced", "idle": "deleted", "foreign": "replaced"}
+    common = {"Namespace": "team", "PluginID": "mkdir", "Time": 1}
+    removal.readable.return_value = [
+        common | {"ID": f"{name}-copy", "VolumeID": name, "Name": name, "Reason": reason}
+        for name, reason in reasons.items()
+    ]
+    cluster.down(volumes=True)
+    cluster.client.warn.assert_called_once_with(
+        "Set-aside copies of db remain. See `nomadpy volume copy list`."
+    )

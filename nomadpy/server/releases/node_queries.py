@@ -60,7 +60,7 @@ class NodeQueries:
         return list(dict.fromkeys(chain.from_iterable(self._urls_by_service(jobs))))
 
     def sample_urls(self, jobs: Sequence[Job]) -> list[str]:
-        """Return the URLs to check, taking one from each service in turn. If there are too many services, the first jobs win."""
+        """Return the URLs to check, taking one from each service in turn. Past MAX_SERVICES, later jobs are left out."""
         services = self._urls_by_service(jobs)
         if len(services) > MAX_SERVICES:
             log.warning(
