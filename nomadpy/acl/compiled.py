@@ -1,7 +1,8 @@
 """Compile the rules of several policies into one set of permissions.
 
 An exact rule takes precedence; otherwise, the glob whose wildcards match the fewest characters applies. Rules for
-the same name are merged across policies, and a single `deny` overrides them all.
+the same name are merged across policies, and a single `deny` overrides them all. Denying a namespace also denies
+everything in it, except for the variables and keys that the denying block itself grants.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from nomadpy.acl.permissions import Rights
-from nomadpy.acl.policy import DENY, LevelRules, Rules
+from nomadpy.acl.policy import DENY, LevelRules, NamespaceRules, Rules
 
 MAX_KNOWN = 10_000
 """The size of the decision cache."""
@@ -138,6 +139,9 @@ class CompiledRights:
         }
         self._variables = _ScopedRules()
         self.keys = KeyRules()
+        # The grants of the blocks that deny their namespace.
+        self._excepted_variables = _ScopedRules()
+        self._excepted_keys = KeyRules()
         self._services = _ScopedRules()
         self._runs = _ScopedRules()
         self._levels: dict[str, Granted] = {}
@@ -148,12 +152,9 @@ class CompiledRights:
     def _add(self, rules: Rules) -> None:
         for rule in rules.namespaces or ():
             self._scopes["namespace"].add(rule.name, rule.capabilities or ())
-            for path in (rule.variables.paths or ()) if rule.variables else ():
-                self._variables.add(
-                    _variable_scope(rule.name, path.path_spec), path.capabilities or ()
-                )
-            for path in (rule.kv.paths or ()) if rule.kv else ():
-                self.keys.add(rule.name, path.path_spec, path.capabilities or ())
+            _add_paths(rule, self._variables, self.keys)
+            if DENY in (rule.capabilities or ()):
+                _add_paths(rule, self._excepted_variables, self._excepted_keys)
             for service in rule.services or ():
                 self._services.add(service_place(rule.name, service.name), (service.policy,))
             for runs in rule.runs or ():
@@ -185,7 +186,9 @@ class CompiledRights:
     def _decide(self, capability: str, scope: str) -> bool:
         kind, _, requested = capability.partition(":")
         if kind == "service":
-            denied = DENY in self._scopes["namespace"].find(scope.partition(_SEPARATOR)[0])
+            if requested == DENY:
+                return self.denies_service(scope)
+            denied = self.denies_namespace(scope.partition(_SEPARATOR)[0])
             if requested == "write-some":
                 return not denied and any(
                     "write" in granted and glob_matches(rule.partition(_SEPARATOR)[0], scope)
@@ -203,17 +206,26 @@ class CompiledRights:
         )
 
     def _run_levels(self, place: str) -> Granted:
-        """Return the levels for one job's runs. Without a place, return "some" if any job's runs are readable."""
+        """Return the levels for one job's runs.
+
+        Without a place, return "some" if any job's runs are readable, and "some-denied" if any are denied.
+        """
         if not place:
-            return frozenset("some" for _, granted in self._runs.rules() if "read" in granted)
-        if DENY in self._scopes["namespace"].find(place.partition(_SEPARATOR)[0]):
+            return frozenset(
+                "some-denied" if DENY in granted else "some" for _, granted in self._runs.rules()
+            )
+        if self.denies_namespace(place.partition(_SEPARATOR)[0]):
             return _DENIED
         return self._runs.find(place)
 
+    def denies_namespace(self, name: str) -> bool:
+        """Return whether the rule that best matches a namespace is `deny`."""
+        return self.allows("namespace:deny", name)
+
     def denies_service(self, place: str) -> bool:
         """Return whether a `deny` rule covers a service or its namespace."""
-        namespace = self._scopes["namespace"].find(place.partition(_SEPARATOR)[0])
-        return DENY in namespace or DENY in self._services.find(place)
+        namespace = place.partition(_SEPARATOR)[0]
+        return self.denies_namespace(namespace) or DENY in self._services.find(place)
 
     def sees_namespace(self, name: str) -> bool:
         """See Rights."""
@@ -221,27 +233,46 @@ class CompiledRights:
 
     def allows_variable(self, namespace: str, path: str, operation: str) -> bool:
         """See Rights."""
-        granted = self._variables.find(_variable_scope(namespace, path))
+        scope = _variable_scope(namespace, path)
+        granted = self._variables.find(scope)
+        if self.denies_namespace(namespace):
+            granted &= self._excepted_variables.find(scope)
         return operation in granted or (operation == "list" and "read" in granted)
 
     def lists_variables(self, namespace: str) -> bool:
         """See Rights."""
+        rules = self._excepted_variables if self.denies_namespace(namespace) else self._variables
         return any(
             granted & {"list", "read"} and glob_matches(rule.partition(_SEPARATOR)[0], namespace)
-            for rule, granted in self._variables.rules()
+            for rule, granted in rules.rules()
         )
 
     def allows_key(self, namespace: str, key: str, capability: str) -> bool:
         """See Rights."""
-        return self.keys.allows(namespace, key, capability)
+        return all(rules.allows(namespace, key, capability) for rules in self._keys_in(namespace))
 
     def allows_some_key(self, namespace: str, capability: str) -> bool:
         """See Rights."""
-        return self.keys.allows_some(namespace, capability)
+        return all(rules.allows_some(namespace, capability) for rules in self._keys_in(namespace))
 
     def allows_key_tree(self, namespace: str, prefix: str, capability: str) -> bool:
         """See Rights."""
-        return self.keys.allows_tree(namespace, prefix, capability)
+        return all(
+            rules.allows_tree(namespace, prefix, capability) for rules in self._keys_in(namespace)
+        )
+
+    def _keys_in(self, namespace: str) -> tuple[KeyRules, ...]:
+        """Return the sets of rules that must all grant access to a key."""
+        return (
+            (self.keys, self._excepted_keys) if self.denies_namespace(namespace) else (self.keys,)
+        )
+
+
+def _add_paths(rule: NamespaceRules, variables: _ScopedRules, keys: KeyRules) -> None:
+    for path in (rule.variables.paths or ()) if rule.variables else ():
+        variables.add(_variable_scope(rule.name, path.path_spec), path.capabilities or ())
+    for path in (rule.kv.paths or ()) if rule.kv else ():
+        keys.add(rule.name, path.path_spec, path.capabilities or ())
 
 
 def _variable_scope(namespace: str, path: str) -> str:

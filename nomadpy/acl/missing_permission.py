@@ -52,6 +52,13 @@ def service_refusal(namespace: str, name: str) -> PermissionDeniedError:
     return PermissionDeniedError(reason=f"{LACKS}{rule} in namespace {namespace[:MAX_PLACE]}")
 
 
+def denial(block: str, name: str) -> PermissionDeniedError:
+    """Return the error for a caller with a rule such as `runs "NAME" { policy = "deny" }`."""
+    return PermissionDeniedError(
+        reason=f'{LACKS}access to {block} "{name[:MAX_PLACE]}", which one of its policies denies'
+    )
+
+
 def _describe_capability(needs: Sequence[str], scope: str) -> str:
     kinds = [need.partition(":")[::2] for need in needs]
     if not kinds or kinds[0][0] == "management":

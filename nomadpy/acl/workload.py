@@ -1,7 +1,7 @@
 """Workload identity permissions: its job's variables, its namespace's KV store, and what attached policies grant.
 
 Jobs written for Consul send no token, so a task can write every KV key in its namespace that no
-attached policy has a rule for.
+attached policy has a rule for, unless one of them denies the namespace.
 """
 
 from __future__ import annotations
@@ -50,6 +50,9 @@ class WorkloadRights:
         self.job_id = workload.job_id
         self._policies = policies
         self._keys = policies.keys if isinstance(policies, CompiledRights) else KeyRules()
+        self._is_denied = isinstance(policies, CompiledRights) and policies.denies_namespace(
+            workload.namespace
+        )
         # The path that all jobs share, then the job, group and task paths.
         job = f"{OF_JOBS}/{workload.job_id}"
         group = f"{job}/{workload.group}"
@@ -80,17 +83,25 @@ class WorkloadRights:
 
     def allows_key(self, namespace: str, key: str, capability: str) -> bool:
         """See Rights."""
-        return self._keys.allows(namespace, key, capability, default=namespace == self.namespace)
+        if self._has_default_keys(namespace):
+            return self._keys.allows(namespace, key, capability, default=True)
+        return self._policies.allows_key(namespace, key, capability)
 
     def is_granted_key(self, namespace: str, key: str, capability: str) -> bool:
         """Like `allows_key`, but only attached policies count."""
-        return self._keys.allows(namespace, key, capability)
+        return self._policies.allows_key(namespace, key, capability)
 
     def allows_some_key(self, namespace: str, capability: str) -> bool:
         """See Rights."""
-        return self._keys.allows_some(namespace, capability, default=namespace == self.namespace)
+        if self._has_default_keys(namespace):
+            return self._keys.allows_some(namespace, capability, default=True)
+        return self._policies.allows_some_key(namespace, capability)
 
     def allows_key_tree(self, namespace: str, prefix: str, capability: str) -> bool:
         """See Rights."""
-        is_own_namespace = namespace == self.namespace
-        return self._keys.allows_tree(namespace, prefix, capability, default=is_own_namespace)
+        if self._has_default_keys(namespace):
+            return self._keys.allows_tree(namespace, prefix, capability, default=True)
+        return self._policies.allows_key_tree(namespace, prefix, capability)
+
+    def _has_default_keys(self, namespace: str) -> bool:
+        return namespace == self.namespace and not self._is_denied

@@ -7,7 +7,7 @@ A call is checked twice:
   it names. The serving agent applies the rule just before the handler (rpc/acl_guard.py).
 
 An object that the caller cannot read is treated like a missing one: "not found" if the caller has the capability in the
-request's namespace, and a denial otherwise.
+request's namespace, and a denial otherwise. A `deny` rule for one object overrides the namespace's capabilities (rpc/denials.py).
 """
 
 from __future__ import annotations
@@ -26,10 +26,12 @@ from nomadpy.models.allocations.attach import AS_ROOT
 from nomadpy.models.calls.to_agents import PortForwardStart
 from nomadpy.models.envelope import ALL_NAMESPACES, DEFAULT_NAMESPACE
 from nomadpy.models.frameworks.framework_calls import AcceptCall
-from nomadpy.models.nodes.host_volume import TaskGroupHostVolumeClaim
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.nodes.host_volume import HostVolume, TaskGroupHostVolumeClaim
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.stacks.calls import ReleaseSubmit
+from nomadpy.rpc import denials
 
 Q = TypeVar("Q", bound=msgspec.Struct)
 
@@ -133,6 +135,14 @@ class Objects(Protocol):
         """A claim on a sticky host volume."""
         ...
 
+    def job(self, namespace: str, job_id: str) -> Job | None:
+        """Return a job's current version."""
+        ...
+
+    def host_volume(self, namespace: str, volume_id: str) -> HostVolume | None:
+        """Return a dynamic host volume by its full ID."""
+        ...
+
 
 class NoObjects:
     """An empty set of objects."""
@@ -149,6 +159,12 @@ class NoObjects:
         return None
 
     def volume_claim(self, _claim_id: str) -> TaskGroupHostVolumeClaim | None:
+        return None
+
+    def job(self, _namespace: str, _job_id: str) -> Job | None:
+        return None
+
+    def host_volume(self, _namespace: str, _volume_id: str) -> HostVolume | None:
         return None
 
 
@@ -230,6 +246,8 @@ def _in_object_namespace(
     def rule(needs: Needs, rights: Rights, request: Any, objects: Objects) -> Any:
         target = find(objects, getattr(request, name))
         if target is not None and granted(needs, rights, target.namespace):
+            if denials.denies_some_runs(rights):
+                denials.reject_denied_runs(rights, target.namespace, denials.runs_rule_name(target))
             return request
         require(needs, rights, namespace_of(request))
         return request if target is None else msgspec.structs.replace(request, **{name: NO_SUCH_ID})
@@ -354,8 +372,52 @@ def _on_path(permissions: Rights, request: Q, path: str, operation: str) -> Q:
     return request
 
 
+def of_named_job(needs: Needs, rights: Rights, request: Q, objects: Objects) -> Q:
+    """Check the request's namespace, and that the job in its `job_id` or `id` is not a denied run."""
+    namespace = namespace_of(request)
+    require(needs, rights, namespace)
+    _reject_denied_run(rights, namespace, _named_job(request), objects)
+    return request
+
+
+def of_job_runs(needs: Needs, rights: Rights, request: Q, objects: Objects) -> Q:
+    """Like `of_named_job`, for calls that start a job's runs or read their output."""
+    of_named_job(needs, rights, request, objects)
+    namespace = namespace_of(request)
+    job_id = _named_job(request)
+    job = objects.job(namespace, job_id)
+    # Logs outlive a job, so a job that does not exist may have had runs.
+    if job is None or job.type in denials.BATCH_TYPES:
+        denials.reject_denied_runs(rights, namespace, denials.launcher_of(job_id) or job_id)
+    return request
+
+
+def _named_job(request: Any) -> str:
+    return str(request.job_id if hasattr(request, "job_id") else request.id)
+
+
+def _reject_denied_run(rights: Rights, namespace: str, job_id: str, objects: Objects) -> None:
+    if denials.denies_some_runs(rights):
+        job = objects.job(namespace, job_id)
+        name = denials.launcher_of(job_id) if job is None else denials.runs_rule_name(job)
+        denials.reject_denied_runs(rights, namespace, name)
+
+
+def of_host_volume(needs: Needs, rights: Rights, request: Any, objects: Objects) -> Any:
+    """Check the request's namespace, and that no rule denies a volume in its `id`, or its `with` or `name` flag."""
+    namespace = namespace_of(request)
+    require(needs, rights, namespace)
+    flags = getattr(request, "flags", {})
+    for volume_id in (request.id, *flags.get("with", "").split(",")):
+        if volume := objects.host_volume(namespace, volume_id):
+            denials.reject_denied_volume(rights, volume.name)
+    if name := flags.get("name"):
+        denials.reject_denied_volume(rights, name)
+    return request
+
+
 def of_job(
-    needs: Needs, rights: Rights, request: calls.JobWrite, _objects: Objects
+    needs: Needs, rights: Rights, request: calls.JobWrite, objects: Objects
 ) -> calls.JobWrite:
     """Check the job's effective namespace (server/job_admission/admission.py).
 
@@ -363,6 +425,7 @@ def of_job(
     """
     job_namespace = _namespace_of_job(request)
     require(needs, rights, job_namespace)
+    _reject_denied_run(rights, job_namespace, str(request.job.get("ID") or ""), objects)
     for namespace in _namespaces_of_dependencies(request.job):
         if namespace != job_namespace:
             require(("namespace:read-job",), rights, namespace)
@@ -374,9 +437,21 @@ def of_registered_job(
 ) -> calls.JobWrite:
     """Like `of_job`, but also check every host volume that the job's groups request."""
     of_job(needs, rights, request, objects)
+    if _starts_run(request.job):
+        job_id = str(request.job.get("ID") or "")
+        denials.reject_denied_runs(
+            rights, _namespace_of_job(request), denials.launcher_of(job_id) or job_id
+        )
     _require_mounts(rights, request.job)
     _require_csi(rights, request.job, _namespace_of_job(request))
     return request
+
+
+def _starts_run(job: dict[str, Any]) -> bool:
+    """Whether registering a job runs it once. The job has not been validated yet."""
+    is_parameterized = job.get("ParameterizedJob") is not None and not job.get("Dispatched")
+    is_parent = is_parameterized or job.get("Periodic") is not None
+    return job.get("Type") in denials.BATCH_TYPES and not is_parent
 
 
 def of_release(
@@ -386,6 +461,8 @@ def of_release(
     require(needs, rights, namespace_of(request))
     for job in request.jobs:
         of_registered_job(needs, rights, job, objects)
+    for job_id in request.removed:
+        _reject_denied_run(rights, namespace_of(request), job_id, objects)
     return request
 
 
@@ -424,7 +501,7 @@ def of_deregistered_job(
     """Check the request's namespace. Purging a job is a separate capability."""
     if request.purge:
         needs = ("namespace:submit-job", "namespace:purge-job")
-    return in_namespace(needs, rights, request, objects)
+    return of_named_job(needs, rights, request, objects)
 
 
 def _namespace_of_job(request: calls.JobWrite) -> str:

@@ -65,7 +65,7 @@ def test_every_recorded_decision_is_the_same() -> None:
                     continue
                 if question.startswith("variable-search "):
                     # Nomad asks only whether some rule's namespace begins with this name. Rows are filtered one by one in
-                    # both, so nothing leaks there; here a glob such as `team-*` finds its variables too.
+                    # both, so nothing leaks there; here a glob such as `team-*` finds its variables too, and a denied namespace has none.
                     searches += 1
                     continue
                 assert question.startswith("variable "), (question, row["policies"])
@@ -73,7 +73,7 @@ def test_every_recorded_decision_is_the_same() -> None:
                 assert denied_elsewhere(policies, question), (question, row["policies"])
                 denies += 1
     assert compared > 6000
-    assert (denies, searches) == (5, 55)
+    assert (denies, searches) == (5, 56)
 
 
 @pytest.mark.parametrize("row", [row for row in ROWS if "error" in row], ids=lambda r: r["error"])

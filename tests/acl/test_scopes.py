@@ -5,7 +5,14 @@ from fnmatch import fnmatchcase
 
 import pytest
 
-from nomadpy.acl.compiled import KeyRules, compile_rights, glob_matches, runs_place, service_place
+from nomadpy.acl.compiled import (
+    CompiledRights,
+    KeyRules,
+    compile_rights,
+    glob_matches,
+    runs_place,
+    service_place,
+)
 from nomadpy.acl.permissions import NOTHING
 from nomadpy.acl.policy import parse_rules
 from nomadpy.acl.workload import Workload, WorkloadRights
@@ -142,3 +149,26 @@ def test_a_task_needs_a_policy_outside_its_namespace(namespace, has_policy):
     assert decisions == {has_policy or namespace == "dev"}
     assert task.is_granted_key(namespace, "k", "write") is has_policy
     assert task.allows_variable(namespace, "a", "read") is has_policy
+
+
+def test_a_denied_namespace_keeps_only_the_paths_that_the_denying_block_grants() -> None:
+    paths = 'variables { path "PATH" { capabilities = ["read"] } }\nkv { path "PATH" { capabilities = ["read"] } }'
+    everywhere = f'namespace "*" {{\n{paths.replace("PATH", "*")}\n}}'
+    denial = f'namespace "prod" {{\npolicy = "deny"\n{paths.replace("PATH", "public")}\n}}'
+    rights = CompiledRights([parse_rules(everywhere), parse_rules(denial)])
+    for allows in (rights.allows_variable, rights.allows_key):
+        assert allows("dev", "secret", "read")
+        assert allows("prod", "public", "read")
+        assert not allows("prod", "secret", "read")
+    assert not rights.allows_key_tree("prod", "", "read")
+
+
+def test_denying_a_tasks_namespace_ends_its_default_access_to_keys() -> None:
+    task = Workload("prod", "web", "g", "t")
+    assert WorkloadRights(task, CompiledRights([])).allows_key("prod", "a", "write")
+    denial = parse_rules('namespace "prod" { policy = "deny" }')
+    rights = WorkloadRights(task, CompiledRights([denial]))
+    assert not rights.allows_key("prod", "a", "write")
+    assert not rights.allows_some_key("prod", "read")
+    assert not rights.allows_key_tree("prod", "", "write")
+    assert rights.allows_variable("prod", "nomad/jobs/web", "read")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from nomadpy.models.calls.job_logs import JobLogsRead, NodeLogsRead
+from nomadpy.rpc.authorization import of_job_runs
 from nomadpy.rpc.method import SERVERS, StreamMethod
 
 READ = StreamMethod(
@@ -10,6 +11,7 @@ READ = StreamMethod(
     request=JobLogsRead,
     where="any",
     needs=("namespace:read-logs", "namespace:read-fs"),
+    authorize=of_job_runs,
 )
 """Sends JSON lines, as /v1/jobs/logs does."""
 

@@ -8,26 +8,30 @@ from nomadpy.rpc.authorization import (
     in_listed_namespaces,
     of_deregistered_job,
     of_job,
+    of_job_runs,
+    of_named_job,
     of_registered_job,
 )
 from nomadpy.rpc.method import Method, read, write
 
 LIST = read("Job.List", "namespace:list-jobs", authorize=in_listed_namespaces)
-GET = read("Job.Get", "namespace:read-job")
+GET = read("Job.Get", "namespace:read-job", authorize=of_named_job)
 STATUSES = read("Job.Statuses", "namespace:read-job", authorize=in_listed_namespaces)
-HEALTH = read("Job.Health", "namespace:read-job")
-SUMMARY = read("Job.Summary", "namespace:read-job")
-ALLOCATIONS = read("Job.Allocations", "namespace:read-job")
-EVALUATIONS = read("Job.Evaluations", "namespace:read-job")
-DEPLOYMENTS = read("Job.Deployments", "namespace:read-job")
-LATEST_DEPLOYMENT = read("Job.LatestDeployment", "namespace:read-job")
-ROLLBACK_PLAN = read("Job.RollbackPlan", "namespace:read-job")
-VERSIONS = read("Job.Versions", "namespace:read-job")
-SUBMISSION = read("Job.Submission", "namespace:read-job")
-SCALE_STATUS = read("Job.ScaleStatus", "namespace:read-job", "namespace:read-job-scaling")
-SERVICES = read("Job.Services", "namespace:read-job")
-ACTIONS = read("Job.Actions", "namespace:read-job")
-EXPLAIN = read("Job.Explain", "namespace:read-job")
+HEALTH = read("Job.Health", "namespace:read-job", authorize=of_named_job)
+SUMMARY = read("Job.Summary", "namespace:read-job", authorize=of_named_job)
+ALLOCATIONS = read("Job.Allocations", "namespace:read-job", authorize=of_named_job)
+EVALUATIONS = read("Job.Evaluations", "namespace:read-job", authorize=of_named_job)
+DEPLOYMENTS = read("Job.Deployments", "namespace:read-job", authorize=of_named_job)
+LATEST_DEPLOYMENT = read("Job.LatestDeployment", "namespace:read-job", authorize=of_named_job)
+ROLLBACK_PLAN = read("Job.RollbackPlan", "namespace:read-job", authorize=of_named_job)
+VERSIONS = read("Job.Versions", "namespace:read-job", authorize=of_named_job)
+SUBMISSION = read("Job.Submission", "namespace:read-job", authorize=of_named_job)
+SCALE_STATUS = read(
+    "Job.ScaleStatus", "namespace:read-job", "namespace:read-job-scaling", authorize=of_named_job
+)
+SERVICES = read("Job.Services", "namespace:read-job", authorize=of_named_job)
+ACTIONS = read("Job.Actions", "namespace:read-job", authorize=of_named_job)
+EXPLAIN = read("Job.Explain", "namespace:read-job", authorize=of_named_job)
 GRAPH = read("Job.Graph", "namespace:read-job", authorize=in_listed_namespaces)
 
 REGISTER = write(
@@ -64,20 +68,53 @@ DEREGISTER = write(
     authorize=of_deregistered_job,
 )
 EVALUATE = write(
-    "Job.Evaluate", calls.JobEvaluate, "namespace:submit-job", "namespace:evaluate-job"
+    "Job.Evaluate",
+    calls.JobEvaluate,
+    "namespace:submit-job",
+    "namespace:evaluate-job",
+    authorize=of_named_job,
 )
-SCALE = write("Job.Scale", calls.JobScale, "namespace:submit-job", "namespace:scale-job")
-ROLLBACK = write("Job.Rollback", calls.JobRollback, "namespace:submit-job", "namespace:revert-job")
-REVERT = write("Job.Revert", calls.JobRevert, "namespace:submit-job", "namespace:revert-job")
+SCALE = write(
+    "Job.Scale",
+    calls.JobScale,
+    "namespace:submit-job",
+    "namespace:scale-job",
+    authorize=of_named_job,
+)
+ROLLBACK = write(
+    "Job.Rollback",
+    calls.JobRollback,
+    "namespace:submit-job",
+    "namespace:revert-job",
+    authorize=of_named_job,
+)
+REVERT = write(
+    "Job.Revert",
+    calls.JobRevert,
+    "namespace:submit-job",
+    "namespace:revert-job",
+    authorize=of_named_job,
+)
 STABILITY = write(
-    "Job.Stability", calls.JobStability, "namespace:submit-job", "namespace:stable-job"
+    "Job.Stability",
+    calls.JobStability,
+    "namespace:submit-job",
+    "namespace:stable-job",
+    authorize=of_named_job,
 )
-TAG = write("Job.Tag", calls.JobTag, "namespace:submit-job", "namespace:tag-job-version")
-DISPATCH = write("Job.Dispatch", calls.JobDispatch, "namespace:dispatch-job")
+TAG = write(
+    "Job.Tag",
+    calls.JobTag,
+    "namespace:submit-job",
+    "namespace:tag-job-version",
+    authorize=of_named_job,
+)
+DISPATCH = write("Job.Dispatch", calls.JobDispatch, "namespace:dispatch-job", authorize=of_job_runs)
 PERIODIC_FORCE = write(
     "Periodic.Force",
     calls.Write,
     "namespace:dispatch-job",
     "namespace:submit-job",
     "namespace:force-periodic-job",
+    authorize=of_job_runs,
 )

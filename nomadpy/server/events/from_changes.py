@@ -18,6 +18,7 @@ from nomadpy.models.csi.volume import VolumeSpec, spec_fields
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.rpc.denials import runs_rule_name
 from nomadpy.server.access_control.token_validation import shown_token
 from nomadpy.server.login.auth_methods import shown_method
 from nomadpy.server.variables.endpoints import variable_metadata
@@ -139,6 +140,7 @@ class PendingEvent(msgspec.Struct, gc=False):
     size: int = 0
     body: bytes = b""
     purged: bool = False
+    runs_rule_name: str = ""
 
     def encoded(self) -> bytes:
         """The event as JSON."""
@@ -236,6 +238,7 @@ class EntryEvents:
             self.index,
             kind.payload,
             kind.show(row, snapshot),
+            runs_rule_name=runs_rule_name(row),
         )
 
 

@@ -9,6 +9,7 @@ from nomadpy.models.cluster.alerts import capability_for
 from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.models.event import ALL
 from nomadpy.rpc.authorization import EVENT_NEEDS, namespace_of, require
+from nomadpy.rpc.denials import denies_runs
 from nomadpy.server.events.from_changes import PendingEvent
 from nomadpy.server.events.stream import View
 
@@ -58,6 +59,8 @@ def _open_services(permissions: Rights, request: EventsRead, *, restricted: bool
 
 
 def _may_see(permissions: Rights, event: PendingEvent) -> bool:
+    if denies_runs(permissions, event.namespace, event.runs_rule_name):
+        return False
     needed = EVENT_NEEDS.get(event.topic, "management")
     if event.topic == "Alert" and event.filter_keys:
         return permissions.allows(

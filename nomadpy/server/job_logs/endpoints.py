@@ -19,7 +19,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 
 
 class JobLogs:
-    """The RPC handler. Access depends only on the namespace, so it also covers jobs that have been purged."""
+    """The RPC handler. It also serves jobs that have been purged."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core

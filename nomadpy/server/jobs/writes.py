@@ -26,6 +26,7 @@ from nomadpy.models.replies import (
     JobValidateResponse,
 )
 from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.rpc.denials import reject_denied_mounts
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import jobs
 from nomadpy.runtime import logs
@@ -339,6 +340,7 @@ class JobWrites:
             )
         prior = request.enforce_prior_version
         _require_version(job, prior)
+        reject_denied_mounts(context.principal.rights, earlier)
         revived = self._revive(earlier, snapshot)
         remember = core.log_format() >= SCALED_COUNTS
         revived = reverted(revived, job, snapshot, remember=remember)
@@ -362,6 +364,7 @@ class JobWrites:
             raise InvalidRequestError(
                 f'job "{job.id}" has no earlier release that deployed successfully; revert to a version instead'
             )
+        reject_denied_mounts(context.principal.rights, target)
         restored, warnings = releases.with_current_counts(target, job)
         restored = self._revive(restored, snapshot)
         warnings += detach_warnings(job, restored)

@@ -15,6 +15,7 @@ from nomadpy.models.envelope import ALL_NAMESPACES, QueryOptions
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.nodes.volume_backup import COPY_ATTRIBUTE, copies_on
 from nomadpy.rpc.authorization import Needs, granted
+from nomadpy.rpc.denials import without_denied_runs
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.reads import Reads
@@ -83,11 +84,12 @@ def visible_to(context: CallContext, options: QueryOptions, *needs: Any) -> Visi
     needs: any one of these capabilities makes a row visible. Defaults to the method's.
     """
     permissions, needs = context.principal.rights, needs or context.needs
-    if options.namespace == ALL_NAMESPACES:
-        return Visible(None, _permits(permissions, needs))
-    if needs != _VARIABLES and granted(needs, permissions, options.namespace):
-        return Visible(options.namespace)
-    return Visible(options.namespace, _permits(permissions, needs))
+    namespace = None if options.namespace == ALL_NAMESPACES else options.namespace
+    sees_all = (
+        namespace is not None and needs != _VARIABLES and granted(needs, permissions, namespace)
+    )
+    permits = None if sees_all else _permits(permissions, needs)
+    return Visible(namespace, without_denied_runs(permissions, permits))
 
 
 def visible_namespaces(context: CallContext, rows: Span[N]) -> Span[N]:

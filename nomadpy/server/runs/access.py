@@ -1,7 +1,7 @@
 """Decide who can use a job's runs.
 
 Access comes from a capability in the namespace, from a policy's `runs` rule for the job, or from being a task of one of
-the job's `callers`.
+the job's `callers`. A `runs` rule with `deny` overrides all three.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from nomadpy.acl.permissions import Rights
 from nomadpy.acl.workload import WorkloadRights
 from nomadpy.models.jobs.run import StoredRun
 from nomadpy.rpc.authorization import Needs, granted
+from nomadpy.rpc.denials import denies_runs, denies_some_runs, launcher_of, reject_denied_runs
 from nomadpy.rpc.methods import runs
 from nomadpy.runtime.errors import NotFoundError
 from nomadpy.state.engine.snapshot import Snapshot
@@ -29,25 +30,32 @@ def has_access(
     snapshot: Snapshot, rights: Rights, namespace: str, job_id: str, needs: Needs
 ) -> bool:
     """Whether the caller can perform one of the operations above on a job's runs."""
+    if _is_denied(rights, namespace, job_id):
+        return False
     if granted(needs, rights, namespace):
         return True
     if needs == DELETE:
         return False
     level = "write" if needs in (START, CANCEL) else "read"
-    place = runs_place(namespace, job_id)
-    if rights.allows(f"runs:{level}", place):
+    if rights.allows(f"runs:{level}", runs_place(namespace, job_id)):
         return True
     if not isinstance(rights, WorkloadRights) or rights.namespace != namespace:
         return False
     job = snapshot.job(namespace, job_id)
     callers = job.run_policy.callers if job and job.run_policy else None
-    return rights.job_id in (callers or ()) and not rights.allows("runs:deny", place)
+    return rights.job_id in (callers or ())
+
+
+def _is_denied(rights: Rights, namespace: str, job_id: str) -> bool:
+    return any(denies_runs(rights, namespace, name) for name in (job_id, launcher_of(job_id)))
 
 
 def require_access(
     snapshot: Snapshot, rights: Rights, namespace: str, job_id: str, needs: Needs
 ) -> None:
     """Raise PermissionDeniedError unless the caller `has_access`."""
+    if denies_some_runs(rights):
+        reject_denied_runs(rights, namespace, job_id)
     if not has_access(snapshot, rights, namespace, job_id, needs):
         raise refusal(needs, namespace)
 

@@ -25,6 +25,7 @@ from nomadpy.models.jobs.service import (
     ServiceRegistrationStub,
 )
 from nomadpy.rpc.authorization import namespace_of, require
+from nomadpy.rpc.denials import reject_denied_service
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import service_registrations
 from nomadpy.runtime.errors import InvalidRequestError
@@ -113,8 +114,10 @@ class ServiceRegistrations:
             watched=watched,
         )
 
-    async def delete(self, _: CallContext, request: calls.Write) -> Answer:
+    async def delete(self, context: CallContext, request: calls.Write) -> Answer:
         """Delete one registration. A running task's client registers it again with its next report."""
+        if row := self._core.snapshot().service(request.options.namespace, request.id):
+            reject_denied_service(context.principal.rights, row.namespace, row.service_name)
         await self._core.propose(
             commands.ServiceDelete(namespace=request.options.namespace, id=request.id),
             request_id=request.options.request_id,
