@@ -243,7 +243,7 @@ class Dependencies:
         for alloc in allocs:
             if has_timed_out(alloc):
                 return end_of(alloc).text
-            if _given_up(alloc, target):
+            if has_given_up(alloc, target):
                 return f'allocation {alloc.id[:8]} of group "{alloc.task_group}" has no reschedule attempts left'
         evaluations = sorted(
             self._snapshot.evals_by_job(target.namespace, target.id),
@@ -303,7 +303,7 @@ def condition_of(dependency: Dependency, target: Job | None) -> str:
     return COMPLETE if target.type in BATCH_TYPES else HEALTHY
 
 
-def _given_up(alloc: Allocation, job: Job) -> bool:
+def has_given_up(alloc: Allocation, job: Job) -> bool:
     """Whether an allocation failed and will not be replaced."""
     if alloc.client_status != "failed" or server_terminal(alloc) or alloc.next_allocation:
         return False

@@ -82,7 +82,10 @@ def schedule_groups(
         desired.placements, desired.destructive, desired.in_place = [], [], []
     wanted = list(desired.placements)
     held = holds(job, allocs, snapshot)
-    missing = withhold(desired, held.groups) if held.groups else {}
+    missing: dict[str, int] = {}
+    if job is not None and held.groups:
+        versions = list(snapshot.job_versions(job.namespace, job.id))
+        missing = withhold(desired, held.groups, versions)
     outcome = Outcome(
         updates=desired.updates,
         stops={stop.alloc_id: stop for stop in desired.stops},

@@ -3,23 +3,29 @@
 A group is no longer held once it has started: after an allocation of the current version is placed, or while one is
 running that needs only an in-place update, lost and failed allocations are replaced regardless of the dependencies.
 While a new version waits, the previous version keeps running, and its lost allocations are replaced at that
-version.
+version, unless the job was stopped in between.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 import msgspec
 
 from nomadpy.jobspec.dependencies import RUN, WAIT, all_dependencies, target_of
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.handover import is_retired
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.jobs.dependency_wait import Wait
 from nomadpy.models.jobs.job import Dependency, Job
-from nomadpy.scheduler.dependencies import Dependencies, DependencyStatus, condition_of
+from nomadpy.scheduler.dependencies import (
+    Dependencies,
+    DependencyStatus,
+    condition_of,
+    has_given_up,
+)
 from nomadpy.scheduler.reconcile.nodes import NodeWork
-from nomadpy.scheduler.reconcile.reconciled import Reconciled
+from nomadpy.scheduler.reconcile.reconciled import Placement, Reconciled
 from nomadpy.scheduler.reconcile.updates import needs_replacement, same_version
 from nomadpy.scheduler.snapshot import Snapshot
 
@@ -168,24 +174,23 @@ def withhold_nodes(work: NodeWork, groups: frozenset[str]) -> dict[str, int]:
     return missing
 
 
-def withhold(wanted: Reconciled, groups: frozenset[str]) -> dict[str, int]:
+def withhold(
+    wanted: Reconciled, groups: frozenset[str], versions: Sequence[Job] = ()
+) -> dict[str, int]:
     """Remove these groups' placements, and return the number of slots left empty or outdated per group.
 
-    Lost, migrating, or failed allocations of an earlier version are replaced at that version.
+    Lost, migrating, or failed allocations of an earlier version are replaced at that version, if it is still in service.
+    versions: the job's retained versions, newest first.
     """
     missing: dict[str, int] = {}
     placements = []
     for placement in wanted.placements:
         if placement.group.name not in groups:
             placements.append(placement)
-        elif (
-            placement.previous is not None
-            and placement.previous.job is not None
-            and not placement.canary
-        ):
+            continue
+        missing[placement.group.name] = missing.get(placement.group.name, 0) + 1
+        if _continues_earlier_version(placement, versions):
             placements.append(msgspec.structs.replace(placement, former=True))
-        else:
-            missing[placement.group.name] = missing.get(placement.group.name, 0) + 1
     destructive = []
     for placement in wanted.destructive:
         if placement.group.name in groups:
@@ -203,3 +208,33 @@ def withhold(wanted: Reconciled, groups: frozenset[str]) -> dict[str, int]:
         # The deployment starts when its first group can.
         wanted.deployment, wanted.new_deployment = None, False
     return missing
+
+
+def _continues_earlier_version(placement: Placement, versions: Sequence[Job]) -> bool:
+    """Whether a placement replaces an instance that should still be running.
+
+    A placement also names its predecessor only to wait for its exit, or to inherit its disk.
+    """
+    previous = placement.previous
+    if previous is None or previous.job is None or placement.canary:
+        return False
+    if is_retired(previous) or has_given_up(previous, previous.job):
+        return False
+    return not _may_have_been_stopped(previous, previous.job, versions)
+
+
+def _may_have_been_stopped(alloc: Allocation, placed: Job, versions: Sequence[Job]) -> bool:
+    """Whether the job was stopped or purged after `placed`, the allocation's version.
+
+    A stop leaves no mark on an allocation that has already failed or been lost, so only the versions show it.
+    """
+    if not versions:
+        return False
+    if placed.create_index != versions[0].create_index:
+        return True
+    if any(job.stop and job.version > placed.version for job in versions):
+        return True
+    # A version that is no longer retained can have been a stop, unless the allocation outlived it.
+    oldest = versions[-1]
+    has_gap = oldest.version > placed.version + 1
+    return has_gap and terminal(alloc) and alloc.modify_index < oldest.job_modify_index

@@ -244,6 +244,55 @@ def test_old_version_keeps_running_while_the_new_one_waits() -> None:
     assert [a.job.version for a in world.live(web) if a.job] == [1, 1]
 
 
+RESCHEDULE_AT_ONCE = ReschedulePolicy(unlimited=True, delay=0, delay_function="constant")
+
+
+def web_version(version: int, policy: ReschedulePolicy = RESCHEDULE_AT_ONCE) -> Job:
+    """Version 0 starts at once, and the later ones wait for a job that does not exist."""
+    task = make_task(env={"VERSION": str(version)})
+    group = make_group(tasks=[task], reschedule_policy=policy, update=rolling())
+    return make_job("web", group, depends_on=[Dependency(job="migrate")] if version else None)
+
+
+@pytest.mark.parametrize("later_versions", [1, 10])
+@pytest.mark.parametrize("purge", [False, True])
+@pytest.mark.parametrize("status", ["running", "failed"])
+def test_a_stopped_version_does_not_start_while_the_next_one_waits(
+    status: str, purge: bool, later_versions: int
+) -> None:
+    world, web = cluster(), web_version(0)
+    world.deploy(web)
+    world.report(*world.live(web), status=status)
+    world.stop(web, purge=purge)
+    world.run(web, "job-deregister")
+    for version in range(1, later_versions + 1):
+        world.register(web_version(version))
+    world.run(web)
+    assert world.live(web) == []
+
+
+@pytest.mark.parametrize("later_versions", [1, 10])
+def test_a_crashed_instance_is_replaced_and_its_update_keeps_waiting(later_versions: int) -> None:
+    world, web = cluster(), web_version(0)
+    world.deploy(web)
+    world.report(*world.live(web))
+    for version in range(1, later_versions + 1):
+        world.deploy(web_version(version))
+    world.report(*world.live(web), status="failed")
+    decision = world.run(web, "alloc-failure")
+    assert [alloc.job.version for alloc in world.live(web)] == [0]
+    assert decision.evaluations[0].deployment_id == ""
+    assert decision.evaluations[-1].status == "blocked"
+
+
+def test_waiting_gives_the_old_version_no_further_reschedule_attempts() -> None:
+    world, web = cluster(), web_version(0, NO_RESCHEDULE)
+    world.deploy(web)
+    world.report(*world.live(web), status="failed")
+    world.deploy(msgspec.structs.replace(web, depends_on=[Dependency(job="migrate")]))
+    assert world.live(web) == []
+
+
 def test_groups_of_one_job_run_in_sequence() -> None:
     world = cluster()
     groups = [

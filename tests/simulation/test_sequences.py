@@ -7,14 +7,20 @@ import pytest
 
 from nomadpy.agent.hooks import disk
 from nomadpy.models.allocations import handover
-from nomadpy.scheduler import system_scheduler
+from nomadpy.scheduler import service_scheduler, system_scheduler, waiting_groups
 from nomadpy.server.scheduling import new_evaluations
 from nomadpy.simulator.sequences import simulated
 from nomadpy.simulator.sequences.experience import violations
 from nomadpy.simulator.sequences.steps import parse
 from tests.support import selection
 
-FIXED = ("system: stop& run", "sysbatch: purge& run", "system migrate: scale=0& run update")
+FIXED = (
+    "system: stop& run",
+    "sysbatch: purge& run",
+    "system migrate: scale=0& run update",
+    "service depends: block purge& update",
+    "service depends: block update crash=0 unblock",
+)
 
 
 def problems(*texts):
@@ -46,6 +52,16 @@ def test_sequences_that_found_bugs_keep_every_property():
             "sysbatch periodic: launch finish-all join",
             (new_evaluations, "_is_finished", lambda _: False),
             "finished work ran again",
+        ),
+        (
+            "service depends: block stop& update",
+            (waiting_groups, "_continues_earlier_version", lambda *_: True),
+            "a stopped version started again",
+        ),
+        (
+            "service depends: block update",
+            (service_scheduler, "holds", lambda *_: waiting_groups.NOTHING),
+            "started before its dependency",
         ),
     ],
 )

@@ -6,11 +6,12 @@ from collections.abc import Iterator
 
 import msgspec
 
-from nomadpy.simulator.sequences.jobs import KILL_SIGNAL
+from nomadpy.simulator.sequences.jobs import KILL_SIGNAL, JobFile
 from nomadpy.simulator.sequences.steps import Sequence, Step
 from nomadpy.simulator.sequences.target import KILLED, TaskRun
 
 _NEW_VERSION = ("update", "move", "tweak", "scale", "stop", "purge", "revert")
+_SUBMISSIONS = ("run", "update", "break", "move", "tweak")
 _ENDS_INSTANCES = ("scale", "stop", "purge", "revert", "power-off", "finish", "finish-all")
 
 
@@ -81,7 +82,7 @@ class Recorder:
 def violations(sequence: Sequence, history: History) -> list[tuple[int, str]]:
     """Return the broken properties in order, each with its position in `played_steps`."""
     steps = list(zip(sequence.played_steps, history, strict=True))
-    checks = (_check_lifecycle, _check_finished_work, _check_disks)
+    checks = (_check_lifecycle, _check_finished_work, _check_disks, _check_versions)
     return sorted(violation for check in checks for violation in check(sequence, steps))
 
 
@@ -155,3 +156,34 @@ def _check_disks(sequence: Sequence, steps: _Steps) -> Iterator[tuple[int, str]]
                 continue
             if event.disk != (written := f"{last.disk}{last.version}."):
                 yield at, f"a disk lost data: {event}, after {written}"
+
+
+def _check_versions(sequence: Sequence, steps: _Steps) -> Iterator[tuple[int, str]]:
+    """A stopped version starts again only if it is submitted again, and a new one waits for its dependency."""
+    job = JobFile("", sequence, task={})
+    submitted: set[str] = set()
+    stopped: set[str] = set()
+    waiting: set[str] = set()
+    is_blocked = False
+    for at, (step, events) in enumerate(steps):
+        if step.action in _SUBMISSIONS:
+            job.edit(step.action)
+            if is_blocked and job.version not in submitted:
+                waiting.add(job.version)
+            submitted.add(job.version)
+            stopped.discard(job.version)
+        elif step.action in ("stop", "purge"):
+            stopped = set(submitted)
+        elif step.action in ("block", "unblock"):
+            is_blocked = step.action == "block"
+            if not is_blocked:
+                waiting.clear()
+        may_revert = "auto-revert" in sequence.options and step.action not in ("stop", "purge")
+        if step.action == "revert" or may_revert:
+            # The steps do not show which version a revert submits.
+            stopped.clear()
+        for event in events:
+            if event.kind == "start" and event.version in stopped:
+                yield at, f"a stopped version started again: {event}"
+            elif event.kind == "start" and event.version in waiting:
+                yield at, f"a version started before its dependency: {event}"

@@ -33,6 +33,21 @@ class JobFile:
         self._moves += action == "move"
         self._tweaks += action == "tweak"
 
+    @property
+    def version(self) -> str:
+        """The letter that the tasks of the current file report."""
+        return ascii_lowercase[self._updates % len(ascii_lowercase)]
+
+    @property
+    def dependency_id(self) -> str:
+        """The job that this one waits for, with the option `depends`."""
+        return f"{self.id}-dependency"
+
+    def render_dependency(self) -> Row:
+        """Return the batch job that this one waits for."""
+        sequence = Sequence("batch", options=(), steps=())
+        return JobFile(self.dependency_id, sequence, self._task).render()
+
     def render(self) -> Row:
         """Return the job in the API's form."""
         sequence = self._sequence
@@ -54,14 +69,15 @@ class JobFile:
             job["Periodic"] = {"Specs": ["0 0 1 1 * 2099"], "SpecType": "cron", "Enabled": True}
         if "parameterized" in sequence.options:
             job["ParameterizedJob"] = {"Payload": "optional"}
+        if "depends" in sequence.options:
+            job["DependsOn"] = [{"Job": self.dependency_id}]
         return job
 
     def _group(self) -> Row:
         sequence, options = self._sequence, self._sequence.options
-        version = ascii_lowercase[self._updates % len(ascii_lowercase)]
         task = self._task | {
             "Name": "task",
-            "Env": {"VERSION": version} | ({"BROKEN": "1"} if self._is_broken else {}),
+            "Env": {"VERSION": self.version} | ({"BROKEN": "1"} if self._is_broken else {}),
             "KillSignal": KILL_SIGNAL,
             "KillTimeout": (KILL_TIMEOUT_S - self._tweaks) * SECOND,
             "Resources": {"CPU": 1, "MemoryMB": 32},

@@ -129,6 +129,8 @@ class _Player:
 
     async def play(self) -> History:
         history: History = []
+        if "depends" in self._sequence.options:
+            await self._complete_dependency()
         for step in self._sequence.played_steps:
             notes = []
             # Nomad responds to a restart only after the task has exited.
@@ -164,8 +166,26 @@ class _Player:
                 await self._settle(release=False)
                 body = {"JobID": self._job.id, "EvalOptions": {"ForceReschedule": True}}
                 await self._request("PUT", f"/v1/job/{self._job.id}/evaluate", body)
+        elif step.action == "block":
+            await self._request("DELETE", f"/v1/job/{self._job.dependency_id}?purge=true")
+        elif step.action == "unblock":
+            await self._complete_dependency()
         else:
             await self._change_job(step)
+
+    async def _complete_dependency(self) -> None:
+        """Run the job that this one depends on, unless it has already completed."""
+        await self._request("PUT", "/v1/jobs", {"Job": self._job.render_dependency()})
+        quiet = 0
+        for _ in range(MAX_POLLS_PER_STEP):
+            await self._cluster.polled.wait()
+            state = self._cluster.jobs[self._job.dependency_id]
+            quiet = 0 if state.live or state.outstanding() else quiet + 1
+            if quiet == QUIET_POLLS:
+                return
+            for run in state.live:
+                self._cluster.target.end(run, 0)
+        self._stuck_on = "the dependency"
 
     def _choose(self, step: Step) -> list[TaskRun]:
         runs = sorted((r for r in self._state.live if not r.signals), key=self._recorder.instance)

@@ -26,7 +26,7 @@ from nomadpy.simulator.scenario import FORM_S, Verdict
 from nomadpy.simulator.sequences.experience import History, violations
 from nomadpy.simulator.sequences.jobs import KILL_SIGNAL
 from nomadpy.simulator.sequences.player import play
-from nomadpy.simulator.sequences.steps import Sequence, generate
+from nomadpy.simulator.sequences.steps import Sequence, generate, generate_with_dependency
 from nomadpy.simulator.sequences.target import KILL_TIMEOUT_S, KILLED, RejectedError, Row, TaskRun
 
 _DISK = "task/local/disk"
@@ -44,16 +44,20 @@ def simulate(sequences: list[Sequence]) -> list[History]:
 
 
 def run_sequence_seed(seed: int) -> Verdict:
-    """Play a seed's sequence, and check what its tasks experienced."""
+    """Play a seed's sequences, with and without a dependency, and check what their tasks experienced."""
 
     async def main() -> Verdict:
-        sequence = generate(seed)
-        (history,) = await _SimulatedCluster().run([sequence])
-        broken = [f"step {at}: {text}" for at, text in violations(sequence, history)]
+        sequences = [generate(seed), generate_with_dependency(seed)]
+        histories = await _SimulatedCluster().run(sequences)
+        broken = [
+            f'step {at} of "{sequence}": {text}'
+            for sequence, history in zip(sequences, histories, strict=True)
+            for at, text in violations(sequence, history)
+        ]
         return Verdict(
             seed=seed,
             violation=broken[0] if broken else "",
-            faults=[str(sequence)],
+            faults=[f'"{sequence}"' for sequence in sequences],
             seconds=asyncio.get_running_loop().time(),
         )
 

@@ -2,6 +2,7 @@
 
 A sequence reads `service migrate count=2: update& move drain=1 crash=0`. The job is submitted before the first step.
 After a step that ends in `&`, the tasks that it signaled keep running during the next step.
+With the option `depends`, the job depends on another one, which `block` purges and `unblock` runs to completion.
 """
 
 from __future__ import annotations
@@ -26,11 +27,12 @@ _ACTIONS = {
     "sysbatch": _BATCH,
 }
 _CANARY = ("update", "update", "promote", "promote", "promote", "fail")
+_DEPENDENCY = ("block", "unblock")
 _CAN_OVERLAP = ("update", "move", "scale", "stop", "revert", "reschedule", "purge")
 _NUMBERED = ("scale", "crash", "restart", "reschedule", "finish")
 _OPTIONS = (
     *("count=2", "count=3", "sticky", "migrate", "restarts"),
-    *("canary", "auto-revert", "periodic", "parameterized"),
+    *("canary", "auto-revert", "periodic", "parameterized", "depends"),
 )
 
 
@@ -83,7 +85,7 @@ def parse(text: str) -> Sequence:
     job_type, *options = head.split() or [""]
     if job_type not in _ACTIONS or not set(options) <= set(_OPTIONS):
         raise ValueError(f'"{head}" must be a job type, followed by any of: {" ".join(_OPTIONS)}')
-    actions = {*_ACTIONS[job_type], *_PARENT, *_CANARY, *CLUSTER_ACTIONS}
+    actions = {*_ACTIONS[job_type], *_PARENT, *_CANARY, *_DEPENDENCY, *CLUSTER_ACTIONS}
     steps = []
     for word in tail.split():
         action, _, number = word.removesuffix("&").partition("=")
@@ -122,6 +124,29 @@ def generate(seed: int) -> Sequence:
         if cluster_step:
             steps.append(cluster_step)
     return Sequence(job_type, options, tuple(steps))
+
+
+def generate_with_dependency(seed: int) -> Sequence:
+    """Return a seed's sequence for a job with `depends_on`, which Nomad does not have.
+
+    Its cluster steps are those of `generate`. Between them, the job is changed, stopped or purged, and then submitted
+    again, often while its dependency does not hold.
+    """
+    entropy = SeededEntropy(f"dependent-sequence-{seed}")
+    job_type = entropy.choice(("service", "service", "service", "batch", "system"))
+    choices = [("",) if job_type == "system" else ("", "count=2"), ("", "sticky", "migrate")]
+    options = tuple(filter(None, [entropy.choice(choice) for choice in choices]))
+    steps: list[Step] = []
+    for cluster_step in (*_cluster_steps((seed - 1) // SEEDS_PER_CLUSTER), None):
+        steps.append(Step(entropy.choice(_DEPENDENCY)))
+        for actions in (_ACTIONS[job_type], ("stop", "purge", "update"), ("update", "run")):
+            action = entropy.choice(actions)
+            number = entropy.choice(range(2)) if action in _NUMBERED else None
+            overlaps = action in _CAN_OVERLAP and entropy.uniform(0, 1) < 0.6
+            steps.append(Step(action, number, overlaps))
+        if cluster_step:
+            steps.append(cluster_step)
+    return Sequence(job_type, (*options, "depends"), tuple(steps))
 
 
 def _cluster_steps(cluster: int) -> list[Step]:
