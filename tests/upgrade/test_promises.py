@@ -28,6 +28,7 @@ RECORDED_FORMATS = {
     "cc75a02": 13,
     "8c33f22": 13,
     "6dcfe89": 14,
+    "e29ff51": 14,
 }
 """The log format of each commit that has a data directory in recorded/."""
 
