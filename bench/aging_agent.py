@@ -19,7 +19,7 @@ from nomadpy.runtime import gc_tuning
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.event_loop import clock_jumps
 from nomadpy.runtime.units import SECOND
-from nomadpy.server.previews import expiry
+from nomadpy.server.applications.previews import expiry
 
 
 class _AgingClock:

@@ -21,7 +21,7 @@ from bench import interrupt
 from bench.placement import PLACE_S, Results, Target, job, simulated_nodes, table
 from nomadpy.demo.client import until
 from nomadpy.demo.cluster import HOST, LocalCluster
-from nomadpy.server.scheduling.follower_worker import PAUSE_S
+from nomadpy.server.workloads.scheduling.follower_worker import PAUSE_S
 
 SETTINGS = """\
 server {

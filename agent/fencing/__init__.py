@@ -1,1 +1,1 @@
-"""Stop allocations whose lease has expired. The servers' side is nomadpy/server/fencing/."""
+"""Stop allocations whose lease has expired. The servers' side is nomadpy/server/workloads/fencing/."""

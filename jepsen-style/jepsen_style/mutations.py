@@ -36,9 +36,9 @@ from nomadpy.models.scheduling.plan import Plan
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import ConfigError
-from nomadpy.server.csi import decide, views
-from nomadpy.server.reads.query import Found
+from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.server import Server
+from nomadpy.server.storage.csi import decide, views
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.reads import Reads
 from nomadpy.state.tables import node_subnets

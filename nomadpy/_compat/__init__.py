@@ -139,13 +139,17 @@ FORMER = {
     "scheduler.explain": {"scheduler.explain.obstacles": "drivers_of explain_job"},
     "scheduler.placement": {"scheduler.placement.group_placer": "Choice GroupPlacer"},
     "server.alerts.job_checks": {"server.alerts.request_checks": "MIN_ERROR_RATIO ingress_errors"},
-    "server.usage.endpoints": {
-        "server.usage.fan_out": "CONCURRENCY NODE_TIMEOUT_S QUERY_TIMEOUT_S"
+    "server.observability.usage.endpoints": {
+        "server.observability.usage.fan_out": "CONCURRENCY NODE_TIMEOUT_S QUERY_TIMEOUT_S"
     },
-    "server.leader.duties": {"server.liveness.missed_heartbeats": "status_when_silent"},
-    "server.login.binding": {"server.login.binding": "selector_fault=selector_error"},
-    "server.login.method_rules": {
-        "server.login.method_rules": "method_faults=method_errors rule_faults=rule_errors"
+    "server.kernel.leader.duties": {
+        "server.cluster.liveness.missed_heartbeats": "status_when_silent"
+    },
+    "server.organizations.login.binding": {
+        "server.organizations.login.binding": "selector_fault=selector_error"
+    },
+    "server.organizations.login.method_rules": {
+        "server.organizations.login.method_rules": "method_faults=method_errors rule_faults=rule_errors"
     },
 }
 """For each module, the modules that have its former attributes now, each as NAME or OLD=NEW. Relative to `nomadpy`."""

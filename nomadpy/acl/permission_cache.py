@@ -1,6 +1,6 @@
 """Cache compiled permissions so that callers with the same policies share one object.
 
-Responses are encoded once for all callers that share a permissions object (server/reads/query.py).
+Responses are encoded once for all callers that share a permissions object (server/kernel/reads/query.py).
 """
 
 from __future__ import annotations

@@ -29,7 +29,7 @@ from nomadpy.runtime.errors import (
     UnreachableError,
 )
 from nomadpy.runtime.metrics import Registry
-from nomadpy.server.settings import SCHEDULER_TYPES
+from nomadpy.server.kernel.settings import SCHEDULER_TYPES
 
 if TYPE_CHECKING:
     from nomadpy.agent.agent import Agent
@@ -166,8 +166,8 @@ class LocalNode:
         """This server as a member; an empty one without a server."""
         if self._server is None:
             return AgentMember()
-        from nomadpy.server.operator_api.endpoints import agent_member
-        from nomadpy.server.peers.members import Member
+        from nomadpy.server.cluster.operator_api.endpoints import agent_member
+        from nomadpy.server.kernel.members import Member
 
         return agent_member(Member(self._server.server.members.me(), 0.0))
 
@@ -260,7 +260,7 @@ class LocalNode:
     def scheduler_config(self) -> SchedulerWorkerConfig:
         """Return this server's scheduler worker configuration."""
         server = self._require_server()
-        from nomadpy.server.scheduling.worker import shown_types
+        from nomadpy.server.workloads.scheduling.worker import shown_types
 
         settings = server.core.settings
         return SchedulerWorkerConfig(
@@ -271,7 +271,7 @@ class LocalNode:
 
     def set_scheduler_config(self, asked: SchedulerWorkerConfig) -> SchedulerWorkerConfig:
         """Enable or disable the worker and set its job types. Unknown types are ignored."""
-        from nomadpy.server.scheduling.worker import CORE_TYPE
+        from nomadpy.server.workloads.scheduling.worker import CORE_TYPE
 
         requested = asked.enabled_schedulers or []
         if asked.num_schedulers < 0 or CORE_TYPE not in requested:

@@ -208,7 +208,7 @@ class Node:
             machine=self._machine,
         )
         if self._spans is not None:
-            from nomadpy.server.scheduling.tracer import Tracer
+            from nomadpy.server.workloads.scheduling.tracer import Tracer
 
             process.server.duties.add(Tracer(process.server.core, self._spans.emit))
         return process

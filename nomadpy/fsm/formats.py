@@ -2,7 +2,7 @@
 
 A cluster's log has one format, a number in the state that only rises (`LogFormatSet`). Each server reports the formats it
 supports. The leader writes a command only when the log has its format, and raises the format only when the upgrade is
-finalized (server/peers/log_format.py). Until then, the previous version can read everything that servers store.
+finalized (server/cluster/peers/log_format.py). Until then, the previous version can read everything that servers store.
 
 To add a format, add its first tag to FIRST_TAGS and raise HIGHEST. Changing the effect of an existing command also needs a
 new format: the handler checks `Reads.log_format`. So does a new field of a row, because an older server drops the field

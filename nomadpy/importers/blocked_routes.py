@@ -9,7 +9,7 @@ from nomadpy.importers.model import Endpoint, Ingress
 from nomadpy.importers.source import Field
 from nomadpy.models.network import ingress
 from nomadpy.models.network.middleware import REFUSE_ALL
-from nomadpy.server.ingress.blocked import BlockedPrefix, ServedPrefixes, on_hosts
+from nomadpy.server.networking.ingress.blocked import BlockedPrefix, ServedPrefixes, on_hosts
 
 
 class BlockedRoute(NamedTuple):

@@ -14,7 +14,7 @@ from nomadpy.jobspec.validation.job import validate, warnings
 from nomadpy.jobspec.validation.limits import size_errors
 from nomadpy.models.jobs.job import Job
 from nomadpy.runtime.errors import NomadError
-from nomadpy.server.job_admission.unsupported import refused, without_effect
+from nomadpy.server.workloads.job_admission.unsupported import refused, without_effect
 
 
 def check_job(job: dict[str, Any], namespace: str = "") -> tuple[list[str], list[str]]:

@@ -27,8 +27,8 @@ from nomadpy.restore.journal import Journal, Original, Part, is_within, timestam
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import CorruptionError
-from nomadpy.server.backups.policy import is_member_volume
-from nomadpy.server.host_volumes.sets import VolumeSets
+from nomadpy.server.storage.backup_policy import is_member_volume
+from nomadpy.server.storage.host_volumes.sets import VolumeSets
 from nomadpy.stacks.deployed import volume_sources
 from nomadpy.stacks.jobs import stack_name
 from nomadpy.state import schema

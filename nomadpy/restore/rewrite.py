@@ -22,7 +22,7 @@ from nomadpy.models.nodes.host_volume import PENDING, host_requests
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.dependencies import Dependencies
-from nomadpy.server.scheduling import new_evaluations
+from nomadpy.server.workloads.evaluations import new_evaluations
 from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.store import StateStore

@@ -226,7 +226,7 @@ def in_namespace(needs: Needs, rights: Rights, request: Q, _objects: Objects) ->
 
 
 def in_listed_namespaces(needs: Needs, rights: Rights, request: Q, _objects: Objects) -> Q:
-    """Check a list request's namespace. For all namespaces, rows are filtered instead (server/reads/visibility.py)."""
+    """Check a list request's namespace. For all namespaces, rows are filtered instead (server/kernel/reads/visibility.py)."""
     namespace = namespace_of(request)
     if namespace != ALL_NAMESPACES:
         require(needs, rights, namespace)
@@ -419,7 +419,7 @@ def of_host_volume(needs: Needs, rights: Rights, request: Any, objects: Objects)
 def of_job(
     needs: Needs, rights: Rights, request: calls.JobWrite, objects: Objects
 ) -> calls.JobWrite:
-    """Check the job's effective namespace (server/job_admission/admission.py).
+    """Check the job's effective namespace (server/workloads/job_admission/admission.py).
 
     Also check the namespaces of its dependencies, because the job reveals their status.
     """

@@ -8,7 +8,7 @@ from nomadpy.models.calls import FaultStart, Inspect
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.dispatch import CallContext, Handler
 from nomadpy.rpc.method import Method
-from nomadpy.server.peers.named_server import address_of
+from nomadpy.server.cluster.peers.named_server import address_of
 
 if TYPE_CHECKING:
     from nomadpy.server.server import Server

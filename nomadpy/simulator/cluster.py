@@ -37,8 +37,8 @@ from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import CorruptionError, LogFormatError, UnreachableError
 from nomadpy.runtime.event_loop.task_owner import Tasks
 from nomadpy.scheduler.schedule import schedule_batch
-from nomadpy.server.login.providers import Web, no_web
-from nomadpy.server.settings import ServerSettings
+from nomadpy.server.kernel.settings import ServerSettings
+from nomadpy.server.organizations.login.providers import Web, no_web
 from nomadpy.simulator.agents import SimAgent
 from nomadpy.simulator.disk import MemoryFiles
 from nomadpy.simulator.loop import SimClock, process_of

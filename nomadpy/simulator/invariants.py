@@ -22,7 +22,7 @@ from nomadpy.models.nodes.host_volume import (
 )
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.scheduler.capacity.fit import allocs_fit
-from nomadpy.server.peers.state_check import Verdict
+from nomadpy.server.cluster.peers.state_check import Verdict
 from nomadpy.simulator.cluster import SimCluster, SimServer
 from nomadpy.simulator.workloads.frameworks import FrameworkWorkload
 from nomadpy.simulator.workloads.job_dependencies import GraphWatch

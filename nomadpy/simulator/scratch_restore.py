@@ -34,9 +34,9 @@ from nomadpy.rpc.methods import kv, variables
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import ConfigError, CorruptionError, NomadError
-from nomadpy.server.backups.secrets import load_secrets
-from nomadpy.server.cluster_settings.store import SettingsStore
-from nomadpy.server.settings import ServerSettings
+from nomadpy.server.applications.backups.secrets import load_secrets
+from nomadpy.server.cluster.cluster_settings.store import SettingsStore
+from nomadpy.server.kernel.settings import ServerSettings
 from nomadpy.simulator import loop as virtual
 from nomadpy.simulator.disk import MemoryFiles
 from nomadpy.simulator.network import SimNetwork

@@ -20,7 +20,7 @@ from nomadpy.models.envelope import Answer
 from nomadpy.rpc.methods import events, inspection, operator
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, UnreachableError
-from nomadpy.server.forward import ATTACH_WAIT_S
+from nomadpy.server.kernel.forward import ATTACH_WAIT_S
 from tests.support.api.serving import (
     FakeCaller,
     FakeLocal,

@@ -13,7 +13,12 @@ from nomadpy.models.access.namespace import ClaimRules, Namespace
 from nomadpy.models.nodes.volume_backup import RESTIC_ATTRIBUTE, BackupPolicy
 from nomadpy.models.quotas.quota import QuotaSpec
 from nomadpy.rpc.methods import host_volumes, jobs, namespaces, quotas
-from tests.server.host_volumes.test_host_volumes import MKDIR, create, volume_node, volume_request
+from tests.server.storage.host_volumes.test_host_volumes import (
+    MKDIR,
+    create,
+    volume_node,
+    volume_request,
+)
 from tests.support.api.serving import FakeCaller, json_answer, serving
 from tests.support.server.server_world import job, running
 

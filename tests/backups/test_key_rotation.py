@@ -20,8 +20,8 @@ from nomadpy.models.cluster.backups import (
 from nomadpy.restore.key_rotation import choose_keys, unproven
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
-from nomadpy.server.backups import earlier_databases
-from nomadpy.server.backups.secrets import new_secrets
+from nomadpy.server.applications.backups import earlier_databases
+from nomadpy.server.applications.backups.secrets import new_secrets
 from tests.support.s3_servers import ACCESS_KEY, SECRET_KEY
 
 ENTROPY = SystemEntropy()

@@ -17,7 +17,7 @@ from nomadpy.backups.s3 import Bucket, StorageError, backup_name
 from nomadpy.config.blocks import AwsStorage
 from nomadpy.config.load import load_text
 from nomadpy.runtime.errors import ConfigError
-from nomadpy.server.snapshots.destinations import S3Destination
+from nomadpy.server.cluster.snapshots.destinations import S3Destination
 from nomadpy.state.engine.store import StateStore
 from nomadpy.state.persistence import archive
 from tests.support.cli.faking import run

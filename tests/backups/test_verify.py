@@ -19,8 +19,8 @@ from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import ConfigError, CorruptionError, NomadError
 from nomadpy.server.alerts.notifier import Notifier
-from nomadpy.server.backups.keeper import BackupKeeper
-from nomadpy.server.web_certificates.manager import CertificateManager
+from nomadpy.server.applications.backups.keeper import BackupKeeper
+from nomadpy.server.networking.web_certificates.manager import CertificateManager
 from nomadpy.simulator.scratch_restore import verify
 from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot

@@ -18,7 +18,7 @@ from nomadpy.local import image_origins, registries
 from nomadpy.local.docker_cli import Docker, LocalImage
 from nomadpy.local.layer_receiver import Receiver
 from nomadpy.models.registries import is_rejection, login_path, parse_image, registry_of_path
-from nomadpy.server.variables.endpoints import path_error
+from nomadpy.server.access.variables.endpoints import path_error
 
 
 @pytest.mark.parametrize(

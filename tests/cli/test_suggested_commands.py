@@ -33,12 +33,12 @@ REVIEWED = {
     ("provisioning/host/data_move.py", "node cleanup"),
     ("doctor/disks.py", "system gc"),
     ("scheduler/explain/obstacles.py", "volume claim delete"),
-    ("server/cluster_settings/store.py", "cluster set"),
-    ("server/csi/decide.py", "volume detach"),
-    ("server/csi/views.py", "volume delete"),
-    ("server/csi/volumes.py", "volume delete"),
-    ("server/releases/record.py", "var purge"),
-    ("server/trust/revocation_rules.py", "node revoke"),
+    ("server/cluster/cluster_settings/store.py", "cluster set"),
+    ("server/storage/csi/decide.py", "volume detach"),
+    ("server/storage/csi/views.py", "volume delete"),
+    ("server/storage/csi/volumes.py", "volume delete"),
+    ("server/applications/releases/record.py", "var purge"),
+    ("server/cluster/trust/revocation_rules.py", "node revoke"),
     ("stacks/record.py", "var purge"),
 }
 """Suggestions that can lose data. The message must say what is lost, or when that is safe."""

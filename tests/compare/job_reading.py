@@ -16,8 +16,8 @@ from nomadpy.api.routes.job_parsing import parsed
 from nomadpy.jobspec.parsing.decode import decode
 from nomadpy.models.jobs.job import Job
 from nomadpy.runtime.errors import InvalidRequestError, ValidationError
-from nomadpy.server.job_admission.admission import admit
-from nomadpy.server.settings import ServerSettings
+from nomadpy.server.kernel.settings import ServerSettings
+from nomadpy.server.workloads.job_admission.admission import admit
 from nomadpy.state.engine.store import StateStore
 from tests.compare.agent import ApiError
 from tests.compare.programs import NOMADPY

@@ -8,7 +8,7 @@ import pytest
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.jobs.preview import preview_name
 from nomadpy.models.stacks.variables import MARKER_PREFIX
-from nomadpy.server.previews.expiry import INTERVAL_S
+from nomadpy.server.applications.previews.expiry import INTERVAL_S
 from tests.support.real_cluster import group, job, shell
 from tests.support.upgrade.joined_cluster import CHECKOUT, hosts
 from tests.support.waiting import wait

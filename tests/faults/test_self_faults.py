@@ -21,7 +21,7 @@ from nomadpy.faults.injector.process import EFFECTS
 from nomadpy.models.calls import FaultReport, FaultStart
 from nomadpy.models.faults import KILL_TASK, KINDS, NodeFault
 from nomadpy.runtime.errors import DeadlineError, InvalidRequestError, NotFoundError
-from nomadpy.server.faults.amounts import parse_amount
+from nomadpy.server.applications.faults.amounts import parse_amount
 
 ALLOWED = 'chaos { enabled = true targets = ["n1", "job/web", "job/db@prod"] }'
 

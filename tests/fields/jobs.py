@@ -11,8 +11,8 @@ from nomadpy.jobspec.parsing.decode import decode
 from nomadpy.models.jobs.job import Job
 from nomadpy.runtime.errors import InvalidRequestError, ValidationError
 from nomadpy.runtime.units import SECOND
-from nomadpy.server.job_admission.admission import admit
-from nomadpy.server.settings import ServerSettings
+from nomadpy.server.kernel.settings import ServerSettings
+from nomadpy.server.workloads.job_admission.admission import admit
 from nomadpy.state.engine.store import StateStore
 from tests.fields.inventory import Field
 

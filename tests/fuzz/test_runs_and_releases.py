@@ -35,9 +35,9 @@ from nomadpy.resilience import sandbox
 from nomadpy.resilience.saved_options import read_saved_options
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import ConfigError, InvalidRequestError
-from nomadpy.server.requests import parameters
-from nomadpy.server.runs.notices import sample_notice, target_of
-from nomadpy.server.runs.reads import _parse_token
+from nomadpy.server.observability.requests import parameters
+from nomadpy.server.workloads.runs.notices import sample_notice, target_of
+from nomadpy.server.workloads.runs.reads import _parse_token
 from nomadpy.stacks.exporting.archives import check_archive
 from tests.support.agent.access_lines import line
 from tests.support.mutations import mutations

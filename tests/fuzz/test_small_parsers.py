@@ -48,9 +48,9 @@ from nomadpy.postgres.status import start_error
 from nomadpy.provisioning.ssh import parse_destination
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.scheduler.scaling import policy
-from nomadpy.server.faults.amounts import parse_amount
-from nomadpy.server.job_logs.filters import moment_ns
-from nomadpy.server.usage.parameters import history_window
+from nomadpy.server.applications.faults.amounts import parse_amount
+from nomadpy.server.observability.usage.parameters import history_window
+from nomadpy.server.workloads.job_logs.filters import moment_ns
 from nomadpy.stacks import record
 from nomadpy.stacks.building.sources import Sources
 from nomadpy.ui_worker import stack_changes

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from nomadpy.models.network.middleware import REFUSE_ALL
-from nomadpy.server.ingress.job_routes import job_routes
+from nomadpy.server.networking.ingress.job_routes import job_routes
 from tests.importers.test_kubernetes import ingress, k8s, obj, pod, reasons, service
 from tests.support.import_samples import imported
 

@@ -18,7 +18,7 @@ from nomadpy.faults.schedule import parse_schedule
 from nomadpy.pki.keyring import load_key_file
 from nomadpy.raft.recovery import _parse
 from nomadpy.runtime.errors import ConfigError
-from nomadpy.server.access_control.tokens import RESET_FILE, _reset_index
+from nomadpy.server.access.access_control.tokens import RESET_FILE, _reset_index
 from nomadpy.simulator.nodes import shapes
 
 Save = Callable[[str, str], Path]

@@ -13,7 +13,7 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.resources import NetworkResource, Port
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 from nomadpy.scheduler.reconcile.updates import needs_replacement
-from nomadpy.server.job_admission.connect import check_datacenters
+from nomadpy.server.workloads.job_admission.connect import check_datacenters
 from nomadpy.state.tables.proxies import table_of
 from tests.compare.differences import recording
 from tests.compare.interpolation_cases import LEVELS, cases

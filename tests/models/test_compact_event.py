@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from nomadpy.models.allocations.allocation import TaskEvent, TaskState
 from nomadpy.models.allocations.compact_event import compact, whole
-from nomadpy.server.reads.filter_expression import parse
+from nomadpy.server.kernel.reads.filter_expression import parse
 from nomadpy.state.engine import interning
 
 VALUES = {

@@ -6,17 +6,17 @@ _RAFT = (
 )
 _JOURNAL = "raft/storage/test_journal.py raft/storage/test_journal_bounds.py raft/test_rules.py"
 _MEMBERSHIP = f"{_RAFT} raft/test_membership_history.py raft/test_configuration_rules.py"
-_LEASES = "server/fencing/test_leases.py server/fencing/test_lease_decisions.py"
+_LEASES = "server/workloads/fencing/test_leases.py server/workloads/fencing/test_lease_decisions.py"
 _RIGHTS = (
     "acl/test_policies.py acl/test_recorded_decisions.py acl/test_scopes.py "
-    "server/kv/test_kv_access.py server/runs/test_run_access.py"
+    "server/integrations/kv/test_kv_access.py server/workloads/runs/test_run_access.py"
 )
 _RULES = "rpc/test_authorization.py rpc/test_required_permissions.py"
 _RETENTION = "backups/test_tiered_retention.py backups/test_retention_bounds.py agent/volumes/test_backup_expiry.py"
 _HOST_QUORUM = (
     "provisioning/test_plans.py provisioning/test_reboot_drain.py provisioning/test_quorum_rule.py"
 )
-_AUTOPILOT = "server/peers/test_quorum.py server/peers/test_promotion.py server/peers/test_autopilot_decisions.py"
+_AUTOPILOT = "server/cluster/peers/test_quorum.py server/cluster/peers/test_promotion.py server/cluster/peers/test_autopilot_decisions.py"
 
 TARGETS = {
     # Commit
@@ -26,22 +26,22 @@ TARGETS = {
     "nomadpy/raft/storage/journal.py": _JOURNAL,
     # Fence
     "agent/fencing/lease.py": "agent/fencing/test_lease_deadline.py agent/fencing/test_lease_rules.py",
-    "nomadpy/server/fencing/keeper.py": _LEASES,
-    "nomadpy/server/fencing/rules.py": _LEASES,
+    "nomadpy/server/workloads/fencing/keeper.py": _LEASES,
+    "nomadpy/server/workloads/fencing/rules.py": _LEASES,
     # Authorize
     "nomadpy/acl/compiled.py": _RIGHTS,
-    "nomadpy/acl/workload.py": f"{_RIGHTS} server/identity/test_workload_access.py",
-    "nomadpy/rpc/authorization.py": f"{_RULES} server/access_control/test_access_control.py",
-    "nomadpy/rpc/kv_authorization.py": f"{_RULES} server/kv/test_kv_access.py",
+    "nomadpy/acl/workload.py": f"{_RIGHTS} server/access/identity/test_workload_access.py",
+    "nomadpy/rpc/authorization.py": f"{_RULES} server/access/access_control/test_access_control.py",
+    "nomadpy/rpc/kv_authorization.py": f"{_RULES} server/integrations/kv/test_kv_access.py",
     # Delete data
     "agent/volumes/backups/retention.py": _RETENTION,
     "nomadpy/backups/retention.py": _RETENTION,
-    "nomadpy/server/previews/expiry.py": "server/test_preview_expiry.py server/test_preview_deletion.py",
+    "nomadpy/server/applications/previews/expiry.py": "server/applications/previews/test_preview_expiry.py server/applications/previews/test_preview_deletion.py",
     "nomadpy/stacks/operations/removal.py": "stacks/test_removal.py stacks/test_removal_decisions.py",
     # Keep a quorum
     "nomadpy/provisioning/remote/quorum.py": _HOST_QUORUM,
     "nomadpy/raft/membership_history.py": _MEMBERSHIP,
-    "nomadpy/server/peers/autopilot.py": _AUTOPILOT,
+    "nomadpy/server/cluster/peers/autopilot.py": _AUTOPILOT,
 }
 
 

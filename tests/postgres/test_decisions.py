@@ -24,7 +24,7 @@ from nomadpy.postgres.image.member import backups, configuration, monitor, rebui
 from nomadpy.postgres.image.member.local import MemberError
 from nomadpy.postgres.lifecycle import plan_start
 from nomadpy.postgres.operations import plan_scale
-from nomadpy.server.drains.drain_order import _healthy_at_ns
+from nomadpy.server.cluster.drains.drain_order import _healthy_at_ns
 
 
 def database(**fields):

@@ -5,7 +5,7 @@ import pytest
 from nomadpy.models.calls import VariableApply
 from nomadpy.pki.keyring import Keyring
 from nomadpy.rpc.methods import variables
-from nomadpy.server.backups.inventory import Inventory
+from nomadpy.server.applications.backups.inventory import Inventory
 from tests.support.server.volume_storage import storage
 
 

@@ -21,12 +21,12 @@ from nomadpy.restore.rewrite import for_new_hosts
 from nomadpy.rpc.methods import cluster_settings, host_volumes
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import NomadError
-from nomadpy.server.garbage_collection.collector import collect
-from nomadpy.server.ingress.node_roles import floating_peers
-from nomadpy.server.leader.duty import Duty
+from nomadpy.server.kernel.leader.duty import Duty
+from nomadpy.server.networking.ingress.node_roles import floating_peers
+from nomadpy.server.workloads.garbage_collection.collector import collect
 from nomadpy.state.persistence import archive, persist
 from nomadpy.state.tables.restore_mode import is_rehearsal
-from tests.server.snapshots.test_snapshots import restore, save
+from tests.server.cluster.snapshots.test_snapshots import restore, save
 from tests.support.server.alert_world import Outbox, obey
 from tests.support.server.server_world import job, running
 from tests.support.server.volume_storage import ATTRIBUTES, Storage, StorageNode, storage

@@ -478,7 +478,7 @@ def test_volume_placements_match_the_reference(
 
 
 def decide(world: World, job: Job) -> Decision:
-    """The reference has no queue. tests/server/evaluations/test_backlog.py covers the capacity kept for waiting jobs."""
+    """The reference has no queue. tests/server/workloads/evaluations/test_backlog.py covers the capacity kept for waiting jobs."""
     with mock.patch("nomadpy.scheduler.service_scheduler.kept_rooms", keep_nothing):
         decision = world.decide(world.evaluation(job))
     check(world, job, decision)

@@ -14,7 +14,7 @@ from nomadpy.cli.files import job_file
 from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.parsing.decode import decode
 from nomadpy.local.job_check import check_job
-from nomadpy.server.job_admission.admission import with_consul_provider
+from nomadpy.server.workloads.job_admission.admission import with_consul_provider
 from tests.support.docs.doc_blocks import ROOT
 
 TASK = sdk.task("t", ["/bin/true"])

@@ -80,8 +80,8 @@ async def test_deploys_previews_and_batch_runs_leave_nothing_behind(census, monk
     # The jumps stand for time that has really passed.
     monkeypatch.setattr("nomadpy.runtime.event_loop.clock_jumps.TRUSTED_AFTER_S", 0)
     # The retention of results ignores jumps, so its clock advances by a week every five seconds.
-    monkeypatch.setattr("nomadpy.server.runs.retention.RETENTION_TICK_NS", WEEK_NS)
-    monkeypatch.setattr("nomadpy.server.runs.retention.SECOND", WEEK_NS // 5)
+    monkeypatch.setattr("nomadpy.server.workloads.runs.retention.RETENTION_TICK_NS", WEEK_NS)
+    monkeypatch.setattr("nomadpy.server.workloads.runs.retention.SECOND", WEEK_NS // 5)
     cluster = SimCluster(1, servers=1, clients=1, make_client=RealClient)
     settings = {"gc_interval_s": 5.0, "event_buffer_size": 10, "state_check_interval_s": 0}
     cluster.servers = [WorldServer(cluster, 0, settings)]

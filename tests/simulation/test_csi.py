@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from nomadpy.server.csi import decide, views
+from nomadpy.server.storage.csi import decide, views
 from nomadpy.simulator.csi.scenario import run_csi_seed
 from tests.support import selection
 

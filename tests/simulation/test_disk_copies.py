@@ -3,8 +3,8 @@
 import pytest
 
 from nomadpy.raft.disk_rollback import RollbackGuard
-from nomadpy.server.nodes import identity_claims
-from nomadpy.server.peers.members import Members
+from nomadpy.server.cluster.nodes import identity_claims
+from nomadpy.server.kernel.members import Members
 from nomadpy.simulator.disk_copies import run_disk_seed
 from tests.support import selection
 

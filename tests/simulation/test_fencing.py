@@ -2,7 +2,7 @@
 
 import pytest
 
-from nomadpy.server.fencing import rules
+from nomadpy.server.workloads.fencing import rules
 from nomadpy.simulator.csi.fencing import run_fencing_seed
 from nomadpy.simulator.real_agents.watchdogs import SimWatchdogs
 from tests.support import selection

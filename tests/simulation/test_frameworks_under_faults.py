@@ -9,7 +9,7 @@ from __future__ import annotations
 import pytest
 
 from nomadpy.scheduler import service_scheduler
-from nomadpy.server.frameworks.sessions import Sessions
+from nomadpy.server.integrations.frameworks.sessions import Sessions
 from nomadpy.simulator.scenario import run_seed
 from tests.support import selection
 

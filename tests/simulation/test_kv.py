@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from nomadpy.server.kv import session_timers
+from nomadpy.server.integrations.kv import session_timers
 from nomadpy.simulator.scenario import run_seed
 from nomadpy.state.kv import operations
 from nomadpy.state.tables import restored_locks

@@ -2,7 +2,7 @@
 
 import pytest
 
-from nomadpy.server.releases import drafting, steps
+from nomadpy.server.applications.releases import drafting, steps
 from nomadpy.simulator.scenario import run_seed
 from tests.support import selection
 

@@ -15,8 +15,8 @@ from nomadpy.models.nodes.volume_replica import MIN_INTERVAL, ReplicationPolicy,
 from nomadpy.rpc.methods import host_volumes, nodes
 from nomadpy.rpc.methods.faults import ANNOUNCE
 from nomadpy.runtime.errors import NomadError
-from nomadpy.server.volume_operations import relocation
-from nomadpy.server.volume_replicas import failover, placement
+from nomadpy.server.storage.volume_operations import relocation
+from nomadpy.server.storage.volume_replicas import failover, placement
 from nomadpy.simulator.invariants import ViolationError
 from nomadpy.simulator.real_agents.faults import AgentFaults
 from nomadpy.simulator.replicas.scenario import FAILOVER, ReplicatedDatabase, run_replica_seed
@@ -89,7 +89,7 @@ async def test_failover_fences_the_old_writer_and_keeps_its_copy():
 
 async def test_control_a_failover_that_does_not_wait_for_the_lease_is_caught(monkeypatch):
     monkeypatch.setattr(failover, "writer_risk", lambda *_: "")
-    monkeypatch.setattr("nomadpy.server.fencing.rules.blocking_lease", lambda *_: None)
+    monkeypatch.setattr("nomadpy.server.workloads.fencing.rules.blocking_lease", lambda *_: None)
     with pytest.raises(ViolationError, match="two writers"):
         await fail_over_during_a_partition()
 

@@ -8,7 +8,7 @@ import pytest
 from nomadpy.agent.hooks import disk
 from nomadpy.models.allocations import handover
 from nomadpy.scheduler import service_scheduler, system_scheduler, waiting_groups
-from nomadpy.server.scheduling import new_evaluations
+from nomadpy.server.workloads.evaluations import new_evaluations
 from nomadpy.simulator.sequences import simulated
 from nomadpy.simulator.sequences.experience import violations
 from nomadpy.simulator.sequences.steps import parse

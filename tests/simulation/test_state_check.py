@@ -9,7 +9,7 @@ import pytest
 
 from nomadpy.models.calls import Read
 from nomadpy.rpc.methods import operator
-from nomadpy.server.peers.state_check import Verdict
+from nomadpy.server.cluster.peers.state_check import Verdict
 from nomadpy.simulator import loop as virtual
 from nomadpy.simulator.cluster import SimCluster, SimServer
 from nomadpy.state.engine.snapshot import Snapshot

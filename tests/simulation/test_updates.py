@@ -12,7 +12,7 @@ import os
 
 import pytest
 
-from nomadpy.server.deployments import rollback
+from nomadpy.server.workloads.deployments import rollback
 from nomadpy.simulator.scenario import run_seed
 from tests.support import selection
 

@@ -16,7 +16,7 @@ from nomadpy.models.calls import Read, Write
 from nomadpy.models.gotime import to_ns
 from nomadpy.rpc.methods import operator
 from nomadpy.runtime.errors import ConflictError, LogFormatError
-from nomadpy.server.peers.log_format import LogFormats
+from nomadpy.server.cluster.peers.log_format import LogFormats
 from nomadpy.simulator import loop as virtual
 from nomadpy.simulator.cluster import SimCluster, SimServer
 from nomadpy.simulator.faults import DOWNGRADE

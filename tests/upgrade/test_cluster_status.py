@@ -15,9 +15,9 @@ from nomadpy.models.cluster.cluster_status import (
     UpgradeStatus,
 )
 from nomadpy.rpc.methods import operator
-from nomadpy.server.operator_api.cluster_status import merge_backups
-from nomadpy.server.peers.members import Members
-from nomadpy.server.settings import SnapshotSettings
+from nomadpy.server.cluster.operator_api.cluster_status import merge_backups
+from nomadpy.server.kernel.members import Members
+from nomadpy.server.kernel.settings import SnapshotSettings
 from tests.support.cli.faking import fake_agent, run
 from tests.support.server.server_world import running
 

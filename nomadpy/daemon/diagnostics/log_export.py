@@ -13,7 +13,7 @@ from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.dispatch import CallContext, Dispatcher
 from nomadpy.rpc.methods import inspection
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
-from nomadpy.server.peers.named_server import address_of
+from nomadpy.server.cluster.peers.named_server import address_of
 
 if TYPE_CHECKING:
     from nomadpy.server.server import Server

@@ -11,7 +11,7 @@ from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import is_drained, is_suspect
 from nomadpy.models.nodes.volume_usage import limit_bytes, used_bytes
 from nomadpy.runtime.metrics import Registry
-from nomadpy.server.volume_operations.schedule import is_scheduled
+from nomadpy.server.storage.volume_operations.schedule import is_scheduled
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import ALERTS, WEB_CERTIFICATES

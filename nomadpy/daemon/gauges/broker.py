@@ -10,8 +10,8 @@ from nomadpy.models.jobs.job import find_group
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.runtime.metrics import Registry
 from nomadpy.scheduler.reconcile.reschedule import fail_time, policy_of
-from nomadpy.server.evaluations.eval_broker import EvalBroker
-from nomadpy.server.settings import SCHEDULER_TYPES
+from nomadpy.server.kernel.settings import SCHEDULER_TYPES
+from nomadpy.server.workloads.evaluations.eval_broker import EvalBroker
 from nomadpy.state.engine.snapshot import Snapshot
 
 _RESCHEDULE = ("attempted", "limit", "wait_until")

@@ -22,7 +22,7 @@ from nomadpy.pki.tls import TLSMaterial
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.metrics import Registry
 from nomadpy.scheduler.capacity import fit
-from nomadpy.server.backups.policy import policy_snapshots
+from nomadpy.server.storage.backup_policy import policy_snapshots
 
 if TYPE_CHECKING:
     from nomadpy.agent.agent import Agent

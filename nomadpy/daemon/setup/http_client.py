@@ -21,7 +21,7 @@ import aiohttp
 from nomadpy.config.urls import is_web_url
 from nomadpy.pki.pem import plain_pem, verifying_context
 from nomadpy.runtime.errors import ProviderError
-from nomadpy.server.login.providers import IDENTITY_PROVIDER, WebReply, host_of
+from nomadpy.server.organizations.login.providers import IDENTITY_PROVIDER, WebReply, host_of
 
 ANSWER_S = 10.0
 MAX_BYTES = 1 << 20
@@ -38,7 +38,7 @@ async def provider_web(
     headers: dict[str, str] | None = None,
     peer: str = IDENTITY_PROVIDER,
 ) -> WebReply:
-    """Send a request to an identity provider. See server/login/providers.py for the contract."""
+    """Send a request to an identity provider. See server/organizations/login/providers.py for the contract."""
     host = peer + host_of(url)
     try:
         async with asyncio.timeout(ANSWER_S):

@@ -8,7 +8,7 @@ import msgspec
 
 from nomadpy.pki.pem import plain_pem
 from nomadpy.runtime.errors import ConfigError
-from nomadpy.server.settings import ServerSettings
+from nomadpy.server.kernel.settings import ServerSettings
 
 
 def with_authorities(settings: ServerSettings) -> ServerSettings:

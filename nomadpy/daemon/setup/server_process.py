@@ -30,11 +30,11 @@ from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.event_loop.loop_clock import LoopClock
 from nomadpy.runtime.metrics import Registry
-from nomadpy.server.login.providers import Web, no_web
-from nomadpy.server.peers.upgrade_timer import UpgradeTimer
-from nomadpy.server.scheduling.worker import RunBlocking as RunScheduler
+from nomadpy.server.cluster.peers.upgrade_timer import UpgradeTimer
+from nomadpy.server.kernel.settings import ServerSettings
+from nomadpy.server.organizations.login.providers import Web, no_web
 from nomadpy.server.server import Server
-from nomadpy.server.settings import ServerSettings
+from nomadpy.server.workloads.scheduling.worker import RunBlocking as RunScheduler
 from nomadpy.state.engine.store import StateStore
 from nomadpy.state.schema import CLUSTER
 

@@ -110,7 +110,7 @@ class ActiveFaults:
 
 def serve_board(server: Server) -> None:
     """Create a server's fault list and register its RPC methods."""
-    from nomadpy.server.faults.endpoints import shorten_announcement
+    from nomadpy.server.applications.faults.endpoints import shorten_announcement
 
     board = ActiveFaults()
 

@@ -39,7 +39,7 @@ from nomadpy.runtime.errors import (
     UnsupportedError,
 )
 from nomadpy.runtime.units import SECOND
-from nomadpy.server.faults.amounts import check_duration, parse_amount
+from nomadpy.server.applications.faults.amounts import check_duration, parse_amount
 from nomadpy.server.server_routing import routed_to_server
 
 if TYPE_CHECKING:

@@ -21,7 +21,7 @@ from nomadpy.faults.injector import alloc_network
 from nomadpy.faults.injector.traffic import Traffic
 from nomadpy.models.faults import SPLIT, ServiceFault
 from nomadpy.runtime import programs
-from nomadpy.server.faults.amounts import parse_amount
+from nomadpy.server.applications.faults.amounts import parse_amount
 
 TIMEOUT_S = 10.0
 _POLL_S = 0.05

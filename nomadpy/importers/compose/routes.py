@@ -13,9 +13,14 @@ from nomadpy.importers.model import Endpoint, Ingress, Workload, slug
 from nomadpy.importers.report import NOT_TAKEN
 from nomadpy.importers.source import Field
 from nomadpy.models.network.ingress import ANY_HOST, EXACT, LONGEST_TIMEOUT_S, TRAEFIK_PREFIX, Route
-from nomadpy.server.ingress.blocked import tagged_prefixes
-from nomadpy.server.ingress.tags import NO_ACME, TraefikContext, is_ignored, traefik_routes
-from nomadpy.server.ingress.traefik_rules import TagError
+from nomadpy.server.networking.ingress.blocked import tagged_prefixes
+from nomadpy.server.networking.ingress.tags import (
+    NO_ACME,
+    TraefikContext,
+    is_ignored,
+    traefik_routes,
+)
+from nomadpy.server.networking.ingress.traefik_rules import TagError
 
 _PORT = re.compile(r"traefik\.http\.services\.[^.]+\.loadbalancer\.server\.port")
 _MIDDLEWARE = re.compile(r"traefik\.http\.middlewares\.[^.]+\.")

@@ -10,8 +10,8 @@ from nomadpy.importers.kubernetes.services import PRIVATE_CLASS, Targets
 from nomadpy.importers.model import Endpoint, Ingress
 from nomadpy.importers.source import Field
 from nomadpy.models.network.ingress import EXACT, is_valid_host, is_valid_path
-from nomadpy.server.ingress.blocked import BlockedPrefix
-from nomadpy.server.ingress.traefik_rules import enclosing_prefix
+from nomadpy.server.networking.ingress.blocked import BlockedPrefix
+from nomadpy.server.networking.ingress.traefik_rules import enclosing_prefix
 
 _NGINX = "nginx.ingress.kubernetes.io/"
 _IGNORED_ANNOTATIONS = re.compile(

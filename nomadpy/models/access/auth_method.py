@@ -1,6 +1,6 @@
 """Auth methods and binding rules, as stored in the state.
 
-These rows include secrets. The endpoints in server/login/ build the API representation.
+These rows include secrets. The endpoints in server/organizations/login/ build the API representation.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from nomadpy.models.nodes.node import Node
 class NodeRegister(Call, frozen=True, kw_only=True, omit_defaults=True):
     """Registers a node. The first registration binds `node.secret_id` to the node ID.
 
-    - introduction: a signed token that a new node may need (server/identity/introductions.py).
+    - introduction: a signed token that a new node may need (server/access/identity/introductions.py).
     - cluster_id: the cluster whose tasks run on the node, or "" if there are none or it is unknown.
     - local_addresses: every IP address of the host, including those that are not offered to tasks.
     """

@@ -29,9 +29,9 @@ class ServerHello(Call, frozen=True, kw_only=True, omit_defaults=True):
     - known: the IDs of all servers that it knows, including itself.
     - leaving: it is shutting down.
     - formats, build: the log formats that it reads, and its version. The first release sends neither.
-    - checked: its latest state checksums (server/peers/state_check.py).
+    - checked: its latest state checksums (server/cluster/peers/state_check.py).
     - access_control: whether ACLs are enabled.
-    - upgraded_since_ns: see server/peers/upgrade_timer.py.
+    - upgraded_since_ns: see server/cluster/peers/upgrade_timer.py.
     - expiry, backups: for `cluster status`.
     - has_acme_block: whether its files override the cluster-wide ACME settings.
     - leader_gap: see server/alerts/outages.py.

@@ -1,4 +1,4 @@
-"""Job health, an extension to Nomad's API: whether a job works, and why not. server/health/ computes it."""
+"""Job health, an extension to Nomad's API: whether a job works, and why not. server/workloads/health/ computes it."""
 
 from __future__ import annotations
 

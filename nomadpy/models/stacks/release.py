@@ -1,4 +1,4 @@
-"""A release: one deployment of a stack, which the leader carries out. server/releases/ has its rules."""
+"""A release: one deployment of a stack, which the leader carries out. server/applications/releases/ has its rules."""
 
 from __future__ import annotations
 

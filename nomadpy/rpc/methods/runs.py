@@ -1,4 +1,4 @@
-"""Run.*: the runs of batch jobs. The handlers check access, because it can be granted per job (server/runs/access.py)."""
+"""Run.*: the runs of batch jobs. The handlers check access, because it can be granted per job (server/workloads/runs/access.py)."""
 
 from __future__ import annotations
 

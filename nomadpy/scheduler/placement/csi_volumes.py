@@ -1,6 +1,6 @@
 """Check whether a node can mount the CSI volumes that a group's next allocation needs.
 
-These checks only choose a good node. Exclusive access is enforced when the node claims the volume (server/csi/decide.py), so
+These checks only choose a good node. Exclusive access is enforced when the node claims the volume (server/storage/csi/decide.py), so
 a replacement can be placed while its predecessor still holds the volume.
 """
 

@@ -1,6 +1,6 @@
 """Manage a service job's deployment during one scheduling pass: which one is current, what it allows, and how it finishes.
 
-See system_rollout.py for system jobs, and server/deployments/watcher.py for failure detection.
+See system_rollout.py for system jobs, and server/workloads/deployments/watcher.py for failure detection.
 """
 
 from __future__ import annotations

@@ -7,9 +7,9 @@ from nomadpy.models.nodes.volume_backup import UNAVAILABLE_ATTRIBUTE
 from nomadpy.models.nodes.volume_conflict import conflict_of
 from nomadpy.models.nodes.volume_replica import ONLY_NODE
 from nomadpy.server.alerts.problems import HOUR, Condition, Facts, Results, command, timestamp
-from nomadpy.server.host_volumes.sets import VolumeSets
-from nomadpy.server.volume_replicas.failover import is_node_lost
-from nomadpy.server.volume_replicas.status import status_of
+from nomadpy.server.storage.host_volumes.sets import VolumeSets
+from nomadpy.server.storage.volume_replicas.failover import is_node_lost
+from nomadpy.server.storage.volume_replicas.status import status_of
 
 _NO_REPLICA_S = 900
 """Long enough for a reboot, and then for a rebuild to finish."""

@@ -17,10 +17,10 @@ from nomadpy.server.alerts.problems import (
     command,
     timestamp,
 )
-from nomadpy.server.backups.policy import is_excluded, policy_of, policy_snapshots
-from nomadpy.server.host_volumes.rules import backup_problem
-from nomadpy.server.volume_operations import schedule
-from nomadpy.server.volume_operations.progress import CANCELED
+from nomadpy.server.storage.backup_policy import is_excluded, policy_of, policy_snapshots
+from nomadpy.server.storage.host_volumes.rules import backup_problem
+from nomadpy.server.storage.volume_operations import schedule
+from nomadpy.server.storage.volume_operations.progress import CANCELED
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import BACKUP_RECORDS, IMAGES
 from nomadpy.state.tables.restore_mode import fence_of

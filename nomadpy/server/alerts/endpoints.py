@@ -40,10 +40,10 @@ from nomadpy.server.alerts.channel_rules import classify
 from nomadpy.server.alerts.messages import sample_notice
 from nomadpy.server.alerts.notifier import Notifier
 from nomadpy.server.alerts.problems import HOUR, MAX_TEXT, by_urgency, digest
-from nomadpy.server.endpoint_base import Services, commit, done, written
-from nomadpy.server.leader.clock_watch import can_rewind
-from nomadpy.server.reads.query import Found
-from nomadpy.server.runs.notices import target_of
+from nomadpy.server.kernel.endpoint_base import Services, commit, done, written
+from nomadpy.server.kernel.leader.clock_watch import can_rewind
+from nomadpy.server.kernel.reads.query import Found
+from nomadpy.server.workloads.runs.notices import target_of
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import TableSpec, values
 from nomadpy.state.schema import ALERT_CHANNELS, ALERT_SILENCES, ALERTS

@@ -7,11 +7,11 @@ from collections.abc import Iterator, Sequence
 from nomadpy.models.cluster.alerts import LOST_HOST, Alert
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.alerts.problems import Facts, Problem, Unknown
-from nomadpy.server.faults.expected import faulted_hosts, jobs_under_test
-from nomadpy.server.faults.targets import services_of
-from nomadpy.server.liveness.restarts import restarting_hosts
+from nomadpy.server.applications.faults.targets import services_of
+from nomadpy.server.cluster.liveness.restarts import restarting_hosts
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import ALERTS
+from nomadpy.state.tables.expected_faults import faulted_hosts, jobs_under_test
 
 HELD = (
     "job-unhealthy",

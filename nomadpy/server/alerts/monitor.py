@@ -31,13 +31,13 @@ from nomadpy.server.alerts.outages import LeaderContact, outage_notices, unrepor
 from nomadpy.server.alerts.problems import Facts, Problem, Results, ServerState, Unknown
 from nomadpy.server.alerts.request_poller import RequestPoller
 from nomadpy.server.alerts.tracker import Tracker
-from nomadpy.server.endpoint_base import Services
-from nomadpy.server.host_volumes.databases import database_of
-from nomadpy.server.leader.duty import Duty
-from nomadpy.server.leader.duty_activity import counted
-from nomadpy.server.operator_api.cluster_status import merge_backups
-from nomadpy.server.requests.releases import release_marks
-from nomadpy.server.scheduling.worker import RunBlocking
+from nomadpy.server.cluster.operator_api.cluster_status import merge_backups
+from nomadpy.server.kernel.endpoint_base import Services
+from nomadpy.server.kernel.leader.duty import Duty
+from nomadpy.server.kernel.leader.duty_activity import counted
+from nomadpy.server.observability.requests.releases import release_marks
+from nomadpy.server.storage.host_volumes.databases import database_of
+from nomadpy.server.workloads.scheduling.worker import RunBlocking
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.table import TableSpec, values

@@ -27,11 +27,11 @@ from nomadpy.runtime.backoff import doubled
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server.alerts.channel_rules import reach_of
 from nomadpy.server.alerts.messages import delivery_for
-from nomadpy.server.cluster_settings.store import SettingsStore
-from nomadpy.server.endpoint_base import Services
-from nomadpy.server.leader.duty import Duty
-from nomadpy.server.leader.duty_activity import counted
-from nomadpy.server.runs.notices import result_notice, sample_notice
+from nomadpy.server.cluster.cluster_settings.store import SettingsStore
+from nomadpy.server.kernel.endpoint_base import Services
+from nomadpy.server.kernel.leader.duty import Duty
+from nomadpy.server.kernel.leader.duty_activity import counted
+from nomadpy.server.workloads.runs.notices import result_notice, sample_notice
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.table import select, values
 from nomadpy.state.schema import ALERT_CHANNELS, ALERT_NOTICES, ALERTS, RUNS

@@ -22,7 +22,7 @@ from nomadpy.runtime.units import SECOND
 from nomadpy.server.alerts.notices import Changes
 from nomadpy.server.alerts.problems import Condition, Facts
 from nomadpy.server.alerts.tracker import silenced_until
-from nomadpy.server.liveness.restarts import restarting_hosts
+from nomadpy.server.cluster.liveness.restarts import restarting_hosts
 from nomadpy.state.engine.table import select, values
 from nomadpy.state.schema import ALERT_CHANNELS, ALERT_SILENCES
 

@@ -19,7 +19,7 @@ from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.printable import one_line
 from nomadpy.runtime.units import SECOND
-from nomadpy.server.host_volumes.databases import Database
+from nomadpy.server.storage.host_volumes.databases import Database
 from nomadpy.state.engine.snapshot import Snapshot
 
 MINUTE = 60 * SECOND

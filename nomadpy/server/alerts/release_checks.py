@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nomadpy.models.stacks.history import FAILED
 from nomadpy.server.alerts.problems import HOUR, Condition, Facts, Results, command
-from nomadpy.server.releases.progress import is_replaced
+from nomadpy.server.applications.releases.progress import is_replaced
 from nomadpy.state import schema
 from nomadpy.state.tables import releases
 

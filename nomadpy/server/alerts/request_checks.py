@@ -22,7 +22,7 @@ from nomadpy.server.alerts.problems import (
     command,
     timestamp,
 )
-from nomadpy.server.autoscaling.traffic import ServiceKey
+from nomadpy.server.workloads.deployments.traffic import ServiceKey
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import ALERTS
 

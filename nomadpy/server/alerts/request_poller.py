@@ -8,9 +8,9 @@ from collections.abc import Iterable, Iterator
 from nomadpy.models.network.requests import RequestFigures
 from nomadpy.runtime import logs
 from nomadpy.runtime.units import SECOND
-from nomadpy.server.autoscaling.traffic import ServiceKey
-from nomadpy.server.endpoint_base import Services
-from nomadpy.server.requests.figures import request_figures
+from nomadpy.server.kernel.endpoint_base import Services
+from nomadpy.server.observability.requests.figures import request_figures
+from nomadpy.server.workloads.deployments.traffic import ServiceKey
 
 log = logs.get(__name__)
 

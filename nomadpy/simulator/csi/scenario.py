@@ -19,7 +19,7 @@ from nomadpy.rpc.methods import csi, jobs
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.units import SECOND
-from nomadpy.server.csi.views import attachment_status
+from nomadpy.server.storage.csi.views import attachment_status
 from nomadpy.simulator import loop as virtual
 from nomadpy.simulator.cluster import SimCluster, SimServer
 from nomadpy.simulator.csi.storage import BLOCK, SHARED, CSIClient, Storage

@@ -10,9 +10,9 @@ import msgspec
 from nomadpy.models.jobs.health import SINCE_FORMAT, HealthNotification
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import ProviderError
-from nomadpy.server.health.assess import assess, record_of
-from nomadpy.server.login.providers import WebReply
-from nomadpy.server.settings import WebhookSettings
+from nomadpy.server.kernel.settings import WebhookSettings
+from nomadpy.server.organizations.login.providers import WebReply
+from nomadpy.server.workloads.health.assess import assess, record_of
 from nomadpy.simulator.cluster import SimCluster, SimServer
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import ChangeSet

@@ -1,4 +1,4 @@
-"""Notify reads when a row that they depend on changes. Callbacks only; waiting is in server/reads/query.py.
+"""Notify reads when a row that they depend on changes. Callbacks only; waiting is in server/kernel/reads/query.py.
 
 A watch fires once, with the index of the transaction that changed one of its keys, and is then removed. Everything
 runs in the caller's thread, so a caller that reads a snapshot and registers without awaiting in between misses no

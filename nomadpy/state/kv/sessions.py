@@ -1,7 +1,7 @@
 """Create and invalidate sessions.
 
 A session ends in the same transaction in which its node goes down or one of its checks fails. TTLs
-and lock delays are timed by the leader (server/kv/session_timers.py), and end through the log.
+and lock delays are timed by the leader (server/integrations/kv/session_timers.py), and end through the log.
 """
 
 from __future__ import annotations

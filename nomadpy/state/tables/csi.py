@@ -1,6 +1,6 @@
 """Write CSI volumes and attachments.
 
-The leader decides each transition (server/csi/decide.py). Because it may have used an old snapshot, the rule that matters
+The leader decides each transition (server/storage/csi/decide.py). Because it may have used an old snapshot, the rule that matters
 most is checked again here: attachments on different nodes never conflict.
 """
 

@@ -9,7 +9,7 @@ from nomadpy.agent.volumes.backups.restic import Repository
 from nomadpy.models.cluster.backup_calls import BackupTask
 from nomadpy.models.cluster.backups import ClusterBackupPolicy, RestoreTest
 from nomadpy.models.nodes.volume_backup import VolumeBackup
-from nomadpy.server.backups.restore_tests import after
+from nomadpy.server.applications.backups.restore_tests import after
 
 pytestmark = pytest.mark.real_time
 

@@ -10,7 +10,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from nomadpy.demo.cluster import free_ports
-from nomadpy.server.ingress.tags import TraefikContext, traefik_routes
+from nomadpy.server.networking.ingress.tags import TraefikContext, traefik_routes
 from tests.support.agent.ingress_world import ingress_node
 from tests.support.partners import partner
 from tests.support.waiting import until

@@ -31,7 +31,7 @@ from nomadpy.models.network.middleware import (
     Rewrite,
 )
 from nomadpy.models.nodes.proxy import ProxiedService
-from nomadpy.server.ingress.tags import traefik_routes
+from nomadpy.server.networking.ingress.tags import traefik_routes
 from tests.support.agent.ingress_world import HOST, ingress_node, instance_at, route
 from tests.support.mutations import mutations
 from tests.support.waiting import until

@@ -31,8 +31,8 @@ from nomadpy.daemon.setup import (
     observability,
     server_setup,
 )
-from nomadpy.server.identity import claims
-from nomadpy.server.web_certificates import acme_client
+from nomadpy.server.access.identity import claims
+from nomadpy.server.networking.web_certificates import acme_client
 from tests.fields.conversions import arguments, changed, converts, first_call
 
 AGENT = """

@@ -60,11 +60,11 @@ from nomadpy.scheduler.placement.distinct import _SpreadRule
 from nomadpy.scheduler.reconcile.alloc_sets import disconnect_rules
 from nomadpy.scheduler.reconcile.reschedule import _delay
 from nomadpy.scheduler.system_scheduler import _NodePass
-from nomadpy.server.csi import volumes
-from nomadpy.server.csi.controller import fs_type_of
-from nomadpy.server.ingress.job_routes import _from_block
-from nomadpy.server.volume_operations.progress import next_backup_ns
-from nomadpy.server.volume_operations.runner import VolumeOperations
+from nomadpy.server.networking.ingress.job_routes import _from_block
+from nomadpy.server.storage.csi import volumes
+from nomadpy.server.storage.csi.controller import fs_type_of
+from nomadpy.server.storage.volume_operations.progress import next_backup_ns
+from nomadpy.server.storage.volume_operations.runner import VolumeOperations
 from nomadpy.state.engine.store import StateStore
 from nomadpy.state.tables.proxies import _proxied
 from tests.fields.conversions import converts, first_call

@@ -23,7 +23,7 @@ from nomadpy.models.scheduling.explanation import GroupExplanation
 from nomadpy.models.scheduling.what_if import RebalanceRequest
 from nomadpy.scheduler.explain.obstacles import explain_job
 from nomadpy.scheduler.explain.rebalance import rebalance
-from nomadpy.server.scheduling.plan_applier import check_plan
+from nomadpy.server.workloads.scheduling.plan_applier import check_plan
 from nomadpy.state.tables import host_volumes, plan_results
 from tests.support.scheduler.scheduling_world import (
     NAMESPACE,

@@ -41,7 +41,7 @@ from nomadpy.rpc.methods import (
 from nomadpy.runtime.metrics import Registry
 from nomadpy.server.alerts import growth, host_checks
 from nomadpy.server.alerts.problems import SECOND
-from nomadpy.server.settings import SnapshotSettings
+from nomadpy.server.kernel.settings import SnapshotSettings
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import IMAGES
 from tests.support import waiting
@@ -449,14 +449,16 @@ async def test_a_failover_is_announced_once_and_apart_from_the_jobs_other_alerts
 
 
 def test_every_kind_has_a_scenario_here_or_in_the_drill():
-    # tests/simulation/test_replicas.py and tests/server/volume_operations/test_replica_rules.py raise these.
+    # tests/simulation/test_replicas.py and tests/server/storage/volume_operations/test_replica_rules.py raise these.
     copies = {"volume-failed-over", "volume-replica-behind", "volume-backup-inconsistent"}
     # tests/host/small_host.py raises these.
     memory = {"out-of-memory", "memory-pressure", "process-limit", "disk-saturated"}
     copies.add("file-not-saved")  # tests/e2e/test_written_files.py raises it.
     # tests/e2e/test_disk_copies.py raises these.
     copies |= {"host-cloned", "volume-outdated", "volume-missing"}
-    copies.add("ingress-slow")  # tests/server/requests/test_request_queries.py raises it.
+    copies.add(
+        "ingress-slow"
+    )  # tests/server/observability/requests/test_request_queries.py raises it.
     assert KINDS.keys() - {kind for _, kind, _, _ in CASES} == {"disk-full", *copies, *memory}
 
 

@@ -8,8 +8,8 @@ from nomadpy.models.cluster.backups import BackupChange, BackupSchedule, Storage
 from nomadpy.models.cluster.settings import APPLIED_ATTRIBUTE
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.rpc.methods import backups as methods
-from nomadpy.server.backups import enabling, endpoints, fence
-from nomadpy.server.backups.state_backups import StateBackups
+from nomadpy.server.applications.backups import enabling, endpoints, fence
+from nomadpy.server.applications.backups.state_backups import StateBackups
 
 STORAGE = Storage(
     url="s3://backups/prod",

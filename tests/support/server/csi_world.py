@@ -16,7 +16,7 @@ from nomadpy.models.envelope import WriteOptions
 from nomadpy.models.nodes.node import DrainSpec
 from nomadpy.rpc.methods import csi, namespaces, nodes
 from nomadpy.runtime.entropy import SeededEntropy
-from nomadpy.server.csi import views
+from nomadpy.server.storage.csi import views
 from nomadpy.simulator.csi.scenario import WRITER, database_job, plugin_job
 from nomadpy.simulator.csi.storage import BLOCK, CSIClient, Storage
 from tests.support.server.server_world import World, body, running

@@ -24,8 +24,8 @@ from nomadpy.local.text_input import read_file
 from nomadpy.models.network.middleware import NAME, Middleware
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import InvalidRequestError
-from nomadpy.server.ingress.traefik_middleware import translate
-from nomadpy.server.ingress.traefik_rules import TagError
+from nomadpy.server.networking.ingress.traefik_middleware import translate
+from nomadpy.server.networking.ingress.traefik_rules import TagError
 
 Definitions = dict[str, list[Middleware]]
 _MAX_DEPTH = 4

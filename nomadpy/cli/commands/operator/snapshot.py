@@ -21,7 +21,7 @@ from nomadpy.cli.core.output import pairs, say, section, table, warn
 from nomadpy.local.snapshots import UPLOAD_S, SnapshotSource, save_snapshot
 from nomadpy.models.base import wire_name
 from nomadpy.runtime.errors import CorruptionError, NomadError
-from nomadpy.server.reads.filter_expression import parse
+from nomadpy.server.kernel.reads.filter_expression import parse
 from nomadpy.state.persistence import archive, persist
 
 """A new cluster first extends its log past the snapshot's index, at about 10,000 entries a second."""

@@ -1,0 +1,1 @@
+"""Who may do what: root keys, identities, ACLs, encrypted variables and namespaces."""

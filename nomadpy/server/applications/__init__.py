@@ -1,0 +1,1 @@
+"""Whole applications: their releases, previews, backups and fault tests."""

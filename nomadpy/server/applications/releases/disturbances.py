@@ -1,0 +1,87 @@
+"""Find what else could make a stack's requests fail, so that its release is not blamed. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from nomadpy.models import gotime
+from nomadpy.models.cluster.alerts import FAULT
+from nomadpy.models.envelope import ALL_NAMESPACES
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.nodes.node import is_suspect
+from nomadpy.models.stacks.release import StoredRelease
+from nomadpy.runtime.units import SECOND
+from nomadpy.server.applications.releases.progress import current_allocations
+from nomadpy.state import schema
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.table import select, values
+
+RECOVERY_NS = 30 * SECOND
+"""How long an application gets to recover once a disturbance has ended."""
+
+
+def disturbance(row: StoredRelease, state: Snapshot, now_ns: int) -> str:
+    """Return a clause that completes "while ...", or ""."""
+    namespace = row.release.namespace
+    job_ids = {*row.baseline.bystanders, *(step.job_id for step in row.release.services)}
+    if _has_fault(state, namespace, job_ids, now_ns):
+        return "a fault test was running"
+    jobs = filter(None, (state.job(namespace, job_id) for job_id in sorted(job_ids)))
+    return next((text for job in jobs for text in _host_trouble(row, state, job, now_ns)), "")
+
+
+def stopped_service(row: StoredRelease, state: Snapshot, now_ns: int) -> str:
+    """Like `disturbance`, for a service that is down although the release has not changed it, or that was scaled to zero."""
+    release = row.release
+    for job_id in row.baseline.bystanders:
+        job = state.job(release.namespace, job_id)
+        since_ns = max(now_ns - RECOVERY_NS, release.submit_time)
+        if job is None or not _has_stayed_up(state, job, since_ns):
+            return f'"{job_id}", which the release did not change, was down'
+    for step in release.services:
+        job = state.job(release.namespace, step.job_id)
+        is_scaled = job is not None and job.job_modify_index != step.job_modify_index
+        if job and is_scaled and not any(group.count for group in job.task_groups or ()):
+            return f'"{job.id}" was scaled to zero'
+    return ""
+
+
+def _has_fault(state: Snapshot, namespace: str, job_ids: set[str], now_ns: int) -> bool:
+    for row in select(state.rows(schema.SERVICE_FAULTS), "namespace", namespace):
+        fault = row.status
+        is_recent = not fault.ended or fault.end_time > now_ns - RECOVERY_NS
+        if is_recent and fault.injected_jobs.intersection(job_ids):
+            return True
+    subjects = {f"job/{job_id}" for job_id in job_ids}
+    for silence in values(state.rows(schema.ALERT_SILENCES)):
+        is_on_stack = silence.namespace == namespace and silence.subject in subjects
+        is_on_host = silence.namespace == ALL_NAMESPACES
+        if silence.kind == FAULT and silence.end_time > now_ns and (is_on_stack or is_on_host):
+            return True
+    return False
+
+
+def _host_trouble(row: StoredRelease, state: Snapshot, job: Job, now_ns: int) -> Iterator[str]:
+    for alloc in state.allocs_by_job(job.namespace, job.id):
+        if (node := state.node(alloc.node_id)) is None:
+            continue
+        is_live = alloc.client_status in ("pending", "running")
+        is_recent = alloc.modify_time > now_ns - RECOVERY_NS
+        is_unreplaced = alloc.modify_time > row.release.submit_time and not alloc.next_allocation
+        is_lost = alloc.client_status in ("lost", "unknown") and (is_recent or is_unreplaced)
+        if is_lost or (is_live and (node.status != "ready" or is_suspect(node))):
+            yield f'node "{node.name}" was unreachable'
+        is_drained = alloc.desired_transition is not None and alloc.desired_transition.migrate
+        if is_drained and (is_recent or is_unreplaced):
+            yield f'instances were moving away from node "{node.name}"'
+
+
+def _has_stayed_up(state: Snapshot, job: Job, since_ns: int) -> bool:
+    running = [
+        alloc for alloc in current_allocations(state, job) if alloc.client_status == "running"
+    ]
+    tasks = [task for alloc in running for task in (alloc.task_states or {}).values()]
+    wanted = sum(group.count for group in job.task_groups or ())
+    return len(running) >= max(wanted, 1) and not any(
+        task.state == "pending" or gotime.to_ns(task.started_at) > since_ns for task in tasks
+    )

@@ -1,0 +1,255 @@
+"""Release.Submit, Release.Get and Release.List."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+
+import msgspec
+from msgspec.structs import replace
+
+from nomadpy.fsm.commands import ReleaseWrite
+from nomadpy.fsm.formats import format_of, needs_finalization
+from nomadpy.jobspec.validation.error_list import format_warnings
+from nomadpy.models import calls
+from nomadpy.models.envelope import Answer
+from nomadpy.models.jobs.stack_meta import STACK_KEY
+from nomadpy.models.stacks.calls import ReleaseSubmit
+from nomadpy.models.stacks.history import job_digest
+from nomadpy.models.stacks.release import (
+    MAX_JOBS,
+    MAX_TEXT,
+    ReleaseOrigin,
+    ReleaseResponse,
+    StackRelease,
+    StagedJob,
+    StoredRelease,
+)
+from nomadpy.models.stacks.variables import record_path
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.methods import jobs as job_methods
+from nomadpy.rpc.methods import releases as methods
+from nomadpy.runtime.errors import (
+    ConflictError,
+    InvalidRequestError,
+    TooLargeError,
+    UnsupportedError,
+    ValidationError,
+)
+from nomadpy.runtime.printable import one_line
+from nomadpy.server.access.variables.endpoints import path_error
+from nomadpy.server.applications.releases.drafting import draft, numbered
+from nomadpy.server.applications.releases.evidence import with_baseline
+from nomadpy.server.applications.releases.progress import Observed
+from nomadpy.server.applications.releases.record import RecordEditor
+from nomadpy.server.applications.releases.steps import start_jobs
+from nomadpy.server.applications.releases.writes import command_for
+from nomadpy.server.kernel.endpoint_base import Services, written
+from nomadpy.server.kernel.reads.query import Found
+from nomadpy.server.workloads.jobs.plan import with_job
+from nomadpy.server.workloads.jobs.writes import JobWrites, single
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.store import StateStore
+from nomadpy.state.engine.table import values
+from nomadpy.state.schema import RELEASES
+from nomadpy.state.tables import jobs, releases
+
+MAX_BYTES = 3 << 20
+"""For a release's jobs and their sources, which share one log entry."""
+_ATTEMPTS = 5
+
+
+class Releases:
+    """RPC handlers."""
+
+    def __init__(self, services: Services, job_writes: JobWrites) -> None:
+        self._services = services
+        self._core = services.core
+        self._job_writes = job_writes
+        services.router.register(methods.SUBMIT, self.submit)
+        services.router.register(methods.GET, self.get)
+        services.router.register(methods.LIST, self.list)
+
+    async def get(self, _: CallContext, request: calls.Read) -> Answer:
+        """Return one release."""
+
+        def find(state: Snapshot) -> StackRelease | None:
+            row = state.rows(RELEASES).get(request.id)
+            return (
+                row.release if row and row.release.namespace == request.options.namespace else None
+            )
+
+        return await self._services.queries.row(
+            request.options, RELEASES.name, find, missing="release not found", key=request.id
+        )
+
+    async def list(self, _: CallContext, request: calls.Read) -> Answer:
+        """List the releases of a namespace or of one of its stacks, newest first."""
+        namespace = request.options.namespace
+        stack = request.flags.get("stack")
+
+        def read(state: Snapshot) -> Found:
+            rows = (
+                releases.of_stack(state, namespace, stack)
+                if stack
+                else values(state.rows(RELEASES))
+            )
+            listed = [row.release for row in rows if row.release.namespace == namespace]
+            listed.sort(key=lambda release: -release.create_index)
+            return Found(index=state.table_index(RELEASES.name), value=listed)
+
+        return await self._services.queries.answer(
+            request.options, [("table", RELEASES.name)], read
+        )
+
+    async def submit(self, context: CallContext, request: ReleaseSubmit) -> Answer:
+        """Admit all of a release's jobs, and then store it and start the first of them in one log entry."""
+        needed = format_of(ReleaseWrite)
+        present = self._core.log_format()
+        if present < needed:
+            raise UnsupportedError(needs_finalization("a release", needed, present), status=501)
+        _check(request)
+        if request.rollback_to and not _may_revert(context, request.options.namespace):
+            raise UnsupportedError(
+                "a rollback by the servers needs submit-job or revert-job", status=501
+            )
+        request_id = request.options.request_id
+        for attempt in range(1, _ATTEMPTS):
+            try:
+                # Rejections are deduplicated by ID too, so each attempt needs its own.
+                return await self._submit(
+                    context, request, request_id and f"{request_id}/{attempt}"
+                )
+            except ConflictError:
+                continue
+        return await self._submit(context, request, request_id)
+
+    async def _submit(
+        self, context: CallContext, request: ReleaseSubmit, request_id: str
+    ) -> Answer:
+        core = self._core
+        namespace = request.options.namespace
+        state = core.snapshot()
+        staged, warnings = await self._admit(context, request, state)
+        if request.dry_run:
+            return written(ReleaseResponse(warnings=warnings))
+        release = StackRelease(
+            id=core.entropy.uuid(),
+            namespace=namespace,
+            stack=request.stack,
+            origin=_origin(request.origin, context),
+            rollback_to=request.rollback_to,
+            submit_time=core.clock.now_ns(),
+        )
+        row = draft(release, request, staged, state)
+        previous = releases.newest(state, namespace, request.stack)
+        record = None
+        may_access = functools.partial(
+            context.principal.rights.allows_variable, namespace, record_path(request.stack)
+        )
+        if may_access("read") and may_access("write"):
+            editor = RecordEditor(self._services, namespace, request.stack)
+            row = numbered(row, editor.history, previous, state)
+            row = await self._with_admitted_fallback(context, row, state)
+            record = editor.write()
+        if not request.ignore_requests:
+            row = await with_baseline(self._services, row, previous)
+        health = functools.partial(self._services.health.of, state)
+        step = start_jobs(row, Observed(state, core.clock.now_ns(), health))
+        applied = await core.propose(command_for(core, state, step, record), request_id=request_id)
+        stored = core.snapshot().rows(RELEASES).get(applied.value) or row
+        return written(ReleaseResponse(release=stored.release, warnings=warnings), applied.index)
+
+    async def _admit(
+        self, context: CallContext, request: ReleaseSubmit, state: Snapshot
+    ) -> tuple[dict[str, StagedJob], dict[str, str]]:
+        """Check each job as if those before it were registered."""
+        staged: dict[str, StagedJob] = {}
+        warnings: dict[str, str] = {}
+        if request.dry_run:
+            state = _without_jobs(state, request.options.namespace, request.removed)
+        for write in request.jobs:
+            try:
+                job, notes = await self._job_writes.prepare(context, write, state)
+                current = state.job(job.namespace, job.id)
+                if current is None or not jobs.same_spec(current, job):
+                    state = with_job(state, job, now_ns=self._core.clock.now_ns())
+            except (InvalidRequestError, ValidationError) as error:
+                raise InvalidRequestError(f'job "{write.job["ID"]}": {error.message}') from error
+            staged[job.id] = StagedJob(job=job, submission=write.submission)
+            if notes:
+                warnings[job.id] = format_warnings(notes)
+            await asyncio.sleep(0)
+        return staged, warnings
+
+    async def _with_admitted_fallback(
+        self, context: CallContext, row: StoredRelease, state: Snapshot
+    ) -> StoredRelease:
+        """The leader reverts only what the submitter could have reverted."""
+        namespace = row.release.namespace
+        obstacle = row.fallback.obstacle
+        if not _may_revert(context, namespace):
+            obstacle = "its token has neither submit-job nor revert-job"
+        for job_id, digest in row.fallback.digests.items():
+            versions = (
+                job for job in state.job_versions(namespace, job_id) if job_digest(job) == digest
+            )
+            try:
+                if earlier := next(versions, None):
+                    await self._services.enforcement.check(state, earlier, context.principal)
+            except ValidationError:
+                obstacle = f'a job policy rejects the earlier version of "{job_id}"'
+        return replace(row, fallback=replace(row.fallback, obstacle=obstacle))
+
+
+def _check(request: ReleaseSubmit) -> None:
+    namespace = single(request.options)
+    if not request.stack or "/" in request.stack or path_error(record_path(request.stack)):
+        raise InvalidRequestError(
+            "Stack must be a name of letters, digits, hyphens and underscores"
+        )
+    if not 0 < len(request.jobs) <= MAX_JOBS:
+        raise InvalidRequestError(f"a release must have between 1 and {MAX_JOBS} jobs")
+    if len(msgspec.msgpack.encode(request)) > MAX_BYTES:
+        raise TooLargeError(
+            f"a release's jobs are limited to {MAX_BYTES >> 20} MiB; register them one by one"
+        )
+    for write in request.jobs:
+        namespaces = {write.options.namespace, write.job.get("Namespace") or namespace}
+        stack = (write.job.get("Meta") or {}).get(STACK_KEY)
+        if namespaces != {namespace} or stack != request.stack:
+            raise InvalidRequestError(
+                f'job "{write.job.get("ID")}" must be in the release\'s namespace, and its meta {STACK_KEY} must name the stack'
+            )
+    job_ids = [write.job.get("ID") for write in request.jobs]
+    members = [job_id for group in request.update_groups for job_id in group]
+    for field, names in (
+        ("Jobs", job_ids),
+        ("UpdateGroups", members),
+        ("Removed", request.removed),
+    ):
+        if len(names) > MAX_JOBS or len(set(names)) < len(names):
+            raise InvalidRequestError(
+                f"{field} can name at most {MAX_JOBS} jobs, and each only once"
+            )
+
+
+def _may_revert(context: CallContext, namespace: str) -> bool:
+    return any(
+        context.principal.rights.allows(need, namespace) for need in job_methods.REVERT.needs
+    )
+
+
+def _origin(stated: ReleaseOrigin, context: CallContext) -> ReleaseOrigin:
+    token = context.principal.name if context.principal.kind == "token" else ""
+    texts = msgspec.structs.asdict(replace(stated, token=token))
+    return ReleaseOrigin(**{name: one_line(text[:MAX_TEXT]) for name, text in texts.items()})
+
+
+def _without_jobs(state: Snapshot, namespace: str, job_ids: tuple[str, ...]) -> Snapshot:
+    trial = StateStore()
+    trial.replace(state)
+    with trial.transaction(state.index + 1) as tx:
+        for job_id in job_ids:
+            jobs.remove(tx, namespace, job_id)
+    return trial.snapshot()

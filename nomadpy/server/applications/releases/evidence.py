@@ -1,0 +1,269 @@
+"""Collect evidence about a release from the nodes: what worked before it, and whether that still does."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from nomadpy.models.jobs import health as states
+from nomadpy.models.jobs.job import DATABASE_META, Job
+from nomadpy.models.stacks.history import DEPLOYED
+from nomadpy.models.stacks.ports import describe_closed
+from nomadpy.models.stacks.release import Baseline, ReleaseFailure, StoredRelease, TrafficBaseline
+from nomadpy.models.stacks.verdict import REPORT_TIMEOUT_S
+from nomadpy.runtime.units import SECOND
+from nomadpy.server.applications.releases.disturbances import disturbance, stopped_service
+from nomadpy.server.applications.releases.judging import (
+    RESPONSE_S,
+    Evidence,
+    TrafficJudge,
+    UrlJudge,
+    traffic_baseline,
+    works,
+)
+from nomadpy.server.applications.releases.node_queries import NodeQueries
+from nomadpy.server.applications.releases.progress import current_allocations, is_serving
+from nomadpy.server.applications.releases.record import stack_jobs
+from nomadpy.server.applications.releases.roles import workers_among
+from nomadpy.server.kernel.endpoint_base import Services
+from nomadpy.state.engine.snapshot import Snapshot
+
+BASELINE_S = 300
+_RECENT_S = 20
+_PROBE_EVERY_S = 5.0
+_HANDOVER_POLLS = 100
+_PROXY_UPDATE_S = 0.2
+"""How long the proxies between services get to drop an instance. The probe itself waits for the ingress."""
+_MAX_QUERIED = 5
+
+
+async def with_baseline(
+    services: Services, row: StoredRelease, previous: StoredRelease | None
+) -> StoredRelease:
+    """Add what works now. What worked before an unfinished or unrepaired predecessor must work again too."""
+    release = row.release
+    state = services.core.snapshot()
+    jobs = stack_jobs(state, release.namespace, release.stack)
+    changed = {step.job_id for step in release.services if step.changed}
+    inherited = previous if previous and jobs and _is_open(previous, row) else None
+    if inherited and not changed:
+        earlier = inherited.release
+        row = row.updated(checked_urls=earlier.checked_urls)
+        if earlier.phase == "watch":
+            row = row.updated(watch_until=earlier.watch_until)
+        return replace(row, baseline=inherited.baseline)
+    if not (changed and jobs):
+        return row
+    nodes = NodeQueries(services)
+    # A request to a service that is down would wait for it, and so delay its repair.
+    serving = [job for job in jobs if is_serving(state, job.namespace, job.id)]
+    updated = [job for job in serving if job.id in changed]
+    unchanged = [job for job in serving if job.id not in changed]
+    statuses, traffic, ports = await asyncio.gather(
+        nodes.statuses(nodes.sample_urls([*updated, *unchanged])),
+        _traffic_before(services, jobs, previous),
+        asyncio.gather(*map(nodes.ports, updated)),
+    )
+    urls = [url for url, seen in statuses.items() if works(seen)]
+    open_ports = {
+        job.id: tuple(port for port, is_open in gates.items() if is_open)
+        for job, gates in zip(updated, ports, strict=True)
+    }
+    if inherited:
+        urls += inherited.release.checked_urls
+        traffic |= inherited.baseline.traffic
+    databases = [job for job in state.jobs(release.namespace) if DATABASE_META in (job.meta or ())]
+    excluded = changed | workers_among(jobs)
+    bystanders = tuple(
+        job.id
+        for job in (*serving, *databases)
+        if job.type == "service" and job.id not in excluded and not job.stop
+        if _is_fully_running(services.health.of(state, job))
+    )
+    baseline = Baseline(traffic=traffic, open_ports=open_ports, bystanders=bystanders)
+    return replace(row.updated(checked_urls=tuple(dict.fromkeys(urls))), baseline=baseline)
+
+
+def _is_fully_running(health: states.JobHealth) -> bool:
+    has_all_instances = health.desired > 0 and health.running >= health.desired
+    return has_all_instances and health.state != states.FAILING
+
+
+def _is_open(previous: StoredRelease, row: StoredRelease) -> bool:
+    release = previous.release
+    if release.status == DEPLOYED:
+        return release.phase == "watch" and release.number == row.release.number
+    return not (release.reverts and all(step.state == "ready" for step in release.reverts))
+
+
+async def _traffic_before(
+    services: Services, jobs: Sequence[Job], previous: StoredRelease | None
+) -> dict[str, TrafficBaseline]:
+    nodes = NodeQueries(services)
+    if not (names := {route.service for route in nodes.routes(jobs)}):
+        return {}
+    now_s = services.core.clock.now_ns() // SECOND
+    # The errors of a release that has been reverted would excuse the same errors in this one.
+    earliest_s = (
+        previous.release.modify_time // SECOND if previous and previous.release.failure else 0
+    )
+    minutes, seconds = await asyncio.gather(
+        nodes.traffic(jobs[0].namespace, names, max(earliest_s, now_s - BASELINE_S)),
+        nodes.traffic(jobs[0].namespace, names, max(earliest_s, now_s - _RECENT_S)),
+    )
+    recent = {figures.service: figures for figures in seconds.services}
+    return {
+        figures.service: traffic_baseline(figures, recent.get(figures.service, figures))
+        for figures in minutes.services
+    }
+
+
+class EvidenceCollector:
+    """Follows one release. A new leader starts over, because the loss of the old one can itself cause errors."""
+
+    def __init__(self, services: Services) -> None:
+        self._core = services.core
+        self._nodes = NodeQueries(services)
+        self._urls: dict[str, UrlJudge] = {}
+        self._traffic: dict[str, TrafficJudge] = {}
+        self._retired: list[str] = []
+        self._since_s = 0
+        self._next_probe_s = 0.0
+        self._next_traffic_s = 0.0
+
+    async def collect(self, row: StoredRelease) -> Evidence:
+        """Query the nodes if that is due."""
+        release = row.release
+        if release.phase == "revert" or _is_still_updating(row, self._core.snapshot()):
+            return Evidence()
+        if release.phase == "verify":
+            failure, has_exit = await asyncio.gather(
+                self._closed_port(row), self._has_unreported_exit(row)
+            )
+            if failure or has_exit:
+                return Evidence(failure=failure)
+        if not self._since_s:
+            await self._await_handover(row)
+            self._start(row)
+        await asyncio.gather(self._probe(), self._count_requests(row))
+        state = self._core.snapshot()
+        now_ns = self._core.clock.now_ns()
+        outside = disturbance(row, state, now_ns)
+        other_cause = outside or stopped_service(row, state, now_ns)
+        url_failure = next((judge.failure for judge in self._urls.values() if judge.failure), "")
+        is_in_doubt = any(judge.is_in_doubt for judge in self._urls.values())
+        if other_cause:
+            self._since_s = 0
+            # The release gets no blame, but it is not deployed either while its URLs fail.
+            is_conclusive = release.phase == "watch" or not is_in_doubt
+            return Evidence(is_conclusive, disturbance=other_cause if is_in_doubt else outside)
+        failures = (url_failure, *(judge.failure for judge in self._traffic.values()))
+        if reason := next(filter(None, failures), ""):
+            return Evidence(failure=ReleaseFailure(cause="requests", reason=reason))
+        return Evidence(is_conclusive=not is_in_doubt)
+
+    async def _await_handover(self, row: StoredRelease) -> None:
+        """Wait until the replaced instances get no new requests, or they would vouch for the release."""
+        release = row.release
+        if release.phase == "watch" or not release.checked_urls:
+            return
+        retired = [
+            alloc
+            for step in release.services
+            if step.changed
+            for alloc in self._core.snapshot().allocs_by_job(release.namespace, step.job_id)
+            if alloc.desired_status != "run" and alloc.client_status == "running"
+        ]
+        self._retired = [alloc.id for alloc in retired]
+        for _ in range(_HANDOVER_POLLS):
+            if not any(map(self._core.snapshot().services_by_alloc, self._retired)):
+                break
+            await asyncio.sleep(0.03)
+        routes = self._nodes.routes([alloc.job for alloc in retired if alloc.job])
+        routed = {job_id for route in routes for job_id in route.jobs}
+        if any(alloc.job_id not in routed for alloc in retired):
+            await asyncio.sleep(_PROXY_UPDATE_S)
+
+    def _start(self, row: StoredRelease) -> None:
+        """A URL that the release has removed, or whose service it has scaled to zero, is no longer expected to work."""
+        release = row.release
+        jobs = [
+            job
+            for job in stack_jobs(self._core.snapshot(), release.namespace, release.stack)
+            if any(group.count for group in job.task_groups or ())
+        ]
+        urls = set(self._nodes.urls(jobs) if release.checked_urls else ())
+        self._urls = {url: UrlJudge(url) for url in release.checked_urls if url in urls}
+        self._next_probe_s = 0.0
+        routes = self._nodes.routes(jobs) if row.baseline.traffic else []
+        self._restart_counting(row, {route.service for route in routes})
+
+    def _restart_counting(self, row: StoredRelease, services: set[str]) -> None:
+        now_s = self._core.clock.monotonic()
+        self._since_s = self._core.clock.now_ns() // SECOND + 1
+        self._next_traffic_s = now_s + 2
+        self._traffic = {
+            service: TrafficJudge(baseline, now_s)
+            for service, baseline in row.baseline.traffic.items()
+            if service in services
+        }
+
+    async def _probe(self) -> None:
+        if self._core.clock.monotonic() < self._next_probe_s:
+            return
+        statuses = await self._nodes.statuses(list(self._urls), self._retired, RESPONSE_S)
+        now_s = self._core.clock.monotonic()
+        for url, judge in self._urls.items():
+            judge.observe(statuses.get(url, ()), now_s)
+        is_in_doubt = any(judge.is_in_doubt for judge in self._urls.values())
+        self._next_probe_s = now_s + (0.5 if is_in_doubt else _PROBE_EVERY_S)
+
+    async def _count_requests(self, row: StoredRelease) -> None:
+        if any(judge.may_be_starting for judge in self._urls.values()):
+            self._restart_counting(row, set(self._traffic))
+        if not self._traffic or self._core.clock.monotonic() < self._next_traffic_s:
+            return
+        figures = await self._nodes.traffic(
+            row.release.namespace, list(self._traffic), self._since_s
+        )
+        now_s = self._core.clock.monotonic()
+        self._next_traffic_s = now_s + 2
+        for service in figures.services:
+            self._traffic[service.service].observe(service, now_s)
+
+    async def _closed_port(self, row: StoredRelease) -> ReleaseFailure | None:
+        for job_id, before in row.baseline.open_ports.items():
+            if before and (job := self._core.snapshot().job(row.release.namespace, job_id)):
+                gates = await self._nodes.ports(job)
+                if closed := [port for port in before if gates.get(port) is False]:
+                    return ReleaseFailure(
+                        cause="service", reason=describe_closed(job_id, closed), job_id=job_id
+                    )
+        return None
+
+    async def _has_unreported_exit(self, row: StoredRelease) -> bool:
+        release = row.release
+        state = self._core.snapshot()
+        if self._core.clock.now_ns() > release.modify_time + REPORT_TIMEOUT_S * SECOND:
+            return False
+        unconfirmed = [
+            alloc
+            for step in release.services
+            if (job := state.job(release.namespace, step.job_id))
+            for alloc in current_allocations(state, job)[:_MAX_QUERIED]
+            if alloc.create_index > step.index and not alloc.deployment_id
+            if alloc.client_status == "running"
+        ]
+        return await self._nodes.has_unreported_exit(unconfirmed)
+
+
+def _is_still_updating(row: StoredRelease, state: Snapshot) -> bool:
+    """Until then, errors can come from a restart, or from old code on a new schema. A worker can take hours to stop."""
+    release = row.release
+    unfinished = {step.job_id for step in release.services if step.state != "ready"}
+    return bool(
+        unfinished
+        and unfinished - workers_among(stack_jobs(state, release.namespace, release.stack))
+    )

@@ -1,0 +1,269 @@
+"""Decide a release's next step. Pure.
+
+A release is rolled out, verified and then watched. A failure in any of those phases can start a revert, which happens once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from nomadpy.jobspec.releases import copies_of, with_current_counts
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.stacks.history import DEPLOYED, FAILED, SUPERSEDED
+from nomadpy.models.stacks.release import (
+    WATCH_S,
+    ReleaseFailure,
+    ServiceRollout,
+    StagedJob,
+    StoredRelease,
+)
+from nomadpy.models.stacks.verdict import RECOVERY_S, HealthWatch, describe_health, restarts_of
+from nomadpy.runtime.units import SECOND
+from nomadpy.server.applications.releases.judging import STARTING_S
+from nomadpy.server.applications.releases.progress import (
+    Observed,
+    current_allocations,
+    failed_deployment,
+    is_replaced,
+    is_serving,
+    progress_of,
+)
+from nomadpy.server.applications.releases.reverting import plan_revert, without_instances
+from nomadpy.server.applications.releases.roles import migrations_of
+
+
+class Step(NamedTuple):
+    """The release's new value, the jobs to register with it, and the job versions that are no longer stable."""
+
+    row: StoredRelease
+    starts: Sequence[StagedJob] = ()
+    withdrawn: Sequence[Job] = ()
+
+
+def next_step(row: StoredRelease, observed: Observed) -> Step:
+    """Return the next step, which has the same release if there is nothing to do yet."""
+    release = row.release
+    replaced = [step.job_id for step in release.steps if is_replaced(observed.state, release, step)]
+    if replaced:
+        return _give_way(row, replaced)
+    # After a restore or a long outage, errors say nothing about the release.
+    if release.phase == "watch" and observed.now_ns > release.watch_until + STARTING_S * SECOND:
+        return Step(row.updated(phase="done"))
+    if release.phase != "revert" and observed.evidence.failure:
+        return fail(row, observed.evidence.failure, observed)
+    if release.phase == "verify":
+        return _verify(row, observed)
+    if release.phase == "watch":
+        is_over = observed.now_ns >= release.watch_until and observed.evidence.is_conclusive
+        return Step(row.updated(phase="done") if is_over else row)
+    return _roll_out(row, observed)
+
+
+def start_jobs(row: StoredRelease, observed: Observed) -> Step:
+    """Start the waiting jobs whose turn it is."""
+    release = row.release
+    ready = {step.job_id for step in release.steps if step.state == "ready"}
+    staged = dict(row.staged)
+    steps: list[ServiceRollout] = []
+    starts: list[StagedJob] = []
+    for step in release.steps:
+        is_next = step.state == "waiting" and ready.issuperset(step.after)
+        if (
+            is_next
+            and not _down_peers(row, step, observed)
+            and not _is_migrating(row, step, observed)
+        ):
+            steps.append(replace(step, state="started"))
+            starts.append(_with_later_scaling(staged.pop(step.job_id), step, observed))
+        else:
+            steps.append(step)
+    starts += _dependents(row, {start.job.id for start in starts}, observed)
+    return Step(replace(row, release=release.with_steps(tuple(steps)), staged=staged), starts)
+
+
+def fail(row: StoredRelease, failure: ReleaseFailure, observed: Observed) -> Step:
+    """End a release, and begin to revert it if it is to blame."""
+    release = row.release
+    steps = (
+        replace(step, state="failed") if step.job_id == failure.job_id else step
+        for step in release.steps
+    )
+    row = replace(row, release=release.with_steps(tuple(steps)))
+    if release.phase == "revert":
+        note = f"The return to release {release.reverts_to} failed too. {failure.reason}."
+        return Step(row.updated(phase="done", notes=(*release.notes, note)))
+    row = row.updated(phase="done", status=FAILED, failure=failure)
+    is_own_change = failure.job_id in row.fallback.digests and not row.was_deployed
+    if not (is_own_change or failure.cause == "requests"):
+        return Step(row)
+    row = plan_revert(row, observed.state)
+    # Otherwise, a job whose revert fails would revert itself again, to the version that failed first.
+    withdrawn = [
+        version
+        for job, step in _jobs(row, row.release.reverts, observed)
+        if step.changed
+        for version in copies_of(job, observed.state.job_versions(job.namespace, job.id))
+        if version.stable
+    ]
+    return Step(row, withdrawn=withdrawn)
+
+
+def _give_way(row: StoredRelease, job_ids: list[str]) -> Step:
+    """A revert would undo the other command's work."""
+    release = row.release
+    text = f"Another command changed {', '.join(job_ids)}"
+    if release.phase in ("watch", "revert"):
+        activity = "watching" if release.phase == "watch" else "reverting"
+        note = f"{text}, so the cluster stopped {activity} this release."
+        return Step(row.updated(phase="done", notes=(*release.notes, note)))
+    failure = ReleaseFailure(cause="replaced", reason=f"{text} during this deployment")
+    return Step(row.updated(phase="done", status=SUPERSEDED, failure=failure))
+
+
+def _roll_out(row: StoredRelease, observed: Observed) -> Step:
+    release = row.release
+    steps = {step.job_id: step for step in release.steps}
+    for job, step in _jobs(row, release.steps, observed):
+        if step.state != "started":
+            continue
+        # A migration that fails, or is about to be skipped, speaks for the jobs that wait for it.
+        if any(steps[job_id].state != "ready" for job_id in migrations_of(job) if job_id in steps):
+            continue
+        progress = progress_of(release, step, observed)
+        if progress.state == "failed":
+            if step.is_migration and release.rollback_to and not step.skipped:
+                return _skip_migration(row, job, progress.reason, observed)
+            reason = f'Job "{job.id}" has failed: {progress.reason}'
+            return fail(row, _failure_of(job, reason, observed), observed)
+        steps[job.id] = replace(step, state=progress.state)
+    advanced = replace(row, release=release.with_steps(tuple(steps.values())))
+    states = {step.state for step in steps.values()}
+    if states <= {"ready"}:
+        return _finish_rollout(advanced, observed)
+    result = start_jobs(advanced, observed)
+    is_stalled = result.row == row and "started" not in states
+    if is_stalled and observed.now_ns > release.modify_time + RECOVERY_S * SECOND:
+        step = next(step for step in steps.values() if step.state == "waiting")
+        if down := _down_peers(row, step, observed):
+            reason = f'Job "{step.job_id}" was not updated, because its peer "{down[0]}" is down'
+            return fail(row, ReleaseFailure(cause="service", reason=reason), observed)
+    return result
+
+
+def _skip_migration(row: StoredRelease, job: Job, reason: str, observed: Observed) -> Step:
+    """An old migration tool may reject the newer schema, which must not keep the old services from returning."""
+    steps = tuple(
+        replace(step, skipped=True) if step.job_id == job.id else step for step in row.release.steps
+    )
+    note = f'The rollback skipped "{job.id}", which failed ({reason}). The schema stays as it is.'
+    submission = observed.state.job_submission(job.namespace, job.id, job.version)
+    return Step(
+        row.updated(services=steps, notes=(*row.release.notes, note)),
+        [
+            StagedJob(job=without_instances(job), submission=submission),
+            *_dependents(row, {job.id}, observed),
+        ],
+    )
+
+
+def _dependents(row: StoredRelease, migrations: set[str], observed: Observed) -> list[StagedJob]:
+    """Return the started jobs that need these migrations. Registering one again retries an evaluation that has failed."""
+    return [
+        StagedJob(job=job)
+        for job, step in _jobs(row, row.release.steps, observed)
+        if step.state == "started" and step.index and not migrations.isdisjoint(migrations_of(job))
+    ]
+
+
+def _finish_rollout(row: StoredRelease, observed: Observed) -> Step:
+    release = row.release
+    if release.phase == "revert":
+        names = ", ".join(step.job_id for step in release.reverts if not step.skipped)
+        notes = [f"The cluster returned {names} to release {release.reverts_to}."] if names else []
+        return Step(row.updated(phase="done", notes=(*notes, *release.notes)))
+    restarts = {
+        alloc.id: restarts_of(alloc)
+        for step in release.services
+        for alloc in observed.state.allocs_by_job(release.namespace, step.job_id)
+        if restarts_of(alloc)
+    }
+    return Step(replace(row.updated(phase="verify"), restarts=restarts))
+
+
+def _verify(row: StoredRelease, observed: Observed) -> Step:
+    """Wait until all jobs are healthy together. A rollout says nothing about an unchanged job, or about later crashes."""
+    release = row.release
+    elapsed_s = (observed.now_ns - release.modify_time) / SECOND
+    is_verified = observed.evidence.is_conclusive
+    for job, step in _jobs(row, release.services, observed):
+        # A periodic job has no evaluation, and its health is that of an earlier version's run.
+        if not step.eval_id:
+            continue
+        # Scaling starts another deployment, which can still revert the job.
+        if failed_deployment(observed.state, job, step):
+            reason = f'Job "{job.id}" has failed: {progress_of(release, step, observed).reason}'
+            return fail(row, _failure_of(job, reason, observed), observed)
+        allocs = observed.state.allocs_by_job(job.namespace, job.id)
+        restarts = {alloc.id: row.restarts.get(alloc.id, 0) for alloc in allocs}
+        health = observed.health(job)
+        verdict = HealthWatch(step.index, restarts).observe(health, allocs, elapsed_s)
+        if verdict == "fails" and not observed.evidence.disturbance:
+            return fail(row, _failure_of(job, describe_health(job.id, health), observed), observed)
+        if verdict == "fails":
+            reason = f"{describe_health(job.id, health)}, while {observed.evidence.disturbance}"
+            failure = _failure_of(job, reason, observed)
+            return Step(row.updated(phase="done", status=FAILED, failure=failure))
+        is_verified = is_verified and verdict != "wait"
+    if (
+        observed.evidence.disturbance
+        and not observed.evidence.is_conclusive
+        and elapsed_s > RECOVERY_S
+    ):
+        reason = f"The stack's URLs returned server errors while {observed.evidence.disturbance}"
+        failure = ReleaseFailure(cause="service", reason=reason)
+        return Step(row.updated(phase="done", status=FAILED, failure=failure))
+    if not is_verified:
+        return Step(row)
+    if not (release.checked_urls or row.baseline.traffic):
+        return Step(row.updated(phase="done", status=DEPLOYED))
+    until_ns = release.watch_until or observed.now_ns + WATCH_S * SECOND
+    return Step(row.updated(phase="watch", status=DEPLOYED, watch_until=until_ns))
+
+
+def _failure_of(job: Job, reason: str, observed: Observed) -> ReleaseFailure:
+    return ReleaseFailure(
+        cause="service", reason=reason, job_id=job.id, health=observed.health(job)
+    )
+
+
+def _jobs(
+    row: StoredRelease, steps: Sequence[ServiceRollout], observed: Observed
+) -> list[tuple[Job, ServiceRollout]]:
+    pairs = ((observed.state.job(row.release.namespace, step.job_id), step) for step in steps)
+    return [(job, step) for job, step in pairs if job]
+
+
+def _down_peers(row: StoredRelease, step: ServiceRollout, observed: Observed) -> list[str]:
+    namespace = row.release.namespace
+    return [peer for peer in step.peers if not is_serving(observed.state, namespace, peer)]
+
+
+def _is_migrating(row: StoredRelease, step: ServiceRollout, observed: Observed) -> bool:
+    """A revert never interrupts a migration's first attempt."""
+    job = observed.state.job(row.release.namespace, step.job_id)
+    if job is None or not (step.is_migration and step.skipped):
+        return False
+    return any(
+        alloc.client_status in ("pending", "running") and not restarts_of(alloc)
+        for alloc in current_allocations(observed.state, job)
+    )
+
+
+def _with_later_scaling(staged: StagedJob, step: ServiceRollout, observed: Observed) -> StagedJob:
+    current = observed.state.job(staged.job.namespace, step.job_id)
+    if current is None or current.job_modify_index == step.job_modify_index or step.skipped:
+        return staged
+    return replace(staged, job=with_current_counts(staged.job, current)[0])

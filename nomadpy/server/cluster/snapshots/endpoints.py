@@ -1,0 +1,204 @@
+"""Operator.SnapshotSave and Operator.SnapshotRestore: back up and restore the state of a running
+cluster.
+
+A restore goes through the log like any other change. The receiving server verifies and decodes
+the whole file and replicates it in chunks. A final entry then swaps in the new state at the
+same index on every server.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import hashlib
+import tempfile
+from collections.abc import AsyncIterator
+from typing import IO
+
+import msgspec
+
+from nomadpy.fsm import commands
+from nomadpy.fsm.formats import needs_finalization
+from nomadpy.models import calls
+from nomadpy.models.envelope import Answer
+from nomadpy.rpc.caller import Stream
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.methods import operator, servers
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import CorruptionError, InvalidRequestError, NomadError
+from nomadpy.server.cluster.snapshots import kept_locks
+from nomadpy.server.cluster.snapshots.files import meta_of
+from nomadpy.server.kernel.endpoint_base import Services, commit
+from nomadpy.server.workloads.scheduling.worker import RunBlocking
+from nomadpy.state.persistence import archive, persist
+from nomadpy.state.tables import restore_mode
+
+log = logs.get(__name__)
+
+PIECE = 256 << 10
+"""The chunk size per log entry, in bytes."""
+SENT = 512 << 10
+LENGTHEN = 20_000
+"""The number of empty entries per step, small enough that each step finishes well within its
+caller's timeout.
+"""
+STEP_TIMEOUT_S = 60.0
+
+
+class Snapshots:
+    """RPC handlers."""
+
+    def __init__(self, services: Services, run_blocking: RunBlocking) -> None:
+        self._core = services.core
+        self._queries = services.queries
+        self._router = services.router
+        self._run_blocking = run_blocking
+        services.router.register_stream(operator.SNAPSHOT_SAVE, self.save)
+        services.router.register_stream(operator.SNAPSHOT_RESTORE, self.restore)
+        services.router.register(servers.RESTORE_STEP, self.step)
+
+    async def save(self, _: CallContext, request: calls.Read, stream: Stream) -> None:
+        """Send a JSON header (Index, Term, Size, Digest), then an archive of the local state.
+
+        Unless stale reads are allowed, it includes every write acknowledged before the call.
+        """
+        core = self._core
+        if not request.options.allow_stale:
+            await self._queries.consistent()
+        snapshot = core.snapshot()
+        meta = meta_of(core, snapshot)
+        with tempfile.TemporaryFile() as file:
+
+            def write() -> tuple[int, bytes]:
+                archive.write(file, meta, persist.write(snapshot))
+                size = file.tell()
+                file.seek(0)
+                digest = hashlib.sha256()
+                while data := file.read(SENT):
+                    digest.update(data)
+                file.seek(0)
+                return size, digest.digest()
+
+            size, digest = await self._run_blocking(write)
+            head = {
+                "Index": meta.index,
+                "Term": meta.term,
+                "Size": size,
+                "Digest": f"sha-256={base64.b64encode(digest).decode()}",
+            }
+            await stream.send(msgspec.json.encode(head))
+            while data := file.read(SENT):
+                await stream.send(data)
+        await stream.finish()
+        log.info("snapshot saved", index=meta.index, bytes=size)
+
+    async def restore(self, _: CallContext, _request: calls.Write, stream: Stream) -> None:
+        """Receive an archive and replace the state with it. Send any warning about locks as text.
+
+        Raises InvalidRequestError, without changing anything, if the archive is invalid.
+        """
+        async with self._received(stream) as contents:
+            before = self._core.snapshot()
+            await self._replicate(contents)
+        try:
+            await self._queries.consistent()
+        except NomadError as error:
+            # The restore is committed, so losing the leader now must not fail it.
+            log.warning("the list of kept locks may be outdated", error=error.message)
+        if warning := kept_locks.warning(before, self._core.snapshot()):
+            await stream.send(warning.encode())
+        await stream.finish()
+
+    @contextlib.asynccontextmanager
+    async def _received(self, stream: Stream) -> AsyncIterator[archive.Contents]:
+        with tempfile.TemporaryFile() as file:
+            while (chunk := await stream.receive()) is not None:
+                file.write(chunk)
+            if not file.tell():
+                raise InvalidRequestError("Request body is empty")
+            file.seek(0)
+            source: IO[bytes] = file
+
+            def check() -> archive.Contents:
+                return archive.read(source, self._core.snapshot)
+
+            try:
+                contents: archive.Contents = await self._run_blocking(check)
+            except CorruptionError as error:
+                raise InvalidRequestError(error.message) from error
+        try:
+            self._check_fit(contents)
+            yield contents
+        finally:
+            # Deleting a large file takes a tenth of a second.
+            await self._run_blocking(contents.state.close)
+
+    def _check_fit(self, contents: archive.Contents) -> None:
+        """Raise InvalidRequestError for a snapshot that is intact but would break the cluster."""
+        if contents.redacted:
+            raise InvalidRequestError(
+                "cannot restore a redacted snapshot: it lacks the root keys needed to decrypt "
+                "variables and sign workload identities. Use an unredacted snapshot"
+            )
+        state = self._core.snapshot()
+        if restore_mode.is_rehearsal(state) and not contents.is_rehearsal:
+            raise InvalidRequestError(
+                "this cluster is a rehearsal, and that snapshot would let it act as the original. "
+                "Run `nomadpy cluster restore` on fresh hosts instead"
+            )
+        if contents.is_rehearsal and not restore_mode.is_rehearsal(state) and any(state.jobs(None)):
+            raise InvalidRequestError(
+                "the snapshot is from a rehearsal, and would turn off this cluster's backups and alerts. "
+                "Use a snapshot of the original cluster"
+            )
+        # Restoring it would finalize the upgrade behind the operator's back.
+        current = self._core.log_format()
+        if contents.log_format > current:
+            raise InvalidRequestError(
+                needs_finalization("the snapshot", contents.log_format, current)
+            )
+
+    async def _replicate(self, contents: archive.Contents) -> None:
+        meta = contents.meta
+        log.warning("restoring snapshot", index=meta.index, taken_by=meta.by, created=meta.created)
+        while self._core.raft.last_index <= meta.index:
+            # The snapshot is from another cluster with a longer log. This log's index must exceed every index
+            # in it.
+            response = await self._send_step(calls.RestoreStep(reach=meta.index + 1))
+            if response.index > meta.index:
+                break
+        restore_id = self._core.entropy.uuid()
+        parts = 0
+        while data := contents.state.read(PIECE):
+            await self._send_step(
+                calls.RestoreStep(restore_id=restore_id, number=parts, parts=parts + 1, data=data)
+            )
+            parts += 1
+        response = await self._send_step(
+            calls.RestoreStep(
+                restore_id=restore_id, number=parts, parts=parts, sha256=contents.sha256
+            )
+        )
+        log.warning("snapshot restored", of_index=meta.index, at_index=response.index)
+
+    async def _send_step(self, step: calls.RestoreStep) -> Answer:
+        response = await self._router.call(servers.RESTORE_STEP, step, timeout_s=STEP_TIMEOUT_S)
+        assert isinstance(response, Answer)
+        return response
+
+    async def step(self, _: CallContext, request: calls.RestoreStep) -> Answer:
+        """On the leader: one step of a restore."""
+        core = self._core
+        if request.reach:
+            await core.raft.raise_log(min(request.reach, core.raft.last_index + LENGTHEN))
+            return Answer(index=core.raft.last_index)
+        command: commands.Command
+        if request.number < request.parts:
+            command = commands.RestorePart(
+                restore_id=request.restore_id, number=request.number, data=request.data
+            )
+        else:
+            command = commands.Restore(
+                restore_id=request.restore_id, parts=request.parts, sha256=request.sha256
+            )
+        return await commit(core, command, request.options)

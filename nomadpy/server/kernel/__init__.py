@@ -1,0 +1,1 @@
+"""What every other area builds on: the log, routing, the read path, leader duties and the extension points."""

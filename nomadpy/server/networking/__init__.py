@@ -1,0 +1,1 @@
+"""The cluster network, the nodes' proxies and DNS servers, and the ingress."""

@@ -1,0 +1,1 @@
+"""Usage history and ingress requests, which a server collects from the nodes."""

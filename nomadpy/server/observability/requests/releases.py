@@ -1,0 +1,50 @@
+"""Find when the code behind a route changed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+from nomadpy.models.jobs.stack_meta import STACK_KEY
+from nomadpy.models.network.requests import ReleaseMark
+from nomadpy.models.stacks.variables import RECORD_ITEM, record_path
+from nomadpy.pki.keyring import Keyring
+from nomadpy.runtime import logs
+from nomadpy.runtime.errors import NomadError
+from nomadpy.server.access.variables.stored_items import stored_items
+from nomadpy.server.applications.releases.record import ReleaseList
+from nomadpy.state.reads import Reads
+
+log = logs.get(__name__)
+
+
+def release_marks(
+    keyring: Keyring, reads: Reads, namespace: str, job_ids: Iterable[str]
+) -> list[ReleaseMark]:
+    """Return the releases of these jobs' stacks, and the current version of other jobs, oldest first."""
+    marks = []
+    stacks = set()
+    for job in filter(None, (reads.job(namespace, job_id) for job_id in job_ids)):
+        if stack := (job.meta or {}).get(STACK_KEY):
+            stacks.add(stack)
+        else:
+            marks.append(ReleaseMark(job_id=job.id, number=job.version, time=job.submit_time))
+    for stack in sorted(stacks):
+        marks += _stack_releases(keyring, reads, namespace, stack)
+    return sorted(marks, key=lambda mark: mark.time)
+
+
+def _stack_releases(
+    keyring: Keyring, reads: Reads, namespace: str, stack: str
+) -> list[ReleaseMark]:
+    try:
+        items = stored_items(reads, keyring, namespace, record_path(stack))
+        record = msgspec.json.decode(items.get(RECORD_ITEM, "{}"), type=ReleaseList)
+    except (NomadError, msgspec.DecodeError, RecursionError):
+        log.debug("failed to read a stack's releases", namespace=namespace, stack=stack)
+        return []
+    return [
+        ReleaseMark(stack=stack, number=release.number, time=release.time_ns)
+        for release in record.releases
+    ]

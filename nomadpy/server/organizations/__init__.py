@@ -1,0 +1,1 @@
+"""What larger teams need: single sign-on, job policies and several regions."""

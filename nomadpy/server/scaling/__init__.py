@@ -1,0 +1,1 @@
+"""Autoscaling, and the metrics that it follows."""

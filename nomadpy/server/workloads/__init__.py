@@ -1,0 +1,1 @@
+"""Jobs, from their admission through scheduling and deployment to their results."""

@@ -1,0 +1,99 @@
+"""Answer reads that include job health: Job.Health, and the job lists."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+
+import msgspec
+
+from nomadpy.models.calls import Read
+from nomadpy.models.envelope import Answer
+from nomadpy.models.jobs.health import SINCE_FORMAT, JobHealth
+from nomadpy.models.jobs.job import Job, JobListStub, JobSummary
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.method import Method
+from nomadpy.rpc.methods import jobs
+from nomadpy.server.kernel.endpoint_base import Services
+from nomadpy.server.kernel.reads.listing import Listing
+from nomadpy.server.kernel.reads.query import Found
+from nomadpy.server.kernel.reads.stubs import job_stub
+from nomadpy.server.workloads.health.assess import record_of
+from nomadpy.state import schema
+from nomadpy.state.engine.ordered import Span
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.watch import Key
+
+_LISTED = (schema.JOBS.name, schema.JOB_SUMMARIES.name, schema.JOB_HEALTH.name)
+_SOURCES = (schema.ALLOCS.name, schema.EVALS.name, schema.DEPLOYMENTS.name, schema.SERVICES.name)
+
+
+class HealthReads:
+    """RPC handlers."""
+
+    def __init__(self, services: Services) -> None:
+        self._services = services
+        services.router.register(jobs.HEALTH, self.get)
+
+    async def get(self, _: CallContext, request: Read) -> Answer:
+        """Return one job's health."""
+        key = (request.options.namespace, request.id)
+        watched: list[Key] = [("table", "jobs", key), ("table", schema.JOB_HEALTH.name, key)]
+        if self._services.core.snapshot().log_format() < SINCE_FORMAT:
+            watched += [("by", table, "job", key) for table in _SOURCES]
+
+        def read(snapshot: Snapshot) -> Found:
+            job = snapshot.job(*key)
+            if job is None:
+                return Found(index=snapshot.table_index("jobs"), missing="job not found")
+            if snapshot.log_format() < SINCE_FORMAT:
+                index = snapshot.table_index("jobs", *_SOURCES)
+            else:
+                record = record_of(snapshot, job)
+                index = max(job.modify_index, 0 if record is None else record.modify_index)
+            return Found(index=index, value=self._services.health.of(snapshot, job))
+
+        return await self._services.queries.answer(request.options, watched, read)
+
+
+async def job_list(
+    services: Services,
+    context: CallContext,
+    method: Method[Read, Answer],
+    request: Read,
+    select: Callable[[Snapshot], Span[Job]],
+    *,
+    meta: bool = False,
+) -> Answer:
+    """Answer with a page of job stubs. A caller who can list a job but not read it gets no cause."""
+    encoded, health_of = services.queries.rows.row, services.health.of
+    stubs = {
+        cause: (("job stub", meta, cause), functools.partial(_stub, meta=meta, cause=cause))
+        for cause in (False, True)
+    }
+    may_read = functools.cache(
+        functools.partial(context.principal.rights.allows, "namespace:read-job")
+    )
+
+    def read(snapshot: Snapshot) -> Listing[Job]:
+        def row(job: Job) -> bytes:
+            kind, stub = stubs[may_read(job.namespace)]
+            summary = snapshot.job_summary(job.namespace, job.id)
+            parts = (job, summary, health_of(snapshot, job))
+            return encoded(kind, (job.namespace, job.id), parts, stub)
+
+        return Listing(
+            select(snapshot), request.options, token=lambda job: (job.namespace, job.id), row=row
+        )
+
+    return await services.queries.page(
+        context, method, request, _LISTED, read, version=services.health.version
+    )
+
+
+def _stub(
+    job: Job, summary: JobSummary | None, health: JobHealth, *, meta: bool, cause: bool
+) -> JobListStub:
+    if not cause:
+        health = msgspec.structs.replace(health, reason="", alloc_id="", task="", last_run=None)
+    return job_stub(job, summary, meta=meta, health=health)

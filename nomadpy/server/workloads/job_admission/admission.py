@@ -1,0 +1,279 @@
+"""Prepare a job for registration: apply defaults, validate it, and look up its namespace and node
+pool.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from nomadpy.acl.permissions import NOTHING, Rights
+from nomadpy.fsm.formats import OWN, needs_finalization
+from nomadpy.hcl.durations import go_quote
+from nomadpy.jobspec.availability import AVAILABILITY_FORMAT, uses_availability
+from nomadpy.jobspec.canonical.canonicalize import canonicalize
+from nomadpy.jobspec.dependencies import (
+    DEPENDENCIES_FORMAT,
+    cycle_error,
+    uses_queue_or_dependencies,
+)
+from nomadpy.jobspec.multiregion import multiregion_errors
+from nomadpy.jobspec.schedules.periodic import REPEATS_FORMAT, uses_repeats
+from nomadpy.jobspec.validation.error_list import format_errors, format_warnings
+from nomadpy.jobspec.validation.job import validate, warnings
+from nomadpy.jobspec.validation.limits import size_errors
+from nomadpy.models.allocations.template_inputs import SINCE_FORMAT, deploys_inputs
+from nomadpy.models.cluster.regions import REGIONS_FORMAT
+from nomadpy.models.consul.catalog import CATALOG_FORMAT
+from nomadpy.models.csi.plugin import plugin_blocks
+from nomadpy.models.csi.volume import SINCE_FORMAT as CSI_FORMAT
+from nomadpy.models.envelope import DEFAULT_NAMESPACE
+from nomadpy.models.jobs.job import Job, Multiregion, proxied_services_of
+from nomadpy.models.jobs.resources import SEVERAL_SHARES_FORMAT
+from nomadpy.models.jobs.run import RUNS_FORMAT
+from nomadpy.models.network.ingress import BACKEND_CA_FORMAT, INGRESS_FORMAT
+from nomadpy.models.network.middleware import MIDDLEWARE_FORMAT
+from nomadpy.models.network.overlay import SINCE_FORMAT as NETWORK_FORMAT
+from nomadpy.runtime.errors import InvalidRequestError, ValidationError
+from nomadpy.server.access.identity.claims import undefined_claims, with_exposed_defaults
+from nomadpy.server.kernel.settings import ServerSettings
+from nomadpy.server.networking.ingress.admission import (
+    route_warnings,
+    tag_conflicts,
+    traefik_warnings,
+    with_translated_tags,
+)
+from nomadpy.server.networking.ingress.job_routes import routed_host_names
+from nomadpy.server.storage.csi.rules import plugin_errors
+from nomadpy.server.storage.images.platforms import with_platform_constraints
+from nomadpy.server.storage.images.rules import image_errors
+from nomadpy.server.workloads.job_admission.connect import check_datacenters
+from nomadpy.server.workloads.job_admission.default_provider import with_consul_provider
+from nomadpy.server.workloads.job_admission.exposed_ports import undeclared_ports
+from nomadpy.server.workloads.job_admission.namespace_rules import rule_errors, with_default_pool
+from nomadpy.server.workloads.job_admission.newer_settings import (
+    has_newer_routes,
+    shares_several_devices,
+    verifies_backends,
+    without_interruption_policy,
+    without_newer_routes,
+    without_newer_settings,
+)
+from nomadpy.server.workloads.job_admission.parents import with_stored_run, with_verified_parent
+from nomadpy.server.workloads.job_admission.scaling_policies import policy_notes
+from nomadpy.server.workloads.job_admission.similar_jobs import SimilarJobs
+from nomadpy.server.workloads.job_admission.task_networks import isolation_warnings, network_escapes
+from nomadpy.server.workloads.job_admission.teams import with_team_defaults
+from nomadpy.server.workloads.job_admission.unsupported import refused, without_effect
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.schema import CLUSTER_SETTINGS
+from nomadpy.state.tables import port_claims, proxies, restore_mode, run_notices
+from nomadpy.state.tables.host_name_quota import host_name_quota_errors
+from nomadpy.state.tables.node_subnets import cluster_network
+
+
+class Admitted(msgspec.Struct, frozen=True):
+    """A job that passed admission. `notes` holds the warnings for the response."""
+
+    job: Job
+    notes: tuple[str, ...] = ()
+
+    @property
+    def warnings(self) -> str:
+        """Return the notes as response text, or "" if there are none."""
+        return format_warnings(self.notes)
+
+
+def admit(
+    raw: dict[str, Any],
+    settings: ServerSettings,
+    snapshot: Snapshot,
+    *,
+    namespace: str = "",
+    new_id: Callable[[], str] | None = None,
+    rights: Rights = NOTHING,
+    similar: SimilarJobs | None = None,
+) -> Admitted:
+    """Return the job with defaults applied. Raises InvalidRequestError (400) or ValidationError
+    (500) listing every error.
+
+    A non-empty `namespace` overrides the job's own. Errors mention jobs in other namespaces
+    only if the caller's `rights` allow reading them. `similar` only saves time, and is not thread-safe.
+    """
+    if not raw.get("ID"):
+        raise InvalidRequestError("Job ID hasn't been provided")
+    too_large = size_errors(raw)
+    if too_large:
+        raise ValidationError(format_errors(too_large))
+    target_namespace = namespace or raw.get("Namespace") or DEFAULT_NAMESPACE
+    raw = with_default_pool(raw, snapshot.namespace(str(target_namespace)))
+    if settings.external_consul:
+        raw = with_consul_provider(raw)
+    previous = snapshot.job(target_namespace, str(raw["ID"]))
+    shape = similar.shape_of(raw, namespace) if similar and previous is None else None
+    known = shape.renamed(raw) if shape else None
+    job = canonical = known or canonicalize(
+        raw, region=settings.region, namespace=namespace, previous=previous, new_policy_id=new_id
+    )
+    job, parent_warnings = with_verified_parent(snapshot, job, rights)
+    job = with_stored_run(job, previous)
+    job = with_exposed_defaults(job, settings.identities)
+    job, team_warnings = with_team_defaults(job, snapshot.namespace(job.namespace))
+    problems = validate(
+        job,
+        max_priority=settings.job_max_priority,
+        max_count=settings.job_max_count,
+        check_groups=job is not known,
+    )
+    if shape and not known and not problems and job is canonical:
+        shape.learn(job)
+    datacenter_errors, datacenter_warnings = check_datacenters(
+        job, lambda: {settings.datacenter, *(node.datacenter for node in snapshot.nodes())}
+    )
+    problems += refused(job) + datacenter_errors
+    federated = bool(settings.federated_regions)
+    if job.multiregion is not None and federated:
+        problems += region_errors(job.multiregion, job.type, settings)
+    elif job.multiregion is not None:
+        # A copy from another federation would wait for regions that this cluster does not have.
+        block = Multiregion(strategy=job.multiregion.strategy, regions=job.multiregion.regions)
+        job = msgspec.structs.replace(job, multiregion=block)
+    log_format = OWN[1] if snapshot.cluster_metadata() is None else snapshot.log_format()
+    job, blocked = without_newer_routes(job, log_format)
+    problems += _too_new(job, snapshot, federated=federated)
+    if problems:
+        raise ValidationError(format_errors(problems))
+    namespace_row = snapshot.namespace(job.namespace)
+    if namespace_row is None:
+        raise ValidationError(
+            format_errors([f'job "{job.id}" is in nonexistent namespace "{job.namespace}"'])
+        )
+    if snapshot.node_pool(job.node_pool) is None:
+        raise ValidationError(
+            format_errors([f'job "{job.id}" is in nonexistent node pool "{job.node_pool}"'])
+        )
+    dialects = settings.ingress_tags if log_format >= MIDDLEWARE_FORMAT else ()
+    may_read = functools.partial(rights.allows, "namespace:read-job")
+    job, unclaimed = with_translated_tags(snapshot, job, namespace_row, dialects, may_read)
+    broken = rule_errors(job, namespace_row, restrict_privileged=settings.restrict_privileged_ports)
+    port_errors, port_warnings = undeclared_ports(job, settings, snapshot)
+    strict = settings.strict_network_policy
+    network_errors, network_warnings = network_escapes(job, namespace_row, strict=strict)
+    broken += port_errors + [error for error in network_errors if error not in broken]
+    broken += cycle_error(job, snapshot.job)
+    broken += plugin_errors(snapshot, job)
+    broken += image_errors(snapshot, job)
+    broken += host_name_quota_errors(
+        snapshot, job, functools.partial(routed_host_names, settings.ingress_tags)
+    )
+    is_new_policy = job.network_policy and not (previous and previous.network_policy)
+    if is_new_policy and not cluster_network(snapshot).enabled:
+        broken.append(
+            "network_policy requires the cluster network, which is disabled: run `nomadpy network "
+            "enable`, or remove the block"
+        )
+    if broken:
+        raise ValidationError(format_errors(broken))
+    clashes = port_claims.conflicts(snapshot, job, may_read) or tag_conflicts(
+        snapshot, job, namespace_row, settings.ingress_tags, may_read
+    )
+    if clashes:
+        raise ValidationError(format_errors(clashes), subcode="claim-conflict")
+    has_acme = bool(settings.acme or snapshot.rows(CLUSTER_SETTINGS).get("acme.accept_terms"))
+    job, dropped = without_newer_settings(job, log_format)
+    job, ignored_policy = without_interruption_policy(job, log_format)
+    job, wrong_platforms = with_platform_constraints(snapshot, job)
+    notes = (
+        *wrong_platforms,
+        *dropped,
+        *ignored_policy,
+        *blocked,
+        *parent_warnings,
+        *team_warnings,
+        *warnings(job),
+        *without_effect(job, federated=federated),
+        *undefined_claims(job, namespace_row),
+        *datacenter_warnings,
+        *port_warnings,
+        *network_warnings,
+        *isolation_warnings(job, snapshot, strict=strict, may_name_jobs=may_read(job.namespace)),
+        *unclaimed,
+        *_missing_channel(snapshot, job),
+        *route_warnings(snapshot, job, settings.ingress_tags),
+        *(traefik_warnings(job, has_acme=has_acme) if "traefik" in settings.ingress_tags else ()),
+        *policy_notes(job, settings.autoscaler),
+        *([restore_mode.notice(snapshot)] if restore_mode.is_restoring(snapshot) else ()),
+    )
+    return Admitted(job, notes)
+
+
+def check_registration_enabled(snapshot: Snapshot) -> None:
+    """Raise ValidationError if the operator has disabled job registration."""
+    if snapshot.scheduler_config().reject_job_registration:
+        raise ValidationError("job registration is currently disabled by the operator")
+
+
+def region_errors(block: Multiregion, job_type: str, settings: ServerSettings) -> list[str]:
+    """Return the errors in a multiregion block for this federation."""
+    known = (settings.region, *settings.federated_regions)
+    if block.rollout is not None and settings.region not in block.names:
+        return [
+            (
+                "this is another region's copy of a multi-region job; submit the original job file "
+                "instead"
+            )
+        ]
+    return multiregion_errors(block, job_type) or [
+        f"the multiregion block lists region {go_quote(name)}, which is not federated; the "
+        f"federated regions are {', '.join(known)}"
+        for name in block.names
+        if name not in known
+    ]
+
+
+def _missing_channel(snapshot: Snapshot, job: Job) -> list[str]:
+    name = job.run_policy.notify if job.run_policy else ""
+    if not name or run_notices.channel_of(snapshot, (job.namespace, name)):
+        return []
+    advice = "results wait until you add it with `nomadpy alerts channel add -type runs`"
+    return [f"this namespace has no runs channel named {go_quote(name)}; {advice}"]
+
+
+def _too_new(job: Job, snapshot: Snapshot, *, federated: bool) -> list[str]:
+    """Return an error for each feature that must wait until the upgrade is finalized."""
+    if snapshot.cluster_metadata() is None or snapshot.log_format() >= OWN[1]:
+        return []
+    requested = {
+        'ingress middleware, exact_paths or protocol "https"': MIDDLEWARE_FORMAT
+        if has_newer_routes(job)
+        else 0,
+        "depends_on or max_running": DEPENDENCIES_FORMAT if uses_queue_or_dependencies(job) else 0,
+        "the multiregion block": REGIONS_FORMAT if job.multiregion and federated else 0,
+        'template change_mode "deploy"': SINCE_FORMAT if deploys_inputs(job) else 0,
+        "the group availability block": AVAILABILITY_FORMAT if uses_availability(job) else 0,
+        "an ISO 8601 repeating schedule": REPEATS_FORMAT if uses_repeats(job) else 0,
+        "an ingress gateway": (
+            CATALOG_FORMAT
+            if any(service.ingress_gateway for service in proxied_services_of(job))
+            else 0
+        ),
+        "the ingress block": (
+            INGRESS_FORMAT if any(service.ingress for service in proxied_services_of(job)) else 0
+        ),
+        "the ingress setting backend_ca": BACKEND_CA_FORMAT if verifies_backends(job) else 0,
+        "the network_policy block": NETWORK_FORMAT if job.network_policy else 0,
+        "the runs block": RUNS_FORMAT if job.run_policy else 0,
+        "a device count above 1 with a share": (
+            SEVERAL_SHARES_FORMAT if shares_several_devices(job) else 0
+        ),
+        "the csi_plugin block": CSI_FORMAT if next(plugin_blocks(job), None) else 0,
+        "the service proxy block": proxies.SINCE_FORMAT if proxied_services_of(job) else 0,
+    }
+    return [
+        needs_finalization(feature, since, snapshot.log_format())
+        for feature, since in requested.items()
+        if snapshot.log_format() < since
+    ]

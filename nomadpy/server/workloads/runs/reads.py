@@ -1,0 +1,107 @@
+"""Run.Get and Run.List: read runs, and wait for a result."""
+
+from __future__ import annotations
+
+import re
+
+from msgspec.structs import replace
+
+from nomadpy.fsm.formats import require_format
+from nomadpy.models.calls import Read
+from nomadpy.models.envelope import Answer
+from nomadpy.models.jobs.run import RUNS_FORMAT, STATES, Run, StoredRun
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.methods import runs
+from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
+from nomadpy.runtime.event_loop.task_pacing import in_steps
+from nomadpy.server.kernel.endpoint_base import Services
+from nomadpy.server.kernel.reads.query import Found
+from nomadpy.server.workloads.runs.access import READ, find_run, require_access
+from nomadpy.server.workloads.runs.views import summary_of, view_of
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.table import ordered
+from nomadpy.state.engine.watch import Key
+from nomadpy.state.schema import RUNS
+
+DEFAULT_PAGE = 100
+MAX_PAGE = 1000
+_PAGE_TOKEN = re.compile(r"([0-9]{1,20})\.([0-9a-f-]{36})")
+
+
+class RunReads:
+    """RPC handlers."""
+
+    def __init__(self, services: Services) -> None:
+        self._core = services.core
+        self._queries = services.queries
+        services.router.register(runs.GET, self.get)
+        services.router.register(runs.LIST, self.list)
+
+    async def get(self, context: CallContext, request: Read) -> Answer:
+        """Return a run. With a wait time, block until it has finished, or with an index, until it has changed."""
+        options = request.options
+        rights = context.principal.rights
+        require_format("the runs API", RUNS_FORMAT, self._core.log_format())
+        run_id = request.id
+        until_finished = options.wait_ns > 0 and not options.min_index
+
+        def find(snapshot: Snapshot) -> StoredRun:
+            # A job ID is resolved only once, because the job may run again.
+            nonlocal run_id
+            row = find_run(snapshot, rights, options.namespace, run_id, READ)
+            run_id = row.run.id
+            return row
+
+        def watched(snapshot: Snapshot) -> list[Key]:
+            return [("table", RUNS.name, find(snapshot).run.id)]
+
+        def read(snapshot: Snapshot) -> Found:
+            run = view_of(snapshot, find(snapshot), rights)
+            keeps_waiting = until_finished and not run.finished
+            return Found(index=0 if keeps_waiting else run.modify_index, value=run)
+
+        blocking = replace(options, min_index=1) if until_finished else options
+        run = (await self._queries.find(blocking, watched, read)).value
+        return self._queries.reply(options, Found(index=run.modify_index, value=run))
+
+    async def list(self, context: CallContext, request: Read) -> Answer:
+        """Return a page of a job's runs, newest first (flags: state)."""
+        options = request.options
+        job = (options.namespace, request.id)
+        require_access(self._core.snapshot(), context.principal.rights, *job, READ)
+        require_format("the runs API", RUNS_FORMAT, self._core.log_format())
+        state = request.flags.get("state", "")
+        if state not in ("", *STATES):
+            raise InvalidRequestError(f"state must be one of {', '.join(STATES)}")
+        start = (*job, *_parse_token(options.next_token)) if options.next_token else None
+        found = await self._queries.find(
+            options,
+            [("by", RUNS.name, "job", job)],
+            lambda snapshot: Found(index=snapshot.table_index(RUNS.name), value=snapshot),
+        )
+        snapshot: Snapshot = found.value
+        if snapshot.job(*job) is None and not snapshot.rows(RUNS).count("job", job):
+            raise NotFoundError(
+                f'job "{request.id[:200]}" not found in namespace "{options.namespace[:128]}"; '
+                "a Compose service's job is named STACK-SERVICE"
+            )
+        history = ordered(snapshot.rows(RUNS), RUNS, "history").between(job, (*job, float("inf")))
+        per_page = min(options.per_page or DEFAULT_PAGE, MAX_PAGE)
+        page: list[Run] = []
+        next_token = ""
+        async for row in in_steps(history.rows(start, falling=not options.reverse)):
+            if state not in ("", row.run.state):
+                continue
+            if len(page) == per_page:
+                next_token = f"{row.run.create_index}.{row.run.id}"
+                break
+            page.append(summary_of(snapshot, row))
+        answer = self._queries.reply(options, Found(index=found.index, value=page))
+        return replace(answer, next_token=next_token)
+
+
+def _parse_token(token: str) -> tuple[int, str]:
+    match = _PAGE_TOKEN.fullmatch(token)
+    if match is None:
+        raise InvalidRequestError("next_token must be the X-Nomad-NextToken of the previous page")
+    return int(match[1]), match[2]

@@ -1,0 +1,272 @@
+"""Run.Submit, Run.Retry, Run.Cancel and Run.Delete."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+from collections.abc import Sequence
+
+import msgspec
+from msgspec.structs import replace
+
+from nomadpy.fsm import commands
+from nomadpy.fsm.formats import require_format
+from nomadpy.jobspec.caller_templates import check_untrusted_caller
+from nomadpy.jobspec.canonical.implicit_constraints import INPUT_FILES
+from nomadpy.jobspec.children import dispatched, relaunched
+from nomadpy.jobspec.run_policy import with_overrides
+from nomadpy.jobspec.validation.job import count_errors
+from nomadpy.models.calls import Write
+from nomadpy.models.calls.runs import RunRetry, RunSubmit
+from nomadpy.models.envelope import Answer, WriteOptions
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.run import CANCELED, QUEUED, RUNS_FORMAT, Run, RunRequest, StoredRun
+from nomadpy.models.jobs.run_files import RunFile
+from nomadpy.rpc.authorization import Needs
+from nomadpy.rpc.dispatch import CallContext
+from nomadpy.rpc.methods import runs as methods
+from nomadpy.runtime.errors import (
+    ConflictError,
+    InvalidRequestError,
+    NotFoundError,
+    TooLargeError,
+    ValidationError,
+)
+from nomadpy.server.kernel.endpoint_base import Services, appears, commit, written
+from nomadpy.server.workloads.evaluations import new_evaluations
+from nomadpy.server.workloads.jobs.children import check_launch
+from nomadpy.server.workloads.jobs.writes import single
+from nomadpy.server.workloads.runs import access
+from nomadpy.server.workloads.runs.views import view_of
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.schema import RUNS
+from nomadpy.state.tables import run_limits, runs
+
+MAX_META_BYTES = 16 << 10
+MAX_KEY_LENGTH = 255
+_CANCEL_WAIT_S = 1.0
+_QUEUED_RUN_BYTES = 20_000
+"""The memory of a queued run's evaluations, summary, health and indexes."""
+
+
+class RunWrites:
+    """Handlers; all run on the leader."""
+
+    def __init__(self, services: Services) -> None:
+        self._core = services.core
+        self._enforcement = services.enforcement
+        register = services.router.register
+        register(methods.SUBMIT, self.submit)
+        register(methods.RETRY, self.retry)
+        register(methods.CANCEL, self.cancel)
+        register(methods.DELETE, self.delete)
+
+    async def submit(self, context: CallContext, call: RunSubmit) -> Answer:
+        """Start a run of a parameterized job."""
+        snapshot = self._core.snapshot()
+        job = (single(call.options), call.job_id)
+        access.require_access(snapshot, context.principal.rights, *job, access.START)
+        if call.will_wait:
+            access.require_access(snapshot, context.principal.rights, *job, access.READ)
+        require_format("the runs API", RUNS_FORMAT, self._core.log_format())
+        _check_key(call.idempotency_key)
+        inputs = sorted(call.inputs, key=lambda file: file.name)
+        request = replace(
+            call.request, meta=call.request.meta or None, payload=call.request.payload or None
+        )
+        fingerprint = _fingerprint(request, inputs)
+        # A check can come before the inputs are known.
+        expected = None if call.check_only and not inputs else fingerprint
+        if original := runs.with_key(snapshot, job, call.idempotency_key, expected):
+            return self._answer(context, original.run.id)
+        child = await self._child(context, self._parent(*job), request)
+        command = replace(
+            self._command(_with_inputs(child, inputs)),
+            request=request,
+            idempotency_key=call.idempotency_key,
+            fingerprint=fingerprint,
+        )
+        if call.check_only:
+            return Answer()
+        applied = await self._core.propose(command, request_id=call.options.request_id)
+        return self._answer(context, applied.value)
+
+    async def retry(self, context: CallContext, call: RunRetry) -> Answer:
+        """Start the next attempt of a run, for the indexes that did not succeed. It uses the job's current version."""
+        row = self._find(context, call.id, call.options, access.START)
+        run = row.run
+        job = (run.namespace, run.job_id)
+        _check_key(call.idempotency_key)
+        # A server that forwards this call again after an election must get the same run, and not a conflict.
+        key = call.idempotency_key or call.options.request_id
+        fingerprint = _fingerprint(run.id)
+        if original := runs.with_key(self._core.snapshot(), job, key, fingerprint):
+            return self._answer(context, original.run.id)
+        runs.retryable(self._core.snapshot(), run.id)
+        if run.job_id == run.run_job_id:
+            raise InvalidRequestError(
+                f'job "{run.job_id}" is neither parameterized nor periodic; retry its failed '
+                "allocations with `nomadpy job eval -force-reschedule`, or submit a new version"
+            )
+        parent = self._parent(*job)
+        child = await self._child(context, parent, None if parent.periodic else row.request)
+        child = replace(_with_inputs(child, run.inputs), done_indexes=_done_indexes(run, child))
+        command = replace(
+            self._command(child),
+            request=row.request,
+            retry_of=run.id,
+            idempotency_key=key,
+            fingerprint=fingerprint,
+        )
+        applied = await self._core.propose(command, request_id=call.options.request_id)
+        return self._answer(context, applied.value)
+
+    async def cancel(self, context: CallContext, call: Write) -> Answer:
+        """Stop a run. It is canceled once its tasks have exited, unless they finish their work first."""
+        core = self._core
+        run = self._find(context, call.id, call.options, access.CANCEL).run
+        if run.finished and run.state != CANCELED:
+            raise ConflictError(f'run {run.id} has already finished with the state "{run.state}"')
+        job = core.snapshot().job(run.namespace, run.run_job_id)
+        if job is not None and not run.finished:
+            evaluation = new_evaluations.for_job(
+                job, "job-deregister", entropy=core.entropy, now_ns=core.clock.now_ns()
+            )
+            command = commands.RunCancel(run_id=run.id, evaluation=evaluation)
+            await core.propose(command, request_id=call.options.request_id)
+            # A queued run only has to wait for that evaluation, so its caller gets the final state.
+            with contextlib.suppress(TimeoutError):
+                await appears(
+                    core,
+                    RUNS.name,
+                    lambda state: _has_left_queue(state, run.id),
+                    timeout_s=_CANCEL_WAIT_S,
+                )
+        return self._answer(context, run.id)
+
+    async def delete(self, context: CallContext, call: Write) -> Answer:
+        """Delete a finished run, which releases its files and its idempotency key."""
+        run = self._find(context, call.id, call.options, access.DELETE).run
+        if not run.finished:
+            raise ConflictError(f"run {run.id} is still {run.state}; cancel it first")
+        return await commit(self._core, commands.RunsDelete(run_ids=[run.id]), call.options)
+
+    def _find(
+        self, context: CallContext, run_id: str, options: WriteOptions, needs: Needs
+    ) -> StoredRun:
+        require_format("the runs API", RUNS_FORMAT, self._core.log_format())
+        rights = context.principal.rights
+        return access.find_run(self._core.snapshot(), rights, options.namespace, run_id, needs)
+
+    def _parent(self, namespace: str, job_id: str) -> Job:
+        job = self._core.snapshot().job(namespace, job_id)
+        if job is None:
+            raise NotFoundError(f'job "{job_id[:200]}" not found in namespace "{namespace[:128]}"')
+        if job.stop:
+            raise ConflictError(f'job "{job_id}" is stopped; start it with `nomadpy job start`')
+        return job
+
+    async def _child(self, context: CallContext, parent: Job, request: RunRequest | None) -> Job:
+        """Return the job for a run. request: None to repeat a periodic launch."""
+        if not context.principal.rights.allows("namespace:submit-job", parent.namespace):
+            check_untrusted_caller(parent)
+        core = self._core
+        now_ns = core.clock.now_ns()
+        random = core.entropy.uuid()[:8]
+        try:
+            check_launch(core, parent)
+            if request is None:
+                return _with_work(relaunched(parent, now_ns, random))
+            _check_request(parent, request)
+            plain = dispatched(
+                parent,
+                payload=request.payload or b"",
+                meta=request.meta or {},
+                now_ns=now_ns,
+                random=random,
+            )
+            child = with_overrides(_with_work(plain), request, core.settings.job_max_priority)
+            if replace(request, meta=None, payload=None) != RunRequest():
+                # Overrides must not get around the rules that the job passed when it was registered.
+                if errors := count_errors(child, core.settings.job_max_count):
+                    raise InvalidRequestError(errors[0])
+                changed = replace(parent, priority=child.priority, task_groups=child.task_groups)
+                await self._enforcement.check(core.snapshot(), changed, context.principal)
+        except ValidationError as error:
+            # Nomad's routes report these with status 500.
+            raise InvalidRequestError(error.message) from error
+        return child
+
+    def _command(self, child: Job) -> commands.RunStart:
+        """Return the command that starts a run. A full queue is rejected here too, so that a flood writes nothing."""
+        core = self._core
+        size = _QUEUED_RUN_BYTES + 2 * len(msgspec.msgpack.encode(child))
+        run_limits.check_queue(core.snapshot(), child, size)
+        evaluation = new_evaluations.for_job(
+            child, "job-register", entropy=core.entropy, now_ns=core.clock.now_ns()
+        )
+        return commands.RunStart(job=child, evaluation=evaluation, size=size)
+
+    def _answer(self, context: CallContext, run_id: str) -> Answer:
+        snapshot = self._core.snapshot()
+        row = snapshot.rows(RUNS).get(run_id)
+        if row is None:
+            raise NotFoundError(f"run {run_id} has finished, and its result has been deleted")
+        return written(view_of(snapshot, row, context.principal.rights), row.run.modify_index)
+
+
+def _has_left_queue(snapshot: Snapshot, run_id: str) -> bool:
+    row = snapshot.rows(RUNS).get(run_id)
+    return row is None or row.run.state != QUEUED
+
+
+def _check_key(key: str) -> None:
+    if len(key) > MAX_KEY_LENGTH:
+        raise InvalidRequestError(f"Idempotency-Key must be at most {MAX_KEY_LENGTH} characters")
+
+
+def _check_request(parent: Job, request: RunRequest) -> None:
+    if parent.periodic is not None:
+        raise InvalidRequestError(
+            f'job "{parent.id}" runs on a schedule; start it now with `nomadpy job periodic force`'
+        )
+    if parent.parameterized_job is None or parent.dispatched:
+        raise InvalidRequestError(
+            f'job "{parent.id}" does not accept runs; add a parameterized block to a batch job'
+        )
+    meta = request.meta or {}
+    if sum(len(f"{key}{value}".encode()) for key, value in meta.items()) > MAX_META_BYTES:
+        raise TooLargeError(f"Meta exceeds {MAX_META_BYTES} bytes; send the data as an input file")
+    if any("\0" in value for value in meta.values()):
+        raise InvalidRequestError("a Meta value has a null character; send it as an input file")
+
+
+def _with_work(child: Job) -> Job:
+    if not any(group.count for group in child.task_groups or ()):
+        raise ConflictError(f'job "{child.parent_id}" is scaled to zero; scale it up first')
+    return child
+
+
+def _with_inputs(child: Job, inputs: Sequence[RunFile]) -> Job:
+    """An older client would start the tasks without their inputs."""
+    if not inputs:
+        return child
+    return replace(
+        child, run_inputs=list(inputs), constraints=[*(child.constraints or ()), INPUT_FILES]
+    )
+
+
+def _fingerprint(*parts: object) -> str:
+    return hashlib.sha256(msgspec.json.encode(parts, order="sorted")).hexdigest()[:32]
+
+
+def _done_indexes(run: Run, child: Job) -> dict[str, list[int]] | None:
+    """Return the indexes that a retry skips. If the counts have changed, the work is divided differently, so all run."""
+    counts = {group.name: group.count for group in child.task_groups or ()}
+    if child.type == "sysbatch" or counts != run.counts:
+        return None
+    done = {
+        group: sorted(set(range(count)).difference(run.failed_indexes.get(group, ())))
+        for group, count in counts.items()
+    }
+    return done if any(done.values()) else None

@@ -1,0 +1,206 @@
+"""Request figures, lists, alerts and job health in a simulated cluster whose nodes have real log files."""
+
+import asyncio
+import contextlib
+from types import SimpleNamespace
+
+import pytest
+
+from nomadpy.agent.ingress.haproxy import Haproxy
+from nomadpy.agent.ingress.requests.access_log import AccessLog
+from nomadpy.api_client.views import view
+from nomadpy.models import calls
+from nomadpy.models.calls.services import IngressTraffic, ServiceTraffic
+from nomadpy.models.envelope import QueryOptions
+from nomadpy.models.jobs.health import JobHealth
+from nomadpy.models.network.ingress import HAPROXY_ATTRIBUTE
+from nomadpy.models.stacks.verdict import HealthWatch
+from nomadpy.models.usage import UsageRead
+from nomadpy.rpc.dispatch import Dispatcher
+from nomadpy.rpc.methods import alerts as alert_methods
+from nomadpy.rpc.methods import jobs, requests, scaling
+from nomadpy.runtime.errors import InvalidRequestError, PermissionDeniedError
+from nomadpy.server.cluster.events import from_changes
+from nomadpy.server.observability.requests.figures import request_figures
+from tests.support.agent.access_lines import line
+from tests.support.server.acl_world import managed
+from tests.support.server.alert_world import Outbox, alerts
+from tests.support.server.routed_jobs import register_instances, routed_job
+from tests.support.server.server_world import body, running
+
+SITE = routed_job(HostNames=["a.example.org"], Redirect=False)
+
+
+class InlineLog(AccessLog):
+    queries = 0
+
+    async def _in_thread(self, work):
+        self.queries += 1
+        return work()
+
+
+class Ingress:
+    def __init__(self, world, directory, skew_s=0):
+        directory.mkdir()
+        self.world = world
+        self.directory = directory
+        self.now_ns = lambda: world.leader.server.core.clock.now_ns() + skew_s * 10**9
+        self.log = InlineLog(Haproxy(directory), self, is_enabled=True)
+
+    async def attach(self, stack, *, is_old=False):
+        self.node = await self.world.node(self.directory.name)
+        await self.node.register(attributes={**self.node.node.attributes, HAPROXY_ATTRIBUTE: "2.6"})
+        await self.world.caught_up()
+        dispatcher = Dispatcher()
+        if not is_old:
+            dispatcher.register(requests.CLIENT_FIGURES, self.log.figures)
+            dispatcher.register(requests.CLIENT_SEARCH, self.log.search)
+        addresses = [server.address for server in self.world.servers]
+        await stack.enter_async_context(self.node.attached(dispatcher, *addresses))
+        return self
+
+    def serve(self, *fields, **named):
+        with (self.directory / "access.log").open("ab") as file:
+            file.write(line(self.now_ns() / 1e9, *fields, **named) + b"\n")
+
+    async def serve_for(self, seconds, status=200, ms=3):
+        """Serve and report one good request and one like this every five seconds."""
+        rates = IngressTraffic(
+            requests_per_s=0.4, errors_per_s=0.2 if status >= 500 else 0, latency_ms=ms / 2
+        )
+        report = calls.TrafficReport(
+            node_id=self.node.id,
+            secret_id=self.node.node.secret_id,
+            services=[ServiceTraffic(namespace="default", service="web", ingress=rates)],
+        )
+        for number in range(seconds // 5):
+            self.serve("/")
+            self.serve(f"/export/{number}", status, ms)
+            await self.world.call(scaling.REPORT_TRAFFIC, report)
+            await asyncio.sleep(5)
+
+
+async def get(world, method, token="", namespace="default", **flags):
+    options = QueryOptions(token=token, namespace=namespace)
+    return body(await world.call(method, UsageRead(options=options, flags=flags)))
+
+
+async def test_figures_add_up_across_nodes_and_keep_periods_and_namespaces_apart(tmp_path):
+    async with running(3) as world, contextlib.AsyncExitStack() as stack:
+        nodes = [await Ingress(world, tmp_path / name).attach(stack) for name in ("n0", "n1")]
+        await Ingress(world, tmp_path / "old-n2").attach(stack, is_old=True)
+        await world.register(SITE)
+        nodes[0].serve("/before", 500)
+        await asyncio.sleep(10)
+        release_s = nodes[0].now_ns() // 10**9
+        await asyncio.sleep(10)
+        for number, node in enumerate(nodes):
+            node.serve(f"/notes/{number}")
+            node.serve(f"/broken/{number}", 502, client="203.0.113.7")
+            node.serve("/theirs", 500, namespace="other")
+
+        server = world.followers[0].server
+        scope = (server.core, server.router, "default")
+        after = await request_figures(*scope, jobs=["web"], since_s=release_s)
+        (web,) = after.services
+        assert (web.requests, web.errors) == (4, 2)
+        assert [(path.path, path.errors) for path in web.failing_paths] == [("/broken/:id", 2)]
+        assert [(c.requests, c.errors, c.failed_paths) for c in web.failing_clients] == [(2, 2, 1)]
+        assert [node.node_name for node in after.unreachable] == ["old-n2"]
+        before = await request_figures(*scope, since_s=release_s - 900, until_s=release_s)
+        assert (before.total.requests, before.total.errors) == (1, 1)
+
+
+async def test_following_lists_each_request_once_despite_clock_skew(tmp_path):
+    async with running() as world, contextlib.AsyncExitStack() as stack:
+        nodes = [await Ingress(world, tmp_path / f"n{s + 3}", s).attach(stack) for s in (-3, 0, 2)]
+        await world.register(SITE)
+        paths = []
+        cursor = ""
+        for number in range(45):
+            if number < 30:
+                nodes[number % 3].serve(f"/{number}")
+                nodes[0].serve("/theirs", namespace="other")
+            await asyncio.sleep(0.5)
+            listed = await get(world, requests.LIST, after=cursor)
+            assert not listed["CompleteSince"]
+            paths += [request["Path"] for request in listed["Requests"]]
+            cursor = listed["Cursor"]
+        assert sorted(paths) == sorted(f"/{number}" for number in range(30))
+
+        newest = await get(world, requests.LIST, limit="12")
+        assert [request["Path"] for request in newest["Requests"]] == paths[-12:]
+        assert newest["CompleteSince"]
+        for name in ("since", "until", "after", "limit", "status", "path", "slower_than"):
+            with pytest.raises(InvalidRequestError, match=f"invalid {name}"):
+                await get(world, requests.LIST, **{name: "(x"})
+
+
+async def test_failing_requests_degrade_a_job_without_failing_its_deployment(tmp_path):
+    async with running() as world, contextlib.AsyncExitStack() as stack:
+        node = await Ingress(world, tmp_path / "n0").attach(stack)
+        await world.register(SITE)
+        await register_instances(world, node.node)
+        await node.serve_for(60)
+        assert not node.log.queries
+
+        await node.serve_for(150, 500)
+        (alert,) = alerts(world, "ingress-errors")
+        assert alert.cause.startswith('50% of requests to https://a.example.org (service "web")')
+        assert "began after job version 0" in alert.cause
+        assert not alerts(world, "job-unhealthy")
+        health = view(JobHealth, await world.get(jobs.HEALTH, "web"))
+        assert (health.state, health.reason_code) == ("degraded", "failing-requests")
+        assert HealthWatch(0).observe(health, [], 0) == "works"
+
+        await node.serve_for(30)
+        assert (await world.get(jobs.HEALTH, "web"))["State"] == "healthy"
+
+
+@pytest.mark.slow
+async def test_only_lasting_slowness_raises_an_alert_which_survives_an_election(tmp_path):
+    async with running(3) as world, contextlib.AsyncExitStack() as stack:
+        node = await Ingress(world, tmp_path / "n0").attach(stack)
+        await world.register(SITE)
+        await node.serve_for(120, ms=8000)
+        assert not alerts(world, "ingress-slow")
+        await node.serve_for(120, ms=8000)
+        (alert,) = alerts(world, "ingress-slow")
+        assert alert.worst_path == "GET /export/:id"
+
+        await world.leading.crash(power=False)
+        await world.has_leader()
+        await node.serve_for(40, ms=8000)
+        assert alerts(world, "ingress-slow") == [alert]
+        await node.serve_for(120)
+        assert not alerts(world, "ingress-slow")
+
+
+async def test_paths_need_read_logs_everywhere(tmp_path):
+    async with managed() as admin, contextlib.AsyncExitStack() as stack:
+        world = admin.world
+        node = await Ingress(world, tmp_path / "n0").attach(stack)
+        await admin.write(jobs.REGISTER, calls.JobWrite(job=SITE))
+        outbox = Outbox(world, SimpleNamespace(address="hooks.example.org"))
+        tokens = {}
+        for name in ("read-logs", "list-jobs"):
+            rules = f'namespace "default" {{ capabilities = ["read-job", "submit-job", "{name}"] }}'
+            await admin.policy(name, rules)
+            tokens[name] = (await admin.token(name))["SecretID"]
+            await outbox.add_channel(name, "default", tokens[name])
+        await node.serve_for(90, 500)
+
+        for name, token in tokens.items():
+            for response in (
+                await get(world, requests.FIGURES, token),
+                await world.get(alert_methods.LIST, token=token),
+                outbox.events(name),
+            ):
+                assert "https://a.example.org" in str(response)
+                assert ("/export" in str(response)) == (name == "read-logs")
+        (alert,) = alerts(world, "ingress-errors")
+        assert "/export" not in repr(from_changes._KINDS["alerts"].show(alert, None))
+        with pytest.raises(PermissionDeniedError):
+            await get(world, requests.LIST, tokens["list-jobs"])
+        with pytest.raises(PermissionDeniedError):
+            await get(world, requests.FIGURES, tokens["read-logs"], "other")
