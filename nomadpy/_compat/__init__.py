@@ -142,15 +142,20 @@ FORMER = {
     "server.observability.usage.endpoints": {
         "server.observability.usage.fan_out": "CONCURRENCY NODE_TIMEOUT_S QUERY_TIMEOUT_S"
     },
-    "server.kernel.leader.duties": {
-        "server.cluster.liveness.missed_heartbeats": "status_when_silent"
-    },
     "server.organizations.login.binding": {
         "server.organizations.login.binding": "selector_fault=selector_error"
     },
     "server.organizations.login.method_rules": {
         "server.organizations.login.method_rules": "method_faults=method_errors rule_faults=rule_errors"
     },
+    "server.cluster.nodes.endpoints": {"server.access.identity.node_secrets": "known_node"},
+    "server.organizations.login.providers": {
+        "server.kernel.web": "IDENTITY_PROVIDER WebReply no_web"
+    },
+    "server.kernel.leader.clock_watch": {
+        "server.applications.backups.clock_repair": "BACKUP_TABLES"
+    },
+    "server.server": {"server.core_server": "RaftServer"},
 }
 """For each module, the modules that have its former attributes now, each as NAME or OLD=NEW. Relative to `nomadpy`."""
 
@@ -189,12 +194,29 @@ MEMBERS = {
     "api_client.errors": {"CliError.away": "unreachable"},
     "chaos.history": {"Call.told": "describe"},
     "hcl.faults": {"DiagnosticError.fault": "problem", "HclError.faults": "problems"},
-    "server.alerts.problems": {"Condition.found": "problem"},
+    "server.kernel.problems": {"Condition.found": "problem"},
     "simulator.cluster": {"SimCluster.ask": "request"},
     "workers.pool": {"WorkerPool.ask": "request"},
 }
 """For each current or former module, the current names of its classes' methods and attributes."""
-_EXTENDED = {*FORMER, *KEYWORDS, *GROUPED, *MEMBERS}
+
+DERIVED = {
+    "server.kernel.endpoint_base": {"Services": "health"},
+    "server.kernel.leader.duties": {
+        "Duties": "allocator applier autoscaler blocked broker garbage health health_recorder heartbeats keys locks session_timers sessions traffic workers"
+    },
+}
+"""For each module, its classes' former attributes, which server_parts.py computes."""
+
+SUPPLIED = {
+    "server.admission": {"admit": "rules"},
+    "server.endpoints.variables": {"check": "checks"},
+    "server.health.assess": {"assess": "checks"},
+    "server.job_admission.admission": {"admit": "rules"},
+    "server.variables.endpoints": {"check": "checks"},
+}
+"""For each former module, its functions' new parameters that default to the released features (server_parts.py)."""
+_EXTENDED = {*FORMER, *KEYWORDS, *GROUPED, *MEMBERS, *DERIVED}
 
 
 class FormerNames:
@@ -266,7 +288,7 @@ def keep_former_attributes(module: str) -> None:
 
 
 def adapt(former_name: str, module: "ModuleType") -> None:
-    """Apply KEYWORDS, GROUPED and MEMBERS to `module`. Its current names keep working."""
+    """Apply the tables above, other than FORMER, to `module`. Its current names keep working."""
     key = former_name.removeprefix("nomadpy.")
     for path, renamed in KEYWORDS.get(key, {}).items():
         owner, name = _locate(module, path)
@@ -280,6 +302,35 @@ def adapt(former_name: str, module: "ModuleType") -> None:
     for path, current in MEMBERS.get(key, {}).items():
         owner, name = _locate(module, path)
         setattr(owner, name, getattr(owner, current, None) or _alias(current))
+    for class_name, names in DERIVED.get(key, {}).items():
+        for name in names.split():
+            setattr(getattr(module, class_name), name, _derived(f"{class_name}.{name}"))
+    for name, parameter in SUPPLIED.get(key, {}).items():
+        setattr(module, name, _supplied(getattr(module, name), parameter))
+
+
+def _derived(path: str) -> property:
+    return property(lambda self: _load("server_parts").ATTRIBUTES[path](self))
+
+
+def _supplied(function: "Any", parameter: str) -> object:
+    import functools
+    import inspect
+
+    signature = inspect.signature(function)
+
+    @functools.wraps(function)
+    def call(*args: object, **keywords: object) -> object:
+        if parameter not in signature.bind_partial(*args, **keywords).arguments:
+            keywords[parameter] = _load("server_parts").ARGUMENTS[
+                f"{function.__name__}.{parameter}"
+            ]
+        return function(*args, **keywords)
+
+    parameters = dict(signature.parameters)
+    parameters[parameter] = parameters[parameter].replace(default=None)
+    vars(call)["__signature__"] = signature.replace(parameters=parameters.values())  # type: ignore[arg-type]
+    return call
 
 
 def _alias(name: str) -> property:

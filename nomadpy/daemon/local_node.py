@@ -254,7 +254,7 @@ class LocalNode:
         server = self._require_server()
         return SchedulerWorkers(
             server_id=server.settings.member_name,
-            schedulers=server.duties.workers.shown() or server.planning.shown(),
+            schedulers=server.workers.shown() or server.planning.shown(),
         )
 
     def scheduler_config(self) -> SchedulerWorkerConfig:
@@ -276,7 +276,7 @@ class LocalNode:
         requested = asked.enabled_schedulers or []
         if asked.num_schedulers < 0 or CORE_TYPE not in requested:
             raise InvalidRequestError("Invalid request")
-        self._require_server().duties.workers.configure(
+        self._require_server().workers.configure(
             on=asked.num_schedulers > 0,
             types=[kind for kind in SCHEDULER_TYPES if kind in requested],
         )

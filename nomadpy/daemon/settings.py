@@ -16,11 +16,11 @@ from nomadpy.config.server_options import ServerOptions
 from nomadpy.models.cluster.operator import PreemptionConfig
 from nomadpy.raft.config import RaftConfig
 from nomadpy.scheduler.node_pool_scaling.requests import PoolRules
-from nomadpy.server.cluster.liveness.eviction_throttle import EvictionPace
 from nomadpy.server.kernel.settings import (
     SCHEDULER_TYPES,
     ApmSettings,
     AutoscalerSettings,
+    EvictionPace,
     ServerSettings,
     SnapshotSettings,
     WebhookSettings,

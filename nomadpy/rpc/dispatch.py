@@ -112,6 +112,10 @@ class Dispatcher:
 
         self._add(method, guarded)
 
+    def unregister(self, method: AnyMethod[Any]) -> None:
+        """Remove a method's handler, so that another can be registered."""
+        del self._handlers[method]
+
     def _add(self, method: AnyMethod[Any], handler: Callable[..., Awaitable[Any]]) -> None:
         if METHODS.get(method.name) is not method:
             raise ValueError(f"{method} is not in the method table")

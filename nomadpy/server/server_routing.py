@@ -11,13 +11,13 @@ from nomadpy.rpc.method import Method
 from nomadpy.server.cluster.peers.named_server import address_of
 
 if TYPE_CHECKING:
-    from nomadpy.server.server import Server
+    from nomadpy.server.core_server import CoreServer
 
 Q = TypeVar("Q", Inspect, FaultStart)
 
 
 def routed_to_server(
-    server: Server, method: Method[Q, Answer], handler: Handler[Q, Answer]
+    server: CoreServer, method: Method[Q, Answer], handler: Handler[Q, Answer]
 ) -> Handler[Q, Answer]:
     """Return a handler that serves requests for this server and forwards the rest."""
 

@@ -38,7 +38,7 @@ from nomadpy.runtime.errors import CorruptionError, LogFormatError, UnreachableE
 from nomadpy.runtime.event_loop.task_owner import Tasks
 from nomadpy.scheduler.schedule import schedule_batch
 from nomadpy.server.kernel.settings import ServerSettings
-from nomadpy.server.organizations.login.providers import Web, no_web
+from nomadpy.server.kernel.web import Web, no_web
 from nomadpy.simulator.agents import SimAgent
 from nomadpy.simulator.disk import MemoryFiles
 from nomadpy.simulator.loop import SimClock, process_of

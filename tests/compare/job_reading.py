@@ -21,6 +21,7 @@ from nomadpy.server.workloads.job_admission.admission import admit
 from nomadpy.state.engine.store import StateStore
 from tests.compare.agent import ApiError
 from tests.compare.programs import NOMADPY
+from tests.support.server.admission_rules import RULES
 
 IN_PROCESS = threading.Lock()
 """Held while a probe calls into nomadpy: msgspec can crash when two threads use a type for the first time."""
@@ -50,7 +51,9 @@ def stored(agent, job):
     try:
         if agent.program == NOMADPY:
             with IN_PROCESS:
-                text = msgspec.json.encode(admit(decode(job, Job), _SETTINGS, _EMPTY).job).decode()
+                text = msgspec.json.encode(
+                    admit(decode(job, Job), _SETTINGS, _EMPTY, rules=RULES).job
+                ).decode()
         else:
             agent.call("/v1/jobs", {"Job": job})
             text = agent.text(f"/v1/job/{name}")

@@ -13,8 +13,8 @@ WORD = re.compile(r"`([a-z-]+)`")
 
 
 def words_of(row: str) -> set[str]:
-    """Return the words in the table row that starts with `row`."""
-    (line,) = (line for line in SECTION.splitlines() if line.startswith(row))
+    """Return the words in the first table row that starts with `row`."""
+    line = next(line for line in SECTION.splitlines() if line.startswith(row))
     return set(WORD.findall(line.removeprefix(row)))
 
 

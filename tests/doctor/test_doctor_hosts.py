@@ -9,7 +9,7 @@ from nomadpy.doctor.reboots import reboot_reason
 from nomadpy.doctor.shared_settings import shared_settings
 from nomadpy.models.cluster.alerts import HostReport
 from nomadpy.server.alerts.host_endpoints import differences
-from nomadpy.server.alerts.problems import HostState
+from nomadpy.server.kernel.problems import HostState
 
 FIRST = """
 client { options { "ingress.floating_ip" = "10.0.0.100" } }

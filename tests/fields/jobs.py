@@ -15,6 +15,7 @@ from nomadpy.server.kernel.settings import ServerSettings
 from nomadpy.server.workloads.job_admission.admission import admit
 from nomadpy.state.engine.store import StateStore
 from tests.fields.inventory import Field
+from tests.support.server.admission_rules import RULES
 
 _SETTINGS = ServerSettings(id="id", name="name", rpc_address="127.0.0.1:4647")
 _EMPTY = StateStore().snapshot()
@@ -97,7 +98,7 @@ def messages(job: dict[str, Any]) -> list[str]:
     raw = decode(job, Job)
     warnings = findings(raw, Cluster())
     try:
-        return [*warnings, *admit(raw, _SETTINGS, _EMPTY).notes]
+        return [*warnings, *admit(raw, _SETTINGS, _EMPTY, rules=RULES).notes]
     except (InvalidRequestError, ValidationError) as error:
         return [*warnings, error.message]
 

@@ -142,7 +142,7 @@ class ServerGauges:
         self._summaries = summaries
         self._blocked = blocked
         self._metrics = server.server.core.metrics
-        self._broker = BrokerGauges(self._metrics, server.server.duties.broker)
+        self._broker = BrokerGauges(self._metrics, server.server.queue.broker)
         self._health = JobHealthGauges(self._metrics)
         self._alerts = AlertGauges(self._metrics)
         server.raft.on_persisted = self._persisted
@@ -156,7 +156,7 @@ class ServerGauges:
         self._raft(registry)
         self._checks(registry)
         self._snapshots(registry)
-        self._blocked.update(self._server.server.duties.blocked.evaluations())
+        self._blocked.update(self._server.server.queue.blocked.evaluations())
         # Dashboards sum job metrics across servers, so only one server reports them.
         if self._server.server.duties.active:
             for status, count in self._job_status().items():
@@ -179,8 +179,9 @@ class ServerGauges:
             self._metrics.observe("nomad.raft.leader.dispatchLog", seconds * 1000)
 
     def _queues(self, registry: Registry) -> None:
-        duties = self._server.server.duties
-        broker = duties.broker.stats()
+        server = self._server.server
+        blocked = server.queue.blocked
+        broker = server.queue.broker.stats()
         for name, value in (
             ("broker.total_ready", broker.ready),
             ("broker.total_unacked", broker.unacked),
@@ -188,11 +189,11 @@ class ServerGauges:
             ("broker.total_waiting", broker.delayed),
             ("broker.total_failed", broker.failed),
             ("broker.total_cancelable", 0),
-            ("blocked_evals.total_blocked", len(duties.blocked)),
-            ("blocked_evals.total_escaped", duties.blocked.escaped),
-            ("blocked_evals.total_quota_limit", duties.blocked.limited),
-            ("plan.queue_depth", len(duties.applier)),
-            ("heartbeat.active", len(duties.heartbeats) if duties.active else 0),
+            ("blocked_evals.total_blocked", len(blocked)),
+            ("blocked_evals.total_escaped", blocked.escaped),
+            ("blocked_evals.total_quota_limit", blocked.limited),
+            ("plan.queue_depth", len(server.applier)),
+            ("heartbeat.active", len(server.heartbeats) if server.duties.active else 0),
         ):
             registry.gauge(f"nomad.nomad.{name}", value)
 

@@ -21,7 +21,7 @@ import aiohttp
 from nomadpy.config.urls import is_web_url
 from nomadpy.pki.pem import plain_pem, verifying_context
 from nomadpy.runtime.errors import ProviderError
-from nomadpy.server.organizations.login.providers import IDENTITY_PROVIDER, WebReply, host_of
+from nomadpy.server.kernel.web import IDENTITY_PROVIDER, WebReply, host_of
 
 ANSWER_S = 10.0
 MAX_BYTES = 1 << 20

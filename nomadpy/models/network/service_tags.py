@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
+from nomadpy.models.jobs.job import TaskGroup
+
 CLIENT_ADDRESS_TAG = "nomadpy.client-address"
 """A published port passes the client's address to the instances on the same node."""
 RESET_TAG = "nomadpy.reset-on-failure"
@@ -62,3 +64,12 @@ def parse_port_aliases(text: str) -> list[tuple[str, int, int]]:
     if len(aliases) > MAX_PORT_ALIASES:
         raise ValueError(f"{PORT_ALIASES_KEY} has more than {MAX_PORT_ALIASES} entries")
     return aliases
+
+
+def private_labels(group: TaskGroup) -> set[str]:
+    """Return the labels of a group's ports that it does not declare public."""
+    return {
+        port.label
+        for network in group.networks or ()
+        for port in (*(network.reserved_ports or ()), *(network.dynamic_ports or ()))
+    } - set((group.meta or {}).get(PUBLIC_PORTS_KEY, "").split())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import NamedTuple
 
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.base import Wire, always
@@ -176,3 +177,10 @@ def host_requests(group: TaskGroup | None) -> Iterator[VolumeRequest]:
     for _, request in sorted(((group.volumes if group is not None else None) or {}).items()):
         if request.type == "host":
             yield request
+
+
+class Database(NamedTuple):
+    """The database that owns a volume."""
+
+    name: str
+    has_backups: bool

@@ -216,3 +216,11 @@ def _changed(old: dict[str, JobRelease], new: dict[str, JobRelease]) -> list[str
 
 def _scaling_limits(scaling: Row) -> list[Any]:
     return [scaling.get(key) for key in ("Min", "Max", "Enabled", "Policy")]
+
+
+class ReleaseList(msgspec.Struct, omit_defaults=True):
+    """The part of a record that the servers read."""
+
+    releases: list[Release] = []
+    pins: dict[str, ImagePin] = {}
+    kept_pins: dict[str, ImagePin] = {}

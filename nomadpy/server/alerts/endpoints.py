@@ -39,9 +39,9 @@ from nomadpy.runtime.units import SECOND
 from nomadpy.server.alerts.channel_rules import classify
 from nomadpy.server.alerts.messages import sample_notice
 from nomadpy.server.alerts.notifier import Notifier
-from nomadpy.server.alerts.problems import HOUR, MAX_TEXT, by_urgency, digest
 from nomadpy.server.kernel.endpoint_base import Services, commit, done, written
 from nomadpy.server.kernel.leader.clock_watch import can_rewind
+from nomadpy.server.kernel.problems import HOUR, MAX_TEXT, by_urgency, digest
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.workloads.runs.notices import target_of
 from nomadpy.state.engine.snapshot import Snapshot

@@ -6,9 +6,9 @@ from collections.abc import Iterator, Sequence
 
 from nomadpy.models.cluster.alerts import LOST_HOST, Alert
 from nomadpy.runtime.units import SECOND
-from nomadpy.server.alerts.problems import Facts, Problem, Unknown
 from nomadpy.server.applications.faults.targets import services_of
 from nomadpy.server.cluster.liveness.restarts import restarting_hosts
+from nomadpy.server.kernel.problems import Facts, Problem, Unknown
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import ALERTS
 from nomadpy.state.tables.expected_faults import faulted_hosts, jobs_under_test

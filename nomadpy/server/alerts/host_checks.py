@@ -7,8 +7,8 @@ from collections.abc import Iterable
 from nomadpy.models.cluster.alerts import MAX_CLOCK_SKEW_S, HostFinding
 from nomadpy.models.network.overlay import PROBLEM_ATTRIBUTE
 from nomadpy.models.nodes.node import Node, is_drained, is_rebooting, is_suspect
-from nomadpy.server.alerts.growth import filling
-from nomadpy.server.alerts.problems import Condition, Facts, HostState, Problem, Results, command
+from nomadpy.server.kernel.problems import Condition, Facts, HostState, Problem, Results, command
+from nomadpy.server.storage.growth import filling
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import ALERTS, WEB_CERTIFICATES
 from nomadpy.state.tables import node_subnets

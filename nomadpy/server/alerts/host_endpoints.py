@@ -24,12 +24,12 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import alerts as methods
 from nomadpy.runtime.errors import ConflictError
 from nomadpy.runtime.units import SECOND
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.alerts.host_poller import HostPoller
-from nomadpy.server.alerts.problems import HostState, digest
 from nomadpy.server.cluster.liveness.restarts import restarting_hosts
-from nomadpy.server.cluster.nodes.endpoints import known_node
 from nomadpy.server.cluster.trust.agents import agents_of, servers_of
 from nomadpy.server.kernel.endpoint_base import Services, written
+from nomadpy.server.kernel.problems import HostState, digest
 from nomadpy.state.schema import ALERT_SILENCES
 from nomadpy.state.tables.alerts import MAX_SILENCES
 

@@ -12,8 +12,8 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.alerts.host_checks import responds
-from nomadpy.server.alerts.problems import HostState
 from nomadpy.server.kernel.endpoint_base import Services
+from nomadpy.server.kernel.problems import HostState
 from nomadpy.state.tables.node_subnets import node_subnet
 
 log = logs.get(__name__)

@@ -10,7 +10,7 @@ from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.models.jobs import health as states
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.network.service_tags import FAILOVER_TAG
-from nomadpy.server.alerts.problems import (
+from nomadpy.server.kernel.problems import (
     HOUR,
     MINUTE,
     Condition,

@@ -9,7 +9,7 @@ import msgspec
 
 from nomadpy.models.cluster.alerts import OUTAGE, Alert, Delivery, Notice, StoredChannel
 from nomadpy.models.gotime import from_ns
-from nomadpy.server.alerts.problems import MINUTE, digest, timestamp
+from nomadpy.server.kernel.problems import MINUTE, digest, timestamp
 
 _ALERTMANAGER_PATH = "/api/v2/alerts"
 _ALERTMANAGER_TTL_NS = 15 * MINUTE

@@ -15,29 +15,23 @@ from nomadpy.models.nodes.volume_usage import used_bytes
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
-from nomadpy.server.alerts import (
-    copy_checks,
-    data_checks,
-    host_checks,
-    job_checks,
-    release_checks,
-    request_checks,
-)
+from nomadpy.server.alerts import host_checks, job_checks, request_checks
 from nomadpy.server.alerts.grace import without_expected
-from nomadpy.server.alerts.growth import Growth
 from nomadpy.server.alerts.host_poller import HostPoller
 from nomadpy.server.alerts.notices import notice_changes
 from nomadpy.server.alerts.outages import LeaderContact, outage_notices, unreported_outage
-from nomadpy.server.alerts.problems import Facts, Problem, Results, ServerState, Unknown
 from nomadpy.server.alerts.request_poller import RequestPoller
 from nomadpy.server.alerts.tracker import Tracker
 from nomadpy.server.cluster.operator_api.cluster_status import merge_backups
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
+from nomadpy.server.kernel.long_work import RunBlocking
+from nomadpy.server.kernel.problems import Check, Facts, Problem, ServerState, Unknown
 from nomadpy.server.observability.requests.releases import release_marks
+from nomadpy.server.storage.growth import Growth
 from nomadpy.server.storage.host_volumes.databases import database_of
-from nomadpy.server.workloads.scheduling.worker import RunBlocking
+from nomadpy.server.workloads.deployments.watcher import DeploymentWatcher
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.table import TableSpec, values
@@ -52,7 +46,6 @@ CHANGES_PER_ENTRY = 100
 MAX_INLINE_ROWS = 500
 """Larger tables are checked off the event loop."""
 
-Check = Callable[[Facts], Results]
 
 CHECKS: dict[Check, TableSpec[Any, Any] | None] = {
     host_checks.lost_nodes: schema.NODES,
@@ -61,16 +54,8 @@ CHECKS: dict[Check, TableSpec[Any, Any] | None] = {
     host_checks.hosts: schema.NODES,
     host_checks.tunnels: schema.NODES,
     job_checks.memory: schema.NODES,
-    data_checks.snapshots: None,
-    data_checks.volumes: schema.HOST_VOLUMES,
-    copy_checks.directories: schema.NODES,
-    copy_checks.replicas: schema.HOST_VOLUMES,
-    copy_checks.volume_events: schema.HOST_VOLUMES,
-    data_checks.restore_tests: schema.BACKUP_RECORDS,
-    data_checks.images: schema.IMAGES,
     job_checks.health: schema.JOB_HEALTH,
     job_checks.failovers: schema.SERVICES,
-    release_checks.failed_releases: schema.RELEASES,
     job_checks.deployments: schema.DEPLOYMENTS,
     job_checks.periodic_runs: schema.PERIODIC_LAUNCHES,
     job_checks.certificates: schema.WEB_CERTIFICATES,
@@ -79,7 +64,10 @@ CHECKS: dict[Check, TableSpec[Any, Any] | None] = {
     job_checks.missing_channels: schema.RUN_NOTICES,
     job_checks.channels: schema.ALERT_CHANNELS,
 }
-"""A check that scans a table runs when that table has changed, and every RECHECK_S. The others run in every round."""
+"""A check that scans a table runs when that table has changed, and every RECHECK_S. The others run in every round.
+
+Features add their own to `Extensions.alert_checks`.
+"""
 
 
 class AlertMonitor(Duty):
@@ -100,7 +88,7 @@ class AlertMonitor(Duty):
         self._core = services.core
         self._keyring = services.keyring
         self._members = services.members
-        self._traffic = services.duties.traffic
+        self._traffic = services.duties.of(DeploymentWatcher).traffic
         self._image_errors = image_errors
         self._host_copies = host_copies
         self._run_blocking = run_blocking
@@ -157,7 +145,7 @@ class AlertMonitor(Duty):
         facts, results, is_complete = self._facts(), [], True
         self._poll_suspects(facts)
         stored = {alert.id: alert for alert in values(facts.state.rows(schema.ALERTS))}
-        for check, table in CHECKS.items():
+        for check, table in (CHECKS | self._core.extensions.alert_checks).items():
             try:
                 results += await self._run_check(check, table, facts)
             except Exception:

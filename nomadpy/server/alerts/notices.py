@@ -18,7 +18,7 @@ from nomadpy.models.cluster.alerts import (
     StoredChannel,
 )
 from nomadpy.models.envelope import ALL_NAMESPACES
-from nomadpy.server.alerts.problems import HOUR, by_urgency
+from nomadpy.server.kernel.problems import HOUR, by_urgency
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select, values
 from nomadpy.state.schema import ALERT_CHANNELS, ALERT_NOTICES, ALERTS

@@ -12,7 +12,7 @@ from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.network.request_summary import SLOW_MS
 from nomadpy.models.network.requests import PathRequests, ServiceRequests
 from nomadpy.runtime.units import SECOND
-from nomadpy.server.alerts.problems import (
+from nomadpy.server.kernel.problems import (
     MINUTE,
     Condition,
     Facts,

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from nomadpy.models.cluster.alerts import LOST_HOST, Alert, AlertSilence
 from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.runtime.units import SECOND
-from nomadpy.server.alerts.problems import HOUR, MINUTE, Problem, Unknown
+from nomadpy.server.kernel.problems import HOUR, MINUTE, Problem, Unknown
 
 CLEAR_NS = (30 * SECOND, 10 * MINUTE, 30 * MINUTE)
 """How long a problem must be gone, by how often it has recently ended and come back."""

@@ -19,6 +19,7 @@ from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import LogFormatError, NomadError, NotLeaderError
 from nomadpy.runtime.metrics import Registry
+from nomadpy.server.kernel.extensions import Extensions
 from nomadpy.server.kernel.settings import ServerSettings
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.store import StateStore
@@ -105,6 +106,7 @@ class Core:
         self.clock = clock
         self.entropy = entropy
         self.metrics = metrics or Registry(clock)
+        self.extensions = Extensions()
         self._commits = self.metrics.meter(("nomad.raft.apply",), "nomad.raft.commitTime")
         # Set by log_format.py, which knows the other servers.
         self.common_format: Callable[[], int] = lambda: settings.log_formats[1]

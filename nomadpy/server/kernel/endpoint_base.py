@@ -14,13 +14,12 @@ from nomadpy.models.envelope import Answer, WriteOptions
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.pki.keyring import Keyring
 from nomadpy.server.kernel.core import Core
+from nomadpy.server.kernel.extensions import JobPolicy
 from nomadpy.server.kernel.forward import ConnectedNodes, Router
-from nomadpy.server.kernel.leader.duties import LeaderDuties
+from nomadpy.server.kernel.leader.duties import Duties
 from nomadpy.server.kernel.long_work import LongWork
 from nomadpy.server.kernel.members import Members
 from nomadpy.server.kernel.reads.query import Queries
-from nomadpy.server.organizations.job_policies.enforcement import Enforcement
-from nomadpy.server.workloads.health.cache import HealthCache
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.snapshot import Snapshot
 
@@ -35,18 +34,13 @@ class Services(msgspec.Struct, frozen=True):
     core: Core
     router: Router
     queries: Queries
-    duties: LeaderDuties
+    duties: Duties
     members: Members
     nodes: ConnectedNodes
     keyring: Keyring
     long_work: LongWork
-    enforcement: Enforcement
+    enforcement: JobPolicy
     job_checks: Sequence[BlockCheck] = ()
-
-    @property
-    def health(self) -> HealthCache:
-        """Job health, which reads share with the leader's recorder."""
-        return self.duties.health
 
 
 def evaluations_of(snapshot: Snapshot, proposed: Iterable[Evaluation], index: int) -> list[str]:

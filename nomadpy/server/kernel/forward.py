@@ -119,6 +119,7 @@ class Router:
         self._nodes = nodes
         self._other_servers = other_servers
         self._wrappers: dict[Method[Any, Any], Callable[..., Awaitable[Any]]] = {}
+        self._handlers: dict[Method[Any, Any], Handler[Any, Any]] = {}
         self._local_context = CallContext(
             peer=Identity(role="server", region=core.settings.region, name="local"),
             address="local",
@@ -135,11 +136,15 @@ class Router:
     def surround(
         self, method: Method[Q, R], around: Callable[[Handler[Q, R], CallContext, Q], Awaitable[R]]
     ) -> None:
-        """Wrap a method's handler, which is registered later, with `around`."""
+        """Wrap a method's handler, which may be registered earlier or later, with `around`."""
         self._wrappers[method] = around
+        if method in self._handlers:
+            self._dispatcher.unregister(method)
+            self.register(method, self._handlers[method])
 
     def register(self, method: Method[Q, R], handler: Handler[Q, R]) -> None:
         """Serve a method that runs on servers."""
+        self._handlers[method] = handler
         if method in self._wrappers:
             handler = functools.partial(self._wrappers[method], handler)
         if method.where == "leader":

@@ -8,11 +8,13 @@ most AT_ONCE run and MAX_WAITING are queued; further requests are rejected.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
 from nomadpy.runtime.errors import DefiniteError
-from nomadpy.server.workloads.scheduling.worker import RunBlocking
+
+RunBlocking = Callable[..., Awaitable[Any]]
+"""Runs a function off the event loop. The simulator runs it inline."""
 
 AT_ONCE = 2
 """Two, so that a short plan does not wait for a long simulation."""

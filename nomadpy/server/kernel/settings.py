@@ -13,7 +13,6 @@ from nomadpy.fsm.formats import OWN, Formats
 from nomadpy.models.cluster.operator import PreemptionConfig
 from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.scheduler.node_pool_scaling.requests import PoolRules
-from nomadpy.server.cluster.liveness.eviction_throttle import EvictionPace
 
 SCHEDULER_TYPES = ("service", "batch", "system", "sysbatch")
 _BLOCK = Server()
@@ -75,6 +74,20 @@ class AutoscalerSettings(msgspec.Struct, frozen=True, kw_only=True):
     sample_interval_s: float = 60.0
     evaluate_after_s: float = 86_400.0
     pools: tuple[PoolRules, ...] = ()
+
+
+class EvictionPace(msgspec.Struct, frozen=True, kw_only=True):
+    """How fast silent nodes are marked down.
+
+    Throttling starts when more than `silent_share` of the ready nodes go silent within
+    `window_s`. One node is then marked down every `interval_s`. With fewer than `min_nodes`,
+    it takes a majority of at least three nodes.
+    """
+
+    silent_share: float = 0.3
+    window_s: float = 60.0
+    min_nodes: int = 20
+    interval_s: float = 10.0
 
 
 class ServerSettings(ServerOptions, msgspec.Struct, frozen=True, kw_only=True):

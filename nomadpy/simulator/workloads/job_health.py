@@ -11,7 +11,7 @@ from nomadpy.models.jobs.health import SINCE_FORMAT, HealthNotification
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import ProviderError
 from nomadpy.server.kernel.settings import WebhookSettings
-from nomadpy.server.organizations.login.providers import WebReply
+from nomadpy.server.kernel.web import WebReply
 from nomadpy.server.workloads.health.assess import assess, record_of
 from nomadpy.simulator.cluster import SimCluster, SimServer
 from nomadpy.state import schema
@@ -51,7 +51,9 @@ class HealthReceiver:
             return ""
         for job in snapshot.jobs(None):
             record = record_of(snapshot, job)
-            health = assess(snapshot, job, core.clock.now_ns()).health
+            health = assess(
+                snapshot, job, core.clock.now_ns(), core.extensions.health_checks
+            ).health
             if record is None or record.health != health:
                 return f"{job.id} is {health}, but its record is {record}"
         backlog = len(snapshot.rows(schema.HEALTH_NOTIFICATIONS))

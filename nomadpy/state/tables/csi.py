@@ -12,6 +12,10 @@ from msgspec.structs import replace
 
 from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.csi.attachment import Attachment, Claim, conflict
+from nomadpy.models.csi.plugin import (
+    PluginRef,
+    plugin_blocks,
+)
 from nomadpy.models.csi.volume import StoredVolume
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.state.engine.snapshot import Snapshot
@@ -124,3 +128,14 @@ def _check_detached(reads: Reads, namespace: str, volume_id: str) -> None:
             f'volume "{volume_id}" is in use on node {rows[0].node_id[:8]}: stop its jobs, and see '
             "`nomadpy volume status` for what it is waiting for"
         )
+
+
+def plugin_refs(snapshot: Snapshot) -> list[PluginRef]:
+    """Return the plugins that jobs declare, ordered by ID. A stopped job counts until its allocations exit."""
+    refs = {
+        PluginRef(job.namespace, block.id)
+        for job in snapshot.csi_plugin_jobs()
+        if job.status != "dead"
+        for _, block in plugin_blocks(job)
+    }
+    return sorted(refs, key=lambda plugin: (plugin.id, plugin.namespace))

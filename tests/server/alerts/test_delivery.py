@@ -24,7 +24,7 @@ from nomadpy.models.cluster.alerts import AlertChannelSpec, Notice, Reach
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.alerts.channel_rules import TYPES, classify
 from nomadpy.server.alerts.messages import delivery_for
-from nomadpy.server.alerts.problems import Condition
+from nomadpy.server.kernel.problems import Condition
 from nomadpy.workers.notifications import BLOCKED, inert, is_reachable
 from tests.support.agent_process import free_port
 from tests.support.partners import debian_program

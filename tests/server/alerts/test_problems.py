@@ -39,9 +39,10 @@ from nomadpy.rpc.methods import (
     variables,
 )
 from nomadpy.runtime.metrics import Registry
-from nomadpy.server.alerts import growth, host_checks
-from nomadpy.server.alerts.problems import SECOND
+from nomadpy.server.alerts import host_checks
+from nomadpy.server.kernel.problems import SECOND
 from nomadpy.server.kernel.settings import SnapshotSettings
+from nomadpy.server.storage import growth
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import IMAGES
 from tests.support import waiting

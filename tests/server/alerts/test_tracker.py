@@ -3,8 +3,8 @@
 import pytest
 
 from nomadpy.runtime.units import SECOND
-from nomadpy.server.alerts.problems import Condition
 from nomadpy.server.alerts.tracker import Tracker
+from nomadpy.server.kernel.problems import Condition
 
 
 @pytest.mark.parametrize(("healthy_s", "incidents"), [(range(20, 60), 1), (range(0), 2)])

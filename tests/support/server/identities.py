@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from nomadpy.runtime.errors import ProviderError
-from nomadpy.server.organizations.login.providers import WebReply
+from nomadpy.server.kernel.web import WebReply
 
 ISSUER = "https://idp.example"
 KEYS_URL = f"{ISSUER}/keys"

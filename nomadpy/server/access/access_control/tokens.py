@@ -40,11 +40,10 @@ from nomadpy.server.access.access_control.token_validation import (
 )
 from nomadpy.server.access.identity.token_readiness import require_readiness
 from nomadpy.server.kernel.endpoint_base import Services, appears, commit, created_at, written
+from nomadpy.server.kernel.long_work import RunBlocking
 from nomadpy.server.kernel.reads.listing import Listing
-from nomadpy.server.kernel.reads.query import Found, check_uuid, check_uuid_prefix
+from nomadpy.server.kernel.reads.query import Found, check_uuid, check_uuid_prefix, truth
 from nomadpy.server.kernel.reads.response_cache import encode
-from nomadpy.server.workloads.jobs.reads import truth
-from nomadpy.server.workloads.scheduling.worker import RunBlocking
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.snapshot import Snapshot
 

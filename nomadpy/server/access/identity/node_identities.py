@@ -13,7 +13,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import acl, nodes
 from nomadpy.runtime.errors import DefiniteError, InvalidRequestError
 from nomadpy.runtime.units import SECOND
-from nomadpy.server.cluster.nodes.endpoints import known_node
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.kernel.endpoint_base import Services, written
 
 DAY_NS = 86_400_000_000_000

@@ -13,9 +13,9 @@ from nomadpy.pki.identity import discovery_document, jwks
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import keyring
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
+from nomadpy.server.access.keyring.key_rotation import KeyRotation
 from nomadpy.server.kernel.endpoint_base import Services, commit, written
-from nomadpy.server.kernel.reads.query import Found
-from nomadpy.server.workloads.jobs.reads import truth
+from nomadpy.server.kernel.reads.query import Found, truth
 from nomadpy.state.engine.snapshot import Snapshot
 
 ALGORITHM = "aes256-gcm"
@@ -28,7 +28,7 @@ class RootKeys:
         self._core = services.core
         self._queries = services.queries
         self._keyring = services.keyring
-        self._keys = services.duties.keys
+        self._keys = services.duties.of(KeyRotation)
         register = services.router.register
         register(keyring.JWKS, self.jwks)
         register(keyring.DISCOVERY, self.discovery)

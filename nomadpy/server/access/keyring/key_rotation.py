@@ -16,7 +16,6 @@ from collections.abc import Awaitable, Callable
 import msgspec
 
 from nomadpy.fsm.commands import (
-    KVReseal,
     NodeAuthoritySet,
     Resealed,
     RootKeyDelete,
@@ -31,15 +30,13 @@ from nomadpy.runtime.errors import ConfigError, CorruptionError, NomadError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.access.identity.task_authority import is_needed
-from nomadpy.server.integrations.kv.values import Values
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
 from nomadpy.server.kernel.settings import ServerSettings
-from nomadpy.server.storage.csi.secrets import VolumeSecrets
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.schema import KV, VARIABLES, KVKey, VariableKey
+from nomadpy.state.schema import VARIABLES, VariableKey
 
 log = logs.get(__name__)
 
@@ -159,23 +156,20 @@ class KeyRotation(Duty):
         return max(RETRY_S, (min(times) - now_ns) / SECOND) if times else float("inf")
 
     async def _reseal(self) -> None:
-        """Re-encrypt, in batches, every variable and KV entry that uses a rekeying key."""
+        """Re-encrypt, in batches, every variable and every feature's row that uses a rekeying key."""
         core = self._core
         done = 0
         damaged: set[VariableKey] = set()
-        damaged_entries: set[KVKey] = set()
         while True:
             snapshot = core.snapshot()
             active = snapshot.active_root_key()
             old = [key for key in snapshot.root_keys() if key.state == "rekeying"]
             if not old or active is None:
                 return
-            if entries := self._kv_batch(snapshot, old, damaged_entries):
-                await core.propose(KVReseal(entries=entries))
-                done += len(entries)
+            resealed = sum([await reseal(old) for reseal in core.extensions.resealers])
+            if resealed:
+                done += resealed
                 continue
-            for key in old:
-                await VolumeSecrets(core, self._keyring).reseal(key.key_id)
             batch = self._batch(snapshot, old, active, damaged)
             # An empty batch ends the rekeying state of keys that are no longer used.
             await core.propose(VariableReseal(variables=batch))
@@ -187,31 +181,6 @@ class KeyRotation(Duty):
                     count=done,
                 )
                 return
-
-    def _kv_batch(
-        self, snapshot: Snapshot, old: list[RootKey], damaged: set[KVKey]
-    ) -> list[Resealed]:
-        values = Values(self._keyring, snapshot)
-        batch: list[Resealed] = []
-        size = 0
-        for key in old:
-            for entry in snapshot.tables[KV.name].unordered("root_key", key.key_id):
-                if len(batch) == BATCH or size > BATCH_BYTES:
-                    return batch
-                name = (entry.namespace, entry.key)
-                if name in damaged:
-                    continue
-                try:
-                    value = values.plaintext(entry)
-                except CorruptionError as error:
-                    log.error("failed to re-encrypt KV entry", key=entry.key, error=error.message)
-                    damaged.add(name)
-                    continue
-                sealed = values.seal(*name, value, self._core.entropy)
-                assert sealed is not None
-                batch.append(Resealed(*name, entry.sealed.nonce, sealed))
-                size += len(sealed.data)
-        return batch
 
     def _batch(
         self, snapshot: Snapshot, old: list[RootKey], active: RootKey, damaged: set[VariableKey]

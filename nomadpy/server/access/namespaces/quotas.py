@@ -6,7 +6,6 @@ import base64
 import hashlib
 import re
 from collections.abc import Callable
-from functools import partial
 
 import msgspec
 
@@ -34,7 +33,6 @@ from nomadpy.server.kernel.endpoint_base import Services, commit
 from nomadpy.server.kernel.reads.listing import Listing
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.kernel.reads.response_cache import encode
-from nomadpy.server.networking.ingress.job_routes import routed_host_names
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.host_name_quota import names_in_use
@@ -129,8 +127,11 @@ class Quotas:
             require(("quota:read",), context.principal.rights)
 
     def _usage(self, snapshot: Snapshot, quota: QuotaSpec) -> QuotaUsage:
-        names_of = partial(routed_host_names, self._core.settings.ingress_tags)
-        names = names_in_use(snapshot, quota.name, names_of)
+        names = {
+            name
+            for names_of in self._core.extensions.host_names
+            for name in names_in_use(snapshot, quota.name, names_of)
+        }
         return usage(quota, {**snapshot.use_of_quota(quota.name), HOST_NAMES: len(names)})
 
     async def upsert(self, _: CallContext, request: calls.QuotaWrite) -> Answer:

@@ -8,6 +8,7 @@ leadership after the request arrives, then resets the TTL.
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
@@ -43,7 +44,6 @@ from nomadpy.models.jobs.preview import is_preview
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.network.middleware import VARIABLES as INGRESS_VARIABLES
 from nomadpy.models.registries import LOGINS
-from nomadpy.models.stacks.variables import RECORD_PREFIX
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import variables
 from nomadpy.runtime.errors import (
@@ -52,13 +52,13 @@ from nomadpy.runtime.errors import (
     NotFoundError,
     UnsupportedError,
 )
-from nomadpy.server.applications.releases.earlier_clients import with_kept_fields
-from nomadpy.server.cluster.nodes.endpoints import known_node
+from nomadpy.server.access.identity.node_secrets import known_node
+from nomadpy.server.access.variables.locks import VariableLocks
 from nomadpy.server.kernel.endpoint_base import Services, appears
+from nomadpy.server.kernel.extensions import VariableCheck
 from nomadpy.server.kernel.reads.listing import Listing
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.kernel.reads.visibility import visible_to
-from nomadpy.server.networking.ingress.named_middleware import definition_error
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import ROOT_KEYS
 from nomadpy.state.tables.variables import RetiredKeyError
@@ -85,7 +85,7 @@ class Variables:
         self._core = services.core
         self._queries = services.queries
         self._keyring = services.keyring
-        self._locks = services.duties.locks
+        self._locks = services.duties.of(VariableLocks)
         register = services.router.register
         register(variables.LIST, self.list)
         register(variables.GET, self.get)
@@ -136,17 +136,17 @@ class Variables:
         """Write, delete, lock, renew or release a variable. Callers without read access never see
         items written by others.
         """
-        check(request)
+        checks = self._core.extensions.variable_checks
+        check(request, checks)
         namespace, permissions = request.options.namespace, context.principal.rights
         reads = permissions.allows_variable(namespace, request.path, "read")
         if request.op == "lock-renew":
             return await self._renew(request)
         if request.op == "set" and RELEASE_SUFFIX.search(request.path):
             self._check_release_edit(request, can_read=reads)
-        stored = request
-        if request.op == "set" and request.path.startswith(RECORD_PREFIX):
-            items = with_kept_fields(self._services, namespace, request.path, request.items or {})
-            check(stored := msgspec.structs.replace(request, items=items))
+        stored = self._rewritten(request) if request.op == "set" else request
+        if stored is not request:
+            check(stored, checks)
         applied = await self._propose(stored)
         written = msgspec.convert(applied.value, Written)
         if written.conflict:
@@ -188,6 +188,13 @@ class Variables:
             error = InvalidRequestError if conflict == "lock" else ConflictError
             raise error(f'the variable "{path}" is locked or has just changed')
         return WrittenFile(version=version, problem=problem)
+
+    def _rewritten(self, request: calls.VariableApply) -> calls.VariableApply:
+        """Return the write with the items that the features want stored, or itself if they change none."""
+        items = request.items or {}
+        for rewrite in self._core.extensions.variable_rewrites:
+            items = rewrite(request.options.namespace, request.path, items)
+        return request if items is request.items else msgspec.structs.replace(request, items=items)
 
     def _check_release_edit(self, request: calls.VariableApply, *, can_read: bool) -> None:
         """Running tasks never see such an edit, so a leaked password would only seem to be rotated."""
@@ -356,7 +363,7 @@ class Variables:
 # -- rules ----------------------------------------------------------------------------------------------
 
 
-def check(request: calls.VariableApply) -> None:
+def check(request: calls.VariableApply, checks: Sequence[VariableCheck] = ()) -> None:
     """Raise the Nomad-compatible error for an invalid write."""
     _check_namespace(request.options.namespace)
     if request.op == "delete":
@@ -378,9 +385,11 @@ def check(request: calls.VariableApply) -> None:
     size = sum(len(k.encode()) + len(v.encode()) for k, v in (request.items or {}).items())
     if size > MAX_BYTES:
         raise _rejection("variables are limited to 64KiB in total size")
-    problem = path_error(request.path) or definition_error(request.path, request.items or {})
-    if problem:
+    if problem := path_error(request.path):
         raise _rejection(problem)
+    for check_items in checks:
+        if problem := check_items(request.path, request.items or {}):
+            raise _rejection(problem)
 
 
 def _file_owner(snapshot: Snapshot, request: FileSync) -> tuple[Allocation, str]:

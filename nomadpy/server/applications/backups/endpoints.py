@@ -34,16 +34,16 @@ from nomadpy.pki.keyring import AEAD
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import backups as methods
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
+from nomadpy.server.access.identity.node_secrets import known_node
+from nomadpy.server.applications.backups.clock_repair import BACKUP_TABLES
 from nomadpy.server.applications.backups.keeper import BackupKeeper
 from nomadpy.server.applications.backups.secrets import NOT_ENABLED, load_secrets
 from nomadpy.server.cluster.cluster_settings.store import SettingsStore
-from nomadpy.server.cluster.nodes.endpoints import known_node
 from nomadpy.server.cluster.operator_api.cluster_status import configured_backups
 from nomadpy.server.kernel.endpoint_base import Services, commit
-from nomadpy.server.kernel.leader.clock_watch import BACKUP_TABLES, can_rewind, tables_ahead
-from nomadpy.server.kernel.reads.query import Found
+from nomadpy.server.kernel.leader.clock_watch import can_rewind, tables_ahead
+from nomadpy.server.kernel.reads.query import Found, truth
 from nomadpy.server.storage.backup_policy import cluster_id, is_excluded, policy_of, policy_row
-from nomadpy.server.workloads.jobs.reads import truth
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import BACKUP_RECORDS, CLUSTER_SETTINGS, HOST_VOLUMES, IMAGES
 from nomadpy.state.tables.cluster_settings import settings_index

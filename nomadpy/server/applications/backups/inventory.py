@@ -24,8 +24,8 @@ from nomadpy.models.nodes.volume_conflict import conflict_of
 from nomadpy.pki.keyring import Keyring
 from nomadpy.runtime.printable import one_line
 from nomadpy.runtime.units import CLOCK_TOLERANCE, SECOND
-from nomadpy.server.alerts.problems import Condition
 from nomadpy.server.applications.backups import restore_tests
+from nomadpy.server.kernel.problems import Condition
 from nomadpy.server.storage.backup_policy import (
     OVERDUE_NS,
     has_current_settings,

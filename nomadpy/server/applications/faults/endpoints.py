@@ -23,12 +23,12 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import faults as methods
 from nomadpy.runtime import logs
 from nomadpy.runtime.units import SECOND
-from nomadpy.server.alerts.problems import MAX_TEXT, digest
 from nomadpy.server.applications.faults.amounts import check_duration
 from nomadpy.server.applications.faults.keeper import FaultKeeper
 from nomadpy.server.applications.faults.targets import new_fault
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.endpoint_base import Services, done, written
+from nomadpy.server.kernel.problems import MAX_TEXT, digest
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.storage.volume_replicas.failover import max_age_of
 from nomadpy.state.engine.snapshot import Snapshot

@@ -17,6 +17,7 @@ from nomadpy.models.stacks.history import (
     SUPERSEDED,
     JobRelease,
     Release,
+    ReleaseList,
     abandon_after,
     add_release,
     job_digest,
@@ -31,7 +32,7 @@ from nomadpy.models.stacks.release import (
 )
 from nomadpy.server.applications.releases.ordering import one_at_a_time
 from nomadpy.server.applications.releases.progress import runs_other_version
-from nomadpy.server.applications.releases.record import ReleaseList, stack_jobs
+from nomadpy.server.applications.releases.record import stack_jobs
 from nomadpy.server.applications.releases.roles import migrations_of
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.jobs import same_spec

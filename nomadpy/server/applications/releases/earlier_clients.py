@@ -15,12 +15,12 @@ import msgspec
 from nomadpy.models.calls import JobWrite
 from nomadpy.models.image_pins import PIN_KEY, ImagePin, pins_of
 from nomadpy.models.jobs.job import Job, find_group
-from nomadpy.models.jobs.stack_meta import STACK_KEY, UPDATE_GROUP_KEY
-from nomadpy.models.stacks.history import record_items, unknown_fields
+from nomadpy.models.jobs.stack_meta import STACK_KEY, UPDATE_GROUP_KEY, is_converted
+from nomadpy.models.stacks.history import ReleaseList, record_items, unknown_fields
 from nomadpy.models.stacks.variables import RECORD_ITEM, RECORD_PREFIX, VERSION_ITEM
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 from nomadpy.server.access.variables.stored_items import stored_items
-from nomadpy.server.applications.releases.record import RecordEditor, ReleaseList, stack_jobs
+from nomadpy.server.applications.releases.record import RecordEditor, stack_jobs
 from nomadpy.server.kernel.endpoint_base import Services
 
 _FIELDS_OF_0_2 = frozenset(
@@ -34,6 +34,8 @@ _FIELDS_OF_0_3 = _FIELDS_OF_0_2 | frozenset(
 
 def with_kept_settings(services: Services, request: JobWrite) -> tuple[JobWrite, list[str]]:
     """Give a stack's job the pins and the update group that it omits. Returns a warning for each."""
+    if not is_converted(request.job.get("Meta")):
+        return request, []
     job = copy.deepcopy(request.job)
     namespace = job.get("Namespace") or request.options.namespace
     stored = services.core.snapshot().job(namespace, str(job.get("ID")))
@@ -64,7 +66,9 @@ def with_kept_settings(services: Services, request: JobWrite) -> tuple[JobWrite,
 def with_kept_fields(
     services: Services, namespace: str, path: str, items: dict[str, str]
 ) -> dict[str, str]:
-    """Return the items to store for a write of a stack's record."""
+    """Return the items to store for a write of a stack's record. Those of other variables stay as they are."""
+    if not path.startswith(RECORD_PREFIX):
+        return items
     stack = path.removeprefix(RECORD_PREFIX)
     if VERSION_ITEM in items or RECORD_ITEM not in items or "/" in stack:
         return items

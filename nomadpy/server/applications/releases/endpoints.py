@@ -46,8 +46,9 @@ from nomadpy.server.applications.releases.steps import start_jobs
 from nomadpy.server.applications.releases.writes import command_for
 from nomadpy.server.kernel.endpoint_base import Services, written
 from nomadpy.server.kernel.reads.query import Found
-from nomadpy.server.workloads.jobs.plan import with_job
+from nomadpy.server.workloads.health.recorder import health_cache
 from nomadpy.server.workloads.jobs.writes import JobWrites, single
+from nomadpy.server.workloads.scheduling.trial_state import with_job
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.store import StateStore
 from nomadpy.state.engine.table import values
@@ -154,7 +155,7 @@ class Releases:
             record = editor.write()
         if not request.ignore_requests:
             row = await with_baseline(self._services, row, previous)
-        health = functools.partial(self._services.health.of, state)
+        health = functools.partial(health_cache(self._services).of, state)
         step = start_jobs(row, Observed(state, core.clock.now_ns(), health))
         applied = await core.propose(command_for(core, state, step, record), request_id=request_id)
         stored = core.snapshot().rows(RELEASES).get(applied.value) or row

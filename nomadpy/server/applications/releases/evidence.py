@@ -28,6 +28,7 @@ from nomadpy.server.applications.releases.progress import current_allocations, i
 from nomadpy.server.applications.releases.record import stack_jobs
 from nomadpy.server.applications.releases.roles import workers_among
 from nomadpy.server.kernel.endpoint_base import Services
+from nomadpy.server.workloads.health.recorder import health_cache
 from nomadpy.state.engine.snapshot import Snapshot
 
 BASELINE_S = 300
@@ -80,7 +81,7 @@ async def with_baseline(
         job.id
         for job in (*serving, *databases)
         if job.type == "service" and job.id not in excluded and not job.stop
-        if _is_fully_running(services.health.of(state, job))
+        if _is_fully_running(health_cache(services).of(state, job))
     )
     baseline = Baseline(traffic=traffic, open_ports=open_ports, bystanders=bystanders)
     return replace(row.updated(checked_urls=tuple(dict.fromkeys(urls))), baseline=baseline)

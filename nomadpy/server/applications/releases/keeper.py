@@ -26,6 +26,7 @@ from nomadpy.server.applications.releases.writes import command_for
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
+from nomadpy.server.workloads.health.recorder import health_cache
 from nomadpy.server.workloads.job_admission.namespace_rules import rule_errors
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
@@ -118,7 +119,7 @@ class ReleaseKeeper(Duty):
         state = self._core.snapshot()
         if state.rows(RELEASES).get(row.release.id) is not row:
             return True
-        health = functools.partial(self._services.health.of, state)
+        health = functools.partial(health_cache(self._services).of, state)
         observed = Observed(state, self._core.clock.now_ns(), health, evidence)
         step = next_step(row, observed)
         if step.row == row:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.fsm.commands import VariableSet
-from nomadpy.models.image_pins import ImagePin
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.stacks.history import (
@@ -13,6 +12,7 @@ from nomadpy.models.stacks.history import (
     SUBMITTED,
     JobRelease,
     Release,
+    ReleaseList,
     record_items,
     unknown_fields,
 )
@@ -24,14 +24,6 @@ from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.state.engine.table import select
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import JOBS
-
-
-class ReleaseList(msgspec.Struct, omit_defaults=True):
-    """The part of a record that the servers read."""
-
-    releases: list[Release] = []
-    pins: dict[str, ImagePin] = {}
-    kept_pins: dict[str, ImagePin] = {}
 
 
 class RecordEditor:

@@ -28,9 +28,8 @@ from nomadpy.pki.pem import plain_pem
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import cluster_settings as methods
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
-from nomadpy.server.applications.backups.secrets import earlier_repositories
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.cluster.cluster_settings.store import SettingsStore
-from nomadpy.server.cluster.nodes.endpoints import known_node
 from nomadpy.server.kernel.endpoint_base import Services, commit
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.state.engine.snapshot import Snapshot
@@ -49,8 +48,10 @@ class SettingsEndpoints:
     def __init__(
         self, services: Services, before_delivery: Callable[[], Awaitable[None]] | None = None
     ) -> None:
-        """before_delivery: awaited before a client gets the storage credentials."""
-        self._before_delivery = before_delivery
+        """before_delivery: added to `Extensions.client_settings_gates`."""
+        self._gates = services.core.extensions.client_settings_gates
+        if before_delivery:
+            self._gates.append(before_delivery)
         self._core = services.core
         self._queries = services.queries
         self._members = services.members
@@ -95,24 +96,19 @@ class SettingsEndpoints:
 
     async def for_client(self, _: CallContext, request: ClientSettingsRequest) -> ClientSettings:
         """Return the settings that clients apply."""
-        if self._before_delivery:
-            await self._before_delivery()
+        for gate in self._gates:
+            await gate()
 
         def read(snapshot: Snapshot) -> Found:
             known_node(snapshot, request.node_id, request.secret_id)
-            index, section = (
-                settings_index(snapshot),
-                self._store.section(snapshot, "volume_backups."),
+            settings = ClientSettings(
+                index=settings_index(snapshot),
+                values=self._store.section(snapshot, "volume_backups."),
+                is_rehearsal=restore_mode.are_backups_read_only(snapshot),
             )
-            return Found(
-                index=index,
-                value=ClientSettings(
-                    index=index,
-                    values=section,
-                    is_rehearsal=restore_mode.are_backups_read_only(snapshot),
-                    earlier_repositories=earlier_repositories(self._store, snapshot),
-                ),
-            )
+            for complete in self._core.extensions.client_settings:
+                settings = complete(snapshot, settings)
+            return Found(index=settings.index, value=settings)
 
         reply: ClientSettings = (await self._queries.find(request.options, [_WATCH], read)).value
         return reply

@@ -18,7 +18,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import cluster_settings as methods
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
-from nomadpy.server.cluster.nodes.endpoints import known_node
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.kernel.endpoint_base import Services, commit
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.kernel.reads.visibility import visible_to

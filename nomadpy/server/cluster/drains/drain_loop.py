@@ -17,7 +17,6 @@ from nomadpy.server.cluster.drains.drain_order import decide
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
-from nomadpy.server.networking.ingress.node_roles import handover_deadline_ns
 from nomadpy.server.workloads.evaluations import new_evaluations
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
@@ -101,8 +100,9 @@ class Drainer(Duty):
         step = decide(snapshot, node, now_ns=now_ns)
         if step.done:
             # The operator may power the host off as soon as the drain is complete.
-            if (handover_ns := handover_deadline_ns(snapshot, node)) > now_ns:
-                return handover_ns
+            holds_ns = [hold(snapshot, node) for hold in core.extensions.drain_holds]
+            if (held_until_ns := max(holds_ns, default=0)) > now_ns:
+                return held_until_ns
             overruled = self._overridden.get(node_id)
             await core.propose(
                 NodeDrain(

@@ -19,9 +19,9 @@ from nomadpy.models.nodes.node import Node
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.rpc.denials import runs_rule_name
+from nomadpy.server.access.access_control.auth_method_view import shown_method
 from nomadpy.server.access.access_control.token_validation import shown_token
 from nomadpy.server.access.variables.endpoints import variable_metadata
-from nomadpy.server.organizations.login.auth_methods import shown_method
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import Change, ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot

@@ -24,7 +24,8 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConflictError, NomadError, NotFoundError
 from nomadpy.runtime.event_loop.task_owner import OneForEach
 from nomadpy.runtime.event_loop.task_pacing import in_steps
-from nomadpy.server.cluster.nodes.endpoints import node_event
+from nomadpy.server.cluster.liveness.missed_heartbeats import SilentNodes
+from nomadpy.server.cluster.liveness.node_events import node_event
 from nomadpy.server.kernel.endpoint_base import Services, evaluations_of, written
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.reads.query import check_uuid
@@ -49,7 +50,7 @@ class FailureDetector(Duty):
     def __init__(self, services: Services, pool: Pool) -> None:
         self._core = services.core
         self._connected = services.nodes
-        self._heartbeats = services.duties.heartbeats
+        self._heartbeats = services.duties.of(SilentNodes).heartbeats
         self._pool = pool
         self._missed: dict[str, int] = {}
         """How many rounds ago any server heard from each ready node."""

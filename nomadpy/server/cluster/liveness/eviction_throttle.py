@@ -7,21 +7,7 @@ return.
 
 from __future__ import annotations
 
-import msgspec
-
-
-class EvictionPace(msgspec.Struct, frozen=True, kw_only=True):
-    """Throttling settings.
-
-    Throttling starts when more than `silent_share` of the ready nodes go silent within
-    `window_s`. One node is then marked down every `interval_s`. With fewer than `min_nodes`,
-    it takes a majority of at least three nodes.
-    """
-
-    silent_share: float = 0.3
-    window_s: float = 60.0
-    min_nodes: int = 20
-    interval_s: float = 10.0
+from nomadpy.server.kernel.settings import EvictionPace
 
 
 def is_slow(pace: EvictionPace, *, silent: int, nodes: int) -> bool:

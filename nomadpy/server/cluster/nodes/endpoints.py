@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import hmac
 
 import msgspec
 
@@ -11,20 +10,20 @@ from nomadpy.fsm import commands
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.gotime import from_ns
-from nomadpy.models.nodes.node import DrainStrategy, Node, NodeEvent
+from nomadpy.models.nodes.node import DrainStrategy, Node
 from nomadpy.models.replies import NodeDrainUpdateResponse, NodeEligibilityUpdateResponse
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import nodes
-from nomadpy.runtime.errors import NotFoundError, PermissionDeniedError, ValidationError
+from nomadpy.runtime.errors import NotFoundError, ValidationError
+from nomadpy.server.cluster.liveness.node_events import node_event
 from nomadpy.server.kernel.endpoint_base import Services, evaluations_of, written
 from nomadpy.server.kernel.reads.listing import Listing
-from nomadpy.server.kernel.reads.query import Found, check_uuid, check_uuid_prefix
+from nomadpy.server.kernel.reads.query import Found, check_uuid, check_uuid_prefix, truth
 from nomadpy.server.kernel.reads.response_cache import encode
 from nomadpy.server.kernel.reads.stubs import node_stub
 from nomadpy.server.kernel.reads.visibility import EVERYWHERE, visible_node, visible_to
 from nomadpy.server.workloads.evaluations import new_evaluations
-from nomadpy.server.workloads.jobs.reads import truth
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import ALLOCS
 
@@ -247,20 +246,3 @@ class NodeWrites:
             core.snapshot(), node, entropy=core.entropy, now_ns=now_ns, new_capacity=True
         )
         return [e for e in evaluations if e.type in new_evaluations.SYSTEM_TYPES]
-
-
-def known_node(snapshot: Snapshot, node_id: str, secret_id: str) -> Node:
-    """Authenticate a node by its secret. Raises NotFoundError or PermissionDeniedError."""
-    node = snapshot.node(node_id)
-    if node is None:
-        raise NotFoundError("node not found")
-    if not secret_id or not hmac.compare_digest(node.secret_id, secret_id):
-        raise PermissionDeniedError("node secret ID does not match")
-    return node
-
-
-def node_event(message: str, subsystem: str, now_ns: int) -> NodeEvent:
-    """Build a node event, with its time in whole seconds."""
-    return NodeEvent(
-        message=message, subsystem=subsystem, timestamp=from_ns(now_ns - now_ns % 1_000_000_000)
-    )

@@ -22,8 +22,8 @@ from nomadpy.runtime.errors import (
     NomadError,
     PermissionDeniedError,
 )
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.cluster.liveness.restarts import restarting_hosts
-from nomadpy.server.cluster.nodes.endpoints import known_node
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.forward import Router
 

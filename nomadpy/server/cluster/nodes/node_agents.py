@@ -24,8 +24,10 @@ from nomadpy.runtime.errors import (
 )
 from nomadpy.runtime.event_loop.task_pacing import Turns
 from nomadpy.server.access.identity.introductions import Introductions, check_home
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.access.identity.token_readiness import require_ready_node
-from nomadpy.server.cluster.nodes.endpoints import known_node, node_event
+from nomadpy.server.cluster.liveness.missed_heartbeats import SilentNodes
+from nomadpy.server.cluster.liveness.node_events import node_event
 from nomadpy.server.cluster.nodes.identity_claims import Takeovers
 from nomadpy.server.cluster.nodes.pools import check_implicit_pool
 from nomadpy.server.kernel.endpoint_base import Services
@@ -57,7 +59,7 @@ class NodeAgents:
         self._turns = Turns()
         self._writing = asyncio.Semaphore(NODE_WRITES_AT_ONCE)
         self._core = services.core
-        self._duties = services.duties
+        self._heartbeats = services.duties.of(SilentNodes).heartbeats
         self._members = services.members
         self._queries = services.queries
         self._nodes = services.nodes
@@ -234,9 +236,9 @@ class NodeAgents:
     ) -> calls.NodeReply:
         ttl_s = 0.0
         if down:
-            self._duties.heartbeats.forget(node_id)
+            self._heartbeats.forget(node_id)
         else:
-            ttl_s = self._duties.heartbeats.reset(node_id)
+            ttl_s = self._heartbeats.reset(node_id)
         cluster = self._core.snapshot().cluster_metadata()
         return calls.NodeReply(
             index=index,

@@ -22,13 +22,13 @@ from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundE
 from nomadpy.scheduler.node_pool_scaling.requests import Pool
 from nomadpy.server.kernel.endpoint_base import Services, done
 from nomadpy.server.kernel.reads.listing import Listing
-from nomadpy.server.kernel.reads.query import Found
+from nomadpy.server.kernel.reads.query import Found, truth
 from nomadpy.server.kernel.reads.response_cache import encode
 from nomadpy.server.kernel.reads.stubs import node_stub
 from nomadpy.server.kernel.reads.visibility import visible_node, visible_pools, visible_to
 from nomadpy.server.kernel.settings import ServerSettings
 from nomadpy.server.workloads.health.reads import job_list
-from nomadpy.server.workloads.jobs.reads import jobs_of, truth
+from nomadpy.server.workloads.jobs.reads import jobs_of
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.snapshot import Snapshot
 

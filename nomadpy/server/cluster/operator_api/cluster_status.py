@@ -32,7 +32,6 @@ from nomadpy.server.cluster.peers.log_format import LogFormats
 from nomadpy.server.cluster.peers.missing import missing_servers
 from nomadpy.server.kernel.endpoint_base import Services, written
 from nomadpy.server.kernel.members import Member
-from nomadpy.server.storage.backup_policy import verified_snapshots
 from nomadpy.state.tables import restore_mode
 
 
@@ -56,6 +55,8 @@ class ClusterStatuses:
             clients = sorted(
                 map(_client, snapshot.nodes()), key=lambda client: (client.name, client.id)
             )
+        reports = self._core.extensions.backup_reports
+        now_ns = self._core.clock.now_ns()
         status = ClusterStatus(
             cluster_id="" if metadata is None else metadata.cluster_id,
             leader="" if raft.leader is None else raft.leader.name,
@@ -69,7 +70,7 @@ class ClusterStatuses:
             ),
             clients=clients,
             backups=[
-                *verified_snapshots(snapshot, self._core.clock.now_ns()),
+                *(backup for report in reports for backup in report(snapshot, now_ns)),
                 *configured_backups(self._members.all()),
             ],
             restore_notice=restore_mode.notice(snapshot),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 
@@ -27,7 +27,7 @@ from nomadpy.server.cluster.operator_api.cluster_capacity import cluster_capacit
 from nomadpy.server.kernel.endpoint_base import Services, done, written
 from nomadpy.server.kernel.members import Member
 from nomadpy.server.kernel.reads.query import Found
-from nomadpy.server.organizations.regions.peers import Peers
+from nomadpy.server.workloads.garbage_collection.collector import Garbage
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
 from nomadpy.version import revision
@@ -35,11 +35,23 @@ from nomadpy.version import revision
 SERF_PROTOCOL = {"ProtocolMin": 1, "ProtocolMax": 5, "ProtocolCur": 2}
 
 
+class OtherRegions(Protocol):
+    """The regions that this one is federated with."""
+
+    def regions(self) -> list[str]:
+        """Return the names of all regions, including this one."""
+        ...
+
+    def all(self) -> list[Member]:
+        """Return the servers of the other regions."""
+        ...
+
+
 class Operators:
     """RPC handlers."""
 
-    def __init__(self, services: Services, other_regions: Peers) -> None:
-        self._other_regions = other_regions
+    def __init__(self, services: Services, other_regions: OtherRegions | None = None) -> None:
+        self.other_regions = other_regions
         self._core = services.core
         self._queries = services.queries
         self._members = services.members
@@ -116,18 +128,18 @@ class Operators:
 
     async def regions(self, _: CallContext, _request: calls.Read) -> Answer:
         """List this region and the federated ones."""
-        return written(self._other_regions.regions())
+        others = self.other_regions
+        return written(others.regions() if others else [self._core.settings.region])
 
     async def member_list(self, _: CallContext, _request: calls.Read) -> Answer:
         """All servers, as /v1/agent/members shows them."""
         settings = self._core.settings
+        remote = self.other_regions.all() if self.other_regions else []
         body = {
             "ServerName": settings.name,
             "ServerRegion": settings.region,
             "ServerDC": settings.datacenter,
-            "Members": [
-                agent_member(m) for m in (*self._members.all(), *self._other_regions.all())
-            ],
+            "Members": [agent_member(m) for m in (*self._members.all(), *remote)],
         }
         return written(body)
 
@@ -209,7 +221,7 @@ class Operators:
 
     async def collect_garbage(self, _: CallContext, _request: calls.Write) -> Answer:
         """Run garbage collection now."""
-        await self._duties.garbage.sweep(force=True)
+        await self._duties.of(Garbage).sweep(force=True)
         return done()
 
     async def reconcile_summaries(self, _: CallContext, request: calls.Write) -> Answer:

@@ -28,8 +28,8 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.ticks import next_tick
 from nomadpy.server.kernel.core import Core
+from nomadpy.server.kernel.long_work import RunBlocking
 from nomadpy.server.kernel.members import Members
-from nomadpy.server.workloads.scheduling.worker import RunBlocking
 from nomadpy.state.persistence.checksum import Sums, shape
 
 log = logs.get(__name__)

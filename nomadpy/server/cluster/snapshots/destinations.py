@@ -18,7 +18,7 @@ from nomadpy.backups.s3 import (
 )
 from nomadpy.config.blocks import AwsStorage
 from nomadpy.server.cluster.snapshots.files import SnapshotFolder
-from nomadpy.server.workloads.scheduling.worker import RunBlocking
+from nomadpy.server.kernel.long_work import RunBlocking
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.persistence import archive, persist
 

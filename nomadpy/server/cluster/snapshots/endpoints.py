@@ -29,7 +29,7 @@ from nomadpy.runtime.errors import CorruptionError, InvalidRequestError, NomadEr
 from nomadpy.server.cluster.snapshots import kept_locks
 from nomadpy.server.cluster.snapshots.files import meta_of
 from nomadpy.server.kernel.endpoint_base import Services, commit
-from nomadpy.server.workloads.scheduling.worker import RunBlocking
+from nomadpy.server.kernel.long_work import RunBlocking
 from nomadpy.state.persistence import archive, persist
 from nomadpy.state.tables import restore_mode
 

@@ -27,8 +27,8 @@ from nomadpy.server.cluster.snapshots.files import meta_of
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
+from nomadpy.server.kernel.long_work import RunBlocking
 from nomadpy.server.kernel.settings import SnapshotSettings
-from nomadpy.server.workloads.scheduling.worker import RunBlocking
 
 log = logs.get(__name__)
 

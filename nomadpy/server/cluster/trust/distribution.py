@@ -29,7 +29,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NoLeaderError, NomadError, NotFoundError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.event_loop.ticks import next_tick
-from nomadpy.server.cluster.nodes.endpoints import known_node
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.kernel.endpoint_base import Services, done
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import ChangeSet

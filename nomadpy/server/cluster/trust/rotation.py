@@ -23,8 +23,7 @@ from nomadpy.server.cluster.trust.agents import Agent, agents_of, servers_of
 from nomadpy.server.kernel.endpoint_base import Services, written
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
-from nomadpy.server.kernel.reads.query import Found
-from nomadpy.server.workloads.jobs.reads import truth
+from nomadpy.server.kernel.reads.query import Found, truth
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot

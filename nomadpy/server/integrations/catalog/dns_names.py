@@ -21,15 +21,15 @@ from nomadpy.models.nodes.proxy import (
 )
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import proxies
-from nomadpy.server.cluster.nodes.endpoints import known_node
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.integrations.catalog import wire
 from nomadpy.server.integrations.catalog.reads import TABLES
 from nomadpy.server.integrations.catalog.servers import ServerList
 from nomadpy.server.integrations.catalog.view import Server, View
 from nomadpy.server.kernel.endpoint_base import Services
+from nomadpy.server.kernel.long_work import RunBlocking
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.networking.services.service_names import is_good
-from nomadpy.server.workloads.scheduling.worker import RunBlocking
 from nomadpy.state import schema
 from nomadpy.state.engine.memo import Memo
 from nomadpy.state.engine.snapshot import Snapshot

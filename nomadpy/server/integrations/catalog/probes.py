@@ -12,7 +12,7 @@ from nomadpy.models.consul.probes import NodeProbe, NodeProbes, ProbeReport
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import catalog
-from nomadpy.server.cluster.nodes.endpoints import known_node
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.integrations.catalog.requests import MAX_TEXT
 from nomadpy.server.kernel.endpoint_base import Services, done
 from nomadpy.server.kernel.reads.query import Found

@@ -188,7 +188,12 @@ def _admit_task(framework: Framework, sent: dict[str, Any], core: Core) -> Launc
         "TaskGroups": [_group(sent, framework.task_size)],
     }
     job = admit(
-        raw, core.settings, core.snapshot(), namespace=framework.namespace, new_id=core.entropy.uuid
+        raw,
+        core.settings,
+        core.snapshot(),
+        namespace=framework.namespace,
+        new_id=core.entropy.uuid,
+        rules=core.extensions.admission_rules,
     ).job
     (group,) = job.task_groups or []
     if next(plugin_blocks(job), None):

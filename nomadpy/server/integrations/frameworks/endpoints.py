@@ -26,6 +26,7 @@ from nomadpy.rpc.methods import frameworks
 from nomadpy.runtime.errors import ConflictError, DefiniteError, InvalidRequestError, NotLeaderError
 from nomadpy.scheduler.offers.drf import dominant_share
 from nomadpy.server.integrations.frameworks import admission
+from nomadpy.server.integrations.frameworks.allocator import Allocator
 from nomadpy.server.kernel.endpoint_base import Services, commit, written
 from nomadpy.server.kernel.reads.visibility import visible_to
 from nomadpy.server.workloads.jobs.writes import single
@@ -62,7 +63,7 @@ class Frameworks:
     def __init__(self, services: Services) -> None:
         self._services = services
         self._core = services.core
-        self._allocator = services.duties.allocator
+        self._allocator = services.duties.of(Allocator)
         register = services.router.register
         register(frameworks.LIST, self.list_all)
         register(frameworks.GET, self.get)

@@ -28,8 +28,10 @@ from nomadpy.runtime.errors import (
 )
 from nomadpy.server.access.identity.authenticate import Authenticator
 from nomadpy.server.integrations.frameworks.admission import check_data, check_task_ids
+from nomadpy.server.integrations.frameworks.allocator import Allocator
 from nomadpy.server.integrations.frameworks.endpoints import leading, registered
 from nomadpy.server.integrations.frameworks.event_queue import HEARTBEAT_S, Outbox
+from nomadpy.server.integrations.frameworks.sessions import Sessions
 from nomadpy.server.kernel.endpoint_base import Services, commit
 
 SILENCE_S = 3 * HEARTBEAT_S
@@ -44,7 +46,7 @@ class FrameworkStreams:
     def __init__(self, services: Services, authenticator: Authenticator) -> None:
         self._services = services
         self._core = services.core
-        self._sessions = services.duties.sessions
+        self._sessions = services.duties.of(Sessions)
         self._authenticator = authenticator
         router = services.router
         for method, serve in (
@@ -89,7 +91,7 @@ class FrameworkStreams:
 
     async def _serve_framework(self, request: calls.Read, stream: Stream) -> None:
         key, framework = await registered(self._services, request)
-        allocator = self._services.duties.allocator
+        allocator = self._services.duties.of(Allocator)
         outbox = self._sessions.subscribe(key)
         try:
             allocator.join(framework)

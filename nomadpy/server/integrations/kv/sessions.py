@@ -16,6 +16,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import kv
 from nomadpy.runtime.errors import NotFoundError
 from nomadpy.server.integrations.kv.database_keys import check_writer
+from nomadpy.server.integrations.kv.session_timers import SessionTimers
 from nomadpy.server.integrations.kv.validation import check_session_id, session_of
 from nomadpy.server.kernel.endpoint_base import Services, written
 from nomadpy.server.kernel.reads.query import Found
@@ -35,7 +36,7 @@ class KVSessions:
     def __init__(self, services: Services) -> None:
         self._core = services.core
         self._queries = services.queries
-        self._timers = services.duties.session_timers
+        self._timers = services.duties.of(SessionTimers)
         register = services.router.register
         register(kv.LIST_SESSIONS, self.list)
         register(kv.CREATE_SESSION, self.create)

@@ -1,1 +1,1 @@
-"""Start and stop the leader's loops, and initialize a new cluster. Each loop is in its feature's package."""
+"""Start and stop the leader's loops. Each loop is in the package of its subject."""

@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from msgspec.structs import replace
-
-from nomadpy.fsm.commands import ClockRewind, ClusterSettingsWrite
+from nomadpy.fsm.commands import ClockRewind
 from nomadpy.fsm.formats import format_of
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
@@ -17,10 +15,8 @@ from nomadpy.runtime.units import CLOCK_TOLERANCE
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
-from nomadpy.server.storage.backup_policy import policy_of, policy_row
 from nomadpy.state import schema
 from nomadpy.state.engine.table import TableSpec, values
-from nomadpy.state.tables.cluster_settings import settings_index
 from nomadpy.state.tables.future_times import RULES
 
 log = logs.get(__name__)
@@ -29,7 +25,6 @@ POLL_S = 2.0
 SCAN_S = 600.0
 TOKEN_WAIT_S = 3600.0
 """This clock may be the wrong one, and a token that it moves back would expire as soon as it is corrected."""
-BACKUP_TABLES = (schema.BACKUP_RECORDS, schema.HOST_VOLUMES, schema.IMAGES)
 _TOKEN_TABLES = (schema.ACL_TOKENS, schema.JOIN_TOKENS)
 
 
@@ -101,22 +96,6 @@ class ClockWatch(Duty):
         if tables := await tables_ahead(core, specs, CLOCK_TOLERANCE):
             log.warning("moving stored times back to the present", tables=",".join(tables))
             await core.propose(ClockRewind(tables=tables))
-        await self._repair_backups(were_moved=any(spec.name in tables for spec in BACKUP_TABLES))
+        for repair in core.extensions.clock_repairs:
+            await repair(tables)
         return bool(tables)
-
-    async def _repair_backups(self, *, were_moved: bool) -> None:
-        """The real age of a backup whose time was moved is unknown, so request new ones."""
-        state = self._core.snapshot()
-        now_ns = self._core.clock.now_ns()
-        policy = policy_of(state)
-        latest_ns = max(policy.start_time, policy.run_time, policy.test_time)
-        if is_future(latest_ns, now_ns) or (were_moved and policy.enabled):
-            policy = replace(
-                policy,
-                start_time=min(policy.start_time, now_ns),
-                run_time=now_ns + 1,
-                test_time=min(policy.test_time, now_ns),
-            )
-            await self._core.propose(
-                ClusterSettingsWrite(rows=[policy_row(policy)], cas=settings_index(state))
-            )

@@ -1,4 +1,4 @@
-"""The base class for leader duties. duties.py lists them."""
+"""The base class for leader duties. duties.py runs them."""
 
 from __future__ import annotations
 

@@ -38,7 +38,11 @@ from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.long_work import LongWork
 from nomadpy.server.kernel.reads.list_pacing import Pace, Steps
 from nomadpy.server.kernel.reads.listing import ALL_ROWS, Listing
-from nomadpy.server.kernel.reads.response_cache import Body, EncodedRows, SharedBodies
+from nomadpy.server.kernel.reads.response_cache import (
+    Body,
+    EncodedRows,
+    SharedBodies,
+)
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import IndexKey, TableSpec, selected
@@ -427,3 +431,8 @@ def _lookup_error(kind: str, reason: str) -> InvalidRequestError:
 def _not_before(result: Found, restored: int) -> Found:
     """A restore brings rows back with their old indexes, and queries blocked on them must be notified."""
     return result if result.index >= restored else msgspec.structs.replace(result, index=restored)
+
+
+def truth(flags: dict[str, str], name: str) -> bool:
+    """Read a boolean query parameter. One without a value is true."""
+    return name in flags and flags[name].lower() not in ("0", "false", "f")

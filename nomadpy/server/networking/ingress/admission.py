@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from nomadpy.acl.host_rules import host_rule_error
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.network.ingress import HAPROXY_ATTRIBUTE, PROBLEMS_ATTRIBUTE, Route
-from nomadpy.models.network.middleware import DEFINITIONS, plain_name
+from nomadpy.models.network.middleware import DEFINITIONS, MIDDLEWARE_FORMAT, plain_name
 from nomadpy.models.network.overlay import NAT_ATTRIBUTE
 from nomadpy.models.nodes.host_ports import host_names
+from nomadpy.server.kernel.extensions import AdmissionRule, Submission
 from nomadpy.server.networking.ingress.job_routes import (
     job_routes,
     routed_host_names,
@@ -22,7 +23,7 @@ from nomadpy.server.networking.ingress.route_table import claimed_routes
 from nomadpy.server.networking.ingress.tags import NO_ACME, is_ignored
 from nomadpy.server.workloads.deployments.canary_errors import unused_limits
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import WEB_CERTIFICATES
+from nomadpy.state.schema import CLUSTER_SETTINGS, WEB_CERTIFICATES
 from nomadpy.state.tables.host_name_quota import host_name_quota_errors
 from nomadpy.state.tables.ingress import HostOwners
 from nomadpy.state.tables.proxies import MayRead
@@ -209,3 +210,42 @@ def node_problems(reads: Reads) -> list[str]:
     return problems[:MAX_LISTED] + (
         [f"{omitted} more nodes report problems"] if omitted > 0 else []
     )
+
+
+def middleware_problem(reads: Reads, job: Job) -> str:
+    """Return the first of a stored job's `middleware_warnings`, or ""."""
+    dialects = ("traefik",) if job.traefik_tags_version else ()
+    return next(iter(middleware_warnings(reads, job, dialects)), "")
+
+
+class RouteRule(AdmissionRule):
+    """Applies to a job's ingress blocks and load balancer tags."""
+
+    def translate(self, job: Job, submission: Submission) -> tuple[Job, list[str]]:
+        """See AdmissionRule."""
+        has_middleware = submission.log_format >= MIDDLEWARE_FORMAT
+        dialects = submission.settings.ingress_tags if has_middleware else ()
+        return with_translated_tags(
+            submission.snapshot, job, submission.namespace, dialects, submission.may_read
+        )
+
+    def errors(self, job: Job, submission: Submission) -> Iterable[str]:
+        """See AdmissionRule."""
+        names_of = functools.partial(routed_host_names, submission.settings.ingress_tags)
+        return host_name_quota_errors(submission.snapshot, job, names_of)
+
+    def conflicts(self, job: Job, submission: Submission) -> Iterable[str]:
+        """See AdmissionRule."""
+        dialects = submission.settings.ingress_tags
+        return tag_conflicts(
+            submission.snapshot, job, submission.namespace, dialects, submission.may_read
+        )
+
+    def warnings(self, job: Job, submission: Submission) -> Iterable[str]:
+        """See AdmissionRule."""
+        settings = submission.settings
+        snapshot = submission.snapshot
+        yield from route_warnings(snapshot, job, settings.ingress_tags)
+        if "traefik" in settings.ingress_tags:
+            accepts_terms = snapshot.rows(CLUSTER_SETTINGS).get("acme.accept_terms")
+            yield from traefik_warnings(job, has_acme=bool(settings.acme or accepts_terms))

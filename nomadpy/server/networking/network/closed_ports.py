@@ -10,10 +10,10 @@ import hashlib
 import msgspec
 
 from nomadpy.models.allocations.exclusive_resources import ports_of
-from nomadpy.models.jobs.job import TaskGroup, find_group
+from nomadpy.models.jobs.job import find_group
 from nomadpy.models.network.addresses import destination_of
 from nomadpy.models.network.policy import ClosedPorts
-from nomadpy.models.network.service_tags import PUBLIC_PORTS_KEY
+from nomadpy.models.network.service_tags import private_labels
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select
@@ -40,15 +40,6 @@ class ClosedPortsCache:
             digest = hashlib.blake2b(msgspec.msgpack.encode(rows), digest_size=16).hexdigest()
             self._indexes, self._value = indexes, (digest, rows)
         return self._value
-
-
-def private_labels(group: TaskGroup) -> set[str]:
-    """Return the labels of a group's ports that it does not declare public."""
-    return {
-        port.label
-        for network in group.networks or ()
-        for port in (*(network.reserved_ports or ()), *(network.dynamic_ports or ()))
-    } - set((group.meta or {}).get(PUBLIC_PORTS_KEY, "").split())
 
 
 def node_addresses(reads: Reads, node_id: str) -> set[str]:

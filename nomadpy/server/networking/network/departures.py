@@ -17,7 +17,7 @@ from nomadpy.models.calls.departures import Departure, Departures, DeparturesReq
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import proxies
 from nomadpy.runtime.event_loop.notifier import ChangeNotifier
-from nomadpy.server.cluster.nodes.endpoints import known_node
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.networking.network.departure_rules import RULES, is_silent, node_destinations
 from nomadpy.state.engine.changes import ChangeSet

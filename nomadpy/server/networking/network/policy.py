@@ -16,7 +16,7 @@ from nomadpy.models.network.policy import ClosedPorts
 from nomadpy.rpc.authorization import granted
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import network_policy
-from nomadpy.server.cluster.nodes.endpoints import known_node
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.networking.network.closed_ports import ISOLATED_ENDPOINTS, ClosedPortsCache

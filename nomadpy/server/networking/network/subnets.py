@@ -23,7 +23,7 @@ from nomadpy.models.nodes.node import Node
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import overlay
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
-from nomadpy.server.cluster.nodes.endpoints import known_node
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.kernel.endpoint_base import Services, commit
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.state import schema

@@ -17,7 +17,7 @@ from nomadpy.models.nodes.proxy import LookupGrant, ProxiedService
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import proxies
 from nomadpy.server.access.identity.lookup_grants import lookup_grants
-from nomadpy.server.cluster.nodes.endpoints import known_node
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.networking.ingress import node_roles

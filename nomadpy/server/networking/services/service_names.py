@@ -11,10 +11,10 @@ from nomadpy.models import calls
 from nomadpy.models.nodes.proxy import pack
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import proxies
-from nomadpy.server.cluster.nodes.endpoints import known_node
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.kernel.endpoint_base import Services
+from nomadpy.server.kernel.long_work import RunBlocking
 from nomadpy.server.kernel.reads.query import Found
-from nomadpy.server.workloads.scheduling.worker import RunBlocking
 from nomadpy.state.engine.memo import Memo
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.dns_names import named_instance, names_of

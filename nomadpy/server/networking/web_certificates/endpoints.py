@@ -32,8 +32,8 @@ from nomadpy.runtime.errors import (
     InvalidRequestError,
     NotFoundError,
 )
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.cluster.cluster_settings.store import SettingsStore
-from nomadpy.server.cluster.nodes.endpoints import known_node
 from nomadpy.server.kernel.endpoint_base import Services, commit
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.kernel.reads.visibility import visible_to

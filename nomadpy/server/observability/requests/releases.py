@@ -8,12 +8,12 @@ import msgspec
 
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.network.requests import ReleaseMark
+from nomadpy.models.stacks.history import ReleaseList
 from nomadpy.models.stacks.variables import RECORD_ITEM, record_path
 from nomadpy.pki.keyring import Keyring
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server.access.variables.stored_items import stored_items
-from nomadpy.server.applications.releases.record import ReleaseList
 from nomadpy.state.reads import Reads
 
 log = logs.get(__name__)

@@ -21,6 +21,7 @@ from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.kernel.endpoint_base import Services, commit
 from nomadpy.server.kernel.reads.listing import Listing
 from nomadpy.server.kernel.reads.response_cache import encode
+from nomadpy.server.organizations.job_policies.enforcement import Enforcement
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import JOB_POLICIES
 
@@ -32,10 +33,10 @@ _NAME = re.compile(r"[a-zA-Z0-9_-]{1,128}")
 class JobPolicies:
     """RPC handlers."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: Services, enforcement: Enforcement | None = None) -> None:
         self._core = services.core
         self._queries = services.queries
-        self._enforcement = services.enforcement
+        self._enforcement = enforcement or Enforcement()
         register = services.router.register
         register(job_policies.LIST, self.list)
         register(job_policies.GET, self.get)

@@ -8,7 +8,6 @@ import hashlib
 import msgspec
 
 from nomadpy.fsm import commands
-from nomadpy.hcl.durations import format_duration
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models import calls
 from nomadpy.models.access.auth_method import (
@@ -23,6 +22,9 @@ from nomadpy.models.envelope import Answer
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import logins
 from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.server.access.access_control.auth_method_view import (
+    shown_method,
+)
 from nomadpy.server.access.access_control.guards import digest, registration
 from nomadpy.server.kernel.endpoint_base import Services, commit, written
 from nomadpy.server.kernel.reads.listing import Listing
@@ -34,8 +36,6 @@ from nomadpy.server.organizations.login.method_rules import (
     with_defaults,
 )
 from nomadpy.state.engine.snapshot import Snapshot
-
-_TEXT_DURATIONS = ("ExpirationLeeway", "NotBeforeLeeway", "ClockSkewLeeway")
 
 
 class AuthMethods:
@@ -220,16 +220,6 @@ def rule_stub(rule: BindingRule) -> BindingRuleStub:
     )
 
 
-def shown_method(method: AuthMethod) -> dict[str, object]:
-    """Return an auth method in API form, without secrets. Durations use Go's format, with "" for none."""
-    result: dict[str, object] = msgspec.to_builtins(sanitized(method))
-    result["MaxTokenTTL"] = _duration(method.max_token_ttl)
-    config = result["Config"]
-    if isinstance(config, dict):
-        config |= {name: _duration(config[name]) for name in _TEXT_DURATIONS}
-    return result
-
-
 def rule_hash(rule: BindingRule) -> str:
     """Hash a rule as Nomad does, with BLAKE2b over the concatenated fields."""
     fields = (
@@ -242,7 +232,3 @@ def rule_hash(rule: BindingRule) -> str:
     )
     hashed = hashlib.blake2b("".join(fields).encode(), digest_size=32)
     return base64.b64encode(hashed.digest()).decode("ascii")
-
-
-def _duration(ns: int) -> str:
-    return format_duration(ns) if ns else ""

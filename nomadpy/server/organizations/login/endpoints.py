@@ -28,12 +28,13 @@ from nomadpy.runtime.errors import (
 from nomadpy.server.access.access_control.guards import digest, registration
 from nomadpy.server.access.access_control.token_validation import shown_token
 from nomadpy.server.kernel.endpoint_base import Services, created_at, written
+from nomadpy.server.kernel.long_work import RunBlocking
+from nomadpy.server.kernel.web import Web
 from nomadpy.server.organizations.login.binding import bind, token_name
 from nomadpy.server.organizations.login.claims import Raw, map_claims
 from nomadpy.server.organizations.login.identity import check_claims
 from nomadpy.server.organizations.login.oidc import OidcLogins, used_twice
-from nomadpy.server.organizations.login.providers import Providers, Web
-from nomadpy.server.workloads.scheduling.worker import RunBlocking
+from nomadpy.server.organizations.login.providers import Providers
 
 log = logs.get(__name__)
 

@@ -17,6 +17,8 @@ from nomadpy.models.access.login import CompleteAuthRequest
 from nomadpy.pki.keyring import Keyring
 from nomadpy.runtime.errors import InvalidRequestError, LoginDeniedError, ProviderError
 from nomadpy.server.kernel.core import Core
+from nomadpy.server.kernel.long_work import RunBlocking
+from nomadpy.server.kernel.web import WebReply, host_of
 from nomadpy.server.organizations.login.claims import Raw, with_user_info
 from nomadpy.server.organizations.login.client_authentication import prove_client
 from nomadpy.server.organizations.login.identity import audiences_of, check_claims
@@ -27,14 +29,7 @@ from nomadpy.server.organizations.login.login_state import (
     seal,
     unseal,
 )
-from nomadpy.server.organizations.login.providers import (
-    Discovery,
-    Providers,
-    WebReply,
-    discovery_ca,
-    host_of,
-)
-from nomadpy.server.workloads.scheduling.worker import RunBlocking
+from nomadpy.server.organizations.login.providers import Discovery, Providers, discovery_ca
 
 MAX_USED = 100_000
 _SIGNED_JWT = re.compile(rb"[\w-]+\.[\w-]+\.[\w-]*")

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
 import msgspec
@@ -17,6 +17,7 @@ from nomadpy.config.urls import is_web_url
 from nomadpy.models.access.auth_method import AuthMethodConfig
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import ProviderError
+from nomadpy.server.kernel.web import Web, host_of
 from nomadpy.server.organizations.login.keys import (
     UnknownKeyError,
     key_id_of,
@@ -30,43 +31,8 @@ KEEP_S = 3600.0
 REFETCH_S = 10.0
 """The minimum interval between fetches of the same document, including after a failure."""
 MAX_DOCUMENTS = 256
-IDENTITY_PROVIDER = "the identity provider "
 
 T = TypeVar("T")
-
-
-class WebReply(msgspec.Struct, frozen=True):
-    """A provider's HTTP response, with the complete body."""
-
-    status: int
-    body: bytes
-
-
-class Web(Protocol):
-    """An HTTP client for identity providers and metrics sources. The daemon supplies the real one."""
-
-    async def __call__(
-        self,
-        url: str,
-        *,
-        ca_pem: str = "",
-        form: dict[str, str] | None = None,
-        json: bytes | None = None,
-        headers: dict[str, str] | None = None,
-        peer: str = IDENTITY_PROVIDER,
-    ) -> WebReply:
-        """Send a GET, or POST a form or JSON. `ca_pem` replaces the system CAs, and `peer` names the remote
-        side in errors.
-
-        Only a GET without headers follows redirects. Raises ProviderError if there is no
-        response within the time and size limits.
-        """
-        ...
-
-
-async def no_web(url: str, **_: Any) -> WebReply:
-    """For servers that reach no provider, as in simulations."""
-    raise ProviderError(f"this server cannot send requests to {host_of(url)}")
 
 
 class Discovery(msgspec.Struct, frozen=True):
@@ -200,11 +166,6 @@ class Providers:
 def discovery_ca(config: AuthMethodConfig) -> str:
     """Return the CAs for requests to an OIDCDiscoveryURL, as one PEM."""
     return "\n".join(config.discovery_ca_pem or [])
-
-
-def host_of(url: str) -> str:
-    """Host and port of a URL, for messages."""
-    return urlsplit(url).netloc.rpartition("@")[2]
 
 
 def _same_scheme(url: str, other: str) -> bool:

@@ -9,17 +9,17 @@ from nomadpy.rpc.methods import regions
 from nomadpy.rpc.pool import Pool
 from nomadpy.runtime.errors import NomadError, PermissionDeniedError
 from nomadpy.server.kernel.endpoint_base import Services
+from nomadpy.server.kernel.long_work import RunBlocking
 from nomadpy.server.organizations.regions.forwarding import Forwarding
 from nomadpy.server.organizations.regions.job_watcher import MultiregionWatcher
 from nomadpy.server.organizations.regions.job_writes import MultiregionWrites
 from nomadpy.server.organizations.regions.peers import Peers
 from nomadpy.server.organizations.regions.replication import Replication, SharedSource
 from nomadpy.server.organizations.regions.shared_writes import SharedWrites
-from nomadpy.server.workloads.scheduling.worker import RunBlocking
 
 
 class Federation:
-    """Built before the endpoints, because it wraps some of their handlers."""
+    """Forwards calls to other regions, and wraps the handlers whose writes span regions."""
 
     def __init__(
         self, services: Services, dispatcher: Dispatcher, pool: Pool, run_blocking: RunBlocking

@@ -101,7 +101,13 @@ class MultiregionWrites:
             raise InvalidRequestError(f'the job does not list region "{self._region}"')
         check_registration_enabled(snapshot)
         copy = self._own_copy(request)
-        job = admit(copy.job, core.settings, snapshot, namespace=request.options.namespace).job
+        job = admit(
+            copy.job,
+            core.settings,
+            snapshot,
+            namespace=request.options.namespace,
+            rules=core.extensions.admission_rules,
+        ).job
         job = with_preserved_fields(job, copy, snapshot, remember=True).job
         present = snapshot.job(job.namespace, job.id)
         block = (present and present.multiregion) or Multiregion()

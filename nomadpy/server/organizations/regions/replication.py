@@ -20,11 +20,11 @@ from nomadpy.runtime.errors import DefiniteError, NoLeaderError, NomadError, Per
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
+from nomadpy.server.kernel.long_work import RunBlocking
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.organizations.regions.forwarding import not_authoritative
 from nomadpy.server.organizations.regions.peers import Peers
 from nomadpy.server.organizations.regions.replication_plan import compare, entries, shared_rows
-from nomadpy.server.workloads.scheduling.worker import RunBlocking
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.regions import SHARED_TABLES
 

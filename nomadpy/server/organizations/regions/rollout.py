@@ -12,8 +12,7 @@ from collections.abc import Mapping
 
 from nomadpy.models.jobs.job import Job, Multiregion, MultiregionStrategy
 from nomadpy.models.scheduling.deployment import Deployment
-from nomadpy.scheduler.reconcile.canaries import described
-from nomadpy.scheduler.reconcile.descriptions import DEPLOYMENT_RUNNING, DEPLOYMENT_SUCCESSFUL
+from nomadpy.server.workloads.deployments.rollback import unblocked
 from nomadpy.state.engine.snapshot import Snapshot
 
 ABSENT = "not registered"
@@ -80,13 +79,3 @@ def next_status(
         return unblocked(deployment)
     listed = ", ".join(f"{name} ({others[name]})" for name in waiting_for)
     return deployment.status, f"Deployment waits for other regions: {listed}"
-
-
-def unblocked(deployment: Deployment) -> tuple[str, str]:
-    """Return the status and description for unblocking a pending or blocked deployment."""
-    if deployment.status == "blocked":
-        return "successful", DEPLOYMENT_SUCCESSFUL
-    with_canaries = described(deployment)
-    if with_canaries is deployment:
-        return "running", DEPLOYMENT_RUNNING
-    return "running", with_canaries.status_description

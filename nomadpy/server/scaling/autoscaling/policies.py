@@ -15,12 +15,14 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.rpc.authorization import may_list_scaling
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import scaling
-from nomadpy.server.cluster.nodes.endpoints import known_node
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.reads.listing import Listing
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.kernel.reads.response_cache import encode
 from nomadpy.server.kernel.reads.scaling_index import OwnedPolicy, ScalingIndex
+from nomadpy.server.scaling.autoscaling.autoscaler import Autoscaler
+from nomadpy.server.workloads.deployments.watcher import DeploymentWatcher
 from nomadpy.state.engine.snapshot import Snapshot
 
 
@@ -31,6 +33,7 @@ class Scaling:
         self._core = services.core
         self._queries = services.queries
         self._duties = services.duties
+        self._traffic = services.duties.of(DeploymentWatcher).traffic
         self._index = ScalingIndex(services.core.store)
         services.router.register(scaling.LIST_POLICIES, self.list)
         services.router.register(scaling.GET_POLICY, self.get)
@@ -79,7 +82,8 @@ class Scaling:
         return await self._queries.answer(request.options, [("table", "jobs")], read)
 
     def _api_policy(self, job: Job, policy: ScalingPolicy) -> ScalingPolicy:
-        autoscaler, group = self._duties.autoscaler, (policy.target or {}).get("Group", "")
+        autoscaler = self._duties.find(Autoscaler)
+        group = (policy.target or {}).get("Group", "")
         latest = None if autoscaler is None else autoscaler.latest(job.namespace, job.id, group)
         if latest is None or policy.type != "horizontal":
             return policy
@@ -89,7 +93,7 @@ class Scaling:
         """Store a proxy's measurements until its next report arrives or is overdue."""
         core = self._core
         node = known_node(core.snapshot(), request.node_id, request.secret_id)
-        self._duties.traffic.report(node.id, request.services, now_s=core.clock.monotonic())
+        self._traffic.report(node.id, request.services, now_s=core.clock.monotonic())
         return Empty()
 
 

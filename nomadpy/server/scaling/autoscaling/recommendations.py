@@ -201,7 +201,9 @@ class Recommendations:
         raw = decode_body(msgspec.json.encode(job), Job)
         write = JobWrite(job=raw, options=WriteOptions(namespace=job.namespace))
         of_registered_job(recommendations.APPLY.needs, context.principal.rights, write, snapshot)
-        notes = admit(raw, self._core.settings, snapshot).notes
+        notes = admit(
+            raw, self._core.settings, snapshot, rules=self._core.extensions.admission_rules
+        ).notes
         unmet = await self._enforcement.check(snapshot, job, context.principal, override=override)
         return format_warnings([*notes, *unmet])
 

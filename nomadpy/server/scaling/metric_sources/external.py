@@ -21,7 +21,7 @@ from nomadpy.scheduler.scaling.policy import Check
 from nomadpy.scheduler.scaling.queries import Query, per_allocation
 from nomadpy.scheduler.scaling.strategies import Measurement
 from nomadpy.server.kernel.settings import ApmSettings
-from nomadpy.server.organizations.login.providers import Web, host_of
+from nomadpy.server.kernel.web import Web, host_of
 from nomadpy.server.scaling.metric_sources.source import Group
 
 MAX_POINTS = 60

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from nomadpy.runtime.clock import Clock
 from nomadpy.scheduler.scaling.queries import PROMETHEUS
 from nomadpy.server.kernel.settings import AutoscalerSettings
-from nomadpy.server.organizations.login.providers import Web
+from nomadpy.server.kernel.web import Web
 from nomadpy.server.scaling.metric_sources.allocation_usage import AllocationUse, NodeCaller
 from nomadpy.server.scaling.metric_sources.external import DocumentNumber, PrometheusQuery
 from nomadpy.server.scaling.metric_sources.pending_jobs import pending_jobs

@@ -28,7 +28,7 @@ from nomadpy.runtime.errors import (
     InvalidRequestError,
     NotFoundError,
 )
-from nomadpy.server.cluster.nodes.endpoints import known_node
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.kernel.endpoint_base import Services, appears
 from nomadpy.server.storage.csi import decide
 from nomadpy.server.storage.csi.controller import fs_type_of

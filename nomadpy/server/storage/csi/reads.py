@@ -23,6 +23,7 @@ from nomadpy.server.storage.csi import views
 from nomadpy.server.storage.csi.decide import plugin_of
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
+from nomadpy.state.tables.csi import plugin_refs
 
 # A plugin's health comes from nodes, and its expected counts from jobs.
 _PLUGIN_TABLES = ("nodes", "jobs")
@@ -88,7 +89,7 @@ class CSIReads:
         def read(snapshot: Snapshot) -> Found:
             stubs: list[CSIPluginListStub] = [
                 views.plugin_stub(views.plugin_view(snapshot, plugin))
-                for plugin in views.plugin_refs(snapshot)
+                for plugin in plugin_refs(snapshot)
                 if plugin.id.startswith(options.prefix)
             ]
             matching = [stub for stub in stubs if matches is None or matches(stub)]
@@ -101,7 +102,7 @@ class CSIReads:
 
         def read(snapshot: Snapshot) -> Found:
             index = snapshot.table_index(*_PLUGIN_TABLES)
-            refs = [ref for ref in views.plugin_refs(snapshot) if ref.id == request.id]
+            refs = [ref for ref in plugin_refs(snapshot) if ref.id == request.id]
             if not refs:
                 return Found(index=index, missing="plugin not found")
             plugin = views.plugin_view(snapshot, refs[0])

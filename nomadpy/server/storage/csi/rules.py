@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 
 import msgspec
 
@@ -11,8 +12,9 @@ from nomadpy.models.csi.volume import ACCESS_MODES, CSIVolume, StoredVolume
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.nodes.host_volume import ATTACHMENT_MODES
 from nomadpy.runtime.errors import InvalidRequestError
-from nomadpy.server.storage.csi.views import plugin_refs
+from nomadpy.server.kernel.extensions import AdmissionRule, Submission
 from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.tables.csi import plugin_refs
 
 MAX_VOLUME_BYTES = 64 * 1024
 MAX_PER_REQUEST = 16
@@ -93,3 +95,11 @@ def plugin_errors(snapshot: Snapshot, job: Job) -> list[str]:
                 f'CSI plugin ID "{plugin_id}" belongs to another namespace: use a different ID'
             )
     return errors
+
+
+class PluginRule(AdmissionRule):
+    """Rejects a job whose plugin blocks cannot work."""
+
+    def errors(self, job: Job, submission: Submission) -> Iterable[str]:
+        """See AdmissionRule."""
+        return plugin_errors(submission.snapshot, job)

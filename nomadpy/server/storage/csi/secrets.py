@@ -6,6 +6,7 @@ import msgspec
 from msgspec.structs import replace
 
 from nomadpy.fsm.commands import CSIVolumeSet
+from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.csi.volume import Credentials, StoredVolume
 from nomadpy.pki.keyring import Keyring
 from nomadpy.runtime import logs
@@ -47,8 +48,13 @@ class VolumeSecrets:
         sealed = self._keyring.encrypt_value(opened, *_scope(volume), data, self._core.entropy)
         return replace(volume, sealed=sealed)
 
-    async def reseal(self, key_id: str) -> None:
-        """Re-encrypt every volume that uses this root key with the active one."""
+    async def reseal_all(self, old: list[RootKey]) -> int:
+        """Like `reseal`, for several keys."""
+        return sum([await self.reseal(key.key_id) for key in old])
+
+    async def reseal(self, key_id: str) -> int:
+        """Re-encrypt every volume that uses this root key with the active one, and return their number."""
+        count = 0
         for volume in select(self._core.snapshot().rows(CSI_VOLUMES), "root_key", key_id):
             try:
                 resealed = self.seal(volume, self.read(volume))
@@ -56,6 +62,8 @@ class VolumeSecrets:
                 log.error("failed to re-encrypt volume", volume=volume.id, error=error.message)
                 continue
             await self._core.propose(CSIVolumeSet(volume=resealed, cas=volume.modify_index))
+            count += 1
+        return count
 
 
 def _scope(volume: StoredVolume) -> tuple[str, str]:

@@ -27,6 +27,7 @@ from nomadpy.runtime.errors import ConflictError, NotFoundError
 from nomadpy.server.kernel.reads.stubs import alloc_stub
 from nomadpy.server.storage.csi.decide import decide, node_name
 from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.tables.csi import plugin_refs
 
 
 def existing_volume(snapshot: Snapshot, namespace: str, volume_id: str) -> StoredVolume:
@@ -35,17 +36,6 @@ def existing_volume(snapshot: Snapshot, namespace: str, volume_id: str) -> Store
     if volume is None:
         raise NotFoundError(f"volume not found: {volume_id}")
     return volume
-
-
-def plugin_refs(snapshot: Snapshot) -> list[PluginRef]:
-    """Return the plugins that jobs declare, ordered by ID. A stopped job counts until its allocations exit."""
-    refs = {
-        PluginRef(job.namespace, block.id)
-        for job in snapshot.csi_plugin_jobs()
-        if job.status != "dead"
-        for _, block in plugin_blocks(job)
-    }
-    return sorted(refs, key=lambda plugin: (plugin.id, plugin.namespace))
 
 
 def find_plugin(snapshot: Snapshot, plugin_id: str) -> PluginRef:

@@ -2,19 +2,10 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
-from nomadpy.models.nodes.host_volume import HostVolume
+from nomadpy.models.nodes.host_volume import Database, HostVolume
 from nomadpy.pki.keyring import Keyring
 from nomadpy.runtime.errors import ConfigError, CorruptionError
 from nomadpy.state.engine.snapshot import Snapshot
-
-
-class Database(NamedTuple):
-    """The database that owns a volume."""
-
-    name: str
-    has_backups: bool
 
 
 def database_of(keyring: Keyring, state: Snapshot, volume: HostVolume) -> Database | None:

@@ -48,7 +48,7 @@ from nomadpy.runtime.errors import (
 from nomadpy.server.kernel.endpoint_base import Services, written
 from nomadpy.server.kernel.forward import Router
 from nomadpy.server.kernel.reads.listing import Listing
-from nomadpy.server.kernel.reads.query import Found
+from nomadpy.server.kernel.reads.query import Found, truth
 from nomadpy.server.kernel.reads.response_cache import encode
 from nomadpy.server.kernel.reads.stubs import alloc_stub
 from nomadpy.server.kernel.reads.visibility import visible_to
@@ -63,7 +63,6 @@ from nomadpy.server.storage.host_volumes.rules import (
 )
 from nomadpy.server.storage.host_volumes.sets import lone_schedule_warning, policy_change
 from nomadpy.server.workloads.allocations.unreplaced import abandon_unreplaced
-from nomadpy.server.workloads.jobs.reads import truth
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.host_volumes import check_quota, in_use, users_of, uses
 

@@ -13,17 +13,16 @@ from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.calls.images import ImageBackupRequest, ImageSources
 from nomadpy.models.image_pins import pins_of
 from nomadpy.models.images import BACKUP_RENEWAL_NS, IMAGE_BACKUP_FORMAT, Image, ImageKey, images_of
-from nomadpy.models.nodes.node import CLUSTER_IMAGES, FEATURES_ATTRIBUTE, Node, pressure_of
+from nomadpy.models.nodes.node import pressure_of
 from nomadpy.server.storage.backup_policy import has_current_settings, policy_of
+from nomadpy.server.storage.blob_store import COPIES, has_full_disk, storage_nodes
 from nomadpy.server.storage.host_volumes.rules import backup_problem
-from nomadpy.server.workloads.job_admission.namespace_rules import allows
 from nomadpy.state.engine.table import select
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import IMAGES, JOBS
 from nomadpy.state.tables import restore_mode
 from nomadpy.state.tables.images import in_namespace, jobs_by_reference
 
-COPIES = 2
 UNUSED_NS = 3600 * 10**9
 """How long an unused image or an abandoned upload is kept."""
 PEERS_PER_BLOB = 4
@@ -180,22 +179,6 @@ def due_backups(reads: Reads, now_ns: int, failed: Container[Copy]) -> Iterator[
                     )
 
 
-def storage_nodes(reads: Reads, namespace: str) -> dict[str, Node]:
-    """Return the nodes that can take a namespace's blobs, by ID."""
-    namespace_row = reads.namespace(namespace)
-    pools = namespace_row.node_pool_configuration if namespace_row is not None else None
-    return {
-        node.id: node
-        for node in reads.nodes()
-        if _stores_images(node) and (pools is None or allows(pools, node.node_pool))
-    }
-
-
-def has_full_disk(node: Node) -> bool:
-    """Whether the node reports disk pressure."""
-    return "disk" in pressure_of(node)
-
-
 def ready_nodes(reads: Reads, image: Image) -> list[str]:
     """Return the nodes that can serve the image now."""
     nodes = (reads.node(node_id) for node_id in image.nodes)
@@ -226,8 +209,3 @@ def _lifetime(
             return ImageDelete(key=image.key, modify_index=image.modify_index)
     since_ns = 0 if is_used else now_ns
     return ImageUpdate(key=image.key, create_index=image.create_index, unused_since=since_ns)
-
-
-def _stores_images(node: Node) -> bool:
-    features = (node.attributes or {}).get(FEATURES_ATTRIBUTE, "").split(",")
-    return node.status == "ready" and node.drain_strategy is None and CLUSTER_IMAGES in features

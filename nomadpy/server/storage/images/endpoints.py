@@ -49,10 +49,11 @@ from nomadpy.runtime.errors import (
     NotFoundError,
     UnreachableError,
 )
-from nomadpy.server.cluster.nodes.endpoints import known_node
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.kernel.endpoint_base import Services, commit, written
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.kernel.reads.visibility import visible_to
+from nomadpy.server.storage.blob_store import COPIES
 from nomadpy.server.storage.images import decide
 from nomadpy.server.storage.images.platforms import pool_architectures
 from nomadpy.server.storage.images.releases import stack_jobs, stored_image
@@ -167,7 +168,7 @@ class Images:
             missing=result.missing,
             busy=result.busy,
             copies=len(stored.copies(_find(snapshot, image.namespace, image.reference))),
-            wanted_copies=min(decide.COPIES, len(stored.usable)),
+            wanted_copies=min(COPIES, len(stored.usable)),
         )
         return written(status, snapshot.index)
 

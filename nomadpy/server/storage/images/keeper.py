@@ -21,18 +21,16 @@ from nomadpy.runtime.units import SECOND
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
+from nomadpy.server.storage.blob_store import INTERVAL_S, SYNC_TIMEOUT_S, VERIFY_S
 from nomadpy.server.storage.images.decide import UNUSED_NS, Copy, decide, due_backups
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.schema import CLUSTER_SETTINGS, IMAGES
 
 log = logs.get(__name__)
 
-INTERVAL_S = 10.0
 PAUSE_S = 0.2
 """The minimum time between rounds."""
-VERIFY_S = 600.0
 RETRY_S = 30.0
-SYNC_TIMEOUT_S = 60.0
 MAX_SYNCS = 8
 _BACKUP_RETRY_S = 300.0
 

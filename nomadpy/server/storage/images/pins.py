@@ -31,7 +31,7 @@ from nomadpy.models.nodes.node import DEFAULT_POOL
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import images
 from nomadpy.runtime.errors import InvalidRequestError, NomadError
-from nomadpy.server.cluster.nodes.endpoints import known_node
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.kernel.endpoint_base import Services, written
 from nomadpy.server.storage.images import releases
 from nomadpy.server.storage.images.copier import ImageCopier

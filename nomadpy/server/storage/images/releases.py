@@ -22,7 +22,8 @@ from nomadpy.models.images import PREFIX, Image, images_of_group
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY, STACK_KEY
 from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE, PINNED_IMAGES, Node
-from nomadpy.server.storage.images.decide import NamespaceImages, has_full_disk, ready_nodes
+from nomadpy.server.storage.blob_store import has_full_disk
+from nomadpy.server.storage.images.decide import NamespaceImages, ready_nodes
 from nomadpy.state.engine.table import select, values
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import JOBS, VOLUME_REPLICAS

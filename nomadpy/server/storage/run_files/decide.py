@@ -13,7 +13,7 @@ from nomadpy.models.nodes.node import (
     Node,
     supports_run_files,
 )
-from nomadpy.server.storage.images.decide import has_full_disk, storage_nodes
+from nomadpy.server.storage.blob_store import has_full_disk, storage_nodes
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
 from nomadpy.state.reads import Reads

@@ -15,7 +15,7 @@ from nomadpy.models.jobs.run_files import MAX_BYTES, MAX_FILES, RUN_FILES_FORMAT
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import run_files
 from nomadpy.runtime.errors import InvalidRequestError, NomadError, NotFoundError
-from nomadpy.server.cluster.nodes.endpoints import known_node
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.storage.run_files import decide
 from nomadpy.state.tables.run_files import check_quota

@@ -15,8 +15,7 @@ from nomadpy.runtime.errors import NomadError
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
-from nomadpy.server.storage.images.decide import COPIES
-from nomadpy.server.storage.images.keeper import INTERVAL_S, SYNC_TIMEOUT_S, VERIFY_S
+from nomadpy.server.storage.blob_store import COPIES, INTERVAL_S, SYNC_TIMEOUT_S, VERIFY_S
 from nomadpy.server.storage.run_files import decide
 from nomadpy.server.storage.run_files.decide import Placement
 from nomadpy.state.engine.changes import ChangeSet

@@ -27,7 +27,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import client, host_volumes
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NomadError
-from nomadpy.server.cluster.nodes.endpoints import known_node
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.kernel.endpoint_base import Services, written
 from nomadpy.server.storage.host_volumes.endpoints import NODE_TIMEOUT_S
 from nomadpy.server.storage.host_volumes.rules import check_idle

@@ -18,6 +18,7 @@ from nomadpy.rpc.methods import client, host_volumes
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NomadError
 from nomadpy.server.kernel.endpoint_base import Services, written
+from nomadpy.server.kernel.reads.query import truth
 from nomadpy.server.storage.host_volumes.endpoints import NODE_TIMEOUT_S
 from nomadpy.server.storage.host_volumes.rules import (
     backup_problem,
@@ -29,7 +30,6 @@ from nomadpy.server.storage.volume_operations import progress
 from nomadpy.server.storage.volume_operations.lookup import VolumeLookup
 from nomadpy.server.storage.volume_operations.planner import Planner
 from nomadpy.server.storage.volume_operations.relocation_plans import RelocationPlan
-from nomadpy.server.workloads.jobs.reads import truth
 from nomadpy.state.tables import restore_mode
 from nomadpy.state.tables.host_volumes import is_reachable
 

@@ -14,7 +14,7 @@ from nomadpy.models.calls.volume_backups import (
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import host_volumes
 from nomadpy.runtime.errors import InvalidRequestError
-from nomadpy.server.cluster.nodes.endpoints import known_node
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.state.engine.snapshot import Snapshot

@@ -15,13 +15,13 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import host_volumes
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.kernel.endpoint_base import Services, written
+from nomadpy.server.kernel.reads.query import truth
 from nomadpy.server.storage.host_volumes.databases import database_of
 from nomadpy.server.storage.host_volumes.rules import check_replication
 from nomadpy.server.storage.host_volumes.sets import VolumeSets, policy_change
 from nomadpy.server.storage.volume_operations.lookup import VolumeLookup
 from nomadpy.server.storage.volume_operations.replica_calls import act_on_replica, identity_of
 from nomadpy.server.storage.volume_replicas.status import status_of
-from nomadpy.server.workloads.jobs.reads import truth
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import ALERT_CHANNELS
 

@@ -26,18 +26,17 @@ from nomadpy.runtime.errors import (
     PermissionDeniedError,
 )
 from nomadpy.server.access.identity.claims import Subject
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.access.identity.signing import sign_requested
 from nomadpy.server.access.identity.task_authority import signing_authority
 from nomadpy.server.access.variables.endpoints import NO_KEY
-from nomadpy.server.cluster.nodes.endpoints import known_node
 from nomadpy.server.kernel.endpoint_base import Services, evaluation_of, written
 from nomadpy.server.kernel.reads.listing import Listing
-from nomadpy.server.kernel.reads.query import Found, check_uuid, check_uuid_prefix
+from nomadpy.server.kernel.reads.query import Found, check_uuid, check_uuid_prefix, truth
 from nomadpy.server.kernel.reads.response_cache import itself
 from nomadpy.server.kernel.reads.stubs import alloc_stub
 from nomadpy.server.kernel.reads.visibility import visible_to
 from nomadpy.server.workloads.evaluations import new_evaluations
-from nomadpy.server.workloads.jobs.reads import truth
 from nomadpy.state.engine.snapshot import Snapshot
 
 

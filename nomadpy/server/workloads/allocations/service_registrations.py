@@ -29,7 +29,7 @@ from nomadpy.rpc.denials import reject_denied_service
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import service_registrations
 from nomadpy.runtime.errors import InvalidRequestError
-from nomadpy.server.cluster.nodes.endpoints import known_node
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.kernel.endpoint_base import Services, done
 from nomadpy.server.kernel.reads.listing import STEP, Listing
 from nomadpy.server.kernel.reads.response_cache import encode

@@ -15,16 +15,19 @@ from nomadpy.rpc.methods import deployments
 from nomadpy.runtime.errors import NotFoundError, ValidationError
 from nomadpy.server.kernel.endpoint_base import Services, evaluation_of, written
 from nomadpy.server.kernel.reads.listing import Listing
-from nomadpy.server.kernel.reads.query import Found, check_uuid, check_uuid_prefix
+from nomadpy.server.kernel.reads.query import Found, check_uuid, check_uuid_prefix, truth
 from nomadpy.server.kernel.reads.response_cache import itself
 from nomadpy.server.kernel.reads.stubs import plain_stubs
 from nomadpy.server.kernel.reads.visibility import visible_to
-from nomadpy.server.organizations.regions.rollout import unblocked
 from nomadpy.server.workloads.deployments.progress import FAILED_UNHEALTHY
-from nomadpy.server.workloads.deployments.rollback import Rollback, has_auto_revert, rollback
+from nomadpy.server.workloads.deployments.rollback import (
+    Rollback,
+    has_auto_revert,
+    rollback,
+    unblocked,
+)
 from nomadpy.server.workloads.deployments.waits import with_waits
 from nomadpy.server.workloads.evaluations import new_evaluations
-from nomadpy.server.workloads.jobs.reads import truth
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import ALLOCS
 

@@ -14,6 +14,8 @@ from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.scheduling.deployment import Deployment
+from nomadpy.scheduler.reconcile.canaries import described
+from nomadpy.scheduler.reconcile.descriptions import DEPLOYMENT_RUNNING, DEPLOYMENT_SUCCESSFUL
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.jobs import same_spec
 from nomadpy.state.tables.port_claims import enforced_conflicts
@@ -154,3 +156,13 @@ def is_safe_to_undo(snapshot: Snapshot, deployment: Deployment) -> bool:
 def has_auto_revert(deployment: Deployment) -> bool:
     """Whether any group of the deployment asks for a rollback."""
     return any(state.auto_revert for state in (deployment.task_groups or {}).values())
+
+
+def unblocked(deployment: Deployment) -> tuple[str, str]:
+    """Return the status and description for unblocking a pending or blocked deployment."""
+    if deployment.status == "blocked":
+        return "successful", DEPLOYMENT_SUCCESSFUL
+    with_canaries = described(deployment)
+    if with_canaries is deployment:
+        return "running", DEPLOYMENT_RUNNING
+    return "running", with_canaries.status_description

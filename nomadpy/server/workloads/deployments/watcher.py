@@ -69,8 +69,8 @@ class DeploymentWatcher(Duty):
 
     def __init__(self, core: Core, traffic: Traffic | None = None) -> None:
         self._core = core
-        self._traffic = traffic or Traffic()
-        self._traffic.on_canary_errors = self._review_canaries
+        self.traffic = traffic or Traffic()
+        self.traffic.on_canary_errors = self._review_canaries
         self._dirty: set[str] = set()
         self._seen: dict[str, tuple[int, int]] = {}
         self._deadline: dict[str, int] = {}
@@ -104,7 +104,7 @@ class DeploymentWatcher(Duty):
 
     def _canary_traffic(self, namespace: str, service: str) -> Iterable[CanaryTraffic]:
         now_s = self._core.clock.monotonic()
-        return self._traffic.total((namespace, service), now_s=now_s).ingress.canaries
+        return self.traffic.total((namespace, service), now_s=now_s).ingress.canaries
 
     def _review_again(self, deployment_id: str) -> None:
         self._dirty.add(deployment_id)

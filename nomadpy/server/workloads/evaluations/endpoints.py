@@ -13,11 +13,10 @@ from nomadpy.rpc.methods import evals
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.reads.listing import Listing
-from nomadpy.server.kernel.reads.query import Found, check_uuid, check_uuid_prefix
+from nomadpy.server.kernel.reads.query import Found, check_uuid, check_uuid_prefix, truth
 from nomadpy.server.kernel.reads.response_cache import encode, itself
 from nomadpy.server.kernel.reads.stubs import plain_stubs
 from nomadpy.server.kernel.reads.visibility import Visible, visible_to
-from nomadpy.server.workloads.jobs.reads import truth
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key

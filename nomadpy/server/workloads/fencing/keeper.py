@@ -21,7 +21,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import allocs
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NomadError
-from nomadpy.server.cluster.nodes.endpoints import known_node
+from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted

@@ -41,9 +41,9 @@ from nomadpy.runtime.event_loop.task_pacing import in_steps
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
+from nomadpy.server.kernel.long_work import RunBlocking
 from nomadpy.server.kernel.settings import ServerSettings
 from nomadpy.server.workloads.allocations.unreplaced import abandon_unreplaced
-from nomadpy.server.workloads.scheduling.worker import RunBlocking
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import ALLOCS, EVALS, JobKey

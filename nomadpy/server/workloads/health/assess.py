@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -25,7 +26,7 @@ from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.runtime.units import SECOND
-from nomadpy.server.networking.ingress.admission import middleware_warnings
+from nomadpy.server.kernel.extensions import HealthCheck
 from nomadpy.server.workloads.deployments.waits import stranded_volume, waits_for
 from nomadpy.server.workloads.health import lost_disks
 from nomadpy.server.workloads.health.allocations import Inspector
@@ -54,21 +55,24 @@ class Assessment(NamedTuple):
     recheck_ns: int = 0
 
 
-def assess(snapshot: Snapshot, job: Job, now_ns: int) -> Assessment:
+def assess(
+    snapshot: Snapshot, job: Job, now_ns: int, checks: Sequence[HealthCheck] = ()
+) -> Assessment:
     """Return a job's health. The cost is proportional to `size_of` the job.
 
     The stored record supplies what garbage collection has deleted, and the time at which the current state began.
+    checks: what the features add to the definition.
     """
     record = record_of(snapshot, job)
     previous = None if record is None else record.health
     if is_parent(job):
-        health, recheck_ns = _assess_parent(snapshot, job, previous, now_ns)
+        health, recheck_ns = _assess_parent(snapshot, job, previous, now_ns, checks)
     elif record is not None and _is_final(job, record):
         return Assessment(record.health)
     elif not job.stop and (result := _result_of(snapshot, job)):
         health, recheck_ns = Assessment(_health_after(result, job))
     else:
-        health, recheck_ns = _assess_job(snapshot, job, now_ns)
+        health, recheck_ns = _assess_job(snapshot, job, now_ns, checks)
     since = min(health.since or job.submit_time, now_ns)
     if previous is not None and previous.state == health.state:
         since = previous.since
@@ -137,7 +141,9 @@ def _is_scaled_to_zero(job: Job) -> bool:
 # -- jobs with allocations --------------------------------------------------------------------------
 
 
-def _assess_job(snapshot: Snapshot, job: Job, now_ns: int) -> Assessment:
+def _assess_job(
+    snapshot: Snapshot, job: Job, now_ns: int, checks: Sequence[HealthCheck]
+) -> Assessment:
     allocs = [
         alloc
         for alloc in snapshot.allocs_by_job(job.namespace, job.id)
@@ -155,9 +161,7 @@ def _assess_job(snapshot: Snapshot, job: Job, now_ns: int) -> Assessment:
     state, cause = inspector.with_tagged_services(state, cause)
     if state == states.HEALTHY and (conflict := outdated_volume(snapshot, job, allocs)):
         state, cause = states.DEGRADED, conflict
-    if state == states.HEALTHY and (
-        problem := _middleware_problem(snapshot, job) or _certificate_problem(snapshot, job)
-    ):
+    if state == states.HEALTHY and (problem := _other_problem(snapshot, job, checks)):
         state, cause = states.DEGRADED, Cause(problem)
     if state == states.HEALTHY and (loss := lost_disks.lost_disk(allocs, now_ns)):
         state, cause = states.DEGRADED, loss
@@ -180,9 +184,11 @@ def _assess_job(snapshot: Snapshot, job: Job, now_ns: int) -> Assessment:
     return Assessment(health, inspector.recheck_ns)
 
 
-def _middleware_problem(snapshot: Snapshot, job: Job) -> str:
-    dialects = ("traefik",) if job.traefik_tags_version else ()
-    return next(iter(middleware_warnings(snapshot, job, dialects)), "")
+def _other_problem(snapshot: Snapshot, job: Job, checks: Sequence[HealthCheck]) -> str:
+    for check in checks:
+        if problem := check(snapshot, job):
+            return problem
+    return _certificate_problem(snapshot, job)
 
 
 def _certificate_problem(snapshot: Snapshot, job: Job) -> str:
@@ -351,7 +357,11 @@ def _failed_deployment(
 
 
 def _assess_parent(
-    snapshot: Snapshot, job: Job, previous: JobHealth | None, now_ns: int
+    snapshot: Snapshot,
+    job: Job,
+    previous: JobHealth | None,
+    now_ns: int,
+    checks: Sequence[HealthCheck],
 ) -> Assessment:
     """Report a problem with a run in progress, or else the result of the last run."""
     key = (job.namespace, job.id)
@@ -376,7 +386,7 @@ def _assess_parent(
 
     if job.stop:
         return result(states.STOPPED, Cause(""))
-    runs = [assess(snapshot, child, now_ns) for child in live]
+    runs = [assess(snapshot, child, now_ns, checks) for child in live]
     recheck_ns = min((run.recheck_ns for run in runs if run.recheck_ns), default=0)
     for run, _ in runs:
         # A queue that is being worked off is not a problem.

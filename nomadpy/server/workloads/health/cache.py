@@ -124,7 +124,7 @@ class HealthCache:
         if cached is not None and not 0 < cached.recheck_ns <= now_ns:
             return cached
         try:
-            cached = assess(snapshot, job, now_ns)
+            cached = assess(snapshot, job, now_ns, self._core.extensions.health_checks)
         except Exception:
             # A bug that one job triggers must not break the job list for everyone.
             log.exception("failed to assess job health", namespace=job.namespace, job_id=job.id)

@@ -19,6 +19,7 @@ from nomadpy.server.kernel.reads.listing import Listing
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.kernel.reads.stubs import job_stub
 from nomadpy.server.workloads.health.assess import record_of
+from nomadpy.server.workloads.health.recorder import health_cache
 from nomadpy.state import schema
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.snapshot import Snapshot
@@ -51,7 +52,7 @@ class HealthReads:
             else:
                 record = record_of(snapshot, job)
                 index = max(job.modify_index, 0 if record is None else record.modify_index)
-            return Found(index=index, value=self._services.health.of(snapshot, job))
+            return Found(index=index, value=health_cache(self._services).of(snapshot, job))
 
         return await self._services.queries.answer(request.options, watched, read)
 
@@ -66,7 +67,7 @@ async def job_list(
     meta: bool = False,
 ) -> Answer:
     """Answer with a page of job stubs. A caller who can list a job but not read it gets no cause."""
-    encoded, health_of = services.queries.rows.row, services.health.of
+    encoded, health_of = services.queries.rows.row, health_cache(services).of
     stubs = {
         cause: (("job stub", meta, cause), functools.partial(_stub, meta=meta, cause=cause))
         for cause in (False, True)
@@ -87,7 +88,7 @@ async def job_list(
         )
 
     return await services.queries.page(
-        context, method, request, _LISTED, read, version=services.health.version
+        context, method, request, _LISTED, read, version=health_cache(services).version
     )
 
 

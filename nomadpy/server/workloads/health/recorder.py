@@ -19,11 +19,12 @@ from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.event_loop.task_pacing import in_steps
 from nomadpy.server.kernel.core import Core
+from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
+from nomadpy.server.kernel.long_work import RunBlocking
 from nomadpy.server.workloads.health.assess import assess, record_of, size_of
 from nomadpy.server.workloads.health.cache import HEALTH_INPUTS, LARGE, HealthCache, affected_jobs
-from nomadpy.server.workloads.scheduling.worker import RunBlocking
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
@@ -86,7 +87,8 @@ class HealthRecorder(Duty):
 
     def __init__(self, core: Core, cache: HealthCache, run_blocking: RunBlocking) -> None:
         self._core = core
-        self._cache = cache
+        self.cache = cache
+        self._checks = core.extensions.health_checks
         self._run_blocking = run_blocking
         self._dirty: dict[JobKey, None] = {}
         self._rechecks: dict[JobKey, int] = {}
@@ -182,10 +184,10 @@ class HealthRecorder(Duty):
         else:
             try:
                 if size_of(snapshot, job) > LARGE:
-                    work = functools.partial(assess, snapshot, job, now_ns)
+                    work = functools.partial(assess, snapshot, job, now_ns, self._checks)
                     health, recheck_ns = await self._run_blocking(work)
                 else:
-                    health, recheck_ns = self._cache.assessment(snapshot, job)
+                    health, recheck_ns = self.cache.assessment(snapshot, job)
             except Exception:
                 # A bug that one job triggers must not stop the leader's other duties.
                 log.exception("failed to assess job health", namespace=key[0], job_id=key[1])
@@ -207,3 +209,8 @@ class HealthRecorder(Duty):
                 max_backlog=0 if webhook is None else webhook.max_backlog,
             )
         )
+
+
+def health_cache(services: Services) -> HealthCache:
+    """Return the job health that reads share with the leader's recorder."""
+    return services.duties.of(HealthRecorder).cache

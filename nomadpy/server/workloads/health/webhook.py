@@ -20,7 +20,7 @@ from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
 from nomadpy.server.kernel.settings import WebhookSettings
-from nomadpy.server.organizations.login.providers import Web
+from nomadpy.server.kernel.web import Web
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.table import values

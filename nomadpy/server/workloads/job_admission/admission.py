@@ -5,7 +5,7 @@ pool.
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import msgspec
@@ -39,17 +39,8 @@ from nomadpy.models.network.middleware import MIDDLEWARE_FORMAT
 from nomadpy.models.network.overlay import SINCE_FORMAT as NETWORK_FORMAT
 from nomadpy.runtime.errors import InvalidRequestError, ValidationError
 from nomadpy.server.access.identity.claims import undefined_claims, with_exposed_defaults
+from nomadpy.server.kernel.extensions import AdmissionRule, Submission
 from nomadpy.server.kernel.settings import ServerSettings
-from nomadpy.server.networking.ingress.admission import (
-    route_warnings,
-    tag_conflicts,
-    traefik_warnings,
-    with_translated_tags,
-)
-from nomadpy.server.networking.ingress.job_routes import routed_host_names
-from nomadpy.server.storage.csi.rules import plugin_errors
-from nomadpy.server.storage.images.platforms import with_platform_constraints
-from nomadpy.server.storage.images.rules import image_errors
 from nomadpy.server.workloads.job_admission.connect import check_datacenters
 from nomadpy.server.workloads.job_admission.default_provider import with_consul_provider
 from nomadpy.server.workloads.job_admission.exposed_ports import undeclared_ports
@@ -69,9 +60,7 @@ from nomadpy.server.workloads.job_admission.task_networks import isolation_warni
 from nomadpy.server.workloads.job_admission.teams import with_team_defaults
 from nomadpy.server.workloads.job_admission.unsupported import refused, without_effect
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.schema import CLUSTER_SETTINGS
 from nomadpy.state.tables import port_claims, proxies, restore_mode, run_notices
-from nomadpy.state.tables.host_name_quota import host_name_quota_errors
 from nomadpy.state.tables.node_subnets import cluster_network
 
 
@@ -96,12 +85,14 @@ def admit(
     new_id: Callable[[], str] | None = None,
     rights: Rights = NOTHING,
     similar: SimilarJobs | None = None,
+    rules: Sequence[AdmissionRule],
 ) -> Admitted:
     """Return the job with defaults applied. Raises InvalidRequestError (400) or ValidationError
     (500) listing every error.
 
     A non-empty `namespace` overrides the job's own. Errors mention jobs in other namespaces
     only if the caller's `rights` allow reading them. `similar` only saves time, and is not thread-safe.
+    `rules` are those of the server's features.
     """
     if not raw.get("ID"):
         raise InvalidRequestError("Job ID hasn't been provided")
@@ -155,20 +146,20 @@ def admit(
         raise ValidationError(
             format_errors([f'job "{job.id}" is in nonexistent node pool "{job.node_pool}"'])
         )
-    dialects = settings.ingress_tags if log_format >= MIDDLEWARE_FORMAT else ()
     may_read = functools.partial(rights.allows, "namespace:read-job")
-    job, unclaimed = with_translated_tags(snapshot, job, namespace_row, dialects, may_read)
+    submission = Submission(settings, snapshot, namespace_row, log_format, may_read)
+    translation_notes: list[str] = []
+    for rule in rules:
+        job, rule_notes = rule.translate(job, submission)
+        translation_notes += rule_notes
     broken = rule_errors(job, namespace_row, restrict_privileged=settings.restrict_privileged_ports)
     port_errors, port_warnings = undeclared_ports(job, settings, snapshot)
     strict = settings.strict_network_policy
     network_errors, network_warnings = network_escapes(job, namespace_row, strict=strict)
     broken += port_errors + [error for error in network_errors if error not in broken]
     broken += cycle_error(job, snapshot.job)
-    broken += plugin_errors(snapshot, job)
-    broken += image_errors(snapshot, job)
-    broken += host_name_quota_errors(
-        snapshot, job, functools.partial(routed_host_names, settings.ingress_tags)
-    )
+    for rule in rules:
+        broken += rule.errors(job, submission)
     is_new_policy = job.network_policy and not (previous and previous.network_policy)
     if is_new_policy and not cluster_network(snapshot).enabled:
         broken.append(
@@ -177,17 +168,19 @@ def admit(
         )
     if broken:
         raise ValidationError(format_errors(broken))
-    clashes = port_claims.conflicts(snapshot, job, may_read) or tag_conflicts(
-        snapshot, job, namespace_row, settings.ingress_tags, may_read
-    )
+    clashes = port_claims.conflicts(snapshot, job, may_read) or [
+        conflict for rule in rules for conflict in rule.conflicts(job, submission)
+    ]
     if clashes:
         raise ValidationError(format_errors(clashes), subcode="claim-conflict")
-    has_acme = bool(settings.acme or snapshot.rows(CLUSTER_SETTINGS).get("acme.accept_terms"))
     job, dropped = without_newer_settings(job, log_format)
     job, ignored_policy = without_interruption_policy(job, log_format)
-    job, wrong_platforms = with_platform_constraints(snapshot, job)
+    completion_notes: list[str] = []
+    for rule in rules:
+        job, rule_notes = rule.complete(job, submission)
+        completion_notes += rule_notes
     notes = (
-        *wrong_platforms,
+        *completion_notes,
         *dropped,
         *ignored_policy,
         *blocked,
@@ -200,10 +193,9 @@ def admit(
         *port_warnings,
         *network_warnings,
         *isolation_warnings(job, snapshot, strict=strict, may_name_jobs=may_read(job.namespace)),
-        *unclaimed,
+        *translation_notes,
         *_missing_channel(snapshot, job),
-        *route_warnings(snapshot, job, settings.ingress_tags),
-        *(traefik_warnings(job, has_acme=has_acme) if "traefik" in settings.ingress_tags else ()),
+        *(warning for rule in rules for warning in rule.warnings(job, submission)),
         *policy_notes(job, settings.autoscaler),
         *([restore_mode.notice(snapshot)] if restore_mode.is_restoring(snapshot) else ()),
     )

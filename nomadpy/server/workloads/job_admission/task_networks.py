@@ -8,7 +8,7 @@ from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.jobs.job import Job, TaskGroup, proxied_services_of
 from nomadpy.models.jobs.task import Task
-from nomadpy.server.networking.network.closed_ports import private_labels
+from nomadpy.models.network.service_tags import private_labels
 from nomadpy.state.reads import Reads
 from nomadpy.state.tables.service_blocks import has_own_network
 

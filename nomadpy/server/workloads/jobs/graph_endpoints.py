@@ -13,6 +13,7 @@ from nomadpy.rpc.methods import jobs
 from nomadpy.runtime.event_loop.task_pacing import in_steps
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.reads.query import Found
+from nomadpy.server.workloads.health.recorder import health_cache
 from nomadpy.server.workloads.jobs.graph import graph_of_job, graph_of_jobs
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
@@ -27,7 +28,7 @@ class JobGraphs:
     def __init__(self, services: Services) -> None:
         self._queries = services.queries
         self._long_work = services.long_work
-        self._health = services.health
+        self._health = health_cache(services)
         services.router.register(jobs.GRAPH, self.graph)
 
     async def graph(self, context: CallContext, request: Read) -> Answer:

@@ -6,9 +6,6 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.fsm.apply import StateMachine
-from nomadpy.fsm.codec import encode_entry
-from nomadpy.fsm.commands import Entry, JobRegister
 from nomadpy.jobspec.data_mounts import detach_warnings
 from nomadpy.jobspec.diff import annotate, diff_jobs
 from nomadpy.jobspec.schedules.periodic import is_launched, launch_after
@@ -21,7 +18,6 @@ from nomadpy.models.replies import JobPlanResponse
 from nomadpy.models.scheduling.plan_annotations import PlanAnnotations
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import jobs
-from nomadpy.runtime.errors import NomadError, ValidationError
 from nomadpy.scheduler.schedule import schedule
 from nomadpy.server.kernel.endpoint_base import Services, written
 from nomadpy.server.workloads.evaluations import new_evaluations
@@ -32,8 +28,8 @@ from nomadpy.server.workloads.job_admission.preserved_fields import (
     SCALED_COUNTS,
     with_preserved_fields,
 )
+from nomadpy.server.workloads.scheduling.trial_state import with_job
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.engine.store import StateStore
 
 
 class JobPlan:
@@ -70,6 +66,7 @@ class JobPlan:
             snapshot,
             namespace=request.options.namespace,
             rights=context.principal.rights,
+            rules=core.extensions.admission_rules,
         )
         remember = core.log_format() >= SCALED_COUNTS
         counted = with_preserved_fields(admitted.job, request, snapshot, remember=remember)
@@ -132,17 +129,3 @@ def _visible_annotations(
         if permissions.allows("namespace:read-job", alloc.namespace)
     ]
     return msgspec.structs.replace(annotations, preempted_allocs=seen or None)
-
-
-def with_job(snapshot: Snapshot, job: Job, *, now_ns: int) -> Snapshot:
-    """Return a copy of the state with the job registered."""
-    trial = StateStore()
-    trial.replace(snapshot)
-    entry = Entry(
-        command=JobRegister(job=job, submission=None, evaluation=None, enforce_index=None),
-        now_ns=now_ns,
-    )
-    result = StateMachine(trial).apply(snapshot.index + 1, encode_entry(entry))
-    if isinstance(result, NomadError):
-        raise ValidationError(result.message)
-    return trial.snapshot()

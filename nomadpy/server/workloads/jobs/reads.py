@@ -24,7 +24,7 @@ from nomadpy.rpc.methods import jobs
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.reads.listing import ALL_ROWS, Listing
-from nomadpy.server.kernel.reads.query import Found
+from nomadpy.server.kernel.reads.query import Found, truth
 from nomadpy.server.kernel.reads.response_cache import encode, itself
 from nomadpy.server.kernel.reads.stubs import plain_stubs
 from nomadpy.server.kernel.reads.visibility import Visible, visible_to
@@ -34,11 +34,6 @@ from nomadpy.state.engine.ordered import SortedKeys, Span
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.schema import EVALS, JobKey
-
-
-def truth(flags: dict[str, str], name: str) -> bool:
-    """Read a boolean query parameter. One without a value is true."""
-    return name in flags and flags[name].lower() not in ("0", "false", "f")
 
 
 def _compared_to(versions: list[Job], flags: dict[str, str]) -> Job | None:

@@ -18,7 +18,6 @@ from nomadpy.models import calls
 from nomadpy.models.allocations.allocation import DesiredTransition
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer, WriteOptions
 from nomadpy.models.jobs.job import Job, JobSubmission
-from nomadpy.models.jobs.stack_meta import is_converted
 from nomadpy.models.replies import (
     JobDeregisterResponse,
     JobRegisterResponse,
@@ -31,9 +30,10 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import jobs
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NomadError, NotFoundError, ValidationError
-from nomadpy.server.applications.releases.earlier_clients import with_kept_settings
 from nomadpy.server.kernel.endpoint_base import Services, evaluation_of, written
+from nomadpy.server.kernel.long_work import RunBlocking
 from nomadpy.server.workloads.evaluations import new_evaluations
+from nomadpy.server.workloads.health.recorder import HealthRecorder
 from nomadpy.server.workloads.job_admission.admission import (
     Admitted,
     admit,
@@ -50,7 +50,6 @@ from nomadpy.server.workloads.job_admission.preserved_fields import (
 )
 from nomadpy.server.workloads.job_admission.similar_jobs import SimilarJobs
 from nomadpy.server.workloads.jobs.count_changes import scale_group
-from nomadpy.server.workloads.scheduling.worker import RunBlocking
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import ALLOCS
 
@@ -83,8 +82,9 @@ class JobWrites:
         snapshot = self._core.snapshot()
         completed = with_kept_extensions(request, snapshot)
         kept: list[str] = []
-        if is_converted(request.job.get("Meta")):
-            completed, kept = with_kept_settings(self._services, completed)
+        for rewrite in self._core.extensions.job_rewrites:
+            completed, notes = rewrite(completed)
+            kept += notes
         job, warnings = await self.prepare(context, completed, snapshot)
         if self._changed_since(snapshot, job):
             return await self.register(context, request)
@@ -133,6 +133,7 @@ class JobWrites:
             namespace=request.options.namespace,
             new_id=new_id,
             rights=context.principal.rights,
+            rules=self._core.extensions.admission_rules,
         )
         if is_large(request.job):
             admitted: Admitted = await self._run_blocking(work)
@@ -227,7 +228,7 @@ class JobWrites:
         """Stop or purge a job. An evaluation stops its allocations."""
         core = self._core
         namespace = single(request.options)
-        await self._services.duties.health_recorder.keep_result((namespace, request.job_id))
+        await self._services.duties.of(HealthRecorder).keep_result((namespace, request.job_id))
         job = core.snapshot().job(namespace, request.job_id)
         if job is None:
             return written(JobDeregisterResponse())

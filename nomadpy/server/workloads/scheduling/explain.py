@@ -18,7 +18,7 @@ from nomadpy.scheduler.explain.obstacles import NODES_SHOWN, explain_job
 from nomadpy.server.kernel.endpoint_base import Services, written
 from nomadpy.server.kernel.reads.query import Found, check_uuid
 from nomadpy.server.workloads.job_admission.admission import admit
-from nomadpy.server.workloads.jobs.plan import with_job
+from nomadpy.server.workloads.scheduling.trial_state import with_job
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
 
@@ -81,7 +81,13 @@ class Explain:
 
     def _changed(self, request: JobWrite, snapshot: Snapshot) -> Answer:
         core = self._core
-        job = admit(request.job, core.settings, snapshot, namespace=request.options.namespace).job
+        job = admit(
+            request.job,
+            core.settings,
+            snapshot,
+            namespace=request.options.namespace,
+            rules=core.extensions.admission_rules,
+        ).job
         trial = with_job(snapshot, job, now_ns=core.clock.now_ns())
         present = trial.job(job.namespace, job.id) or job
         return written(explain_job(present, trial, core.entropy, trial=True), snapshot.index)

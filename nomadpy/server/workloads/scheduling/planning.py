@@ -17,8 +17,9 @@ from nomadpy.rpc.methods import servers
 from nomadpy.runtime.errors import UnsupportedError
 from nomadpy.scheduler.placement.node_partition import Lane
 from nomadpy.server.kernel.endpoint_base import Services
+from nomadpy.server.kernel.long_work import RunBlocking
 from nomadpy.server.workloads.scheduling.planner import Planner, encode
-from nomadpy.server.workloads.scheduling.worker import RunBlocking, own_types, shown_worker
+from nomadpy.server.workloads.scheduling.worker import own_types, shown_worker
 from nomadpy.state.engine.changes import ChangeSet
 
 CATCH_UP_S = 1.0

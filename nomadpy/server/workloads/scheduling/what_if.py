@@ -44,7 +44,13 @@ class WhatIf:
     def _simulated(self, call: calls.WhatIf, snapshot: Snapshot) -> Answer:
         core = self._core
         changed = [
-            admit(raw, core.settings, snapshot, namespace=str(raw.get("Namespace") or "")).job
+            admit(
+                raw,
+                core.settings,
+                snapshot,
+                namespace=str(raw.get("Namespace") or ""),
+                rules=core.extensions.admission_rules,
+            ).job
             for raw in call.request.jobs or ()
         ]
         result = what_if(

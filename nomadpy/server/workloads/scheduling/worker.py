@@ -15,8 +15,7 @@ from __future__ import annotations
 
 import abc
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
-from typing import Any
+from collections.abc import Callable, Iterable
 
 import msgspec
 
@@ -34,6 +33,7 @@ from nomadpy.scheduler.placement.node_partition import Lane
 from nomadpy.scheduler.schedule import UNDECIDABLE
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.leader.duty_activity import Rounds
+from nomadpy.server.kernel.long_work import RunBlocking
 from nomadpy.server.workloads.evaluations.eval_queue import EvalQueue
 from nomadpy.server.workloads.scheduling.plan_applier import PlanApplier
 from nomadpy.server.workloads.scheduling.planner import Decided, Decisions, Planner
@@ -51,8 +51,6 @@ REDUNDANT = "canceled because a more recent eval covers the same node updates"
 
 CORE_TYPE = "_core"
 """Nomad's name for garbage collection. Here it is a duty of the leader, whatever the workers do."""
-
-RunBlocking = Callable[..., Awaitable[Any]]
 
 
 class Held(msgspec.Struct):

@@ -11,11 +11,12 @@ from nomadpy.models.cluster.agent import SchedulerWorker
 from nomadpy.scheduler.offers.job_share import Contention
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.leader.duty import Duty
+from nomadpy.server.kernel.long_work import RunBlocking
 from nomadpy.server.kernel.members import Outgoing
 from nomadpy.server.workloads.evaluations.eval_queue import EvalQueue
 from nomadpy.server.workloads.scheduling.follower_worker import FollowerWorker
 from nomadpy.server.workloads.scheduling.plan_applier import PlanApplier
-from nomadpy.server.workloads.scheduling.worker import LocalWorker, RunBlocking, WorkerParts
+from nomadpy.server.workloads.scheduling.worker import LocalWorker, WorkerParts
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import SCHEDULING_INPUTS

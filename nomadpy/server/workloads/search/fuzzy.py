@@ -17,7 +17,6 @@ from nomadpy.runtime.errors import ValidationError
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.kernel.reads.visibility import visible_namespaces, visible_pools, visible_to
-from nomadpy.server.storage.csi.views import plugin_refs
 from nomadpy.server.workloads.search.prefix import (
     CONTEXTS,
     check_context,
@@ -25,6 +24,7 @@ from nomadpy.server.workloads.search.prefix import (
     permitted,
 )
 from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.tables.csi import plugin_refs
 
 LIMIT = 100
 """The maximum number of results per object type."""

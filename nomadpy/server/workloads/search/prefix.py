@@ -11,11 +11,11 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import search
 from nomadpy.runtime.errors import PermissionDeniedError, ValidationError
 from nomadpy.server.kernel.endpoint_base import Services
+from nomadpy.server.kernel.long_work import RunBlocking
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.kernel.reads.visibility import visible_namespaces, visible_pools, visible_to
-from nomadpy.server.storage.csi.views import plugin_refs
-from nomadpy.server.workloads.scheduling.worker import RunBlocking
 from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.tables.csi import plugin_refs
 
 LIMIT = 20
 CONTEXTS = (

@@ -12,9 +12,9 @@ from nomadpy.models.nodes.node import Node
 from nomadpy.rpc.methods import nodes
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import NotFoundError, PermissionDeniedError
-from nomadpy.server.cluster.liveness.eviction_throttle import EvictionPace, is_slow
+from nomadpy.server.cluster.liveness.eviction_throttle import is_slow
 from nomadpy.server.cluster.liveness.heartbeats import OUTDATED_AT_ONCE, Heartbeats
-from nomadpy.server.kernel.settings import ServerSettings
+from nomadpy.server.kernel.settings import EvictionPace, ServerSettings
 from nomadpy.simulator.loop import SimClock
 from tests.support.server.server_world import FakeNode, World, job, running
 

@@ -16,7 +16,7 @@ from nomadpy.models.envelope import QueryOptions, WriteOptions
 from nomadpy.rpc.methods import jobs, keyring, scaling, search, variables
 from nomadpy.runtime.errors import NotFoundError
 from nomadpy.runtime.event_loop import task_pacing
-from nomadpy.server import server
+from nomadpy.server import core_server
 from nomadpy.server.access.keyring import key_rotation
 from nomadpy.server.kernel.reads import scaling_index
 from nomadpy.server.kernel.reads.listing import STEP, Listing
@@ -204,7 +204,7 @@ async def test_only_large_jobs_are_admitted_off_the_event_loop(
         handed_over.append(work)
         return work()
 
-    monkeypatch.setattr(server, "JobWrites", lambda parts, _: JobWrites(parts, run_blocking))
+    monkeypatch.setattr(core_server, "JobWrites", lambda parts, _: JobWrites(parts, run_blocking))
     spec = job(count=0)
     spec["TaskGroups"] = [spec["TaskGroups"][0] | {"Name": f"g{n}"} for n in range(groups)]
     async with running() as world:

@@ -10,7 +10,7 @@ from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.rpc.methods import namespaces, proxies, variables
 from nomadpy.runtime.errors import NomadError, ValidationError
-from nomadpy.server.workloads.job_admission import admission
+from nomadpy.server.networking.ingress import admission
 from nomadpy.state.schema import JOB_HEALTH
 from tests.support.server.routed_jobs import (
     register_instances,

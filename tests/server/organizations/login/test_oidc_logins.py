@@ -13,7 +13,7 @@ from nomadpy.models.access.auth_method import AuthMethodConfig, ClientAssertion
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.rpc.methods import logins
 from nomadpy.runtime.errors import InvalidRequestError, LoginDeniedError
-from nomadpy.server.organizations.login.providers import WebReply
+from nomadpy.server.kernel.web import WebReply
 from tests.server.organizations.login.test_logins import CI, SIGNER, cluster
 from tests.support.server.identities import ISSUER, KEYS_URL, FakeWeb, Signer
 from tests.support.server.server_world import body

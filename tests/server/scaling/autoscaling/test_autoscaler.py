@@ -17,7 +17,7 @@ from nomadpy.rpc.dispatch import CallContext, Dispatcher
 from nomadpy.rpc.methods import client, jobs, operator, scaling
 from nomadpy.runtime.errors import ProviderError
 from nomadpy.server.kernel.settings import ApmSettings, AutoscalerSettings
-from nomadpy.server.organizations.login.providers import WebReply
+from nomadpy.server.kernel.web import WebReply
 from nomadpy.server.scaling.autoscaling import autoscaler as autoscaler_module
 from tests.server.access.access_control.test_access_control import ROOT, controlled
 from tests.support.server.server_world import SECOND, FakeNode, World, body, job, rolling, running

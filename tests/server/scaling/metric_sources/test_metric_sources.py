@@ -27,7 +27,7 @@ from nomadpy.scheduler.scaling.policy import Check
 from nomadpy.scheduler.scaling.queries import KINDS, over_allocations, per_allocation, read_query
 from nomadpy.scheduler.scaling.strategies import Measurement, PassThrough
 from nomadpy.server.kernel.settings import ApmSettings
-from nomadpy.server.organizations.login.providers import WebReply
+from nomadpy.server.kernel.web import WebReply
 from nomadpy.server.scaling.metric_sources.allocation_usage import AllocationUse, value_of
 from nomadpy.server.scaling.metric_sources.external import (
     DocumentNumber,

@@ -11,10 +11,10 @@ from nomadpy.models import calls
 from nomadpy.models.envelope import QueryOptions, WriteOptions
 from nomadpy.rpc.methods import jobs, operator
 from nomadpy.server.cluster.peers.log_format import LogFormats
-from nomadpy.server.storage.csi.views import plugin_refs
 from nomadpy.server.workloads.job_admission import admission
 from nomadpy.simulator.csi.scenario import plugin_job
 from nomadpy.simulator.csi.storage import BLOCK, CSIClient, Storage
+from nomadpy.state.tables.csi import plugin_refs
 from tests.support.server.acl_world import managed
 
 

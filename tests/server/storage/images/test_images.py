@@ -34,8 +34,8 @@ from nomadpy.runtime.errors import (
     NotFoundError,
     ValidationError,
 )
+from nomadpy.server.storage.blob_store import VERIFY_S
 from nomadpy.server.storage.images import decide
-from nomadpy.server.storage.images.keeper import VERIFY_S
 from tests.support.server.server_world import body, job, running
 
 BASE = b"base" * 200_000

@@ -13,7 +13,7 @@ from nomadpy.models.jobs.run_files import AllocResult, RunFile
 from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE
 from nomadpy.rpc.methods import run_files, runs
 from nomadpy.runtime.errors import ConflictError, NomadError, NotFoundError
-from nomadpy.server.storage.images.keeper import VERIFY_S
+from nomadpy.server.storage.blob_store import VERIFY_S
 from tests.server.storage.images.test_images import FakeImage, blob_of, cluster_of
 from tests.support.server.run_world import exit_with, work
 from tests.support.server.server_world import body

@@ -243,7 +243,9 @@ async def test_a_list_assesses_only_the_jobs_that_changed(monkeypatch: pytest.Mo
         follower = world.followers[0]
         await world.get(jobs.LIST, at=follower)
         assessed, real = set(), cache.assess
-        monkeypatch.setattr(cache, "assess", lambda s, j, n: assessed.add(j.id) or real(s, j, n))
+        monkeypatch.setattr(
+            cache, "assess", lambda s, j, *rest: assessed.add(j.id) or real(s, j, *rest)
+        )
         encoded = follower.server.queries.rows.encoded
         await node.report(*node.wanted(), status="pending", tasks=crashed(world, "pending"))
         rows = await world.get(jobs.LIST, at=follower)

@@ -14,7 +14,7 @@ from nomadpy.models.calls import JobDeregister
 from nomadpy.models.jobs.health import HealthChange, HealthRecord
 from nomadpy.rpc.methods import jobs
 from nomadpy.server.kernel.settings import WebhookSettings
-from nomadpy.server.organizations.login.providers import WebReply
+from nomadpy.server.kernel.web import WebReply
 from nomadpy.simulator.cluster import SimServer
 from nomadpy.simulator.scenario import run_seed
 from nomadpy.state import schema

@@ -16,6 +16,7 @@ from nomadpy.server.workloads.job_admission.similar_jobs import (
 )
 from nomadpy.state.engine.store import StateStore
 from tests.support.server.acl_world import Operator, managed
+from tests.support.server.admission_rules import RULES
 from tests.support.server.server_world import job
 
 SETTINGS = ServerSettings(id="id", name="name", rpc_address="127.0.0.1:4647")
@@ -30,7 +31,9 @@ def outcomes(group, similar):
         raw = job(job_id) | {"Name": name}
         raw["TaskGroups"][0].update(group)
         try:
-            yield admission.admit(raw, SETTINGS, snapshot, new_id=entropy.uuid, similar=similar)
+            yield admission.admit(
+                raw, SETTINGS, snapshot, new_id=entropy.uuid, similar=similar, rules=RULES
+            )
         except NomadError as error:
             yield error.message
 
@@ -56,7 +59,8 @@ def test_jobs_and_errors_are_the_same_as_without_reuse(group):
 def test_the_canonical_form_is_reused_once_two_jobs_agree():
     snapshot, similar = StateStore().snapshot(), SimilarJobs()
     _, second, third = (
-        admission.admit(job(name), SETTINGS, snapshot, similar=similar).job for name in "abc"
+        admission.admit(job(name), SETTINGS, snapshot, similar=similar, rules=RULES).job
+        for name in "abc"
     )
     assert third.task_groups is second.task_groups
     assert (third.id, third.name) == ("c", "c")

@@ -6,7 +6,7 @@ from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import UNAVAILABLE_ATTRIBUTE
 from nomadpy.models.nodes.volume_conflict import conflict_of
 from nomadpy.models.nodes.volume_replica import ONLY_NODE
-from nomadpy.server.alerts.problems import HOUR, Condition, Facts, Results, command, timestamp
+from nomadpy.server.kernel.problems import HOUR, Condition, Facts, Results, command, timestamp
 from nomadpy.server.storage.host_volumes.sets import VolumeSets
 from nomadpy.server.storage.volume_replicas.failover import is_node_lost
 from nomadpy.server.storage.volume_replicas.status import status_of

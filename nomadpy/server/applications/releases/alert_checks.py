@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from nomadpy.models.stacks.history import FAILED
-from nomadpy.server.alerts.problems import HOUR, Condition, Facts, Results, command
 from nomadpy.server.applications.releases.progress import is_replaced
+from nomadpy.server.kernel.problems import HOUR, Condition, Facts, Results, command
 from nomadpy.state import schema
 from nomadpy.state.tables import releases
 

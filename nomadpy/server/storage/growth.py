@@ -5,7 +5,7 @@ from __future__ import annotations
 import collections
 from collections.abc import Mapping, Sequence
 
-from nomadpy.server.alerts.problems import Condition, Facts, Results
+from nomadpy.server.kernel.problems import Condition, Facts, Results
 from nomadpy.state.schema import ALERTS
 
 SAMPLE_S = 600

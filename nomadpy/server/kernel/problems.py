@@ -1,4 +1,4 @@
-"""The inputs and results of checks."""
+"""The inputs and results of the checks that raise alerts."""
 
 from __future__ import annotations
 
@@ -9,17 +9,21 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from nomadpy.models.calls.services import ServiceTraffic
-from nomadpy.models.cluster.alerts import KINDS, Alert, HostReport, Severity
+from nomadpy.models.cluster.alerts import (
+    KINDS,
+    Alert,
+    HostReport,
+    Severity,
+)
 from nomadpy.models.cluster.cluster_status import BackupStatus
 from nomadpy.models.cluster.machines import HostCopy
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.images import ImageKey
 from nomadpy.models.network.requests import ReleaseMark, RequestFigures
-from nomadpy.models.nodes.host_volume import HostVolume
+from nomadpy.models.nodes.host_volume import Database, HostVolume
 from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.printable import one_line
 from nomadpy.runtime.units import SECOND
-from nomadpy.server.storage.host_volumes.databases import Database
 from nomadpy.state.engine.snapshot import Snapshot
 
 MINUTE = 60 * SECOND
@@ -115,6 +119,7 @@ class Unknown(NamedTuple):
 
 
 Results = Iterator[Problem | Unknown]
+Check = Callable[[Facts], Results]
 
 
 def digest(*parts: str) -> str:

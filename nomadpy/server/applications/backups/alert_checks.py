@@ -7,8 +7,7 @@ from nomadpy.models.images import BACKUP_RENEWAL_NS
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_usage import limit_bytes, used_bytes
 from nomadpy.runtime.units import SECOND
-from nomadpy.server.alerts.growth import filling
-from nomadpy.server.alerts.problems import (
+from nomadpy.server.kernel.problems import (
     HOUR,
     MINUTE,
     Condition,
@@ -18,6 +17,7 @@ from nomadpy.server.alerts.problems import (
     timestamp,
 )
 from nomadpy.server.storage.backup_policy import is_excluded, policy_of, policy_snapshots
+from nomadpy.server.storage.growth import filling
 from nomadpy.server.storage.host_volumes.rules import backup_problem
 from nomadpy.server.storage.volume_operations import schedule
 from nomadpy.server.storage.volume_operations.progress import CANCELED

@@ -1,0 +1,25 @@
+"""Register the releases of stacks."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from nomadpy.server.applications.releases import alert_checks
+from nomadpy.server.applications.releases.earlier_clients import (
+    with_kept_fields,
+    with_kept_settings,
+)
+from nomadpy.server.applications.releases.endpoints import Releases
+from nomadpy.server.applications.releases.keeper import ReleaseKeeper
+from nomadpy.server.core_server import CoreServer
+from nomadpy.state import schema
+
+
+def register(server: CoreServer) -> None:
+    """Add the feature to a server."""
+    services = server.services
+    server.add_endpoints(partial(Releases, job_writes=server.job_writes))
+    server.duties.add(ReleaseKeeper(services))
+    server.extensions.job_rewrites.append(partial(with_kept_settings, services))
+    server.extensions.variable_rewrites.append(partial(with_kept_fields, services))
+    server.extensions.alert_checks[alert_checks.failed_releases] = schema.RELEASES

@@ -1,0 +1,15 @@
+"""Register the cluster network and its policies."""
+
+from __future__ import annotations
+
+from nomadpy.server.core_server import CoreServer
+from nomadpy.server.networking.network.departures import DepartureJournal
+from nomadpy.server.networking.network.exposure import Exposures
+from nomadpy.server.networking.network.perimeters import Perimeters
+from nomadpy.server.networking.network.policy import NetworkPolicies
+from nomadpy.server.networking.network.subnets import NodeSubnets
+
+
+def register(server: CoreServer) -> None:
+    """Add the feature to a server."""
+    server.add_endpoints(NodeSubnets, NetworkPolicies, Perimeters, DepartureJournal, Exposures)

@@ -1,0 +1,11 @@
+"""Register the figures and logs of ingress requests."""
+
+from __future__ import annotations
+
+from nomadpy.server.core_server import CoreServer
+from nomadpy.server.observability.requests.endpoints import RequestEndpoints
+
+
+def register(server: CoreServer) -> None:
+    """Add the feature to a server."""
+    server.add_endpoints(RequestEndpoints)

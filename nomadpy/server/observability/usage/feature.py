@@ -1,0 +1,11 @@
+"""Register usage history."""
+
+from __future__ import annotations
+
+from nomadpy.server.core_server import CoreServer
+from nomadpy.server.observability.usage.endpoints import Usage
+
+
+def register(server: CoreServer) -> None:
+    """Add the feature to a server."""
+    server.add_endpoints(Usage)

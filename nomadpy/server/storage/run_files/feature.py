@@ -1,0 +1,14 @@
+"""Register the input and output files of runs."""
+
+from __future__ import annotations
+
+from nomadpy.server.core_server import CoreServer
+from nomadpy.server.storage.run_files.endpoints import RunFiles
+from nomadpy.server.storage.run_files.keeper import RunFileKeeper
+from nomadpy.server.storage.run_files.transfers import RunFileTransfers
+
+
+def register(server: CoreServer) -> None:
+    """Add the feature to a server."""
+    server.add_endpoints(RunFiles, RunFileTransfers)
+    server.duties.add(RunFileKeeper(server.services))
