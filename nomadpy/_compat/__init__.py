@@ -156,6 +156,7 @@ FORMER = {
         "server.applications.backups.clock_repair": "BACKUP_TABLES"
     },
     "server.server": {"server.core_server": "RaftServer"},
+    "server.workloads.runs.writes": {"server.workloads.jobs.child_admission": "MAX_META_BYTES"},
 }
 """For each module, the modules that have its former attributes now, each as NAME or OLD=NEW. Relative to `nomadpy`."""
 

@@ -2,21 +2,28 @@
 
 from __future__ import annotations
 
+from http import HTTPStatus
+
+from msgspec.structs import replace
+
 from nomadpy.fsm import commands
-from nomadpy.jobspec.caller_templates import check_untrusted_caller
 from nomadpy.jobspec.children import MAX_QUEUED, SECOND_NS, check_launchable, dispatched
-from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.run import RunRequest
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import jobs
-from nomadpy.runtime.errors import ConflictError, ValidationError
+from nomadpy.runtime.errors import ConflictError, DefiniteError, ValidationError
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.endpoint_base import Services, evaluation_of, written
 from nomadpy.server.workloads.evaluations import new_evaluations
-from nomadpy.server.workloads.job_admission.admission import check_registration_enabled
-from nomadpy.server.workloads.job_admission.namespace_rules import rule_errors
+from nomadpy.server.workloads.jobs.child_admission import (
+    admit_run,
+    check_caller,
+    check_launch,
+    start_command,
+)
 from nomadpy.server.workloads.jobs.periodic import launch
 from nomadpy.server.workloads.jobs.writes import single
 from nomadpy.state.engine.snapshot import Snapshot
@@ -30,6 +37,7 @@ class JobChildren:
     """Handlers; both run on the leader."""
 
     def __init__(self, services: Services) -> None:
+        self._services = services
         self._core = services.core
         register = services.router.register
         register(jobs.DISPATCH, self.dispatch)
@@ -42,51 +50,64 @@ class JobChildren:
         parent = snapshot.job(single(request.options), request.job_id)
         if parent is None:
             raise ValidationError("parameterized job not found")
-        if not context.principal.rights.allows("namespace:submit-job", parent.namespace):
-            check_untrusted_caller(parent)
+        check_caller(context.principal, parent)
         token = request.idempotency_token
         before = _dispatched_by(snapshot, parent, token)
         if before is not None:
             return _response(before, "", 0, snapshot.index)
         check_launch(core, parent)
-        if snapshot.count_queued_children(parent.namespace, parent.id) >= MAX_QUEUED:
-            raise ValidationError(
-                f'job "{parent.id}" has reached the limit of {MAX_QUEUED} queued or running '
-                "dispatches; try again after some finish, or raise its max_running"
-            )
-        now_ns = core.clock.now_ns()
-        child = dispatched(
-            parent,
-            payload=request.payload,
-            meta=request.meta,
-            now_ns=now_ns,
-            random=core.entropy.uuid()[:8],
-            prefix=request.id_prefix,
-            token=token,
-            priority=request.priority,
-        )
-        evaluation = None
-        if new_evaluations.is_schedulable(child):
-            evaluation = new_evaluations.for_job(
-                child, "job-register", entropy=core.entropy, now_ns=now_ns
-            )
         # If two concurrent requests use the same token, the first one in the log wins.
         dispatch_key = f"dispatch/{parent.namespace}/{parent.id}/{token}" if token else ""
-        command = commands.JobRegister(job=child, evaluation=evaluation, enforce_index=0)
-        for _attempt in range(TRIES):
-            applied = await core.propose(
-                command, request_id=dispatch_key or request.options.request_id
-            )
+        command = await self._command(context, parent, request)
+        for attempt in range(1, TRIES + 1):
+            try:
+                applied = await core.propose(
+                    command, request_id=dispatch_key or request.options.request_id
+                )
+            except DefiniteError as error:
+                if (
+                    error.status != HTTPStatus.TOO_MANY_REQUESTS
+                    or not dispatch_key
+                    or attempt == TRIES
+                ):
+                    raise
+                # The log remembers a rejection too, although the queue may have room by now.
+                command = await self._command(context, parent, request)
+                dispatch_key = f"{dispatch_key}/full"
+                continue
             now = core.snapshot()
-            stored = _created_at(now, child, applied.index)
+            stored = _created_at(now, command.job, applied.index)
             if stored or not dispatch_key:
                 break
             # The log remembers a dispatch whose job was collected since, or is not in the snapshot that was restored.
             dispatch_key = f"{dispatch_key}/{applied.index}"
-        launched = stored or child
-        return _response(
-            launched, evaluation_of(now, evaluation, applied.index), applied.index, applied.index
+        eval_id = evaluation_of(now, command.evaluation, applied.index)
+        return _response(stored or command.job, eval_id, applied.index, applied.index)
+
+    async def _command(
+        self, context: CallContext, parent: Job, request: calls.JobDispatch
+    ) -> commands.JobRegister | commands.RunStart:
+        """Admit a dispatch. A job with a `runs` block has the rules of the runs API, and any other has Nomad's."""
+        core = self._core
+        if parent.run_policy is None:
+            return _registration(core, _plain_child(core, parent, request))
+        run = RunRequest(
+            meta=request.meta or None,
+            payload=request.payload or None,
+            priority=request.priority or None,
         )
+        child = await admit_run(
+            self._services,
+            context.principal,
+            parent,
+            run,
+            prefix=request.id_prefix,
+            token=request.idempotency_token,
+        )
+        if child.periodic is not None:
+            # This child is a schedule, and only its launches are runs.
+            return _registration(core, child)
+        return replace(start_command(core, child), request=run)
 
     async def force(self, _: CallContext, request: calls.Write) -> Answer:
         """Launch a periodic job now, regardless of its schedule and running children."""
@@ -112,14 +133,31 @@ class JobChildren:
         )
 
 
-def check_launch(core: Core, parent: Job) -> None:
-    """Raise ValidationError if the operator or the namespace's rules forbid a new child."""
-    snapshot = core.snapshot()
-    check_registration_enabled(snapshot)
-    namespace = snapshot.namespace(parent.namespace)
-    restrict = core.settings.restrict_privileged_ports
-    if namespace and (broken := rule_errors(parent, namespace, restrict_privileged=restrict)):
-        raise ValidationError(format_errors(broken))
+def _plain_child(core: Core, parent: Job, request: calls.JobDispatch) -> Job:
+    if core.snapshot().count_queued_children(parent.namespace, parent.id) >= MAX_QUEUED:
+        raise ValidationError(
+            f'job "{parent.id}" has reached the limit of {MAX_QUEUED} queued or running '
+            "dispatches; try again after some finish, or raise its max_running"
+        )
+    return dispatched(
+        parent,
+        payload=request.payload,
+        meta=request.meta,
+        now_ns=core.clock.now_ns(),
+        random=core.entropy.uuid()[:8],
+        prefix=request.id_prefix,
+        token=request.idempotency_token,
+        priority=request.priority,
+    )
+
+
+def _registration(core: Core, child: Job) -> commands.JobRegister:
+    evaluation = None
+    if new_evaluations.is_schedulable(child):
+        evaluation = new_evaluations.for_job(
+            child, "job-register", entropy=core.entropy, now_ns=core.clock.now_ns()
+        )
+    return commands.JobRegister(job=child, evaluation=evaluation, enforce_index=0)
 
 
 def _created_at(snapshot: Snapshot, proposed: Job, index: int) -> Job | None:

@@ -11,11 +11,8 @@ from msgspec.structs import replace
 
 from nomadpy.fsm import commands
 from nomadpy.fsm.formats import require_format
-from nomadpy.jobspec.caller_templates import check_untrusted_caller
 from nomadpy.jobspec.canonical.implicit_constraints import INPUT_FILES
-from nomadpy.jobspec.children import dispatched, relaunched
-from nomadpy.jobspec.run_policy import with_overrides
-from nomadpy.jobspec.validation.job import count_errors
+from nomadpy.jobspec.children import relaunched
 from nomadpy.models.calls import Write
 from nomadpy.models.calls.runs import RunRetry, RunSubmit
 from nomadpy.models.envelope import Answer, WriteOptions
@@ -29,24 +26,26 @@ from nomadpy.runtime.errors import (
     ConflictError,
     InvalidRequestError,
     NotFoundError,
-    TooLargeError,
     ValidationError,
 )
 from nomadpy.server.kernel.endpoint_base import Services, appears, commit, written
 from nomadpy.server.workloads.evaluations import new_evaluations
-from nomadpy.server.workloads.jobs.children import check_launch
+from nomadpy.server.workloads.jobs.child_admission import (
+    admit_run,
+    check_caller,
+    check_has_work,
+    check_launch,
+    start_command,
+)
 from nomadpy.server.workloads.jobs.writes import single
 from nomadpy.server.workloads.runs import access
 from nomadpy.server.workloads.runs.views import view_of
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import RUNS
-from nomadpy.state.tables import run_limits, runs
+from nomadpy.state.tables import runs
 
-MAX_META_BYTES = 16 << 10
 MAX_KEY_LENGTH = 255
 _CANCEL_WAIT_S = 1.0
-_QUEUED_RUN_BYTES = 20_000
-"""The memory of a queued run's evaluations, summary, health and indexes."""
 
 
 class RunWrites:
@@ -54,7 +53,7 @@ class RunWrites:
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
-        self._enforcement = services.enforcement
+        self._services = services
         register = services.router.register
         register(methods.SUBMIT, self.submit)
         register(methods.RETRY, self.retry)
@@ -81,7 +80,7 @@ class RunWrites:
             return self._answer(context, original.run.id)
         child = await self._child(context, self._parent(*job), request)
         command = replace(
-            self._command(_with_inputs(child, inputs)),
+            start_command(self._core, _with_inputs(child, inputs)),
             request=request,
             idempotency_key=call.idempotency_key,
             fingerprint=fingerprint,
@@ -112,7 +111,7 @@ class RunWrites:
         child = await self._child(context, parent, None if parent.periodic else row.request)
         child = replace(_with_inputs(child, run.inputs), done_indexes=_done_indexes(run, child))
         command = replace(
-            self._command(child),
+            start_command(self._core, child),
             request=row.request,
             retry_of=run.id,
             idempotency_key=key,
@@ -168,44 +167,19 @@ class RunWrites:
 
     async def _child(self, context: CallContext, parent: Job, request: RunRequest | None) -> Job:
         """Return the job for a run. request: None to repeat a periodic launch."""
-        if not context.principal.rights.allows("namespace:submit-job", parent.namespace):
-            check_untrusted_caller(parent)
         core = self._core
-        now_ns = core.clock.now_ns()
-        random = core.entropy.uuid()[:8]
+        check_caller(context.principal, parent)
         try:
             check_launch(core, parent)
             if request is None:
-                return _with_work(relaunched(parent, now_ns, random))
-            _check_request(parent, request)
-            plain = dispatched(
-                parent,
-                payload=request.payload or b"",
-                meta=request.meta or {},
-                now_ns=now_ns,
-                random=random,
-            )
-            child = with_overrides(_with_work(plain), request, core.settings.job_max_priority)
-            if replace(request, meta=None, payload=None) != RunRequest():
-                # Overrides must not get around the rules that the job passed when it was registered.
-                if errors := count_errors(child, core.settings.job_max_count):
-                    raise InvalidRequestError(errors[0])
-                changed = replace(parent, priority=child.priority, task_groups=child.task_groups)
-                await self._enforcement.check(core.snapshot(), changed, context.principal)
+                child = relaunched(parent, core.clock.now_ns(), core.entropy.uuid()[:8])
+                check_has_work(child)
+                return child
+            _check_accepts_runs(parent)
+            return await admit_run(self._services, context.principal, parent, request)
         except ValidationError as error:
             # Nomad's routes report these with status 500.
             raise InvalidRequestError(error.message) from error
-        return child
-
-    def _command(self, child: Job) -> commands.RunStart:
-        """Return the command that starts a run. A full queue is rejected here too, so that a flood writes nothing."""
-        core = self._core
-        size = _QUEUED_RUN_BYTES + 2 * len(msgspec.msgpack.encode(child))
-        run_limits.check_queue(core.snapshot(), child, size)
-        evaluation = new_evaluations.for_job(
-            child, "job-register", entropy=core.entropy, now_ns=core.clock.now_ns()
-        )
-        return commands.RunStart(job=child, evaluation=evaluation, size=size)
 
     def _answer(self, context: CallContext, run_id: str) -> Answer:
         snapshot = self._core.snapshot()
@@ -225,7 +199,7 @@ def _check_key(key: str) -> None:
         raise InvalidRequestError(f"Idempotency-Key must be at most {MAX_KEY_LENGTH} characters")
 
 
-def _check_request(parent: Job, request: RunRequest) -> None:
+def _check_accepts_runs(parent: Job) -> None:
     if parent.periodic is not None:
         raise InvalidRequestError(
             f'job "{parent.id}" runs on a schedule; start it now with `nomadpy job periodic force`'
@@ -234,17 +208,6 @@ def _check_request(parent: Job, request: RunRequest) -> None:
         raise InvalidRequestError(
             f'job "{parent.id}" does not accept runs; add a parameterized block to a batch job'
         )
-    meta = request.meta or {}
-    if sum(len(f"{key}{value}".encode()) for key, value in meta.items()) > MAX_META_BYTES:
-        raise TooLargeError(f"Meta exceeds {MAX_META_BYTES} bytes; send the data as an input file")
-    if any("\0" in value for value in meta.values()):
-        raise InvalidRequestError("a Meta value has a null character; send it as an input file")
-
-
-def _with_work(child: Job) -> Job:
-    if not any(group.count for group in child.task_groups or ()):
-        raise ConflictError(f'job "{child.parent_id}" is scaled to zero; scale it up first')
-    return child
 
 
 def _with_inputs(child: Job, inputs: Sequence[RunFile]) -> Job:

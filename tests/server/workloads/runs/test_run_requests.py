@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from nomadpy.models.allocations.allocation import alloc_index
+from nomadpy.models.calls import JobDispatch
 from nomadpy.rpc.methods import jobs, runs
 from nomadpy.runtime.errors import ConflictError, DefiniteError
 from tests.support.server.run_world import batch, finish, live, placed, retry, submit, work
@@ -176,3 +177,38 @@ async def test_registration_cannot_name_stored_files_or_skip_indexes():
         await world.register(batch("once", RunInputs=files, DoneIndexes={"group": [0]}))
         stored = world.state.job("default", "once")
         assert (stored.run_inputs, stored.done_indexes) == (None, None)
+
+
+async def dispatch(world, job_id="work", **fields):
+    reply = body(await world.call(jobs.DISPATCH, JobDispatch(job_id=job_id, **fields)))
+    return world.state.job("default", reply["DispatchedJobID"])
+
+
+async def test_dispatch_keeps_to_the_bounds_of_a_runs_block_and_only_then():
+    async with running() as world:
+        await world.register(work(RunPolicy=BOUNDS))
+        await world.register(work("nomad"))
+        with pytest.raises(DefiniteError, match="between 1 and 90, not 91"):
+            await dispatch(world, priority=91)
+        child = await dispatch(world, priority=90, id_prefix="first")
+        assert child.id.startswith("work/dispatch-first-")
+        assert (child.priority, child.task_groups[0].max_run_duration) == (90, 60 * SECOND)
+        child = await dispatch(world, "nomad", priority=91)
+        assert (child.priority, child.task_groups[0].max_run_duration) == (91, None)
+
+
+async def test_a_flood_of_dispatches_shares_the_queue_limit_and_can_be_repeated():
+    async with running(3) as world:
+        await world.register(work(RunPolicy={"MaxQueued": 3}))
+        first = await submit(world)
+        flood = (dispatch(world, idempotency_token=token) for token in "abcdef")
+        results = dict(
+            zip("abcdef", await asyncio.gather(*flood, return_exceptions=True), strict=True)
+        )
+        rejected = [token for token, result in results.items() if isinstance(result, DefiniteError)]
+        assert [results[token].status for token in rejected] == [429] * 4
+        await world.write(runs.CANCEL, first["ID"])
+        again = [await dispatch(world, idempotency_token=rejected[0]) for _ in range(2)]
+        assert again[0].id == again[1].id
+        with pytest.raises(DefiniteError, match="limit of 3 queued runs"):
+            await dispatch(world, idempotency_token=rejected[1])
