@@ -298,3 +298,19 @@ class ReleaseRequest(Wire, frozen=True, kw_only=True):
     ignore_requests: bool = False
     dry_run: bool = False
     removed: list[str] | None = None
+
+
+class ServiceCount(Wire, frozen=True, kw_only=True):
+    """The new count of one group."""
+
+    job_id: str
+    group: str
+    count: int
+
+
+class ReleaseScaleRequest(Wire, frozen=True, kw_only=True):
+    """The body of PUT /v1/releases/scale."""
+
+    stack: str = ""
+    counts: list[ServiceCount] | None = None
+    origin: ReleaseOrigin | None = None

@@ -30,7 +30,7 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.models.nodes.host_volume import HostVolume, TaskGroupHostVolumeClaim
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
-from nomadpy.models.stacks.calls import ReleaseSubmit
+from nomadpy.models.stacks.calls import ReleaseScale, ReleaseSubmit
 from nomadpy.rpc import denials
 
 Q = TypeVar("Q", bound=msgspec.Struct)
@@ -452,6 +452,16 @@ def _starts_run(job: dict[str, Any]) -> bool:
     is_parameterized = job.get("ParameterizedJob") is not None and not job.get("Dispatched")
     is_parent = is_parameterized or job.get("Periodic") is not None
     return job.get("Type") in denials.BATCH_TYPES and not is_parent
+
+
+def of_scaled_stack(
+    needs: Needs, rights: Rights, request: ReleaseScale, objects: Objects
+) -> ReleaseScale:
+    """Check the namespace, and each job as if it were scaled by itself."""
+    require(needs, rights, namespace_of(request))
+    for change in request.changes:
+        _reject_denied_run(rights, namespace_of(request), change.job_id, objects)
+    return request
 
 
 def of_release(

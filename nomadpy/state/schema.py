@@ -763,7 +763,12 @@ RELEASES: TableSpec[str, StoredRelease] = TableSpec(
     key_type=str,
     row_type=StoredRelease,
     indexes={
-        "stack": lambda row: (row.release.namespace, row.release.stack),
+        "stack": lambda row: (
+            None if row.release.is_scaling else (row.release.namespace, row.release.stack)
+        ),
+        "scaled": lambda row: (
+            (row.release.namespace, row.release.stack) if row.release.is_scaling else None
+        ),
         "active": lambda row: row.release.phase != "done" or None,
     },
     first_index=1,

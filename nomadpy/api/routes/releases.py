@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from nomadpy.api.bodies import ReleaseJob, ReleaseRequest
+from nomadpy.api.bodies import ReleaseJob, ReleaseRequest, ReleaseScaleRequest
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import as_struct, raw_body, write_options
@@ -12,7 +12,7 @@ from nomadpy.api.response import write_response
 from nomadpy.api.rpc_handlers import reader
 from nomadpy.models import calls
 from nomadpy.models.envelope import WriteOptions
-from nomadpy.models.stacks.calls import ReleaseSubmit
+from nomadpy.models.stacks.calls import ReleaseScale, ReleaseSubmit
 from nomadpy.models.stacks.release import ReleaseOrigin
 from nomadpy.rpc.methods import releases
 from nomadpy.runtime.errors import InvalidRequestError, UnsupportedError
@@ -54,8 +54,24 @@ def _job_write(entry: dict[str, Any], namespace: str, region: str) -> calls.JobW
     )
 
 
+async def _scale(api: Api, request: Request) -> Reply:
+    body = as_struct(await raw_body(api, request, ReleaseScaleRequest), ReleaseScaleRequest)
+    changes = tuple(
+        calls.JobScale(job_id=row.job_id, group=row.group, count=row.count, message="stack scale")
+        for row in body.counts or ()
+    )
+    call = ReleaseScale(
+        stack=body.stack,
+        changes=changes,
+        origin=body.origin or ReleaseOrigin(),
+        options=write_options(api, request),
+    )
+    return await write_response(request, await api.caller.call(releases.SCALE, call))
+
+
 ROUTES = [
     Route("GET", "/v1/releases", reader(releases.LIST, words=("stack",))),
     Route("PUT POST", "/v1/releases", _submit),
+    Route("PUT POST", "/v1/releases/scale", _scale),
     Route("GET", "/v1/release/{id}", reader(releases.GET)),
 ]

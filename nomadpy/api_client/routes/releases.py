@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import ignoring_status
+from nomadpy.api_client.errors import ApiError, ignoring_status
 from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.views import view, views
 from nomadpy.models.stacks.release import ReleaseResponse, StackRelease
@@ -14,14 +14,43 @@ from nomadpy.models.stacks.release import ReleaseResponse, StackRelease
 _UNSUPPORTED = (404, 405, 501)
 
 
-def submit_release(client: Client, namespace: str, body: dict[str, Any]) -> ReleaseResponse | None:
-    """Return None if the servers cannot take this release: they are too old, or it is too large or spans regions."""
-    with ignoring_status(*_UNSUPPORTED, 413):
-        response = client.put(
-            "/v1/releases", body, {"namespace": namespace}, doing="submitting the release"
-        )
-        return view(ReleaseResponse, response)
-    return None
+def submit_release(
+    client: Client,
+    namespace: str,
+    body: dict[str, Any],
+    on_unsupported: Callable[[str], None] = lambda _: None,
+) -> ReleaseResponse | None:
+    """Return None if the servers cannot take this release: they are too old, or it is too large or spans regions.
+
+    on_unsupported: gets the reason in that case.
+    """
+    return _put(client, "/v1/releases", namespace, body, "submitting the release", on_unsupported)
+
+
+def scale_stack(
+    client: Client, namespace: str, body: dict[str, Any], on_unsupported: Callable[[str], None]
+) -> ReleaseResponse | None:
+    """Like `submit_release`, for a change of counts."""
+    return _put(client, "/v1/releases/scale", namespace, body, "scaling", on_unsupported)
+
+
+def _put(
+    client: Client,
+    path: str,
+    namespace: str,
+    body: dict[str, Any],
+    doing: str,
+    on_unsupported: Callable[[str], None],
+) -> ReleaseResponse | None:
+    try:
+        response = client.put(path, body, {"namespace": namespace}, doing=doing)
+    except ApiError as error:
+        if error.code not in (*_UNSUPPORTED, 413):
+            raise
+        is_unknown_route = error.code in (404, 405)
+        on_unsupported("they run an earlier version" if is_unknown_route else error.body.strip())
+        return None
+    return view(ReleaseResponse, response)
 
 
 def stack_releases(client: Client, namespace: str, stack: str) -> list[StackRelease]:

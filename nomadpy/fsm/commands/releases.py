@@ -12,7 +12,7 @@ from nomadpy.models.stacks.release import StoredRelease
 class ReleaseWrite(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=140):
     """Store a release together with the jobs that it starts and its stack's history. Value: the release's ID.
 
-    replaces: the required ModifyIndex of the stack's newest release, or 0 if it has none. withdrawn: the job IDs and
+    replaces: the required `predecessor_index` of the release (state/tables/releases.py). withdrawn: the job IDs and
     versions that are no longer stable.
     """
 

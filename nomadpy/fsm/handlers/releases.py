@@ -13,8 +13,7 @@ from nomadpy.state.tables import jobs, releases, variables
 
 def apply_release_write(tx: Transaction, c: commands.ReleaseWrite) -> object:
     release = c.row.release
-    newest = releases.newest(tx, release.namespace, release.stack)
-    if c.replaces != (newest.release.modify_index if newest else 0):
+    if c.replaces != releases.predecessor_index(tx, release):
         raise ConflictError(f'the release of stack "{release.stack}" has just changed')
     for job_id, version in c.withdrawn:
         if tx.job_version(release.namespace, job_id, version):

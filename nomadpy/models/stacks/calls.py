@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nomadpy.models.calls import JobWrite
+from nomadpy.models.calls import JobScale, JobWrite
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.models.stacks.release import ReleaseOrigin
@@ -23,6 +23,15 @@ class ReleaseSubmit(Call, frozen=True, kw_only=True, omit_defaults=True):
     ignore_requests: bool = False
     dry_run: bool = False
     removed: tuple[str, ...] = ()
+    options: WriteOptions = WriteOptions()
+
+
+class ReleaseScale(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Release.Scale. changes: each as for Job.Scale, in this request's namespace."""
+
+    stack: str
+    changes: tuple[JobScale, ...] = ()
+    origin: ReleaseOrigin = ReleaseOrigin()
     options: WriteOptions = WriteOptions()
 
 

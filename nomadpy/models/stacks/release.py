@@ -14,6 +14,8 @@ from nomadpy.models.stacks.history import SUBMITTED
 MAX_JOBS = 500
 MAX_TEXT = 200
 """Characters, for each part of a release's origin."""
+SCALING_FORMAT = 15
+"""The log format that has `StackRelease.is_scaling`."""
 WATCH_S = 180
 """How long the requests of a deployed release can still fail it."""
 
@@ -79,6 +81,7 @@ class StackRelease(Wire, frozen=True, kw_only=True):
     - reverts: the jobs that the leader returns to release `reverts_to` after a failure.
     - notes: sentences on what a rollback did, and what it left alone.
     - checked_urls: the URLs that worked before, and so must keep working.
+    - is_scaling: it changes only counts. It has no number, runs alongside the stack's other releases, and is never reverted.
     """
 
     id: str
@@ -101,6 +104,7 @@ class StackRelease(Wire, frozen=True, kw_only=True):
     watch_until: int = 0
     create_index: int = 0
     modify_index: int = 0
+    is_scaling: bool | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def has_result(self) -> bool:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from nomadpy.models.stacks.calls import ReleaseSubmit, UrlProbe, UrlStatuses
-from nomadpy.rpc.authorization import of_release
+from nomadpy.models.stacks.calls import ReleaseScale, ReleaseSubmit, UrlProbe, UrlStatuses
+from nomadpy.rpc.authorization import of_release, of_scaled_stack
 from nomadpy.rpc.method import SERVERS, Method, read, write
 
 LIST = read("Release.List", "namespace:read-job")
@@ -14,6 +14,14 @@ SUBMIT = write(
     "namespace:submit-job",
     "namespace:register-job",
     authorize=of_release,
+    slow=True,
+)
+SCALE = write(
+    "Release.Scale",
+    ReleaseScale,
+    "namespace:submit-job",
+    "namespace:scale-job",
+    authorize=of_scaled_stack,
     slow=True,
 )
 PROBE = Method(

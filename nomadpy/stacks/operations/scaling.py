@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError, if_interrupted
+from nomadpy.api_client.monitoring.command_lock import local_user
+from nomadpy.api_client.routes.releases import scale_stack
 from nomadpy.api_client.views import view
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.model import slug
@@ -24,6 +27,8 @@ from nomadpy.stacks.one_off import Service, exclusive_paths
 from nomadpy.stacks.operations.services import SHARING_HINT, find_service
 from nomadpy.stacks.operations.status import require_history
 from nomadpy.stacks.record import Record, update_record
+from nomadpy.stacks.releases.submission import as_registrations
+from nomadpy.stacks.releases.without_leader import announce
 from nomadpy.stacks.requests import Row
 from nomadpy.stacks.stored_inputs import read_projects
 
@@ -59,11 +64,10 @@ def scale_services(
             record.scaled.setdefault(key, in_files.get(key, int(group["Count"])))
 
     update_record(client, state.namespace, state.name, remember)
-    responses = []
-    for (job, group, task), count in changes:
+    for (job, group, _), count in changes:
         add_instance_volumes(client, job, group["Name"], count, client.listener)
-        body = {"Count": count, "Target": {"Group": group["Name"]}, "Message": "stack scale"}
-        response = client.put(f"/v1/job/{escaped(job['ID'])}/scale", body, doing="scaling")
+    responses = _change_counts(client, state, changes, user=lock.origin or local_user())
+    for ((_, group, task), count), (_, response) in zip(changes, responses, strict=True):
         if warnings := response.get("Warnings"):
             client.warn(warnings)
         client.report(
@@ -74,7 +78,31 @@ def scale_services(
                 "Its instances share a hostname. If each needs its own, set `deploy.replicas` and run `nomadpy up`."
             )
         group["Count"] = count
-        responses.append((JobText(job["ID"], state.namespace, "", job), response))
+    return responses
+
+
+def _change_counts(
+    client: Client, state: StackState, changes: list[tuple[Service, int]], *, user: str
+) -> list[tuple[JobText, Row]]:
+    """Scale the services as one release, or one by one if the servers cannot."""
+    jobs = [JobText(service.job["ID"], state.namespace, "", service.job) for service, _ in changes]
+    counts = [
+        {"JobID": service.job["ID"], "Group": service.group["Name"], "Count": count}
+        for service, count in changes
+    ]
+    body = {"Stack": state.name, "Counts": counts, "Origin": {"User": user}}
+    response = scale_stack(client, state.namespace, body, partial(announce, client))
+    if response is not None and response.release is not None:
+        return as_registrations(jobs, response.release, response.warnings)
+    responses = []
+    for job, row in zip(jobs, counts, strict=True):
+        change = {
+            "Count": row["Count"],
+            "Target": {"Group": row["Group"]},
+            "Message": "stack scale",
+        }
+        path = f"/v1/job/{escaped(job.id)}/scale"
+        responses.append((job, client.put(path, change, doing="scaling")))
     return responses
 
 

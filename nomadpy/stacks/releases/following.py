@@ -52,7 +52,9 @@ class ReleaseFollower:
             if can_leave or release.phase == "done":
                 break
             if release == previous:
-                self._rollout.pause(f"release {release.number}")
+                self._rollout.pause(
+                    "scaling" if release.is_scaling else f"release {release.number}"
+                )
                 self._explain_wait(release)
             previous = release
             is_slow = SystemClock.monotonic() > began_s + _QUIET_S
@@ -100,7 +102,8 @@ class ReleaseFollower:
         is_shown = step is not None and self._monitored.get(step.eval_id)
         if failure.health and failure.health.state in UNHEALTHY and not is_shown:
             self._rollout.explain(self._job(failure.job_id), failure.health)
-        self._client.warn(one_line(f"The release failed. {without_job_versions(failure.reason)}."))
+        subject = "Scaling" if release.is_scaling else "The release"
+        self._client.warn(one_line(f"{subject} failed. {without_job_versions(failure.reason)}."))
         if failure.cause == "requests" and not release.rollback_to:
             self._client.report("If these errors are intended, deploy with `up -ignore-requests`.")
         if waiting := [step.job_id for step in release.services if step.state == "waiting"]:
@@ -117,7 +120,7 @@ class ReleaseFollower:
             problems = self._problems(release)
             for text in problems.values():
                 self._client.report(f"{text}. Waiting up to {RECOVERY_S}s for it to recover.")
-            if not problems:
+            if not problems and not release.is_scaling:
                 self._client.report("Checking that the services stay up and their URLs still work.")
 
     def _report_lesser_problems(self, release: StackRelease) -> None:

@@ -1,6 +1,6 @@
 """Roll out and judge jobs from this machine, when no release on the servers covers them.
 
-That is the case for servers whose upgrade to 0.4.0 is not finalized, for stacks that span regions, and for `stack scale`. All
+That is the case for servers whose upgrade is not finalized, and for stacks that span regions or exceed a log entry's size. All
 jobs change at once, requests are not judged, and only a job's own deployment reverts it.
 """
 
@@ -61,6 +61,16 @@ from nomadpy.stacks.requests import Row, job_versions
 from nomadpy.stacks.selection import waits_of
 
 _MAX_QUERIED = 5
+
+
+def announce(client: Client, reason: str) -> None:
+    """Tell the user that this command judges the rollout. reason: why the servers cannot."""
+    client.report(
+        one_line(
+            f"The servers cannot carry out this release: {reason}. This command updates all services at once and "
+            "checks their health, but not their requests."
+        )
+    )
 
 
 class DirectRelease:

@@ -1,11 +1,11 @@
-"""Reads and writes for the releases of stacks. Only a stack's newest release can be unfinished."""
+"""Reads and writes for the releases of stacks. Apart from scalings, only a stack's newest release can be unfinished."""
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
 from nomadpy.models.stacks.history import MAX_RELEASES, SUBMITTED, SUPERSEDED
-from nomadpy.models.stacks.release import ReleaseFailure, StoredRelease
+from nomadpy.models.stacks.release import ReleaseFailure, StackRelease, StoredRelease
 from nomadpy.state.engine.table import select
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
@@ -13,11 +13,15 @@ from nomadpy.state.schema import RELEASES
 
 _KEPT_ATTEMPTS = 3
 """A command may still be reading the result of an attempt that a later one with the same number has replaced."""
+_KEPT_SCALINGS = 20
 
 
 def of_stack(reads: Reads, namespace: str, stack: str) -> list[StoredRelease]:
-    """Return a stack's releases, newest first."""
-    rows = select(reads.rows(RELEASES), "stack", (namespace, stack))
+    """Return a stack's releases other than scalings, newest first."""
+    return _newest_first(select(reads.rows(RELEASES), "stack", (namespace, stack)))
+
+
+def _newest_first(rows: list[StoredRelease]) -> list[StoredRelease]:
     return sorted(rows, key=lambda row: -row.release.create_index)
 
 
@@ -26,16 +30,38 @@ def newest(reads: Reads, namespace: str, stack: str) -> StoredRelease | None:
     return next(iter(of_stack(reads, namespace, stack)), None)
 
 
+def predecessor_index(reads: Reads, release: StackRelease) -> int:
+    """Return the modify index of the row that a write of this release replaces or follows, or 0."""
+    if release.is_scaling:
+        row = reads.rows(RELEASES).get(release.id)
+    else:
+        row = newest(reads, release.namespace, release.stack)
+    return row.release.modify_index if row else 0
+
+
 def put(tx: Transaction, row: StoredRelease) -> None:
     """Store a release. A new one ends its predecessor, and displaces the oldest."""
     release = row.release
     if not release.create_index:
-        earlier = of_stack(tx, release.namespace, release.stack)
-        if earlier and earlier[0].release.phase != "done":
-            _store(tx, _superseded(earlier[0]))
-        _forget_oldest(tx, earlier)
+        if release.is_scaling:
+            _make_room_for_scaling(tx, release)
+        else:
+            _end_predecessor(tx, release)
         row = row.updated(create_index=tx.index, submit_time=tx.now_ns)
     _store(tx, row)
+
+
+def _make_room_for_scaling(tx: Transaction, release: StackRelease) -> None:
+    earlier = _newest_first(select(tx.rows(RELEASES), "scaled", (release.namespace, release.stack)))
+    for row in earlier[_KEPT_SCALINGS - 1 :]:
+        tx.delete(RELEASES, row.release.id)
+
+
+def _end_predecessor(tx: Transaction, release: StackRelease) -> None:
+    earlier = of_stack(tx, release.namespace, release.stack)
+    if earlier and earlier[0].release.phase != "done":
+        _store(tx, _superseded(earlier[0]))
+    _forget_oldest(tx, earlier)
 
 
 def _superseded(row: StoredRelease) -> StoredRelease:

@@ -153,6 +153,9 @@ ROWS = [
     Row("PUT POST", "/v1/job/{job}/dispatch/payload", "namespace:dispatch-job", 500, 500, body="x"),
     # -- releases, which are our own
     Row("PUT POST", "/v1/releases", f"{_SUBMIT}|namespace:register-job", 400, body={"Stack": "a"}),
+    Row(
+        "PUT POST", "/v1/releases/scale", f"{_SUBMIT}|namespace:scale-job", 400, body={"Stack": "a"}
+    ),
     Row("GET", "/v1/releases", "namespace:read-job"),
     Row("GET", "/v1/release/none", "namespace:read-job", 404),
     # -- runs, which are our own

@@ -85,7 +85,7 @@ class Releases:
         )
 
     async def list(self, _: CallContext, request: calls.Read) -> Answer:
-        """List the releases of a namespace or of one of its stacks, newest first."""
+        """List the releases of a namespace or of one of its stacks, newest first. Scalings are left out."""
         namespace = request.options.namespace
         stack = request.flags.get("stack")
 
@@ -95,7 +95,11 @@ class Releases:
                 if stack
                 else values(state.rows(RELEASES))
             )
-            listed = [row.release for row in rows if row.release.namespace == namespace]
+            listed = [
+                row.release
+                for row in rows
+                if row.release.namespace == namespace and not row.release.is_scaling
+            ]
             listed.sort(key=lambda release: -release.create_index)
             return Found(index=state.table_index(RELEASES.name), value=listed)
 
@@ -138,7 +142,7 @@ class Releases:
             id=core.entropy.uuid(),
             namespace=namespace,
             stack=request.stack,
-            origin=_origin(request.origin, context),
+            origin=origin_of(request.origin, context),
             rollback_to=request.rollback_to,
             submit_time=core.clock.now_ns(),
         )
@@ -241,7 +245,8 @@ def _may_revert(context: CallContext, namespace: str) -> bool:
     )
 
 
-def _origin(stated: ReleaseOrigin, context: CallContext) -> ReleaseOrigin:
+def origin_of(stated: ReleaseOrigin, context: CallContext) -> ReleaseOrigin:
+    """Return what the submitter has stated, as single lines, with the name of its token."""
     token = context.principal.name if context.principal.kind == "token" else ""
     texts = msgspec.structs.asdict(replace(stated, token=token))
     return ReleaseOrigin(**{name: one_line(text[:MAX_TEXT]) for name, text in texts.items()})

@@ -11,6 +11,7 @@ from nomadpy.server.applications.releases.earlier_clients import (
 )
 from nomadpy.server.applications.releases.endpoints import Releases
 from nomadpy.server.applications.releases.keeper import ReleaseKeeper
+from nomadpy.server.applications.releases.scaling import StackScaling
 from nomadpy.server.core_server import CoreServer
 from nomadpy.state import schema
 
@@ -18,7 +19,7 @@ from nomadpy.state import schema
 def register(server: CoreServer) -> None:
     """Add the feature to a server."""
     services = server.services
-    server.add_endpoints(partial(Releases, job_writes=server.job_writes))
+    server.add_endpoints(partial(Releases, job_writes=server.job_writes), StackScaling)
     server.duties.add(ReleaseKeeper(services))
     server.extensions.job_rewrites.append(partial(with_kept_settings, services))
     server.extensions.variable_rewrites.append(partial(with_kept_fields, services))

@@ -15,11 +15,9 @@ def command_for(
     core: Core, state: Snapshot, step: Step, record: VariableSet | None
 ) -> ReleaseWrite:
     """The command fails with ConflictError if the release, or a job that it starts, has changed since `state`."""
-    release = step.row.release
-    newest = releases.newest(state, release.namespace, release.stack)
     return ReleaseWrite(
         row=step.row,
-        replaces=newest.release.modify_index if newest else 0,
+        replaces=releases.predecessor_index(state, step.row.release),
         registrations=[_registration(core, state, staged) for staged in step.starts],
         withdrawn=[(job.id, job.version) for job in step.withdrawn],
         record=record,

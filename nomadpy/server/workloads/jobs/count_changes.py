@@ -51,7 +51,7 @@ async def _scaled(
     if job is None:
         raise NotFoundError(f'job "{request.job_id}" not found')
     check_registration_enabled(snapshot)
-    group = _group_to_scale(snapshot, job, request)
+    group = group_to_scale(snapshot, job, request)
     now_ns = core.clock.now_ns()
     changed: Job | None = None
     evaluation: Evaluation | None = None
@@ -99,8 +99,8 @@ async def _scaled(
     return applied, evaluation
 
 
-def _group_to_scale(snapshot: Snapshot, job: Job, request: JobScale) -> TaskGroup:
-    """Raises InvalidRequestError if the request cannot be carried out."""
+def group_to_scale(snapshot: Snapshot, job: Job, request: JobScale) -> TaskGroup:
+    """Return the request's group. Raises InvalidRequestError if the request cannot be carried out."""
     if request.count is not None and request.count < 0:
         raise InvalidRequestError("scaling action count can't be negative")
     if request.count is not None and request.error:
