@@ -21,6 +21,8 @@ from nomadpy.agent.backups.tasks import PolicyTasks
 from nomadpy.agent.consul.external import ExternalConsul
 from nomadpy.agent.csi.host import PluginHost
 from nomadpy.agent.csi.node import NodeCSI
+from nomadpy.agent.dependencies.data_disk import DataDisk
+from nomadpy.agent.dependencies.monitor import DependencyMonitor
 from nomadpy.agent.devices.manager import Devices
 from nomadpy.agent.drivers.base import Driver
 from nomadpy.agent.endpoints import RESTORE_WAIT_S, Endpoints, Registry, RetainedLogs, TaskLogs
@@ -272,6 +274,11 @@ class Agent:
                 self.container_files.separate_percent,
             )
         )
+        self.dependencies = DependencyMonitor(self._clock, self._dependencies_changed)
+        self.dependencies.add_from(self._drivers.values())
+        if self._has_disk:
+            disk = DataDisk([config.data_dir, config.alloc_dir, config.host_volumes_dir])
+            self.dependencies.add(*disk.dependencies())
         self.metadata = Metadata(config.meta, self._state, self._changed)
 
     def _init_storage(self, csi_host: PluginHost | None) -> None:
@@ -606,6 +613,7 @@ class Agent:
                 if self._pressure is not None:
                     group.create_task(self._pressure.run(), name="pressure")
                 group.create_task(self.registration.run(), name="registration")
+                group.create_task(self.dependencies.run(), name="dependencies")
                 group.create_task(self.identity.run(), name="node-identity")
                 group.create_task(self._garbage.run(), name="garbage")
                 group.create_task(self._events.run(self.registration.registered), name="events")
@@ -701,6 +709,7 @@ class Agent:
             links=fingerprint.links or {},
             node_resources=self.devices.on_node(fingerprint.node_resources),
         )
+        described = self.dependencies.describe(described)
         runners = self.sync.runners.values()
         return with_compute_for(described, [r.alloc for r in runners if not r.is_terminal])
 
@@ -722,6 +731,11 @@ class Agent:
 
     def _changed(self) -> None:
         self.registration.refresh()
+
+    def _dependencies_changed(self) -> None:
+        # The last fingerprint of a driver that has recovered may be from its outage.
+        self.registration.request_fingerprint()
+        self._changed()
 
     async def _on_server_reply(self, reply: NodeReply) -> None:
         self._reports.hear(reply.services)

@@ -15,6 +15,7 @@ from nomadpy.agent.dns.consul_directory import ConsulDirectory
 from nomadpy.agent.dns.directory import DEFAULT, Directory, Entry, Place
 from nomadpy.agent.dns.forward import Forwarder
 from nomadpy.agent.dns.messages import SERVER_FAILURE, refusal
+from nomadpy.agent.dns.resolver_watch import ResolverWatch
 from nomadpy.agent.dns.settings import DnsSettings
 from nomadpy.agent.proxy.lookups import ALL, policy_names, readable
 from nomadpy.agent.proxy.table import Resident, Table
@@ -75,6 +76,7 @@ class NameServer:
         self._directories: dict[_Access, Directory] = {}
         self._forwards = False
         self._forwarder = Forwarder(self._loop)
+        self.resolver = ResolverWatch(self._forwarder)
         self._forwarded = 0
         self._streams = 0
 
@@ -193,6 +195,7 @@ class NameServer:
         finally:
             self._forwarded -= 1
         _send(sock, response or refusal(data, SERVER_FAILURE), client)
+        await self.resolver.observe(responded=bool(response))
 
     # -- connections ------------------------------------------------------------------------------
 

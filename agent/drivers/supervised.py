@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import fnmatch
 import functools
+import itertools
 import os
 import pwd
 import re
@@ -20,6 +21,7 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from nomadpy.agent.alloc_dir.mount_stage import MountStage
+from nomadpy.agent.dependencies.base import Dependency, Reading
 from nomadpy.agent.drivers import attempts, shutdown, terminal
 from nomadpy.agent.drivers.base import (
     DriverError,
@@ -78,6 +80,9 @@ PERSONAL_ENVVARS = (
     "XDG_SESSION_*",
 )
 KILL_GRACE_S = 10.0
+PING_TIMEOUT_S = 20.0
+HUNG_S = 30.0
+"""How long a stop waits for the supervisor to take its signal."""
 _START_TIMEOUT_S = 300.0
 
 
@@ -132,6 +137,32 @@ class SupervisedDriver:
         # A client lives as long as a task or a start uses it.
         self._clients: WeakValueDictionary[str, SupervisorClient] = WeakValueDictionary()
         self._tasks: dict[str, SupervisedTask] = {}
+        self._lost_tasks = 0
+
+    def dependencies(self) -> list[Dependency]:
+        """See HasDependencies."""
+        supervisors = Dependency(
+            name=f"{self.name}-supervisors",
+            title=f"a supervisor of {self.name} tasks",
+            fix="Stop the allocation with `nomadpy alloc stop` if it hangs. Check `dmesg` on the host for a lack of memory or a stuck disk.",
+            probe=self._probe,
+            is_ours=True,
+            interval_s=PING_TIMEOUT_S,
+        )
+        return [supervisors]
+
+    async def _probe(self) -> Reading:
+        clients = {task.config.alloc_id: task.client for task in self._tasks.values()}
+        results = await asyncio.gather(*(each.is_hung(PING_TIMEOUT_S) for each in clients.values()))
+        hung = sorted(itertools.compress(clients, results))
+        if not hung:
+            return Reading(exits=self._lost_tasks)
+        return Reading(
+            problem=f"a supervisor of {self.name} tasks is not responding",
+            detail=f"allocation {', '.join(alloc_id[:8] for alloc_id in hung)}",
+            alloc_ids=tuple(hung),
+            exits=self._lost_tasks,
+        )
 
     async def recover(self, handle: TaskHandle, task: TaskConfig) -> None:
         """Reattach through the supervisor or its records. If the supervisor died, `wait` reports the task as lost."""
@@ -169,7 +200,13 @@ class SupervisedDriver:
         """Signal the main process, which is responsible for its children, then SIGKILL the whole task."""
         task = self._find(task_id)
         number = signal_number(signal or "SIGINT")
-        await self._send_command(task, "signal", signal=number)
+        try:
+            async with asyncio.timeout(HUNG_S):
+                await self._send_command(task, "signal", signal=number)
+        except TimeoutError:
+            # `wait` then kills the task, as after a crash of its supervisor.
+            log.error("killing a hung supervisor", task=task_id)
+            await task.client.kill()
         try:
             async with asyncio.timeout(timeout_s):
                 await self.wait(task_id)
@@ -329,6 +366,8 @@ class SupervisedDriver:
                 exit_code=1, error="the task's record is missing, so its exit status is unknown"
             )
         hit = await asyncio.to_thread(task.client.kill_orphans, record)
+        if record["boot_id"] == process.boot_id():
+            self._lost_tasks += 1
         log.warning("task supervisor died", task=task.config.id, processes_killed=hit)
         return ExitResult(
             exit_code=1,

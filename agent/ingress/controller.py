@@ -174,7 +174,7 @@ class IngressController:
             return table
         with contextlib.suppress(OSError):
             # `_apply` reports the error.
-            self.haproxy.create_directories()
+            await asyncio.to_thread(self.haproxy.create_directories)
         return msgspec.structs.replace(
             table,
             haproxy_sockets=str(self.haproxy.directory / SOCKETS),
@@ -305,6 +305,7 @@ class IngressController:
         worker = await haproxy.api.worker()
         if worker is None and self._installed:
             self._installed = ""
+            haproxy.exits += 1
             log.warning("HAProxy exited unexpectedly", output=haproxy.last_alerts())
         site = await asyncio.to_thread(self._site, desired, problems, is_running=worker is not None)
         if not site.http and not site.https:

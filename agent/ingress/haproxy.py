@@ -81,6 +81,8 @@ class Haproxy:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.api = RuntimeApi(directory)
+        self.exits = 0
+        """How often its controller has found that it exited unexpectedly."""
         self._child: subprocess.Popen[bytes] | None = None
         self._written: set[str] = set()
         """The files of the last successful installation. Their names are digests, so they need no comparison."""

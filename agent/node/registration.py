@@ -103,6 +103,7 @@ class Registration:
         )
         self._status = INITIALIZING
         self._wake = asyncio.Event()
+        self._fingerprint_due = asyncio.Event()
         self._contact_s = clock.monotonic()
         self._next_within_s = 0.0
         self._ttl_s = 0.0
@@ -155,6 +156,10 @@ class Registration:
         self._invalidations += 1
         self._wake.set()
 
+    def request_fingerprint(self) -> None:
+        """Fingerprint the host again now."""
+        self._fingerprint_due.set()
+
     def request_heartbeat(self) -> None:
         """Send the next heartbeat now."""
         self._wake.set()
@@ -174,7 +179,8 @@ class Registration:
             drivers = (self._last_fingerprint.drivers or {}).values()
             timed_out = any(driver.health_description == PROBE_TIMED_OUT for driver in drivers)
             interval_s = min(_PROBE_RETRY_S, self._interval_s) if timed_out else self._interval_s
-            await asyncio.sleep(interval_s * self._entropy.uniform(0.9, 1.1))
+            await wait_at_most(self._fingerprint_due, interval_s * self._entropy.uniform(0.9, 1.1))
+            self._fingerprint_due.clear()
             await self.fingerprint_host()
 
     async def _heartbeat_loop(self) -> None:

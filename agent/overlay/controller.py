@@ -10,6 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NoReturn
 
+from nomadpy.agent.dependencies.base import Dependency, Reading
 from nomadpy.agent.overlay import host, keys, plan
 from nomadpy.agent.overlay.host import OverlayError
 from nomadpy.agent.overlay.kernel import Kernel
@@ -20,6 +21,7 @@ from nomadpy.config.cluster_network import ClientNetworkBlock
 from nomadpy.models.calls import NetworkChanges, NetworkChangesRequest, SubnetClaimRequest
 from nomadpy.models.envelope import QueryOptions, longest_wait_s
 from nomadpy.models.network.overlay import BACKEND_ATTRIBUTE, NO_TUNNEL, PROBLEM_ATTRIBUTE, Endpoint
+from nomadpy.models.nodes.dependencies import NETWORKS
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import overlay
 from nomadpy.runtime import logs
@@ -88,6 +90,24 @@ class Overlay:
         self._uplink_mtu = 0
         self._desired: Endpoint | None = None
         self._is_current = self._is_single_node = False
+        self._repairs = 0
+        self._repair_error = ""
+
+    def dependencies(self) -> list[Dependency]:
+        """See HasDependencies. Whether the tunnel passes traffic is checked by the leader's pings."""
+        tunnel = Dependency(
+            name="tunnel",
+            title="the cluster network's tunnel",
+            verb="breaking",
+            fix="See `nomadpy network status`. Check whether another program on the host manages its interfaces or routes.",
+            probe=self._probe,
+            scopes=(NETWORKS,),
+        )
+        return [tunnel]
+
+    async def _probe(self) -> Reading:
+        problem = "the cluster network's tunnel cannot be repaired" if self._repair_error else ""
+        return Reading(problem=problem, detail=self._repair_error, exits=self._repairs)
 
     def hear(self, *, exists: bool) -> None:
         """Take note of whether the cluster has a cluster network, which every heartbeat reports."""
@@ -220,6 +240,7 @@ class Overlay:
     async def _reconcile(self) -> None:
         try:
             member, problem = await asyncio.to_thread(self._converge)
+            self._repair_error = ""
         except (NomadError, OSError) as error:
             # Allocations that joined earlier may still be connected.
             member, problem = (
@@ -227,6 +248,7 @@ class Overlay:
                 getattr(error, "message", without_errno(error)),
             )
             self._configured = ()
+            self._repair_error = problem if member and member.tunnels else ""
         self._unapplied = []
         enabled = self._table.config.enabled
         problem = problem if enabled else ""
@@ -289,6 +311,7 @@ class Overlay:
                     return member, problem
             except OverlayError as error:
                 log.warning("failed to update cluster network peers", error=error.message)
+            self._repairs += 1
             log.warning("repairing the cluster network")
         self._kernel.configure(
             node_id,

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import msgspec
 
+from nomadpy.agent.dependencies.base import Dependency, Reading
 from nomadpy.agent.overlay.host import OverlayError
 from nomadpy.agent.overlay.membership import Member, Membership
 from nomadpy.agent.policy import holds, rules
@@ -23,6 +24,7 @@ from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.calls.network_policy import AddressBindRequest, EndpointsRequest
 from nomadpy.models.envelope import QueryOptions, longest_wait_s
 from nomadpy.models.network.overlay import ClusterNetwork
+from nomadpy.models.nodes.dependencies import NETWORKS
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import network_policy
 from nomadpy.runtime import logs
@@ -40,6 +42,7 @@ VERIFY_S = 10.0
 PAUSE_S = 0.2
 """The minimum time between queries, so that a burst of changes becomes one update."""
 _WAIT_S = 120.0
+_PROBE_S = 20.0
 _CALL_TIMEOUT_S = 15.0
 
 
@@ -73,10 +76,34 @@ class PolicyEnforcer:
         self._state = self._applied = _saved(self._path)
         self._loaded: _State | None = None
         """What the kernel's rules were built from, without the view's position in the log."""
+        self._has_failed = False
         self._lock = asyncio.Lock()
         self._kernel_lock = threading.Lock()
         self._changes = ChangeNotifier()
         self._binding: set[Port] = set()
+
+    def dependencies(self) -> list[Dependency]:
+        """See HasDependencies."""
+        nftables = Dependency(
+            name="nftables",
+            title="nftables",
+            verb="failing",
+            fix="Service addresses and network policies may not work. Run `nft list tables` on the host, and see the agent's log.",
+            probe=self._probe,
+            scopes=(NETWORKS,),
+        )
+        return [nftables]
+
+    async def _probe(self) -> Reading:
+        """Retry a failed update, or wait for the one in progress."""
+        try:
+            async with asyncio.timeout(_PROBE_S):
+                if self._has_failed or self._lock.locked():
+                    await self._apply()
+        except (OverlayError, TimeoutError) as error:
+            detail = str(error) or f"an update has taken over {_PROBE_S:g}s"
+            return Reading(problem="nftables cannot load the network's rules", detail=detail)
+        return Reading()
 
     async def attach(self, port: Port, namespace: str) -> None:
         """Return once the kernel enforces an allocation's policy. A new address waits for the servers. Raises OverlayError."""
@@ -171,7 +198,9 @@ class PolicyEnforcer:
         def load_latest() -> None:
             # A canceled caller's thread keeps running, so the threads take the lock themselves.
             with self._kernel_lock:
+                self._has_failed = True
                 self._load(self._state, verify=verify)
+                self._has_failed = False
 
         async with self._lock:
             await asyncio.to_thread(load_latest)

@@ -59,6 +59,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     names_at: list[str] = []
     names_inside: list[str] = []
     name_errors: list[ListenerError] = msgspec.field(default_factory=list, name="name_faults")
+    is_resolver_down: bool = False
+    resolver_outages: int = 0
     table: Table | None = None
     listeners: list[Listener] = []
 

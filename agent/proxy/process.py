@@ -153,6 +153,8 @@ class ProxyProcess:
             version=self._version,
             pid=os.getpid(),
             alarms=self._alarms,
+            is_resolver_down=self._names.resolver.is_down,
+            resolver_outages=self._names.resolver.outages,
             services=[
                 ServiceFigures(
                     namespace=key[0], name=key[1], **msgspec.structs.asdict(service.stats)

@@ -272,6 +272,8 @@ class Node:
             server = self.server.server
             server.router.register(CHECK_SERVER, checks.handle)
             server.alerts.polls_hosts = True
+            if self.agent is not None:
+                server.members.failing_dependencies = self.agent.dependencies.report
             server.notifier.sender = WorkerSender()
         if self.agent is not None:
             self._agent_calls.register(CHECK_NODE, checks.handle)

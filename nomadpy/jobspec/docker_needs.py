@@ -116,6 +116,24 @@ def needs_of(config: Mapping[str, Any]) -> Iterator[Need]:
     yield from (need for need in _listed_needs(config) if "${" not in need.value)
 
 
+def writes_outside_allocation(config: Mapping[str, Any]) -> bool:
+    """Whether a task's driver config mounts a host path or a named volume read-write. A runtime reference may be either."""
+
+    def is_outside(source: str) -> bool:
+        return source.startswith(("/", "${")) and not source.startswith("${NOMAD_")
+
+    binds = [str(bind) for bind in config.get("volumes") or ()]
+    has_driver = bool(config.get("volume_driver"))
+    if any((has_driver or is_outside(bind)) and not is_read_only(bind) for bind in binds):
+        return True
+    return any(
+        mount.get("readonly") not in (True, "true")
+        and (source := str(mount.get("source") or ""))
+        and (mount.get("type") != "bind" or is_outside(source))
+        for mount in _blocks(config, "mount") + _blocks(config, "mounts")
+    )
+
+
 def nfs_share(options: Mapping[str, Any]) -> str:
     """Return the HOST:PATH that a local Docker volume's options mount, or "" unless it is a plain NFS share."""
     others = [flag for flag in str(options.get("o")).split(",") if not _NFS_FLAG.fullmatch(flag)]

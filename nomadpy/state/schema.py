@@ -75,6 +75,7 @@ from nomadpy.models.nodes.host_volume import HostVolume, TaskGroupHostVolumeClai
 from nomadpy.models.nodes.node import (
     ALL_POOL,
     DEFAULT_POOL,
+    DEPENDENCIES_ATTRIBUTE,
     NOT_RESPONDING,
     Node,
     NodePool,
@@ -402,6 +403,9 @@ NODES: TableSpec[str, Node] = TableSpec(
         "secret": lambda node: node.secret_id or None,
         "name": lambda node: node.name.lower(),
         "suspect": lambda node: node.status_description == NOT_RESPONDING or None,
+        "failing_dependency": lambda node: (
+            DEPENDENCIES_ATTRIBUTE in (node.attributes or ()) or None
+        ),
         "drained": lambda node: is_drained(node) or None,
         "floating_ip": lambda node: FLOATING_ATTRIBUTE in (node.attributes or ()) or None,
         "csi_controller": lambda node: bool(node.csi_controller_plugins) or None,
@@ -705,7 +709,11 @@ ALERTS: TableSpec[str, Alert] = TableSpec(
     key_type=str,
     row_type=Alert,
     indexes={
-        "failing_requests": lambda row: row.namespace if row.kind == "ingress-errors" else None
+        "failing_requests": lambda row: row.namespace if row.kind == "ingress-errors" else None,
+        "broken_tunnel": lambda row: (
+            (row.kind == "tunnel-broken" and row.severity == "critical" and not row.clear_time)
+            or None
+        ),
     },
 )
 ALERT_CHANNELS: TableSpec[ScopedName, StoredChannel] = TableSpec(

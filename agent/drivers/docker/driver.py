@@ -11,6 +11,7 @@ import msgspec
 
 from nomadpy.agent.alloc_dir.mount_stage import NETWORK_HELPER, MountStage
 from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
+from nomadpy.agent.dependencies.base import Dependency, Reading
 from nomadpy.agent.drivers.base import (
     PROBE_TIMED_OUT,
     BuiltInHealth,
@@ -31,6 +32,7 @@ from nomadpy.agent.drivers.base import (
 )
 from nomadpy.agent.drivers.cleanup import ContainerOwner
 from nomadpy.agent.drivers.config_schema import decode
+from nomadpy.agent.drivers.daemon_probe import probe_daemon
 from nomadpy.agent.drivers.docker import host as docker_host
 from nomadpy.agent.drivers.docker import join as docker_join
 from nomadpy.agent.drivers.docker import stats as docker_stats
@@ -188,6 +190,7 @@ class DockerDriver:
         self._cpu = cpu or CpuControl()
         self._hierarchies = cgroups.detect()
         self._info: dict[str, Any] | None = None
+        self._has_responded = False
         self._storage_root = ""
         self._clock = clock
         self._policy = policy or DockerPolicy()
@@ -235,6 +238,7 @@ class DockerDriver:
                 detected=False, healthy=False, description=f"Failed to connect to docker: {error}"
             )
         self._info = info
+        self._has_responded = True
         if self._engine.is_local():
             self._storage_root = await asyncio.to_thread(storage.root_of, info)
         await self._maintain()
@@ -265,6 +269,24 @@ class DockerDriver:
         return DriverFingerprint(
             detected=True, healthy=True, description="Healthy", attributes=attributes
         )
+
+    def dependencies(self) -> list[Dependency]:
+        """See HasDependencies."""
+        daemon = Dependency(
+            name=self.name,
+            title="Docker",
+            fix="Run `systemctl status docker containerd` on the host, and restart them. If you removed Docker, restart the agent.",
+            probe=self.probe,
+            drivers=(self.name,),
+        )
+        return [daemon]
+
+    async def probe(self) -> Reading:
+        """Check the daemon, unless this host does not seem to have one."""
+        if not (self._tasks or self._has_responded):
+            return Reading()
+        # Docker runs two programs to report its versions, so an idle node only pings it.
+        return await probe_daemon(self._engine, "Docker", with_containerd=bool(self._tasks))
 
     def validate(self, config: dict[str, Any]) -> list[str]:
         """Return every config error that can be detected without knowing the node."""

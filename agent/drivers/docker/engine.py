@@ -90,6 +90,8 @@ class DockerEngine:
         self._tls = tls or TLSPolicy()
         self._session: aiohttp.ClientSession | None = None
         self._prefix = ""
+        self.dropped_waits = 0
+        """How often the daemon went away during `wait`."""
 
     async def close(self) -> None:
         """Drop all connections."""
@@ -98,6 +100,11 @@ class DockerEngine:
             self._session = None
 
     # -- calls ---------------------------------------------------------------------------------
+
+    async def ping(self) -> None:
+        """Return once the daemon responds."""
+        async with self._request("GET", "/_ping", versioned=False) as response:
+            await response.read()
 
     async def version(self) -> dict[str, Any]:
         """Version, ApiVersion, Os and more."""
@@ -290,7 +297,11 @@ class DockerEngine:
 
     async def wait(self, container: str) -> int:
         """Wait for the container to exit, with no timeout, and return its exit code."""
-        response = await self._json("POST", f"/containers/{container}/wait", timeout_s=None)
+        try:
+            response = await self._json("POST", f"/containers/{container}/wait", timeout_s=None)
+        except EngineUnreachableError:
+            self.dropped_waits += 1
+            raise
         return int(response["StatusCode"])
 
     async def signals_sent(self, container: str, since_ns: int, until_ns: int) -> set[str]:

@@ -11,6 +11,9 @@ import re
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any
 
+import msgspec
+
+from nomadpy.agent.dependencies.base import Dependency, Reading
 from nomadpy.agent.drivers.base import (
     ContainerStore,
     DriverError,
@@ -96,6 +99,32 @@ class PodmanDriver:
             healthy=True,
             description="; ".join(errors) or "Healthy",
             attributes=attributes,
+        )
+
+    def dependencies(self) -> list[Dependency]:
+        """See HasDependencies."""
+        services = Dependency(
+            name=self.name,
+            title="Podman",
+            fix="Run `systemctl status podman.socket podman` on the host, as the socket's user.",
+            probe=self._probe,
+        )
+        return [services]
+
+    async def _probe(self) -> Reading:
+        """Each socket fails separately, so only its own tasks become unknown."""
+        services = list(self._services.values())
+        readings = await asyncio.gather(*(service.probe() for service in services))
+        alloc_ids = {
+            task_id.partition("/")[0]
+            for service, reading in zip(services, readings, strict=True)
+            if reading.problem
+            for task_id in service.task_ids()
+        }
+        return msgspec.structs.replace(
+            next((reading for reading in readings if reading.problem), Reading()),
+            alloc_ids=tuple(sorted(alloc_ids)),
+            exits=sum(reading.exits for reading in readings),
         )
 
     def validate(self, config: dict[str, Any]) -> list[str]:

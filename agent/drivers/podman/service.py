@@ -9,8 +9,10 @@ from typing import Any
 import msgspec
 import psutil
 
+from nomadpy.agent.dependencies.base import Reading
 from nomadpy.agent.drivers.base import DriverError, Preparing, Started, TaskConfig
 from nomadpy.agent.drivers.config_schema import decode, seconds
+from nomadpy.agent.drivers.daemon_probe import probe_daemon
 from nomadpy.agent.drivers.docker.container_config.bind_sources import BindSources
 from nomadpy.agent.drivers.docker.container_config.request import (
     ContainerSpec,
@@ -84,6 +86,12 @@ class PodmanService(DockerDriver):
             "socket": self._podman.endpoint.removeprefix("unix://"),
         }
         return {k: str(v).lower() if isinstance(v, bool) else str(v) for k, v in attributes.items()}
+
+    async def probe(self) -> Reading:
+        """Check the service while it has tasks. A request would keep an idle one from exiting."""
+        if not self._tasks:
+            return Reading(exits=self._podman.dropped_waits)
+        return await probe_daemon(self._podman, "Podman", with_containerd=False)
 
     def validate(self, config: dict[str, Any]) -> list[str]:  # noqa: ARG002
         """PodmanDriver has validated the task already, including its translation."""

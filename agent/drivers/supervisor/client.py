@@ -12,6 +12,7 @@ import socket
 from collections.abc import Sequence
 from typing import Any
 
+from nomadpy.agent.dependencies.hung_processes import kill_processes_in
 from nomadpy.agent.drivers.base import DriverError
 from nomadpy.agent.drivers.supervisor import main as supervisor_main
 from nomadpy.agent.drivers.supervisor import process, tasks
@@ -73,6 +74,22 @@ class SupervisorClient:
                 await self.request("ping")
             except SupervisorGoneError:
                 await self._fork_server.start(self._directory, self._cgroups)
+
+    async def is_hung(self, timeout_s: float) -> bool:
+        """Whether a supervisor is listening, but does not respond in time."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self.request("ping")
+        except TimeoutError:
+            return True
+        except SupervisorGoneError as error:
+            # Earlier pings fill its backlog.
+            return isinstance(error.__cause__, BlockingIOError)
+        return False
+
+    async def kill(self) -> None:
+        """Kill a supervisor that does not respond. Its tasks become orphans."""
+        await asyncio.to_thread(kill_processes_in, self._directory, "fork_server.py")
 
     def record(self, key: str) -> dict[str, Any] | None:
         """Return the record of task `key`, or None. Raises DriverError if it cannot be read right now."""

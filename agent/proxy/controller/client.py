@@ -10,6 +10,7 @@ import sys
 
 import msgspec
 
+from nomadpy.agent.dependencies.hung_processes import kill_processes_in
 from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.proxy import control
 from nomadpy.agent.proxy.messages import SOCKET, Request, Status, code_version
@@ -42,6 +43,9 @@ class ProxyClient:
         self._directory = directory
         self._version = code_version()
         self._moved = 0
+        self._should_run = False
+        self.exits = 0
+        """How often the process was found to have exited while it had a table to serve."""
 
     async def request(self, request: Request) -> Status:
         """Send a request. Raises ProxyError if the process does not respond."""
@@ -49,9 +53,17 @@ class ProxyClient:
             async with asyncio.timeout(ANSWER_S + request.wait_s):
                 with self._connect() as sock:
                     await control.send(sock, msgspec.json.encode(request))
-                    return msgspec.json.decode(await control.receive(sock), type=Status)
+                    status = msgspec.json.decode(await control.receive(sock), type=Status)
         except (OSError, msgspec.MsgspecError) as error:
             raise ProxyError(f"the service proxy is not responding: {error}") from error
+        if request.table is not None:
+            # Without either, it exits on its own.
+            self._should_run = bool(request.table.services or request.table.dns)
+        return status
+
+    async def kill(self) -> None:
+        """Kill the process, which cannot hand over its listeners while it hangs."""
+        await asyncio.to_thread(kill_processes_in, self._directory, os.path.basename(_SCRIPT))
 
     async def ensure(self) -> Status:
         """Ensure that a process with the current code is running. Raises ProxyError if it fails to start."""
@@ -74,8 +86,12 @@ class ProxyClient:
     async def _ensure(self) -> Status:
         try:
             status = await self.request(Request(op="status"))
-        except ProxyError:
+        except ProxyError as error:
             status = None
+            if self._should_run and not isinstance(error.__cause__, TimeoutError):
+                self._should_run = False
+                self.exits += 1
+                log.warning("the service proxy exited unexpectedly", output=self._log_tail())
         if status is not None and status.version == self._version:
             return status
         return await self._replace(status)

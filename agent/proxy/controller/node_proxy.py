@@ -12,16 +12,19 @@ from typing import NoReturn
 
 import msgspec
 
+from nomadpy.agent.dependencies.base import Dependency
 from nomadpy.agent.dns.feed import NameFeed
 from nomadpy.agent.dns.settings import PORT as DNS_PORT
 from nomadpy.agent.host_firewall.controller import HostFirewall
 from nomadpy.agent.ingress.controller import IngressController
 from nomadpy.agent.ingress.meter import measure
+from nomadpy.agent.ingress.supervision import haproxy_dependency
 from nomadpy.agent.network.task_interfaces import TaskInterfaces
 from nomadpy.agent.proxy.controller.client import ProxyClient, ProxyError
 from nomadpy.agent.proxy.controller.local_allocations import Residents
 from nomadpy.agent.proxy.controller.local_destinations import BlockedDestinations, LocalDestinations
 from nomadpy.agent.proxy.controller.return_routes import ReturnRoutes
+from nomadpy.agent.proxy.controller.supervision import ProxySupervision
 from nomadpy.agent.proxy.controller.table_watcher import tables
 from nomadpy.agent.proxy.controller.traffic import TrafficReports
 from nomadpy.agent.proxy.instance_resolver import Names
@@ -120,7 +123,7 @@ class NodeProxy:
         self._problems: list[ListenerError] = []
         self._dns_addresses: list[str] = []
         self._dns_namespaces: list[str] = []
-        self._runs = False
+        self._runs = self._is_needed = False
         self._restoring = True
         self.figures: list[ServiceFigures] = []
         self.ingress_totals = _RouteTotals()
@@ -148,6 +151,11 @@ class NodeProxy:
                     await self._client.request(Request(op="stop"))
                 except ProxyError as error:
                     log.warning("failed to stop service proxy", error=error.message)
+
+    def dependencies(self) -> list[Dependency]:
+        """See HasDependencies."""
+        own = ProxySupervision(self._client, lambda: self._is_needed).dependencies()
+        return [*own, haproxy_dependency(self.ingress.haproxy)] if self.ingress else own
 
     async def refresh(self) -> None:
         """Fetch the latest stats."""
@@ -236,6 +244,7 @@ class NodeProxy:
         needed = bool(
             table.services or table.dns or any(resident.upstreams for resident in residents)
         )
+        self._is_needed = needed
         if not needed and not self._runs and not await self._is_process_running():
             await self._open_firewall(table)
             self._residents.served(residents, [])

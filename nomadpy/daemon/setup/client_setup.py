@@ -363,6 +363,7 @@ class ClientParts:
             firewall=self.firewall,
             task_interfaces=InterfaceScan(self._task_interfaces).current,
         )
+        agent.dependencies.add_from([self.overlay, self.policy, self.proxy])
         if self.pool is not None and self.servers is not None:
             self.attachments = Attachments(
                 self.pool,

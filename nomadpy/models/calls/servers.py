@@ -38,6 +38,7 @@ class ServerHello(Call, frozen=True, kw_only=True, omit_defaults=True):
     - auto_advertise: whether Consul's catalog lists it as the service `nomad`.
     - machine: see models/cluster/machines.py.
     - durable: a Raft term and index that it has synced; see raft/disk_rollback.py.
+    - failing_dependencies: its client's node attribute, which cannot reach the log while this server's disk is stuck.
     """
 
     id: str
@@ -67,6 +68,7 @@ class ServerHello(Call, frozen=True, kw_only=True, omit_defaults=True):
     leader_gap: LeaderGap | None = None
     machine: str = ""
     durable: tuple[int, int] = (0, 0)
+    failing_dependencies: str = ""
 
 
 class RestoreStep(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -23,6 +23,7 @@ KINDS = {
     "server-lost": "operator:read",
     "no-failure-tolerance": "operator:read",
     "host-cloned": "node:read",
+    "dependency-failed": "node:read",
     "disk-full": "node:read",
     "clock-skew": "node:read",
     "tunnel-broken": "node:read",
@@ -55,6 +56,7 @@ KINDS = {
 }
 """The capability that reveals each kind of alert. Causes come before their consequences."""
 LOST_HOST = ("node-lost", "server-lost")
+DEPENDENCY_FAILED = "dependency-failed"
 OUTAGE = "cluster-outage"
 """The kind of the message that follows a loss of quorum. It is never a current alert."""
 RESTART = "restart"

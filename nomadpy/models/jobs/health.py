@@ -24,6 +24,8 @@ SCALED_TO_ZERO = "scaled to zero"
 
 FAILING_REQUESTS = "failing-requests"
 """The reason code for a job that is degraded only because its ingress requests fail."""
+FAILING_DEPENDENCY = "failing-dependency"
+"""The reason code for a job that is degraded only because something that it needs on a node is failing."""
 
 SINCE_FORMAT = 10
 """The first log format that stores health. Before it, health is only computed on request."""
@@ -46,7 +48,8 @@ class JobHealth(Wire, frozen=True, kw_only=True):
     """A job's health. `since` is when it entered `state`, in Unix nanoseconds.
 
     `running` and `desired` count allocations, or unfinished child jobs for a periodic or parameterized job. `alloc_id` and
-    `task` identify the source of `reason`, if there is one. `reason_code` is failing-requests or absent.
+    `task` identify the source of `reason`, if there is one. `reason_code` is failing-requests, failing-dependency or
+    absent.
     """
 
     state: str = ""
@@ -61,8 +64,8 @@ class JobHealth(Wire, frozen=True, kw_only=True):
 
     @property
     def has_healthy_tasks(self) -> bool:
-        """Whether it is healthy apart from its requests. Operations wait for this, because they may be the repair."""
-        return self.state == HEALTHY or self.reason_code == FAILING_REQUESTS
+        """Whether it is healthy apart from its requests and its nodes' dependencies. Operations wait for this, because they may be the repair."""
+        return self.state == HEALTHY or self.reason_code in (FAILING_REQUESTS, FAILING_DEPENDENCY)
 
 
 class HealthRecord(Wire, frozen=True, kw_only=True):

@@ -52,6 +52,8 @@ FEATURES = f"{ORDERED_PRESTART},{VOLUME_SUBPATHS},{LONG_GRACE_PERIODS},{REDIRECT
 
 PRESSURE_ATTRIBUTE = "unique.pressure"
 """The node attribute that lists exhausted resources. It is absent if there are none."""
+DEPENDENCIES_ATTRIBUTE = "unique.failing_dependencies"
+"""The same for failing dependencies. dependencies.py has its format."""
 
 
 class NodeNetworkAddress(Wire, frozen=True, kw_only=True):

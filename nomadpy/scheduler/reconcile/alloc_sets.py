@@ -23,6 +23,7 @@ from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.plan import AllocStop
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
+from nomadpy.scheduler.reconcile.abandoned import is_abandoned
 from nomadpy.scheduler.reconcile.descriptions import UNKNOWN
 from nomadpy.scheduler.reconcile.reschedule import next_attempt, next_reschedule
 from nomadpy.scheduler.reconcile.updates import same_version
@@ -33,7 +34,7 @@ class AllocSets(msgspec.Struct):
     """A group's allocations, sorted by name.
 
     kept: still occupy their slot because they are running, complete (batch), or failed with no replacement due.
-    migrating: to be moved. lost: their node is gone. failed_now: to be replaced now. failed_later: occupy their
+    migrating: to be moved. lost: their node is gone, or see abandoned.py. failed_now: to be replaced now. failed_later: occupy their
     slot until the given time. disconnecting: their node is unreachable, so they will be marked unknown. unknown:
     already marked, and replaced or due to be. reconnected: superseded after a node reconnected, so they will be
     stopped.
@@ -97,7 +98,8 @@ def lost_while_stopping(allocs: Iterable[Allocation], snapshot: Snapshot) -> lis
             client_status="lost",
         )
         for alloc in allocs
-        if stopping(alloc) and is_gone(snapshot.node(alloc.node_id))
+        if stopping(alloc)
+        and (is_gone(node := snapshot.node(alloc.node_id)) or is_abandoned(alloc, node))
     ]
 
 
@@ -240,7 +242,9 @@ def _sort_live(
         sets.unknown.append(alloc)
         return
     transition = alloc.desired_transition
-    if transition is not None and transition.migrate:
+    if is_abandoned(alloc, node):
+        sets.lost.append(alloc)
+    elif transition is not None and transition.migrate:
         sets.migrating.append(alloc)
     else:
         sets.kept.append(alloc)

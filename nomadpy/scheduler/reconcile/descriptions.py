@@ -8,6 +8,7 @@ NOT_NEEDED = handover.NOT_NEEDED
 MIGRATING = "alloc is being migrated"
 UPDATING = handover.UPDATING
 LOST = "alloc is lost since its node is down"
+ABANDONED = "alloc is lost since its node cannot determine its state"
 RESCHEDULED = "alloc was rescheduled because it failed"
 UNKNOWN = "alloc is unknown since its node is disconnected"
 RECONNECTED = "alloc not needed due to disconnected client reconnect"

@@ -29,6 +29,7 @@ from nomadpy.scheduler.reconcile.alloc_sets import (
 )
 from nomadpy.scheduler.reconcile.canaries import CanarySet
 from nomadpy.scheduler.reconcile.descriptions import (
+    ABANDONED,
     LOST,
     MIGRATING,
     NOT_NEEDED,
@@ -257,7 +258,8 @@ class GroupReconciler:
 
     def _stop_gone(self, sets: AllocSets, updates: dict[str, int]) -> None:
         for alloc in sets.lost:
-            self._stop(alloc, LOST, client_status="lost")
+            is_node_lost = is_gone(self._snapshot.node(alloc.node_id))
+            self._stop(alloc, LOST if is_node_lost else ABANDONED, client_status="lost")
         for alloc in sets.failed_now:
             self._stop(alloc, RESCHEDULED)
         for alloc in sets.reconnected:

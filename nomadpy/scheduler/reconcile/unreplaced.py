@@ -17,7 +17,7 @@ from nomadpy.models.jobs.job import Job, find_group
 from nomadpy.models.scheduling.plan import AllocStop
 from nomadpy.scheduler.availability import is_moving
 from nomadpy.scheduler.reconcile.alloc_sets import disconnect_rules
-from nomadpy.scheduler.reconcile.descriptions import LOST
+from nomadpy.scheduler.reconcile.descriptions import ABANDONED, LOST
 from nomadpy.scheduler.reconcile.reconciled import Placement
 from nomadpy.scheduler.snapshot import Snapshot
 
@@ -29,13 +29,19 @@ def keep_unreplaced(
     snapshot: Snapshot,
 ) -> None:
     """Withdraw the stops of lost allocations whose replacements were wanted but not placed."""
-    lost = {stop.alloc_id for stop in stops.values() if stop.description == LOST}
+    lost = {stop.alloc_id for stop in stops.values() if stop.description in (LOST, ABANDONED)}
     # Other placements may have used the quota that the stops release.
     if not lost or (placed and snapshot.quota_of(placed[0].namespace) is not None):
         return
     lost -= {alloc.previous_allocation for alloc in placed}
     for alloc in (placement.previous for placement in wanted):
-        if alloc is not None and alloc.id in lost and _may_resume(alloc, snapshot):
+        if alloc is None or alloc.id not in lost:
+            continue
+        if stops[alloc.id].description == ABANDONED:
+            # Its client is connected, and would only report it as running again.
+            if not is_moving(alloc):
+                del stops[alloc.id]
+        elif _may_resume(alloc, snapshot):
             _keep(stops, alloc)
 
 

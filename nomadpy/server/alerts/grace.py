@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from nomadpy.models.cluster.alerts import LOST_HOST, Alert
+from nomadpy.models.cluster.alerts import DEPENDENCY_FAILED, LOST_HOST, Alert
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.applications.faults.targets import services_of
 from nomadpy.server.cluster.liveness.restarts import restarting_hosts
@@ -45,7 +45,7 @@ def without_expected(
     def is_expected(alert: Alert) -> bool:
         if state.rows(ALERTS).get(alert.id):
             return False
-        if alert.kind in LOST_HOST:
+        if alert.kind in (*LOST_HOST, DEPENDENCY_FAILED):
             return after_outage or alert.subject.removeprefix("host/") in names
         return alert.kind in HELD and (after_outage or alert.namespace in namespaces)
 

@@ -139,7 +139,7 @@ def tunnels(facts: Facts) -> Results:
                 "critical",
                 f"Cannot reach {', '.join(peers)} through the cluster network",
                 "Run `nomadpy doctor` on both hosts, and check any cloud firewall between them.",
-                wait_s=75,
+                wait_s=45,
                 group="tunnels",
             )
 

@@ -15,7 +15,7 @@ from nomadpy.models.nodes.volume_usage import used_bytes
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
-from nomadpy.server.alerts import host_checks, job_checks, request_checks
+from nomadpy.server.alerts import dependency_checks, host_checks, job_checks, request_checks
 from nomadpy.server.alerts.grace import without_expected
 from nomadpy.server.alerts.host_poller import HostPoller
 from nomadpy.server.alerts.notices import notice_changes
@@ -51,6 +51,7 @@ CHECKS: dict[Check, TableSpec[Any, Any] | None] = {
     host_checks.lost_nodes: schema.NODES,
     host_checks.lost_servers: None,
     host_checks.copies: None,
+    dependency_checks.dependencies: None,
     host_checks.hosts: schema.NODES,
     host_checks.tunnels: schema.NODES,
     job_checks.memory: schema.NODES,
@@ -156,7 +157,8 @@ class AlertMonitor(Duty):
         silences = list(values(facts.state.rows(schema.ALERT_SILENCES)))
         await self._report_outage(facts)
         after_outage = self._core.clock.monotonic() < self._settled_s
-        unexpected = without_expected(results, facts, after_outage=after_outage)
+        explained = dependency_checks.with_host_causes(results, facts.state)
+        unexpected = without_expected(explained, facts, after_outage=after_outage)
         await self._store(stored, self._tracker.update(stored, unexpected, silences, facts.now_ns))
         await self._queue_notices(facts.now_ns)
         if is_complete:
@@ -253,6 +255,11 @@ class AlertMonitor(Duty):
             host_copies=self._host_copies(),
             requests=self._requests.figures,
             releases_of=functools.partial(release_marks, self._keyring),
+            dependency_reports={
+                member.hello.name: member.hello.failing_dependencies
+                for member in members
+                if member.status == "alive" and member.hello.failing_dependencies
+            },
         )
 
     def _usage(self) -> dict[tuple[str, str], int]:

@@ -12,6 +12,7 @@ from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.network.request_summary import SLOW_MS
 from nomadpy.models.network.requests import PathRequests, ServiceRequests
 from nomadpy.runtime.units import SECOND
+from nomadpy.server.alerts.dependency_checks import host_causes
 from nomadpy.server.kernel.problems import (
     MINUTE,
     Condition,
@@ -148,8 +149,11 @@ def _problem(
 
 
 def _recent_release(facts: Facts, condition: Condition, job_ids: Sequence[str]) -> str:
-    """Return a sentence about the last release before the problem began, or ""."""
+    """Return a sentence about the last release before the problem began, or "" if there is none or a host is the likelier cause."""
     stored = facts.state.rows(ALERTS).get(condition.id)
+    has_joined_incident = stored is not None and stored.incident != stored.id
+    if has_joined_incident or condition.namespace in host_causes(facts.state):
+        return ""
     latest_start_ns = facts.now_ns - _WAITS_S[condition.kind] * SECOND
     start_ns = stored.start_time if stored else latest_start_ns
     for mark in reversed(facts.releases_of(facts.state, condition.namespace, job_ids)):

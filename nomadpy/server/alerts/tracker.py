@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from nomadpy.models.cluster.alerts import LOST_HOST, Alert, AlertSilence
+from nomadpy.models.cluster.alerts import DEPENDENCY_FAILED, LOST_HOST, Alert, AlertSilence
 from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.kernel.problems import HOUR, MINUTE, Problem, Unknown
@@ -113,12 +113,12 @@ class Tracker:
     ) -> None:
         new = [problem for key, problem in problems.items() if key not in alerts]
         lost = [
-            alert for alert in alerts.values() if alert.kind in LOST_HOST and alert.id in problems
+            alert for alert in alerts.values() if _is_root_cause(alert) and alert.id in problems
         ]
         is_losing_host = False
         for problem in sorted(
             new,
-            key=lambda problem: (problem.alert.kind not in LOST_HOST, not self._is_due(problem)),
+            key=lambda problem: (not _is_root_cause(problem.alert), not self._is_due(problem)),
         ):
             alert = replace(
                 problem.alert,
@@ -146,7 +146,7 @@ class Tracker:
                 is_due = self._is_due(problem) and not may_follow
             if is_due:
                 alerts[alert.id] = alert
-            if alert.kind in LOST_HOST:
+            if _is_root_cause(alert):
                 lost += [alert] if is_due else []
                 is_losing_host |= not is_due
 
@@ -160,7 +160,7 @@ class Tracker:
         lost = {
             alert.incident
             for alert in alerts.values()
-            if alert.kind in LOST_HOST and not alert.clear_time
+            if _is_root_cause(alert) and not alert.clear_time
         }
         self._orphaned_ns = {
             key: self._orphaned_ns.get(key, now_ns)
@@ -172,6 +172,12 @@ class Tracker:
         for key, since_ns in self._orphaned_ns.items():
             if now_ns - since_ns >= _AFTERMATH_NS:
                 alerts[key] = replace(alerts[key], incident=problems[key].alert.incident)
+
+
+def _is_root_cause(alert: Alert) -> bool:
+    """Whether an alert reports that a host, or a part of it, is lost. Other problems can join its incident."""
+    is_failing = alert.kind == DEPENDENCY_FAILED and alert.severity == "critical"
+    return is_failing or alert.kind in LOST_HOST
 
 
 def _refreshed(stored: Alert, current: Alert, now_ns: int) -> Alert:
@@ -188,7 +194,8 @@ def _follows(alert: Alert, onset_ns: int, host: Alert, namespaces: frozenset[str
     """Whether an alert belongs to a lost host's incident. Timing decides, because jobs also fail when their database is lost."""
     delay_ns = alert.start_time - host.start_time
     if alert.kind in LOST_HOST:
-        return alert.subject == host.subject or abs(delay_ns) <= _DETECTION_NS
+        is_same_loss = alert.subject == host.subject or abs(delay_ns) <= _DETECTION_NS
+        return is_same_loss and host.kind in LOST_HOST
     if alert.kind == "no-failure-tolerance":
         return host.kind == "server-lost"
     return (

@@ -107,6 +107,7 @@ class Members:
         self.leader_gap: Callable[[], LeaderGap | None] = lambda: None  # set by alerts/monitor.py
         self.expiry: CertificateExpiry | None = None  # set by daemon/certificates/expiry_report.py
         self.backups: Callable[[], list[BackupStatus]] = list
+        self.failing_dependencies: Callable[[], str] = str  # set by daemon/process.py
 
     @property
     def configuration(self) -> list[ServerAddress]:
@@ -145,6 +146,7 @@ class Members:
             has_acme_block=settings.acme is not None,
             machine=settings.machine,
             durable=self.durable(),
+            failing_dependencies=self.failing_dependencies(),
         )
 
     def leave(self) -> None:

@@ -53,6 +53,7 @@ class Facts(NamedTuple):
 
     hosts: by name, for those that responded. growth: bytes per second by host name and path, or by namespace and volume ID,
     once there is enough history. requests: by namespace, for the services that may be failing or slow.
+    dependency_reports: by name, what the servers that are also clients report outside the log.
     """
 
     state: Snapshot
@@ -68,6 +69,7 @@ class Facts(NamedTuple):
     host_copies: Sequence[HostCopy] = ()
     requests: Mapping[str, RequestFigures] = MappingProxyType({})
     releases_of: Callable[[Snapshot, str, Sequence[str]], Sequence[ReleaseMark]] = lambda *_: ()
+    dependency_reports: Mapping[str, str] = MappingProxyType({})
 
 
 class Problem(NamedTuple):

@@ -26,6 +26,7 @@ from nomadpy.models.images import Blob, Image
 from nomadpy.models.jobs.service import ReportedService
 from nomadpy.models.network.overlay import PROBLEM_ATTRIBUTE, ClusterNetwork
 from nomadpy.models.network.service_tags import ELECTED_TAG, FAILOVER_TAG
+from nomadpy.models.nodes.dependencies import FAILING, RESTARTED, DependencyFailure, attribute_of
 from nomadpy.models.nodes.volume_backup import BackupPolicy
 from nomadpy.models.nodes.volume_usage import USED_MB_ATTRIBUTE
 from nomadpy.postgres import record
@@ -232,6 +233,36 @@ async def node_without_tunnel(start, _):
     await node.register(attributes=attributes)
 
 
+async def failing_dependency(start, _, stage=FAILING):
+    world = await start(running())
+    node = await world.node()
+    attributes = node.node.attributes
+    failure = DependencyFailure(
+        name="haproxy", stage=stage, summary="HAProxy exited", fix="Run `nomadpy doctor`."
+    )
+    await node.register(attributes=attributes | attribute_of([failure]))
+    yield world
+    await node.register(attributes=attributes)
+
+
+async def stuck_server_disk(start, _):
+    world = await start(running(3))
+    follower = world.followers[0].server
+    node = await world.node(follower.core.settings.name, status="down")
+    failure = DependencyFailure(
+        name="disk", stage=FAILING, summary="the disk is stuck", fix="Run `nomadpy doctor`."
+    )
+    (report,) = attribute_of([failure]).values()
+    follower.members.failing_dependencies = lambda: report
+    yield world
+    follower.members.failing_dependencies = str
+    await node.heartbeat()
+
+
+def restarted_dependency(start, test):
+    return failing_dependency(start, test, RESTARTED)
+
+
 async def unwritable_snapshots(start, test):
     (test.path / "file").touch()
     yield await start(running(snapshots=SnapshotSettings(path=str(test.path / "file/snapshots"))))
@@ -382,6 +413,9 @@ CASES = [
     (skewed_clock, "clock-skew", "warning host/", "by at least 40 seconds"),
     (expiring_agent_certificate, "agent-certificate", "warning host/", "expires on"),
     (node_without_tunnel, "tunnel-broken", "warning host/n0", "no WireGuard"),
+    (failing_dependency, "dependency-failed", "critical host/n0", "HAProxy exited"),
+    (stuck_server_disk, "dependency-failed", "critical host/", "The disk is stuck"),
+    (restarted_dependency, "dependency-failed", "warning host/n0", "within the last 10 minutes"),
     (unwritable_snapshots, "snapshot-failed", "critical snapshots", "Not a directory"),
     (failed_volume_backup, "volume-backup-failed", "critical volume/data", "disk full"),
     (overdue_volume_backup, "volume-backup-failed", "critical volume/data", "overdue"),

@@ -86,7 +86,7 @@ def wait_for(client: Client, job_id: str, namespace: str, *, batch: bool) -> int
     verb = state if state in ("succeeded", "failed") else f"is {state}"
     say(one_line(f'Job "{job_id}" {verb}' + (f": {reason}" if reason else "")))
     show_stderr(client, health)
-    if health.get("ReasonCode") == "failing-requests":
+    if health.get("ReasonCode") in ("failing-requests", "failing-dependency"):
         # Its tasks work, and this version may be the repair.
         return 0
     # A stopped job has no reason if someone stopped it, as opposed to a count of zero.

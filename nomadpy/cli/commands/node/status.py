@@ -14,7 +14,8 @@ from nomadpy.cli.core.id_lookup import find_node
 from nomadpy.cli.core.open_ui import UI, open_page
 from nomadpy.cli.core.output import pairs, say, section, short, size, stamp_text, table
 from nomadpy.hcl.durations import format_duration
-from nomadpy.models.nodes.node import PRESSURE_ATTRIBUTE
+from nomadpy.models.nodes.dependencies import parse_failures
+from nomadpy.models.nodes.node import DEPENDENCIES_ATTRIBUTE, PRESSURE_ATTRIBUTE
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.printable import one_line
 
@@ -126,6 +127,7 @@ def _show(call: Call, identity: str) -> int:
                 ("Eligibility", node["SchedulingEligibility"]),
                 ("Status", _status(node)),
                 *_pressure(node),
+                *_failing_dependencies(node),
                 ("Host Volumes", ",".join(sorted(node.get("HostVolumes") or {}))),
                 ("Driver Status", ",".join(n for n, d in sorted(drivers.items()) if d["Healthy"])),
             ]
@@ -185,6 +187,11 @@ def _devices(node: Row) -> None:
 def _pressure(node: Row) -> list[tuple[str, object]]:
     text = (node.get("Attributes") or {}).get(PRESSURE_ATTRIBUTE)
     return [("Pressure", f"not accepting new allocations: {text}")] if text else []
+
+
+def _failing_dependencies(node: Row) -> list[tuple[str, object]]:
+    failures = parse_failures((node.get("Attributes") or {}).get(DEPENDENCIES_ATTRIBUTE, ""))
+    return [("Dependency", f"{failure.stage}: {failure.summary}") for failure in failures]
 
 
 def _drain(node: Row) -> str:

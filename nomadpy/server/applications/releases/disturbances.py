@@ -8,6 +8,7 @@ from nomadpy.models import gotime
 from nomadpy.models.cluster.alerts import FAULT
 from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.nodes.dependencies import current_failures
 from nomadpy.models.nodes.node import is_suspect
 from nomadpy.models.stacks.release import StoredRelease
 from nomadpy.runtime.units import SECOND
@@ -69,6 +70,9 @@ def _host_trouble(row: StoredRelease, state: Snapshot, job: Job, now_ns: int) ->
         is_recent = alloc.modify_time > now_ns - RECOVERY_NS
         is_unreplaced = alloc.modify_time > row.release.submit_time and not alloc.next_allocation
         is_lost = alloc.client_status in ("lost", "unknown") and (is_recent or is_unreplaced)
+        for failure in current_failures(node) if is_live or is_lost else ():
+            if failure.hides(alloc) or failure.impairs_alloc(alloc) or failure.impairs_job(job):
+                yield failure.on(node)
         if is_lost or (is_live and (node.status != "ready" or is_suspect(node))):
             yield f'node "{node.name}" was unreachable'
         is_drained = alloc.desired_transition is not None and alloc.desired_transition.migrate

@@ -12,6 +12,7 @@ from nomadpy.models import calls
 from nomadpy.models.allocations.allocation import DesiredTransition
 from nomadpy.models.cluster.machines import are_different, machine_of
 from nomadpy.models.csi.plugin import plugin_health
+from nomadpy.models.nodes.dependencies import current_failures
 from nomadpy.models.nodes.node import PRESSURE_ATTRIBUTE, Node, pressure_of
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.rpc.dispatch import CallContext
@@ -123,6 +124,7 @@ class NodeAgents:
                 or not set(now.attributes or ()) <= {*(known.attributes or ()), PRESSURE_ATTRIBUTE}
                 or plugin_health(known) != plugin_health(now)
                 or (pressure_of(known) and not pressure_of(now))
+                or current_failures(known) != current_failures(now)
             )
         )
         if now is not None and became_ready:

@@ -18,6 +18,7 @@ from nomadpy.models.nodes.node import is_suspect
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.scheduler.reconcile.updates import same_version
 from nomadpy.server.workloads.health import service_roles
+from nomadpy.server.workloads.health.failing_dependencies import node_failures, unknown_state
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import NODES
 
@@ -54,6 +55,7 @@ class Inspector:
         self._now_ns = now_ns
         self.recheck_ns = 0
         self._has_suspects = bool(snapshot.rows(NODES).count("suspect", True))
+        self.node_failures = node_failures(snapshot)
         self._services: dict[str, list[ServiceRegistration]] = {}
         self._tagged: list[ServiceRegistration] = []
         for row in snapshot.services_by_job(job.namespace, job.id):
@@ -95,6 +97,8 @@ class Inspector:
             since_ns = gotime.to_ns(node.events[-1].timestamp) if node.events else 0
             text = f'node "{alloc.node_name}" is not responding'
             return Condition("suspect", cause=Cause(text, since_ns, alloc.id))
+        if self.node_failures and (cause := unknown_state(self.node_failures, alloc)):
+            return Condition("broken", cause=cause)
         problem = self._task_condition(alloc, group) or self._inherited_condition(alloc)
         if problem is not None:
             return problem

@@ -30,6 +30,11 @@ from nomadpy.server.kernel.extensions import HealthCheck
 from nomadpy.server.workloads.deployments.waits import stranded_volume, waits_for
 from nomadpy.server.workloads.health import lost_disks
 from nomadpy.server.workloads.health.allocations import Inspector
+from nomadpy.server.workloads.health.failing_dependencies import (
+    NodeFailure,
+    failed_driver,
+    impairment,
+)
 from nomadpy.server.workloads.health.failing_requests import with_failing_requests
 from nomadpy.server.workloads.health.groups import GroupHealth, Placement, assess_group
 from nomadpy.server.workloads.health.outdated_volumes import outdated_volume
@@ -177,11 +182,28 @@ def _assess_job(
         alloc_id=cause.alloc_id,
         task=cause.task,
     )
-    if state == states.HEALTHY:
+    if inspector.node_failures:
+        health = _with_failing_dependencies(health, inspector.node_failures, job, allocs)
+    if health.state == states.HEALTHY:
         health, expiry_ns = with_failing_requests(snapshot, job, health, now_ns)
         if expiry_ns:
             inspector.recheck_ns = min(inspector.recheck_ns or expiry_ns, expiry_ns)
     return Assessment(health, inspector.recheck_ns)
+
+
+def _with_failing_dependencies(
+    health: JobHealth, failures: list[NodeFailure], job: Job, allocs: list[Allocation]
+) -> JobHealth:
+    """Degrade a healthy job that a failure impairs. For an unhealthy one, name the failure before its symptom."""
+    cause = impairment(failures, job, allocs)
+    if cause and health.state == states.HEALTHY:
+        return msgspec.structs.replace(
+            health, state=states.DEGRADED, reason=cause, reason_code=states.FAILING_DEPENDENCY
+        )
+    cause = failed_driver(failures, allocs) or cause
+    if cause and cause not in health.reason and health.state in states.UNHEALTHY - states.FINISHED:
+        return msgspec.structs.replace(health, reason=f"{cause}; {health.reason}")
+    return health
 
 
 def _other_problem(snapshot: Snapshot, job: Job, checks: Sequence[HealthCheck]) -> str:

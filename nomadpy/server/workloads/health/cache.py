@@ -11,6 +11,7 @@ from nomadpy.models.network.middleware import VARIABLES as INGRESS_VARIABLES
 from nomadpy.runtime import logs
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.workloads.health.assess import Assessment, assess, record_of, size_of
+from nomadpy.server.workloads.health.failing_dependencies import jobs_affected_by
 from nomadpy.server.workloads.health.outdated_volumes import changes_conflicts
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import Change, ChangeSet
@@ -42,6 +43,9 @@ def affected_jobs(changes: ChangeSet, snapshot: Snapshot) -> Iterator[JobKey]:
     parents: dict[JobKey, str] = {}
     for change in changes.changes:
         row = change.before if change.after is None else change.after
+        if change.table in (schema.NODES.name, schema.ALERTS.name):
+            for key in jobs_affected_by(change, snapshot):
+                parents.setdefault(key, "")
         if change.table in _JOB_PARTS:
             parents.setdefault((row.namespace, row.job_id), "")
         elif change.table in _KEYED_BY_JOB:

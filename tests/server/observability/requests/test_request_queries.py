@@ -14,6 +14,7 @@ from nomadpy.models.calls.services import IngressTraffic, ServiceTraffic
 from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.network.ingress import HAPROXY_ATTRIBUTE
+from nomadpy.models.nodes.dependencies import ALLOCATIONS, FAILING, DependencyFailure, attribute_of
 from nomadpy.models.stacks.verdict import HealthWatch
 from nomadpy.models.usage import UsageRead
 from nomadpy.rpc.dispatch import Dispatcher
@@ -155,6 +156,23 @@ async def test_failing_requests_degrade_a_job_without_failing_its_deployment(tmp
 
         await node.serve_for(30)
         assert (await world.get(jobs.HEALTH, "web"))["State"] == "healthy"
+
+
+async def test_failing_requests_name_a_failing_dependency_instead_of_a_release(tmp_path):
+    async with running() as world, contextlib.AsyncExitStack() as stack:
+        node = await Ingress(world, tmp_path / "n0").attach(stack)
+        await world.register(SITE)
+        await register_instances(world, node.node)
+        await node.serve_for(60)
+        failure = DependencyFailure(
+            name="disk", stage=FAILING, summary="the disk is stuck", scopes=(ALLOCATIONS,)
+        )
+        await node.node.register(attributes=node.node.node.attributes | attribute_of([failure]))
+        await node.serve_for(150, 500)
+        (alert,) = alerts(world, "ingress-errors")
+        assert alert.cause.startswith('The disk is stuck on node "n0", which may explain this: 50%')
+        assert "began after" not in alert.cause
+        assert alert.incident == alerts(world, "dependency-failed")[0].incident
 
 
 @pytest.mark.slow

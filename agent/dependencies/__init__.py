@@ -1,0 +1,1 @@
+"""Monitor the programs and devices that a client depends on, and report the failing ones to the servers."""
