@@ -58,6 +58,7 @@ PARTS = {
     "drill-hard-days": "drill/test_default_laptop.py drill/test_default_moving.py drill/test_default_quorum.py",
     "drill-default-other": "drill/test_default_*.py drill/test_recorded_backups.py",
     "drill-alerts": "drill/test_alert*.py",
+    "drill-dependencies": "drill/test_dependencies.py",
     "drill-distribution": "drill/test_distribution_upgrade.py",
     "drill-year": "drill/test_year.py drill/test_year_checks.py",
     "drill-year-after": "drill/test_year_after.py",

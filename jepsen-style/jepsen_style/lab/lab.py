@@ -8,7 +8,7 @@ import os
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -59,12 +59,14 @@ class Lab:
         read_only: Mapping[str, Path] | None = None,
         writable: Mapping[str, Path] | None = None,
         suite: str = "",
+        extra_disks: Sequence[str] = (),
     ) -> Host:
         """Create and boot a host.
 
         number: the last part of its address, by default 11, 12 and so on.
         read_only, writable: directories of this machine to mount, by their path on the host.
         suite: a release other than this machine's, such as "trixie".
+        extra_disks: mount points for empty ext4 disks. A power cut does not drop their unsynced writes.
         """
         images = disks.images(suite)
         disk, home = self._directory / "disks" / name / "root.img", self.shared / name
@@ -87,11 +89,19 @@ class Lab:
                 Mount("none", options, str(source), target)
                 for options, directories in binds.items()
                 for target, source in sorted(directories.items())
-            ],
+            ]
+            + [self._new_disk(name, target) for target in extra_disks],
         )
         self.hosts.append(host)
         host.power_on()
         return host
+
+    def _new_disk(self, host_name: str, target: str) -> Mount:
+        image = self._directory / "disks" / f"{host_name}{target.replace('/', '-')}.img"
+        lazy = "lazy_itable_init=1,lazy_journal_init=1"
+        image.touch()
+        subprocess.run(["mke2fs", "-q", "-t", "ext4", "-E", lazy, image, "16G"], check=True)
+        return Mount("ext4", "loop,noinit_itable", str(image), target)
 
     def close(self) -> None:
         on_each(self.hosts, Host.power_off)

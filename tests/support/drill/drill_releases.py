@@ -57,12 +57,12 @@ class Release:
         (environment / "bin/nomadpy").write_text(_SCRIPT)
         (environment / "bin/nomadpy").chmod(0o755)
 
-    def add_host(self, lab, name):
+    def add_host(self, lab, name, **options):
         """Return a new host on which this release is installed by hand, and no agent runs yet."""
         mounts = {"/srv/release": self._opt, DEPENDENCIES: SITE_PACKAGES}
         if sys.base_prefix != "/usr":
             mounts[sys.base_prefix] = Path(sys.base_prefix)
-        host = lab.add(name, read_only=mounts)
+        host = lab.add(name, read_only=mounts, **options)
         host.run(_INSTALL)
         return host
 
