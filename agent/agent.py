@@ -32,6 +32,7 @@ from nomadpy.agent.garbage_collector import GarbageCollector
 from nomadpy.agent.hooks.disk_limit import FULL_PERCENT, DiskLimitHook
 from nomadpy.agent.hooks.order import HookOrder, standard_hooks
 from nomadpy.agent.hooks.services import NodeServices
+from nomadpy.agent.hooks.volume_mounts import uses
 from nomadpy.agent.images.node import NodeImages
 from nomadpy.agent.images.releases import ReleaseImages
 from nomadpy.agent.node.capacity import with_compute_for
@@ -76,7 +77,6 @@ from nomadpy.agent.volumes.conflicts.hook import VolumeConflictHook
 from nomadpy.agent.volumes.host_volumes import HostVolumes
 from nomadpy.agent.volumes.moving.endpoints import serve_moving
 from nomadpy.agent.volumes.replication import Replication
-from nomadpy.agent.volumes.volume_mounts import uses
 from nomadpy.config import client_options
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.hcl.durations import format_duration

@@ -17,11 +17,11 @@ from collections.abc import Callable
 from nomadpy.agent.runner.alloc_runner import AllocRunner
 from nomadpy.agent.runner.context import RunnerContext
 from nomadpy.agent.runner.predecessors import PredecessorChains
+from nomadpy.agent.runner.volume_turns import waits_for_volume
 from nomadpy.agent.servers.peer_reads import PeerReads
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.agent.state.local_state import AllocRecord
 from nomadpy.agent.state.orphaned_tasks import end_strays
-from nomadpy.agent.volumes.turns import waits_for_volume
 from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.exclusive_resources import clash, followed

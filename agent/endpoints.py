@@ -21,12 +21,12 @@ from nomadpy.agent.alloc_sync import AllocSync
 from nomadpy.agent.devices.manager import Devices
 from nomadpy.agent.drivers.base import ExecInput, ExecOutput
 from nomadpy.agent.garbage_collector import GarbageCollector
+from nomadpy.agent.resources.stats import total
 from nomadpy.agent.rpc_registry import AfterRestore
 from nomadpy.agent.rpc_registry import Registry as Registry
 from nomadpy.agent.runner.task_runner import TaskRunner
 from nomadpy.agent.services.alloc_services import place_of
 from nomadpy.agent.services.node_identity import NodeIdentityToken
-from nomadpy.agent.usage.stats import total
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.calls import (

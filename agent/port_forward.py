@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from nomadpy.agent.proxy.namespace_sockets import socket_in
+from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.agent.services.addresses import Place, port_inside
 from nomadpy.rpc.caller import Stream
 from nomadpy.runtime.errors import DefiniteError, InvalidRequestError, NomadError

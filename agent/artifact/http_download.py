@@ -24,7 +24,7 @@ from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
-from nomadpy.agent.proxy.namespace_sockets import socket_in
+from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.agent.urls import request_url
 from nomadpy.config.addresses import is_ip
 from nomadpy.pki.pem import system_context

@@ -8,8 +8,8 @@ import socket
 from collections.abc import Awaitable, Callable
 
 from nomadpy.agent.hooks.base import AllocHook, HookedAlloc, HookState
+from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.agent.network.alloc_networks import AllocNetworks
-from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.models.cluster.backup_calls import RelayGrant
 from nomadpy.models.cluster.backups import RELAY_PORT
 from nomadpy.models.jobs.job import DATABASE_META

@@ -22,6 +22,7 @@ import msgspec
 
 from nomadpy.agent.alloc_dir.mount_stage import MountStage
 from nomadpy.agent.dependencies.base import Dependency, Reading
+from nomadpy.agent.alloc_dir.printed import UNWRITTEN, record_problem
 from nomadpy.agent.drivers import attempts, shutdown, terminal
 from nomadpy.agent.drivers.base import (
     DriverError,
@@ -39,9 +40,8 @@ from nomadpy.agent.drivers.isolation.cpu_control import CpuControl
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.agent.drivers.supervisor.client import SupervisorClient, SupervisorGoneError
 from nomadpy.agent.drivers.supervisor.fork_client import ForkServer
-from nomadpy.agent.run_files.printed import UNWRITTEN, record_problem
-from nomadpy.agent.usage.counters import kernel_memory_bytes, page_cache_bytes, throttling
-from nomadpy.agent.usage.stats import ProcessSampler
+from nomadpy.agent.resources.counters import kernel_memory_bytes, page_cache_bytes, throttling
+from nomadpy.agent.resources.stats import ProcessSampler
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.models.nodes.stats import ResourceUsage, TaskResourceUsage
 from nomadpy.runtime import logs

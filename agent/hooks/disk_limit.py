@@ -22,10 +22,10 @@ from collections.abc import Awaitable, Callable
 
 from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.hooks.base import AllocHook, HookedAlloc, HookState
+from nomadpy.agent.hooks.volume_mounts import writes_to
 from nomadpy.agent.node.container_files import SHARED, ContainerFiles
+from nomadpy.agent.resources.disk_usage import Disk, VolumeMeter, VolumeUsage
 from nomadpy.agent.task_env import group_of
-from nomadpy.agent.volumes.usage import Disk, VolumeMeter, VolumeUsage
-from nomadpy.agent.volumes.volume_mounts import writes_to
 from nomadpy.jobspec.canonical.defaults import EPHEMERAL_DISK
 from nomadpy.models.nodes.stats import HostStats
 from nomadpy.runtime.clock import Clock

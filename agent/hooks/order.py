@@ -13,28 +13,28 @@ from nomadpy.agent.alloc_dir.disk_migration import BringsDisk
 from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.artifact.fetch import Fetcher
 from nomadpy.agent.artifact.hook import ArtifactHook
+from nomadpy.agent.csi.hooks import CSIPluginHook, CSIVolumesHook
 from nomadpy.agent.csi.node import NodeCSI
 from nomadpy.agent.devices.manager import Devices
 from nomadpy.agent.drivers.base import Driver
 from nomadpy.agent.hooks.base import AllocHook, TaskHook
-from nomadpy.agent.hooks.csi import CSIPluginHook, CSIVolumesHook
 from nomadpy.agent.hooks.devices import DevicesHook
 from nomadpy.agent.hooks.disk import DiskHook
 from nomadpy.agent.hooks.disk_limit import DiskLimitHook
 from nomadpy.agent.hooks.identity import IdentityHook
 from nomadpy.agent.hooks.max_run import MaxRunHook
 from nomadpy.agent.hooks.payload import PayloadHook
-from nomadpy.agent.hooks.secrets import SecretsHook
 from nomadpy.agent.hooks.services import AllocServicesHook, NodeServices, TaskServicesHook
 from nomadpy.agent.hooks.templates import AllocTemplatesHook, TemplatesHook
 from nomadpy.agent.hooks.values import ValuesHook
-from nomadpy.agent.hooks.vault import AllocVaultHook, VaultHook
-from nomadpy.agent.hooks.volumes import VolumesHook
 from nomadpy.agent.node.container_files import ContainerFiles
+from nomadpy.agent.resources.disk_usage import VolumeMeter
 from nomadpy.agent.services.certificates import Credentials
 from nomadpy.agent.template.task_templates import TemplateParts
+from nomadpy.agent.vault.hooks import AllocVaultHook, VaultHook
+from nomadpy.agent.vault.secrets_hook import SecretsHook
 from nomadpy.agent.vault.task_vaults import TaskVaults
-from nomadpy.agent.volumes.usage import VolumeMeter
+from nomadpy.agent.volumes.mount_hook import VolumesHook
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.nodes.stats import HostStats
 from nomadpy.runtime.clock import Clock

@@ -10,7 +10,13 @@ import contextlib
 from collections.abc import Mapping
 
 from nomadpy.agent.drivers.base import ContainerStore, Driver, DriverError, StoresContainerFiles
-from nomadpy.agent.volumes.usage import POLL_S, REFRESH_TIMEOUT_S, SCAN_EVERY_S, Disk, disk_of
+from nomadpy.agent.resources.disk_usage import (
+    POLL_S,
+    REFRESH_TIMEOUT_S,
+    SCAN_EVERY_S,
+    Disk,
+    disk_of,
+)
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 

@@ -24,10 +24,10 @@ from nomadpy.agent.protection import ranking
 from nomadpy.agent.protection.disk import DiskWatch
 from nomadpy.agent.protection.reservation import Reservation
 from nomadpy.agent.protection.share import LOW_MB, available_mb
+from nomadpy.agent.resources.counters import CgroupCounters
 from nomadpy.agent.runner.observers import TaskChange
 from nomadpy.agent.runner.task_machine import LIVE
 from nomadpy.agent.runner.task_messages import Launched
-from nomadpy.agent.usage.counters import CgroupCounters
 from nomadpy.models.allocations.task_failure import HOST_SHORTAGE, RAISE_MEM_LIMIT, RAISE_MEMORY
 from nomadpy.models.cluster.alerts import MemoryFinding
 from nomadpy.models.jobs.stack_meta import is_converted

@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping
 
 import psutil
 
-from nomadpy.agent.network.names import RESOLV_CONF, servers
+from nomadpy.agent.alloc_dir.name_files import RESOLV_CONF, servers
 from nomadpy.agent.overlay.membership import BRIDGE
 from nomadpy.agent.proxy.table import ANYWHERE, LOOPBACK, Listener, Table
 from nomadpy.config import client_options

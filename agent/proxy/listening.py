@@ -10,7 +10,7 @@ import socket
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
-from nomadpy.agent.proxy.namespace_sockets import socket_in
+from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.agent.proxy.table import Listener, ServiceKey, changes
 from nomadpy.runtime.descriptors import open_fd
 from nomadpy.runtime.network.interface_filter import accept_only_from

@@ -1,4 +1,4 @@
-"""Open sockets inside an allocation's network namespace, leaving the caller in its own namespace."""
+"""Connect to a local instance from its client's address."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import os
 import socket
 from typing import TYPE_CHECKING
 
-from nomadpy.runtime import libc
+from nomadpy.agent.namespace_sockets import socket_in
 
 if TYPE_CHECKING:
     from nomadpy.agent.proxy.table import LocalInstance
@@ -17,29 +17,6 @@ __all__ = ["socket_in"]
 MARK = 0x6E700000
 """The packet mark, connection mark and routing table of the connections that `dial_as` opens."""
 _IP_BIND_ADDRESS_NO_PORT = 24
-
-
-def socket_in(namespace: str, family: int, kind: int, protocol: int = 0) -> socket.socket:
-    """Create a socket in the namespace at this path, or the caller's for "". Takes microseconds. Raises OSError."""
-    if not namespace:
-        return socket.socket(family, kind, protocol)
-    home = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        target_fd = os.open(namespace, os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            libc.setns(target_fd, libc.CLONE_NEWNET)
-        finally:
-            os.close(target_fd)
-        try:
-            return socket.socket(family, kind, protocol)
-        finally:
-            try:
-                libc.setns(home, libc.CLONE_NEWNET)
-            except OSError:
-                # Otherwise, every socket that this thread opens would be in a task's network.
-                os._exit(1)
-    finally:
-        os.close(home)
 
 
 def can_preserve(client: str) -> bool:

@@ -11,10 +11,11 @@ import socket
 import ssl
 from collections.abc import Callable, Mapping
 
+from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.agent.proxy import peers
 from nomadpy.agent.proxy.balance import choose, steady
 from nomadpy.agent.proxy.cooldowns import Cooldowns
-from nomadpy.agent.proxy.namespace_sockets import can_preserve, dial_as, socket_in
+from nomadpy.agent.proxy.namespace_sockets import can_preserve, dial_as
 from nomadpy.agent.proxy.relay import End, Relay, prepare, reset
 from nomadpy.agent.proxy.secure import SecureEnd
 from nomadpy.agent.proxy.stats import ServiceStats

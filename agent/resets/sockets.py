@@ -14,8 +14,8 @@ import struct
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.agent.network.netlink import split_events
-from nomadpy.agent.proxy.namespace_sockets import socket_in
 
 FAULT_RESET_DSCP = 3
 """Marks the resets of an injected fault, so that connection holds do not drop them. RFC 2474 reserves this value for local use."""

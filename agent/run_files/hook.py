@@ -6,9 +6,9 @@ import asyncio
 import weakref
 from pathlib import Path
 
+from nomadpy.agent.alloc_dir import run_directories as directories
+from nomadpy.agent.alloc_dir.printed import PrintedOutput
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook
-from nomadpy.agent.run_files import directories
-from nomadpy.agent.run_files.printed import PrintedOutput
 from nomadpy.agent.run_files.store import RunFileStore
 from nomadpy.agent.task_env import group_of
 from nomadpy.models.allocations.allocation import is_of_run

@@ -10,10 +10,11 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
+from nomadpy.agent.alloc_dir import run_directories as directories
+from nomadpy.agent.alloc_dir.printed import GAP, PrintedOutput, Section
 from nomadpy.agent.images.blobs import READ_BYTES
-from nomadpy.agent.run_files import directories
-from nomadpy.agent.run_files.printed import GAP, PrintedOutput, Section
 from nomadpy.agent.run_files.store import RunFileStore
+from nomadpy.agent.runner.results import Outcome
 from nomadpy.agent.state.local_state import AllocRecord, LocalState
 from nomadpy.agent.task_env import group_of
 from nomadpy.models.allocations.allocation import Allocation
@@ -32,13 +33,6 @@ log = logs.get(__name__)
 
 _STATE_KEY = "run-result"
 _GAP_OVERLAP_BYTES = 64
-
-
-class Outcome(msgspec.Struct, frozen=True, kw_only=True):
-    """result: None if the allocation left nothing behind. error: why its outputs are not stored, which fails it."""
-
-    result: AllocResult | None = None
-    error: str = ""
 
 
 class ResultCollector:

@@ -14,12 +14,12 @@ from nomadpy.agent import task_env
 from nomadpy.agent.fencing.lease import AllocLease, Renew
 from nomadpy.agent.hooks.base import Handover, HookedAlloc, HookState, SetupError
 from nomadpy.agent.hooks.executor import HookWalk
-from nomadpy.agent.run_files.results import Outcome
 from nomadpy.agent.runner import events, lifecycle
 from nomadpy.agent.runner import task_messages as messages
 from nomadpy.agent.runner.alloc_cleanup import AllocCleanup
 from nomadpy.agent.runner.alloc_health import AllocHealth
 from nomadpy.agent.runner.context import RunnerContext
+from nomadpy.agent.runner.results import Outcome
 from nomadpy.agent.runner.task_machine import Phase
 from nomadpy.agent.runner.task_runner import TaskNotRunningError, TaskRunner
 from nomadpy.agent.state.local_state import AllocRecord

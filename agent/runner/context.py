@@ -10,8 +10,8 @@ from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.drivers.base import Driver
 from nomadpy.agent.fencing.base import Watchdogs
 from nomadpy.agent.hooks.order import HookOrder
-from nomadpy.agent.run_files.results import ResultCollector
 from nomadpy.agent.runner.observers import TaskObserver
+from nomadpy.agent.runner.results import Results
 from nomadpy.agent.services.cluster_reads import ClusterReads
 from nomadpy.agent.state.local_state import LocalState
 from nomadpy.models.allocations.allocation import Allocation
@@ -57,7 +57,7 @@ class RunnerContext:
     watchdogs: Watchdogs | None = None
     limits_imported_jobs: bool = False
     registry_login: Callable[[str, str], Awaitable[RegistryLogin]] | None = None
-    results: ResultCollector | None = None
+    results: Results | None = None
 
     def kill_timeout_ns(self, task: Task, job: Job | None = None) -> int:
         """How long the task has to exit after its kill signal."""

@@ -20,7 +20,7 @@ from urllib.parse import unquote
 import aiohttp
 
 from nomadpy.agent.drivers.base import ExecInput, ExecOutput, no_input
-from nomadpy.agent.proxy.namespace_sockets import socket_in
+from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.agent.services.check_rules import CheckSpec, Outcome, Status
 from nomadpy.agent.urls import request_url
 from nomadpy.pki.pem import verifying_context

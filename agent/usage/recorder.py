@@ -12,10 +12,10 @@ from collections.abc import Awaitable, Callable, Iterator
 from typing import Any, NoReturn
 
 from nomadpy.agent import task_env
+from nomadpy.agent.resources.counters import CgroupCounters, Reading, read_host
 from nomadpy.agent.runner.observers import TaskChange
 from nomadpy.agent.runner.task_machine import LIVE, Phase
 from nomadpy.agent.runner.task_messages import Exited, Launched
-from nomadpy.agent.usage.counters import CgroupCounters, Reading, read_host
 from nomadpy.agent.usage.meters import KIB, NODE, Meter, Source, Totals, TrafficMeter, node_totals
 from nomadpy.agent.usage.store import Sample, UsageStore
 from nomadpy.models.nodes.stats import TaskResourceUsage

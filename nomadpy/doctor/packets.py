@@ -7,7 +7,7 @@ import socket
 import struct
 
 from nomadpy.agent.dns.settings import PORT
-from nomadpy.agent.proxy.namespace_sockets import socket_in
+from nomadpy.agent.namespace_sockets import socket_in
 
 HOST = ""
 """The caller's own namespace."""

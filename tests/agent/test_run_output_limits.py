@@ -2,7 +2,7 @@
 
 import pytest
 
-from nomadpy.agent.run_files import directories
+from nomadpy.agent.alloc_dir import run_directories as directories
 from nomadpy.models.jobs.run_files import max_outputs
 from nomadpy.runtime.errors import InvalidRequestError
 

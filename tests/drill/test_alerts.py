@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from nomadpy.agent.proxy.namespace_sockets import socket_in
+from nomadpy.agent.namespace_sockets import socket_in
 from tests.support.drill import alert_problems as problems
 from tests.support.waiting import wait
 from tests.support.webhook_receiver import receiving

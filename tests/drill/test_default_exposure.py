@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from nomadpy.agent.proxy.namespace_sockets import socket_in
+from nomadpy.agent.namespace_sockets import socket_in
 from tests.support.drill.default_site import default_site
 from tests.support.waiting import wait
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from nomadpy import sdk
-from nomadpy.agent.run_files.directories import STARTED
+from nomadpy.agent.alloc_dir.run_directories import STARTED
 from nomadpy.api_client.client import Settings
 from tests.support.real_cluster import real_cluster
 from tests.support.run_jobs import script_job

@@ -15,7 +15,7 @@ import psutil
 import pytest
 
 from nomadpy import sdk
-from nomadpy.agent.proxy.namespace_sockets import socket_in
+from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.api_client import faults
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError

@@ -5,7 +5,7 @@ import json
 import msgspec
 import pytest
 
-from nomadpy.agent.volumes.turns import waits_for_volume
+from nomadpy.agent.runner.volume_turns import waits_for_volume
 from nomadpy.api_client.errors import CliError
 from nomadpy.models.allocations import handover
 from nomadpy.models.allocations.allocation import Allocation

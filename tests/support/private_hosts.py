@@ -20,7 +20,7 @@ from socketserver import BaseRequestHandler, ThreadingTCPServer, UDPServer
 import dns.message
 import dns.rrset
 
-from nomadpy.agent.proxy.namespace_sockets import socket_in
+from nomadpy.agent.namespace_sockets import socket_in
 from tests.support import docker_daemon, partners
 from tests.support.lan_hosts import LanHost, lan
 from tests.support.real_cluster import contained, group, isolated, job, on_node, shell

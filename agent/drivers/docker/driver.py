@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from nomadpy.agent.alloc_dir.mount_stage import NETWORK_HELPER, MountStage
+from nomadpy.agent.alloc_dir.printed import UNWRITTEN, record_problem
 from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
 from nomadpy.agent.dependencies.base import Dependency, Reading
 from nomadpy.agent.drivers.base import (
@@ -81,8 +82,7 @@ from nomadpy.agent.drivers.session import Put, merge
 from nomadpy.agent.drivers.supervised import note_process, notes_of
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.agent.fingerprint.parts import parse_ids
-from nomadpy.agent.run_files.log_fidelity import LogFidelity
-from nomadpy.agent.run_files.printed import UNWRITTEN, record_problem
+from nomadpy.agent.task_logs.log_fidelity import LogFidelity
 from nomadpy.models.access.grant import GRANTS_ATTRIBUTE
 from nomadpy.models.allocations.attach import ATTACH_COMMAND, COPY_IN, COPY_OUT
 from nomadpy.models.allocations.reserved_directories import STATE_DIR

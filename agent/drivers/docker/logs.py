@@ -24,7 +24,7 @@ from nomadpy.agent.drivers.docker.engine import (
 )
 from nomadpy.agent.drivers.supervisor import time_index
 from nomadpy.agent.drivers.supervisor.rotation import RotatingLog, indexes
-from nomadpy.agent.run_files.log_fidelity import LogFidelity
+from nomadpy.agent.task_logs.log_fidelity import LogFidelity
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 

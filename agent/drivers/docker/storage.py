@@ -7,7 +7,7 @@ import re
 from typing import Any
 
 from nomadpy.agent.drivers.docker.engine import DockerEngine
-from nomadpy.agent.volumes.usage import used_bytes
+from nomadpy.agent.resources.disk_usage import used_bytes
 
 _CONTAINERD_ROOT = "/var/lib/containerd"
 _ANONYMOUS = re.compile(r"[0-9a-f]{64}")

@@ -14,11 +14,11 @@ import psutil
 
 from nomadpy.agent.alloc_dir.safe_directories import remove_tree
 from nomadpy.agent.drivers.isolation import cgroups
+from nomadpy.agent.hooks.volume_mounts import may_write
 from nomadpy.agent.volumes.capture import freezer
 from nomadpy.agent.volumes.capture.errors import CopyError
 from nomadpy.agent.volumes.capture.process import Worker
 from nomadpy.agent.volumes.capture.worker import Writers
-from nomadpy.agent.volumes.volume_mounts import may_write
 from nomadpy.runtime import logs
 
 if TYPE_CHECKING:

@@ -12,13 +12,13 @@ from functools import cached_property
 import msgspec
 
 from nomadpy.agent.hooks.base import HookedTask
+from nomadpy.agent.hooks.volume_mounts import may_write, uses
 from nomadpy.agent.settings import AgentConfig
 from nomadpy.agent.state.local_state import VolumeRecord
 from nomadpy.agent.volumes.conflicts.directories import Directories
 from nomadpy.agent.volumes.conflicts.marks import Mark, MarkFiles, last_change_ns
 from nomadpy.agent.volumes.host_volume_plugins import MKDIR
 from nomadpy.agent.volumes.host_volumes import HostVolumes
-from nomadpy.agent.volumes.volume_mounts import may_write, uses
 from nomadpy.models.calls import Empty
 from nomadpy.models.cluster.machines import Machine
 from nomadpy.models.jobs.preview import PREVIEW_DISK_PLUGIN

@@ -19,7 +19,7 @@ from nomadpy.workers.pool import WorkerEndedError, WorkerPool, WorkerStartError
 
 if TYPE_CHECKING:
     from nomadpy.agent.agent import Agent
-    from nomadpy.agent.volumes.usage import VolumeUsage
+    from nomadpy.agent.resources.disk_usage import VolumeUsage
 
 DELIVERY_TIMEOUT_S = 30.0
 _RESCAN_S = 3.0

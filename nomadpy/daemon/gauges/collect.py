@@ -26,7 +26,7 @@ from nomadpy.server.storage.backup_policy import policy_snapshots
 
 if TYPE_CHECKING:
     from nomadpy.agent.agent import Agent
-    from nomadpy.agent.usage.stats import HostSampler
+    from nomadpy.agent.resources.stats import HostSampler
     from nomadpy.daemon.setup.server_process import ServerProcess
 
 HOST_MAX_AGE_S = 1.0

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from nomadpy.agent.backups.relay_hook import BackupRelayHook, Grants
+from nomadpy.agent.consul.api_hook import ConsulApiHook, ConsulListeners
 from nomadpy.agent.fingerprint.run import FINGERPRINTERS, Fingerprinter
-from nomadpy.agent.hooks.consul_api import ConsulApiHook, ConsulListeners
-from nomadpy.agent.hooks.network import NetworkHook
 from nomadpy.agent.network.alloc_networks import AllocNetworks
+from nomadpy.agent.network.hook import NetworkHook
 from nomadpy.agent.overlay.kernel import Kernel
 from nomadpy.agent.overlay.membership import Membership
 from nomadpy.agent.perimeter.guard import PerimeterGuard

@@ -11,7 +11,9 @@ import msgspec
 from nomadpy.agent.agent import Agent, Extensions
 from nomadpy.agent.alloc_dir.host_layout import create_traversable
 from nomadpy.agent.alloc_dir.task_dir import let_through
+from nomadpy.agent.consul.api_hook import ConsulListeners
 from nomadpy.agent.dns.consul_feed import ConsulFeed
+from nomadpy.agent.dns.container_hook import ContainerDnsHook
 from nomadpy.agent.dns.feed import NameFeed
 from nomadpy.agent.dns.settings import DnsSettings, dns_settings, with_gateways
 from nomadpy.agent.drivers.registry import build
@@ -19,8 +21,6 @@ from nomadpy.agent.fingerprint.consul import consul_attributes
 from nomadpy.agent.fingerprint.cpu import core_mhz
 from nomadpy.agent.fingerprint.run import HostFingerprint
 from nomadpy.agent.hooks import read_only_logs
-from nomadpy.agent.hooks.consul_api import ConsulListeners
-from nomadpy.agent.hooks.container_dns import ContainerDnsHook
 from nomadpy.agent.hooks.order import HookOrder
 from nomadpy.agent.hooks.task_api import TaskApiHook
 from nomadpy.agent.host_firewall.controller import HostFirewall
@@ -47,6 +47,7 @@ from nomadpy.agent.proxy.listen_addresses import (
     local_addresses,
     settings_of,
 )
+from nomadpy.agent.resources.stats import HostSampler
 from nomadpy.agent.runner.observers import TaskObserver
 from nomadpy.agent.runner.task_spans import TaskSpans
 from nomadpy.agent.servers.known_servers import remember_servers
@@ -56,7 +57,6 @@ from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.agent.task_logs.reader import RotatedLogs
 from nomadpy.agent.task_logs.receiver import NodeLabels
 from nomadpy.agent.task_logs.service import TaskLogService, live_logs
-from nomadpy.agent.usage.stats import HostSampler
 from nomadpy.agent.vault.api_hook import VaultListeners
 from nomadpy.api.listener.task_sockets import TaskSockets
 from nomadpy.config import client_options

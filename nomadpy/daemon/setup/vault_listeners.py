@@ -9,8 +9,8 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from nomadpy.agent.host_firewall.controller import HostFirewall
+from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.agent.proxy.listen_addresses import docker_gateways
-from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.agent.vault.api_hook import LOOPBACK, Endpoint
 from nomadpy.api.consul.node_listener import local_interfaces
 from nomadpy.api.context import Api

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from nomadpy.agent.hooks.volume_mounts import source_of, uses, writes_to
 from nomadpy.agent.state.local_state import VolumeRecord
 from nomadpy.agent.task_env import group_of
 from nomadpy.agent.volumes.preview_disks import PreviewDisk
-from nomadpy.agent.volumes.volume_mounts import source_of, uses, writes_to
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.preview import PREVIEW_DISK_PLUGIN, is_chaos_preview_job
 from nomadpy.runtime.errors import InvalidRequestError

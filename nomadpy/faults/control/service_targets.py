@@ -7,7 +7,7 @@ import os
 import re
 from typing import TYPE_CHECKING, NamedTuple
 
-from nomadpy.agent.hooks.network import HOST_MODES, wanted_network
+from nomadpy.agent.network.hook import HOST_MODES, wanted_network
 from nomadpy.agent.proxy import transparent
 from nomadpy.agent.proxy.controller import local_allocations
 from nomadpy.agent.proxy.table import ANYWHERE

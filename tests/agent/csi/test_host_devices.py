@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from nomadpy.agent.hooks.csi import _needs_host_devices
+from nomadpy.agent.csi.hooks import _needs_host_devices
 from nomadpy.models.jobs.task import Task
 
 NO_VARIABLES = SimpleNamespace(resolve=lambda text: text, resolve_all=lambda value: value)

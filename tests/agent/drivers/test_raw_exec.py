@@ -16,6 +16,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from nomadpy.agent.alloc_dir.printed import PrintedOutput
 from nomadpy.agent.drivers import terminal
 from nomadpy.agent.drivers.base import (
     DriverError,
@@ -27,7 +28,6 @@ from nomadpy.agent.drivers.base import (
 from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.drivers.raw_exec import RawExecDriver, RawExecPolicy
 from nomadpy.agent.drivers.supervisor import process
-from nomadpy.agent.run_files.printed import PrintedOutput
 from nomadpy.runtime.clock import SystemClock
 from tests.support.agent.plain_tasks import ALLOC, log_text, make_driver, make_task
 from tests.support.waiting import until

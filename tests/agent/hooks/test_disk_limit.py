@@ -14,8 +14,8 @@ from nomadpy.agent.hooks.base import HookState
 from nomadpy.agent.hooks.disk_limit import COUNT_EVERY_S, DiskLimitHook
 from nomadpy.agent.node import container_files
 from nomadpy.agent.node.pressure import Pressure, PressureLimits
-from nomadpy.agent.volumes import usage
-from nomadpy.agent.volumes.usage import VolumeMeter
+from nomadpy.agent.resources import disk_usage as usage
+from nomadpy.agent.resources.disk_usage import VolumeMeter
 from nomadpy.config.model import Config
 from nomadpy.daemon.diagnostics.alerts import HostChecks
 from nomadpy.models.cluster.alerts import HostCheckRequest

@@ -14,8 +14,8 @@ from nomadpy.agent.host_firewall import iptables
 from nomadpy.agent.host_firewall.access import Access
 from nomadpy.agent.host_firewall.controller import HostFirewall
 from nomadpy.agent.host_firewall.ruleset import Ruleset
+from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.agent.overlay.membership import Membership
-from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.agent.proxy.table import Listener, Table
 from nomadpy.models.nodes.proxy import ProxiedService
 from tests.support.network_namespaces import Neighbor, own_network

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from nomadpy.agent.network import chains, names
+from nomadpy.agent.alloc_dir import name_files as names
+from nomadpy.agent.network import chains
 from nomadpy.agent.network.alloc_networks import AllocNetworks, Record
 from nomadpy.agent.network.firewall import Firewall, belonging
 from nomadpy.agent.network.plugins import Plugins

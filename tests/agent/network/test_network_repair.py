@@ -16,16 +16,16 @@ import msgspec
 import pytest
 
 from nomadpy.agent.fingerprint.parts import FingerprintConfig
-from nomadpy.agent.hooks import network
 from nomadpy.agent.hooks.base import HookState
-from nomadpy.agent.hooks.network import NetworkHook
+from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.agent.network import alloc_networks, chains
+from nomadpy.agent.network import hook as network
 from nomadpy.agent.network.alloc_networks import AllocNetworks, Record
 from nomadpy.agent.network.fingerprint import REASON, NetworkFingerprint
 from nomadpy.agent.network.firewall import Firewall
+from nomadpy.agent.network.hook import NetworkHook
 from nomadpy.agent.network.plugins import PluginError, Plugins
 from nomadpy.agent.network.settings import PACKAGED, NetworkSettings
-from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.demo.leftovers import remove_folder
 from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.models.nodes.node import Node

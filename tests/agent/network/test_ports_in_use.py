@@ -7,7 +7,7 @@ import socket
 import pytest
 
 from nomadpy.agent.hooks.base import SetupError
-from nomadpy.agent.hooks.network import check_free
+from nomadpy.agent.network.hook import check_free
 from nomadpy.demo.cluster import free_ports
 from nomadpy.models.jobs.resources import PortMapping
 

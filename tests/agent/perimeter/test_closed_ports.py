@@ -8,12 +8,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.agent.network import task_interfaces
 from nomadpy.agent.overlay.host import run
 from nomadpy.agent.perimeter.kernel import PerimeterKernel
 from nomadpy.agent.perimeter.rules import rules_for
 from nomadpy.agent.proxy.listening import Listening
-from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.agent.proxy.table import Listener
 from nomadpy.models.network.perimeter import ACCESS_RULES, BY_SETTING, ClosedPort, Perimeter
 from tests.support.network_namespaces import Neighbor, ip, own_network

@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.agent.overlay.membership import Member
 from nomadpy.agent.policy import holds, nft_script, rules
 from nomadpy.agent.policy.kernel import PolicyKernel, deletes_table, open_events
 from nomadpy.agent.policy.view import Port, View
-from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.agent.proxy.services import is_connected
 from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.models.network.policy import AllocEndpoint, Profile, may_connect

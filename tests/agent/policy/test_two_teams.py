@@ -27,7 +27,7 @@ import psutil
 import pytest
 import requests
 
-from nomadpy.agent.proxy.namespace_sockets import socket_in
+from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.roles import ensure_policy

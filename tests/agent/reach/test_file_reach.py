@@ -18,7 +18,7 @@ from nomadpy.agent.artifact.fetch import Fetcher
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
 from nomadpy.agent.drivers.base import DriverError
 from nomadpy.agent.hooks.base import SetupError
-from nomadpy.agent.volumes.volume_mounts import task_volumes
+from nomadpy.agent.hooks.volume_mounts import task_volumes
 from nomadpy.daemon.setup.client_settings import agent_config
 from nomadpy.models.jobs.job import VolumeRequest
 from nomadpy.models.jobs.task_blocks import TaskArtifact, VolumeMount

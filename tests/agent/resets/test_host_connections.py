@@ -7,8 +7,8 @@ import subprocess
 
 import pytest
 
+from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.agent.policy.kernel import PolicyKernel
-from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.agent.proxy.table import Resident
 from nomadpy.agent.resets.connections import ConnectionFinder
 from nomadpy.agent.resets.sockets import abort

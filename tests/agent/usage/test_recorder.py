@@ -6,7 +6,7 @@ import contextlib
 import pytest
 
 from nomadpy.agent.drivers.base import ExitResult
-from nomadpy.agent.usage.counters import Reading
+from nomadpy.agent.resources.counters import Reading
 from nomadpy.agent.usage.recorder import UsageRecorder
 from nomadpy.agent.usage.store import UsageStore
 from nomadpy.models.nodes.stats import CpuStats, MemoryStats, ResourceUsage

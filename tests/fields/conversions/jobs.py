@@ -6,14 +6,14 @@ from unittest import mock
 
 import msgspec
 
+from nomadpy.agent.alloc_dir import name_files as names
 from nomadpy.agent.artifact import fetch, hook
 from nomadpy.agent.consul.definitions import service_definition
-from nomadpy.agent.hooks.csi import CSIPluginHook
+from nomadpy.agent.csi.hooks import CSIPluginHook
 from nomadpy.agent.hooks.identity import IdentityHook
-from nomadpy.agent.hooks.network import NetworkHook, NetworkSettings
 from nomadpy.agent.ingress.configuration import Host, Site, configuration
 from nomadpy.agent.ingress.settings import IngressSettings
-from nomadpy.agent.network import names
+from nomadpy.agent.network.hook import NetworkHook, NetworkSettings
 from nomadpy.agent.runner.task_runner import TaskRunner
 from nomadpy.agent.services.addresses import Place
 from nomadpy.agent.services.check_rules import spec_of
@@ -239,7 +239,7 @@ def next_batch_time(update):
 
 
 @converts("job.group.network", NetworkResource(mode="cni/a", dns=DNSConfig(), cni=CNIConfig()))
-@mock.patch("nomadpy.agent.hooks.network.chains.load", mock.Mock(return_value={"a": {}}))
+@mock.patch("nomadpy.agent.network.hook.chains.load", mock.Mock(return_value={"a": {}}))
 def network_setup(block):
     alloc = Allocation(id="a", job=Job(task_groups=[TaskGroup()]))
     network = NetworkHook(NetworkSettings(), mock.MagicMock(), Node, region="global")

@@ -15,10 +15,10 @@ from nomadpy.agent.drivers.registry import build
 from nomadpy.agent.drivers.supervisor import fork_client
 from nomadpy.agent.drivers.supervisor.client import SupervisorClient, SupervisorGoneError
 from nomadpy.agent.garbage_collector import GarbageLimits
-from nomadpy.agent.hooks.network import NetworkHook
 from nomadpy.agent.hooks.order import HookOrder
 from nomadpy.agent.network.alloc_networks import AllocNetworks
 from nomadpy.agent.network.firewall import Firewall
+from nomadpy.agent.network.hook import NetworkHook
 from nomadpy.agent.network.plugins import Plugins
 from nomadpy.agent.network.settings import PACKAGED, NetworkSettings
 from nomadpy.agent.state.local_state import SQLiteState

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import msgspec
 
+from nomadpy.agent.alloc_dir.name_files import HOSTS, RESOLV_CONF
 from nomadpy.agent.drivers.base import TaskConfig
 from nomadpy.agent.drivers.config_schema import decode
 from nomadpy.agent.drivers.docker.policy import DockerTaskConfig
-from nomadpy.agent.network.names import HOSTS, RESOLV_CONF
 
 _KEYWORDS = {"dns_servers": "nameserver", "dns_search_domains": "search", "dns_options": "options"}
 

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
+from nomadpy.agent.alloc_dir.name_files import resolv_conf, virtual_domain
 from nomadpy.agent.dns.directory import Directory
-from nomadpy.agent.network.names import resolv_conf, virtual_domain
 from nomadpy.agent.policy.holds import to_hold
 from nomadpy.models import calls
 from nomadpy.models.jobs.resources import DNSConfig

@@ -58,8 +58,8 @@ class SecretsHook(TaskHook):
             if secret.change_mode == MODE:
                 watched[secret.name] = items
         if subject.task.secrets:
-            from nomadpy.agent.hooks.secret_changes import remember
             from nomadpy.agent.state import saved_secrets
+            from nomadpy.agent.vault.secret_changes import remember
 
             await remember(self._parts, subject, state, watched)
             await saved_secrets.save(self._parts, subject, state, values)
@@ -89,7 +89,7 @@ class SecretsHook(TaskHook):
     async def run(self, subject: HookedTask, state: HookState) -> None:
         """See Hook."""
         if state.saved and any(secret.change_mode == MODE for secret in subject.task.secrets or ()):
-            from nomadpy.agent.hooks.secret_changes import report_changes
+            from nomadpy.agent.vault.secret_changes import report_changes
 
             await report_changes(self._parts, subject, state)
 

@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 import msgspec
 
+from nomadpy.agent.alloc_dir.run_directories import open_regular
 from nomadpy.agent.alloc_dir.task_dir import SHARED
 from nomadpy.agent.drivers.supervisor.rotation import indexes
-from nomadpy.agent.run_files.directories import open_regular
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.models.jobs.run_files import INLINE_BYTES, MAX_STDOUT_BYTES
 from nomadpy.runtime import logs

@@ -13,9 +13,9 @@ from typing import Protocol
 
 from nomadpy.agent import task_env
 from nomadpy.agent.hooks.base import AllocHook, HookedAlloc, HookState, Prepared
+from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.agent.network.alloc_networks import AllocNetworks, Record, gateways
 from nomadpy.agent.network.plugins import PluginError
-from nomadpy.agent.proxy.namespace_sockets import socket_in
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import all_services
 

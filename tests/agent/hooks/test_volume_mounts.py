@@ -8,7 +8,7 @@ import pytest
 
 from nomadpy.agent.drivers.base import TaskVolume
 from nomadpy.agent.hooks.base import SetupError
-from nomadpy.agent.volumes.volume_mounts import task_volumes, uses
+from nomadpy.agent.hooks.volume_mounts import task_volumes, uses
 from nomadpy.models.jobs.job import VolumeRequest
 from nomadpy.models.jobs.task_blocks import VolumeMount
 from nomadpy.models.nodes.node import HostVolumeInfo

@@ -2,7 +2,7 @@
 
 import pytest
 
-from nomadpy.agent.usage.counters import (
+from nomadpy.agent.resources.counters import (
     CgroupCounters,
     Reading,
     kernel_memory_bytes,

@@ -11,7 +11,7 @@ import psutil
 import pytest
 
 from nomadpy.agent.endpoints import Endpoints
-from nomadpy.agent.usage.stats import HostSampler, ProcessSampler, total
+from nomadpy.agent.resources.stats import HostSampler, ProcessSampler, total
 from nomadpy.models.nodes.stats import CpuStats, MemoryStats, ResourceUsage
 from nomadpy.runtime.clock import SystemClock
 

@@ -19,6 +19,8 @@ from collections.abc import Callable
 import msgspec
 
 from nomadpy.agent import task_env
+from nomadpy.agent.alloc_dir import name_files as names
+from nomadpy.agent.consul.api_hook import uses_port
 from nomadpy.agent.dns.settings import DOCKER_RESOLVER, INSIDE, PORT
 from nomadpy.agent.drivers.base import DriverError, TaskMount
 from nomadpy.agent.hooks.base import (
@@ -29,8 +31,7 @@ from nomadpy.agent.hooks.base import (
     Prepared,
     SetupError,
 )
-from nomadpy.agent.hooks.consul_api import uses_port
-from nomadpy.agent.network import chains, names
+from nomadpy.agent.network import chains
 from nomadpy.agent.network.alloc_networks import (
     AllocNetworks,
     NamespaceError,

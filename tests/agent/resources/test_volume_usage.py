@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from nomadpy.agent.alloc_dir.task_dir import HostDirectories
 from nomadpy.agent.hooks import disk_limit
 from nomadpy.agent.hooks.base import HookState
+from nomadpy.agent.resources.disk_usage import VolumeMeter
 from nomadpy.agent.state.local_state import SQLiteState, VolumeRecord
-from nomadpy.agent.volumes.usage import VolumeMeter
 from nomadpy.config.model import Config
 from nomadpy.daemon.diagnostics import alerts
 from nomadpy.models.cluster.alerts import HostCheckRequest

@@ -8,9 +8,9 @@ from collections.abc import Callable
 
 from nomadpy.agent.csi.mounts import NodeMounts
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook
+from nomadpy.agent.hooks.volume_mounts import task_volumes
 from nomadpy.agent.task_env import group_of
 from nomadpy.agent.volumes.preview_disks import wait_for_power
-from nomadpy.agent.volumes.volume_mounts import task_volumes
 from nomadpy.models.nodes.node import Node
 
 

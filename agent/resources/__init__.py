@@ -1,0 +1,1 @@
+"""Measure the CPU, memory and disk space that this host and its tasks use."""
