@@ -21,8 +21,8 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from nomadpy.agent.alloc_dir.mount_stage import MountStage
-from nomadpy.agent.dependencies.base import Dependency, Reading
 from nomadpy.agent.alloc_dir.printed import UNWRITTEN, record_problem
+from nomadpy.agent.dependencies.base import Dependency, Reading
 from nomadpy.agent.drivers import attempts, shutdown, terminal
 from nomadpy.agent.drivers.base import (
     DriverError,

@@ -6,17 +6,13 @@ appends the hooks that need a real host, such as the network and the Task API.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from nomadpy.agent.alloc_dir.disk_migration import BringsDisk
 from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.artifact.fetch import Fetcher
 from nomadpy.agent.artifact.hook import ArtifactHook
-from nomadpy.agent.csi.hooks import CSIPluginHook, CSIVolumesHook
-from nomadpy.agent.csi.node import NodeCSI
 from nomadpy.agent.devices.manager import Devices
-from nomadpy.agent.drivers.base import Driver
 from nomadpy.agent.hooks.base import AllocHook, TaskHook
 from nomadpy.agent.hooks.devices import DevicesHook
 from nomadpy.agent.hooks.disk import DiskHook
@@ -27,16 +23,8 @@ from nomadpy.agent.hooks.payload import PayloadHook
 from nomadpy.agent.hooks.services import AllocServicesHook, NodeServices, TaskServicesHook
 from nomadpy.agent.hooks.templates import AllocTemplatesHook, TemplatesHook
 from nomadpy.agent.hooks.values import ValuesHook
-from nomadpy.agent.node.container_files import ContainerFiles
-from nomadpy.agent.resources.disk_usage import VolumeMeter
 from nomadpy.agent.services.certificates import Credentials
 from nomadpy.agent.template.task_templates import TemplateParts
-from nomadpy.agent.vault.hooks import AllocVaultHook, VaultHook
-from nomadpy.agent.vault.secrets_hook import SecretsHook
-from nomadpy.agent.vault.task_vaults import TaskVaults
-from nomadpy.agent.volumes.mount_hook import VolumesHook
-from nomadpy.models.nodes.node import Node
-from nomadpy.models.nodes.stats import HostStats
 from nomadpy.runtime.clock import Clock
 
 
@@ -52,67 +40,50 @@ class HookOrder:
         return HookOrder(allocs=self.allocs + more.allocs, tasks=self.tasks + more.tasks)
 
 
-def standard_hooks(
+@dataclass(frozen=True, kw_only=True)
+class FeatureHooks:
+    """The places in the order at which features add hooks."""
+
+    alloc_mounts: list[AllocHook] = field(default_factory=list)
+    alloc_logins: list[AllocHook] = field(default_factory=list)
+    task_logins: list[TaskHook] = field(default_factory=list)
+    """These have the task's identity, and precede everything that can use a secret."""
+    task_inputs: list[TaskHook] = field(default_factory=list)
+    task_mounts: list[TaskHook] = field(default_factory=list)
+
+
+def core_hooks(
+    features: FeatureHooks,
     *,
     credentials: Credentials,
     devices: Devices,
     directories: TaskDirectories,
     migration: BringsDisk,
-    node: Callable[[], Node],
+    disk_limit: DiskLimitHook,
     services: NodeServices,
     templates: TemplateParts,
-    vaults: TaskVaults,
     clock: Clock,
     artifacts: Fetcher,
-    csi: NodeCSI,
-    drivers: Mapping[str, Driver],
-    consul: TaskHook | None = None,
-    vault_api: TaskHook | None = None,
     grants: TaskHook | None = None,
-    run_files: TaskHook | None = None,
-    volume_conflicts: TaskHook | None = None,
-    disk_enforced: bool = True,
-    disk_evict_percent: float = 0.0,
-    host_stats: Callable[[], Awaitable[HostStats]] | None = None,
-    volumes: VolumeMeter | None = None,
-    volume_stop_percent: float = 0.0,
-    containers: ContainerFiles | None = None,
 ) -> HookOrder:
-    """Return the hooks that every client runs. consul: the login to an external Consul. vault_api: the built-in Vault's API.
-
-    For disk_enforced and the later arguments, see DiskLimitHook.
-    """
+    """Return the hooks that every client runs, with those of its features in their places."""
     return HookOrder(
         allocs=(
-            CSIVolumesHook(csi),
+            *features.alloc_mounts,
             DiskHook(directories, migration),
-            DiskLimitHook(
-                directories,
-                clock,
-                enforced=disk_enforced,
-                evict_percent=disk_evict_percent,
-                host_stats=host_stats,
-                volumes=volumes,
-                volume_stop_percent=volume_stop_percent,
-                containers=containers,
-            ),
-            AllocVaultHook(vaults),
+            disk_limit,
+            *features.alloc_logins,
             AllocTemplatesHook(templates),
             AllocServicesHook(services),
             MaxRunHook(clock),
         ),
         tasks=(
             IdentityHook(credentials),
-            *([consul] if consul else []),
-            VaultHook(vaults),
-            *([vault_api] if vault_api else []),
-            SecretsHook(templates),
+            *features.task_logins,
             PayloadHook(directories),
-            *([run_files] if run_files else []),
+            *features.task_inputs,
             DevicesHook(devices),
-            CSIPluginHook(csi, drivers, clock),
-            VolumesHook(node, csi.mounts),
-            *([volume_conflicts] if volume_conflicts else []),
+            *features.task_mounts,
             ArtifactHook(artifacts),
             TemplatesHook(templates),
             ValuesHook(directories, templates.entropy),

@@ -35,7 +35,7 @@ class NodeServices:
         host_ip: Callable[[], str],
         mirror: ServiceMirror | None = None,
     ) -> None:
-        self._mirror = mirror
+        self.mirror = mirror
         self._reports = reports
         self._checks = checks
         self._clock = clock
@@ -47,7 +47,7 @@ class NodeServices:
         alloc_services = self._allocs.get(alloc.id)
         if alloc_services is None:
             alloc_services = self._allocs[alloc.id] = AllocServices(
-                alloc, self._reports, self._checks, self._clock, self._host_ip, self._mirror
+                alloc, self._reports, self._checks, self._clock, self._host_ip, self.mirror
             )
         return alloc_services
 

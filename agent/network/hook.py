@@ -19,8 +19,7 @@ from collections.abc import Callable
 import msgspec
 
 from nomadpy.agent import task_env
-from nomadpy.agent.alloc_dir import name_files as names
-from nomadpy.agent.consul.api_hook import uses_port
+from nomadpy.agent.alloc_dir import name_files
 from nomadpy.agent.dns.settings import DOCKER_RESOLVER, INSIDE, PORT
 from nomadpy.agent.drivers.base import DriverError, TaskMount
 from nomadpy.agent.hooks.base import (
@@ -39,6 +38,7 @@ from nomadpy.agent.network.alloc_networks import (
     addresses,
     gateways,
 )
+from nomadpy.agent.network.consul_api_hook import uses_port
 from nomadpy.agent.network.firewall import Diversion
 from nomadpy.agent.network.plugins import PluginError
 from nomadpy.agent.network.settings import NetworkSettings
@@ -407,19 +407,19 @@ class NetworkHook(AllocHook):
         """Write the tasks' network files and return the hook's result. Raises OSError."""
         alloc = subject.alloc
         path, resolv_conf = self._write_resolv_conf(alloc, requested, record)
-        mounts = [TaskMount(host_path=path, task_path=names.RESOLV_CONF)]
+        mounts = [TaskMount(host_path=path, task_path=name_files.RESOLV_CONF)]
         if requested.mode in HOST_MODES:
             return Prepared(mounts=mounts)
-        if requested.mode != "none" and not names.servers(resolv_conf):
+        if requested.mode != "none" and not name_files.servers(resolv_conf):
             subject.say(
                 "No DNS server is reachable from the allocation's network: set one in network { dns "
                 "{ servers } }"
             )
         hostname = self._hostname(alloc, requested)
-        hosts = names.hosts_file(hostname, addresses(record) or ["127.0.1.1"])
+        hosts = name_files.hosts_file(hostname, addresses(record) or ["127.0.1.1"])
         mounts.append(
             TaskMount(
-                host_path=self._networks.write(alloc.id, "hosts", hosts), task_path=names.HOSTS
+                host_path=self._networks.write(alloc.id, "hosts", hosts), task_path=name_files.HOSTS
             ),
         )
         status = chains.status(record.result, requested.dns)
@@ -445,8 +445,8 @@ class NetworkHook(AllocHook):
         node_dns = record.name_server if self._residents.names else ""
         # Without a dns block in the job, the CNI plugins' result applies.
         dns = chains.status(record.result, requested.dns).dns
-        search = names.virtual_domain(alloc.namespace) if record.bridge == BRIDGE else ""
-        text = names.resolv_conf(dns, names.host_resolv_conf(), node_dns, search)
+        search = name_files.virtual_domain(alloc.namespace) if record.bridge == BRIDGE else ""
+        text = name_files.resolv_conf(dns, name_files.host_resolv_conf(), node_dns, search)
         return self._networks.write(record.container, "resolv.conf", text), text
 
     def _hostname(self, alloc: Allocation, requested: NetworkResource) -> str:

@@ -6,7 +6,7 @@ import asyncio
 import weakref
 from pathlib import Path
 
-from nomadpy.agent.alloc_dir import run_directories as directories
+from nomadpy.agent.alloc_dir import run_directories
 from nomadpy.agent.alloc_dir.printed import PrintedOutput
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook
 from nomadpy.agent.run_files.store import RunFileStore
@@ -41,7 +41,9 @@ class RunFilesHook(TaskHook):
                     await self._store.fetch_inputs(alloc.id)
                     for file in alloc.job.run_inputs:
                         await self._write_input(root, alloc.namespace, file)
-                    await asyncio.to_thread(directories.mark, root, directories.INPUTS_WRITTEN)
+                    await asyncio.to_thread(
+                        run_directories.mark, root, run_directories.INPUTS_WRITTEN
+                    )
         except (NomadError, OSError) as cause:
             raise SetupError(
                 f"failed to prepare the run's files: {cause}", recoverable=True
@@ -55,14 +57,14 @@ class RunFilesHook(TaskHook):
         root = Path(subject.paths.alloc).parent
         return Prepared(
             env={
-                "NOMAD_INPUT_DIR": str(root / directories.INPUTS),
-                "NOMAD_OUTPUT_DIR": str(root / directories.OUTPUTS),
+                "NOMAD_INPUT_DIR": str(root / run_directories.INPUTS),
+                "NOMAD_OUTPUT_DIR": str(root / run_directories.OUTPUTS),
             }
         )
 
     async def _write_input(self, root: Path, namespace: str, file: RunFile) -> None:
         """The task gets a copy, because a link would let it change the input of other runs."""
-        with await asyncio.to_thread(directories.create_input, root, file.name) as target:
+        with await asyncio.to_thread(run_directories.create_input, root, file.name) as target:
             if file.size:
                 blob = Blob(digest=file.digest, size=file.size)
                 async for data in self._store.images.blobs.read(namespace, blob):
@@ -73,9 +75,9 @@ def _prepare_directories(root: Path, subject: HookedTask) -> bool:
     """Return whether the inputs are in place."""
     PrintedOutput(root, subject.task.name).note_start()
     if subject.started_at != ZERO_TIME and len(group_of(subject.alloc).tasks or ()) == 1:
-        (root / directories.INPUTS_WRITTEN).unlink(missing_ok=True)
-        directories.remove(root, directories.INPUTS)
-        directories.remove(root, directories.OUTPUTS)
-    directories.create(root)
-    directories.mark(root, directories.STARTED)
-    return directories.is_marked(root, directories.INPUTS_WRITTEN)
+        (root / run_directories.INPUTS_WRITTEN).unlink(missing_ok=True)
+        run_directories.remove(root, run_directories.INPUTS)
+        run_directories.remove(root, run_directories.OUTPUTS)
+    run_directories.create(root)
+    run_directories.mark(root, run_directories.STARTED)
+    return run_directories.is_marked(root, run_directories.INPUTS_WRITTEN)

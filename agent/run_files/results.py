@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from nomadpy.agent.alloc_dir import run_directories as directories
+from nomadpy.agent.alloc_dir import run_directories
 from nomadpy.agent.alloc_dir.printed import GAP, PrintedOutput, Section
 from nomadpy.agent.images.blobs import READ_BYTES
 from nomadpy.agent.run_files.store import RunFileStore
@@ -59,8 +59,8 @@ class ResultCollector:
         groups = (alloc.job.task_groups if alloc.job else None) or ()
         max_files = max_outputs(sum(group.count for group in groups))
         try:
-            if sizes := await asyncio.to_thread(directories.list_outputs, root, max_files):
-                if await asyncio.to_thread(directories.predates_boot, root):
+            if sizes := await asyncio.to_thread(run_directories.list_outputs, root, max_files):
+                if await asyncio.to_thread(run_directories.predates_boot, root):
                     raise OSError("the host restarted before they were synced to disk")
                 on_transfer()
                 outputs = await self._store_outputs(alloc, root, sizes)
@@ -79,9 +79,9 @@ class ResultCollector:
         """Record the outcome, and then free the space of the files that are in the store."""
         try:
             await self._state.put_hook(alloc_id, "", _STATE_KEY, msgspec.json.encode(outcome))
-            await asyncio.to_thread(directories.remove, root, directories.INPUTS)
+            await asyncio.to_thread(run_directories.remove, root, run_directories.INPUTS)
             if not outcome.error:
-                await asyncio.to_thread(directories.remove, root, directories.OUTPUTS)
+                await asyncio.to_thread(run_directories.remove, root, run_directories.OUTPUTS)
         except OSError as cause:
             log.warning("failed to clean up run files", alloc_id=alloc_id, error=str(cause))
 
@@ -91,7 +91,9 @@ class ResultCollector:
         files = []
         async with self._store.images.staging(alloc.namespace) as staging:
             for name, size in sizes.items():
-                async for data in _read(root, [Section(f"{directories.OUTPUTS}/{name}", 0, size)]):
+                async for data in _read(
+                    root, [Section(f"{run_directories.OUTPUTS}/{name}", 0, size)]
+                ):
                     await staging.write(data)
                 blob = staging.end_file()
                 files.append(RunFile(name=name, size=blob.size, digest=blob.digest))
@@ -138,7 +140,7 @@ def _inline_output(root: Path, task: str) -> tuple[TaskOutput, list[Section]]:
     """Return what fits in the result itself, and the sections of a stdout that needs a file. Blocks."""
     printed = PrintedOutput(root, task)
     sections, problem = printed.stdout()
-    if directories.predates_boot(root):
+    if run_directories.predates_boot(root):
         problem = "it may be incomplete, because the host restarted before it was stored"
     output = TaskOutput(task=task, stdout_problem=problem, stderr_tail=printed.stderr_tail())
     if sum(section.size for section in sections) <= INLINE_BYTES:
@@ -151,7 +153,7 @@ def _inline_output(root: Path, task: str) -> tuple[TaskOutput, list[Section]]:
 
 async def _read(root: Path, sections: list[Section]) -> AsyncIterator[bytes]:
     for path, offset, size in sections:
-        with await asyncio.to_thread(directories.open_regular, root, path) as file:
+        with await asyncio.to_thread(run_directories.open_regular, root, path) as file:
             file.seek(offset)
             for done in range(0, size, READ_BYTES):
                 wanted = min(READ_BYTES, size - done)

@@ -42,9 +42,9 @@ AGAIN_S = 30.0
 _NAMED = 5
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass(kw_only=True)
 class TemplateParts:
-    """State shared by all templates on a node."""
+    """State shared by all templates on a node. Features set the readers of Vault and Consul."""
 
     settings: TemplateSettings
     watches: Watches

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 
-from nomadpy.agent.consul.api_hook import uses_port
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook
+from nomadpy.agent.network.consul_api_hook import uses_port
 from nomadpy.agent.services.certificates import Credentials
 from nomadpy.agent.template.task_templates import TemplateParts
 from nomadpy.agent.vault.session import TOKEN_FILE

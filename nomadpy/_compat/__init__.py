@@ -119,7 +119,7 @@ FORMER = {
     "config.read": {"config.read": "Said=ParsedSettings read_document=read_settings"},
     "daemon.free_memory": {"runtime.libc": "trim=malloc_trim"},
     "daemon.gauges": {
-        "daemon.gauges.fsm_timing": "MeasuredStateMachine",
+        "server.kernel.fsm_timing": "MeasuredStateMachine",
         "daemon.gauges.collect": "HostFigures RuntimeGauges ServerGauges ClientGauges",
     },
     "daemon.settings": {
@@ -157,6 +157,10 @@ FORMER = {
     },
     "server.server": {"server.core_server": "RaftServer"},
     "server.workloads.runs.writes": {"server.workloads.jobs.child_admission": "MAX_META_BYTES"},
+    "agent.hooks.order": {"_compat.standard_hooks": "standard_hooks"},
+    "agent.agent": {
+        "agent.core_agent": "MAX_SHUTDOWN_DELAY_S DISK_OPTION CHECKS_ALLOWED ADDRESS_ATTRIBUTE"
+    },
 }
 """For each module, the modules that have its former attributes now, each as NAME or OLD=NEW. Relative to `nomadpy`."""
 

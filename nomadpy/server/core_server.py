@@ -1,7 +1,7 @@
 """Assemble the core of a server, and run it until `run` is canceled.
 
 The core replicates the state, authenticates callers, schedules jobs and tracks nodes. It imports no feature: server.py adds
-those. Raft, the network, the clock and the entropy source are injected by daemon/setup/base_server_process.py.
+those. Raft, the network, the clock and the entropy source are injected by process.py.
 """
 
 from __future__ import annotations

@@ -22,6 +22,7 @@ SHARES = 5
 _SEEDS = 1_000_000
 
 QUICK = (
+    "architecture/test_core_alone.py",
     "e2e/test_servers.py",
     "e2e/test_task_starts.py",
     "daemon/test_agent_process.py",

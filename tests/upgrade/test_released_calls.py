@@ -16,6 +16,54 @@ AGENT = 'data_dir = "/data"\nserver { enabled = true }\n'
 
 # Each program also passes on its release.
 PROGRAMS = {
+    "e29ff513": """
+from nomadpy.agent.agent import ADDRESS_ATTRIBUTE, Extensions, Overrides
+from nomadpy.agent.hooks.order import standard_hooks
+from nomadpy.models.calls import VariableApply
+from nomadpy.models.network.middleware import DEFINITIONS
+from nomadpy.runtime.errors import NomadError
+from nomadpy.server.endpoint_base import Services
+from nomadpy.server.job_admission.admission import admit
+from nomadpy.server.jobs.reads import truth
+from nomadpy.server.leader.duties import LeaderDuties
+from nomadpy.server.variables.endpoints import check
+from nomadpy.simulator import loop
+from nomadpy.simulator.cluster import SimCluster
+from unittest.mock import Mock
+
+
+def rejection(function, *arguments):
+    try:
+        function(*arguments)
+    except NomadError as error:
+        return error.message
+
+
+async def main():
+    cluster = SimCluster(0, servers=1, clients=0, snapshot_entries=1000)
+    await cluster.start()
+    server = cluster.servers[0].process.server
+    assert server.duties.broker.stats().ready == len(server.duties.blocked) == 0
+    duties = LeaderDuties(server.core, run_blocking=None, make_root_key=None, keyring=None, outgoing=None)
+    assert len(duties.loops()) == 19
+    assert Services(server.core, None, None, duties, None, None, None, None, None).health is duties.health
+    image = "nomadpy.internal/web@sha256:" + "0" * 64
+    task = {"Name": "t", "Driver": "docker", "Config": {"image": image}}
+    job = {"ID": "web", "TaskGroups": [{"Name": "g", "Tasks": [task]}]}
+    assert "image" in rejection(admit, job, server.settings, server.core.snapshot())
+    await cluster.close()
+
+
+loop.run(main)
+assert "middleware" in rejection(check, VariableApply(op="set", path=DEFINITIONS + "A", items={"a": "b"}))
+assert truth({"all": ""}, "all") and ADDRESS_ATTRIBUTE
+assert Overrides(csi_host=None, state=None) and Extensions(vault_listeners=None, servers=None)
+parts = "credentials devices directories migration node services templates vaults clock artifacts csi drivers"
+hooks = standard_hooks(**{name: Mock() for name in parts.split()})
+assert [type(hook).__name__.removesuffix("Hook") for hook in hooks.tasks] == (
+    "Identity Vault Secrets Payload Devices CSIPlugin Volumes Artifact Templates Values TaskServices".split()
+)
+""",
     "8c33f22e": """
 from types import SimpleNamespace
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from nomadpy.agent.backups.relay_hook import BackupRelayHook, Grants
-from nomadpy.agent.consul.api_hook import ConsulApiHook, ConsulListeners
 from nomadpy.agent.fingerprint.run import FINGERPRINTERS, Fingerprinter
 from nomadpy.agent.network.alloc_networks import AllocNetworks
+from nomadpy.agent.network.consul_api_hook import ConsulApiHook, ConsulListeners
 from nomadpy.agent.network.hook import NetworkHook
 from nomadpy.agent.overlay.kernel import Kernel
 from nomadpy.agent.overlay.membership import Membership

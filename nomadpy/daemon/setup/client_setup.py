@@ -11,7 +11,6 @@ import msgspec
 from nomadpy.agent.agent import Agent, Extensions
 from nomadpy.agent.alloc_dir.host_layout import create_traversable
 from nomadpy.agent.alloc_dir.task_dir import let_through
-from nomadpy.agent.consul.api_hook import ConsulListeners
 from nomadpy.agent.dns.consul_feed import ConsulFeed
 from nomadpy.agent.dns.container_hook import ContainerDnsHook
 from nomadpy.agent.dns.feed import NameFeed
@@ -29,6 +28,7 @@ from nomadpy.agent.ingress.controller import IngressController
 from nomadpy.agent.ingress.haproxy import Haproxy
 from nomadpy.agent.ingress.settings import ingress_settings
 from nomadpy.agent.network import task_interfaces
+from nomadpy.agent.network.consul_api_hook import ConsulListeners
 from nomadpy.agent.node.saved_files import SavedFilesHook
 from nomadpy.agent.node.unsaved_data import UnsavedDataHook
 from nomadpy.agent.overlay.controller import Overlay

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from nomadpy.daemon.setup.base_server_process import BaseServerProcess
+from nomadpy.agent.task_checks import check_block
+from nomadpy.server.process import BaseServerProcess
 from nomadpy.server.server import Server
 
 
@@ -10,3 +11,4 @@ class ServerProcess(BaseServerProcess[Server]):
     """See BaseServerProcess."""
 
     server_class = Server
+    job_checks = (check_block,)

@@ -137,7 +137,7 @@ async def test_a_task_that_starts_or_stops_does_not_wait_and_invalidates_the_pau
         await host.create("a")
         alloc, worker = await host.run(["/bin/sleep", "600"], "a"), StuckWorker()
         records = [host.agent.volumes.available("a")]
-        pause = asyncio.create_task(host.agent._replication.captures.pause(records, worker))
+        pause = asyncio.create_task(host.agent.storage.replication.captures.pause(records, worker))
         (writers,) = await until(lambda: worker.messages)
         assert alloc.id in writers.controls[0]
         if event == "start":

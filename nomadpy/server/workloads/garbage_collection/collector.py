@@ -52,7 +52,7 @@ from nomadpy.state.tables import restore_mode
 log = logs.get(__name__)
 
 IN_ONE_ENTRY = 120
-"""Small enough to apply quickly, but still a large entry, which is applied without scans (daemon/gauges/fsm_timing.py)."""
+"""Small enough to apply quickly, but still a large entry, which is applied without scans (server/kernel/fsm_timing.py)."""
 PURGE_LOOK_S = 0.5
 JOIN_TOKEN_GC_S = 3600.0
 """How long an expired join token stays listed, so that its creator can see why it is rejected."""

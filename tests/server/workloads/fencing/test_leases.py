@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from nomadpy.agent import agent
+from nomadpy.agent import core_agent
 from nomadpy.agent.fencing import lease
 from nomadpy.models import calls
 from nomadpy.rpc.methods import allocs, jobs, nodes
@@ -147,7 +147,7 @@ async def test_a_fenced_sysbatch_task_does_not_count_as_complete(monkeypatch):
 @pytest.mark.parametrize("cause", ["older client", "invisible process"])
 async def test_a_client_without_a_watchdog_is_not_trusted(cause, monkeypatch):
     if cause == "older client":
-        monkeypatch.setattr(agent, "FEATURES", "")
+        monkeypatch.setattr(core_agent, "FEATURES", "")
         monkeypatch.setattr(lease, "lease_s", lambda _: None)
     else:
         monkeypatch.setattr(SimWatchdogs, "covers", lambda *_: False)

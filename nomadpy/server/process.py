@@ -1,4 +1,4 @@
-"""Assemble one server: state, log, Raft, RPC handlers and the RPC listener.
+"""Assemble one server's process: state, log, Raft, RPC handlers and the RPC listener.
 
 All I/O dependencies are injected, so the daemon and the simulator build the same server.
 """
@@ -6,15 +6,14 @@ All I/O dependencies are injected, so the daemon and the simulator build the sam
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Generic, TypeVar
 
 import msgspec
 
-from nomadpy.agent.task_checks import check_block
-from nomadpy.daemon.gauges.fsm_timing import MeasuredStateMachine
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import EntryCodec
+from nomadpy.jobspec.findings.cluster import BlockCheck
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.calls import ServerAddress
 from nomadpy.pki.keyring import Keyring
@@ -33,6 +32,7 @@ from nomadpy.runtime.event_loop.loop_clock import LoopClock
 from nomadpy.runtime.metrics import Registry
 from nomadpy.server.cluster.peers.upgrade_timer import UpgradeTimer
 from nomadpy.server.core_server import CoreServer
+from nomadpy.server.kernel.fsm_timing import MeasuredStateMachine
 from nomadpy.server.kernel.long_work import RunBlocking as RunScheduler
 from nomadpy.server.kernel.settings import ServerSettings
 from nomadpy.server.kernel.web import Web, no_web
@@ -48,6 +48,8 @@ class BaseServerProcess(Generic[S]):
     """
 
     server_class: type[S]
+    job_checks: Sequence[BlockCheck] = ()
+    """The client's checks for submitted jobs."""
 
     def __init__(
         self,
@@ -112,7 +114,7 @@ class BaseServerProcess(Generic[S]):
                 files, raft_config.data_dir, log_format=settings.log_formats[1], term=self.raft.term
             ),
             web=web,
-            job_checks=[check_block],
+            job_checks=self.job_checks,
             gate=self.gate,
         )
         self.server.members.found = self.raft.transport.found_at
