@@ -91,9 +91,10 @@ def test_the_table_of_contents_lists_every_page_of_the_manual_once() -> None:
 
 
 def test_the_map_is_short_and_every_name_in_it_exists() -> None:
-    document = ROOT / "ARCHITECTURE.md"
-    text = document.read_text(encoding="utf-8")
-    prose, index = text.split("## Where to look")
+    architecture = (ROOT / "ARCHITECTURE.md").read_text(encoding="utf-8")
+    index = (ROOT / "nomadpy/README.md").read_text(encoding="utf-8")
+    prose = architecture.partition("## Kinds of health")[0]
+    text = architecture + index
     assert len(prose.splitlines()) < 170
     assert [row for row in index.splitlines() if len(PATH.findall(row)) > 2] == []
     mentioned = {path.rstrip("/.") for path in PATH.findall(text)}

@@ -9,7 +9,8 @@ from pathlib import Path
 ROOT = Path(__file__).parents[3]
 DOCUMENTS = sorted(
     path
-    for path in (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("config/*.md"))
+    for pattern in ("*.md", "docs/**/*.md", "config/*.md", "nomadpy/README.md")
+    for path in ROOT.glob(pattern)
     if path.is_file()
 )
 
