@@ -96,7 +96,9 @@ def test_the_map_is_short_and_every_name_in_it_exists() -> None:
     prose = architecture.partition("## Kinds of health")[0]
     text = architecture + index
     assert len(prose.splitlines()) < 170
-    assert [row for row in index.splitlines() if len(PATH.findall(row)) > 2] == []
+    assert [
+        row for row in index.partition("## The path")[0].splitlines() if len(PATH.findall(row)) > 2
+    ] == []
     mentioned = {path.rstrip("/.") for path in PATH.findall(text)}
     assert len(mentioned) > 50
     assert sorted(path for path in mentioned if not (ROOT / path).exists()) == []

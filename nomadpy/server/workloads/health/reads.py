@@ -67,7 +67,9 @@ async def job_list(
     meta: bool = False,
 ) -> Answer:
     """Answer with a page of job stubs. A caller who can list a job but not read it gets no cause."""
-    encoded, health_of = services.queries.rows.row, health_cache(services).of
+    health = health_cache(services)
+    encoded = services.queries.rows.row
+    health_of = health.of
     stubs = {
         cause: (("job stub", meta, cause), functools.partial(_stub, meta=meta, cause=cause))
         for cause in (False, True)
@@ -88,7 +90,7 @@ async def job_list(
         )
 
     return await services.queries.page(
-        context, method, request, _LISTED, read, version=health_cache(services).version
+        context, method, request, _LISTED, read, version=health.version
     )
 
 
