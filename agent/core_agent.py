@@ -53,6 +53,7 @@ from nomadpy.agent.services.checks import Checks
 from nomadpy.agent.services.cluster_reads import ClusterReads
 from nomadpy.agent.services.node_identity import NodeIdentityToken
 from nomadpy.agent.services.registrations import ServiceReports
+from nomadpy.agent.services.request_drain import RequestDrain
 from nomadpy.agent.settings import AgentConfig
 from nomadpy.agent.state.local_state import LocalState, NodeIdentity, SQLiteState
 from nomadpy.agent.template.task_templates import TemplateParts
@@ -196,6 +197,7 @@ class CoreAgent:
             image_archive=points.image_archive,
             registry_login=points.registry_login,
             results=points.results,
+            request_drain=RequestDrain(caller, self.credentials),
             watchdogs=overrides.watchdogs or self._host_watchdogs(),
         )
         self._departing = context.departing

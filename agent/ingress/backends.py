@@ -72,7 +72,7 @@ def endpoint(address: str, port: int) -> str:
 _cached_endpoint = functools.lru_cache(maxsize=CACHED)(endpoint)
 
 
-def servers_of(route: Route) -> Servers:
+def servers_of(route: Route, more_options: str = "") -> Servers:
     """Return a route's servers. An instance whose address or role changes gets a new name."""
     usable = [
         (instance, address)
@@ -83,7 +83,7 @@ def servers_of(route: Route) -> Servers:
     stable, canary = weights(route.canary_percent, len(usable) - canaries, canaries)
     backend, servers = route_backend(route), {}
     for instance, address in usable:
-        options = f"{address} {_HEALTH} {_POOL}{protocol_options(route)}"
+        options = f"{address} {_HEALTH} {_POOL}{protocol_options(route)}{more_options}"
         name = _server_name(instance.alloc_id, "canary" if instance.canary else "stable", options)
         servers[backend, name] = Server(options, canary if instance.canary else stable)
     return servers

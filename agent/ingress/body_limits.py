@@ -37,6 +37,8 @@ def detour(limit: str) -> Iterator[str]:
 def sections() -> Iterator[str]:
     """Yield the filter's backend, and the start of the frontend behind it. The route's own timeouts apply."""
     yield from (f"backend {_COUNTER}", "filter lua.body_limit", "option abortonclose")
+    # See single_delivery.py.
+    yield "option http-server-close"
     # HAProxy answers a filter's error with 400.
     yield 'http-error status 400 content-type text/plain string "The request body is too large or incomplete.\\n"'
     yield "http-after-response set-status 413 if { var(txn.too_large) -m found }"

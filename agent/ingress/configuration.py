@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from nomadpy.agent.ingress import body_limits
+from nomadpy.agent.ingress import body_limits, in_progress, single_delivery
 from nomadpy.agent.ingress.backends import (
     BUILTIN,
     CACHED,
@@ -81,6 +81,7 @@ class Host(NamedTuple):
     supports_middleware: bool = True
     max_per_address: int = 0
     """Keeps one client from taking all of a small host's connections. 0 is no limit."""
+    supports_pool_names: bool = False
 
 
 class Site(msgspec.Struct, frozen=True, kw_only=True):
@@ -116,8 +117,11 @@ def configuration(site: Site, settings: IngressSettings, host: Host) -> Configur
     """Return the configuration that serves `site`."""
     if not host.supports_middleware:
         site = msgspec.structs.replace(site, routes=without_middleware_support(site.routes))
-    writer = _Writer(site, settings, has_lua=host.supports_middleware)
-    backends = [(list(writer.backend(route)), servers_of(route)) for route in site.routes]
+    writer = _Writer(site, settings, host)
+    backends = [
+        (list(writer.backend(route)), servers_of(route, writer.pool_option))
+        for route in site.routes
+    ]
     backends += [
         (
             [
@@ -134,6 +138,7 @@ def configuration(site: Site, settings: IngressSettings, host: Host) -> Configur
     lines = [*_global(settings, host), *writer.scripts, *_defaults()]
     lines += _limit_addresses(writer.frontends(), settings, host)
     lines += writer.builtin_backends()
+    lines += in_progress.table()
     static, servers = list(lines), {}
     for backend, own in backends:
         static += backend
@@ -203,9 +208,11 @@ def _defaults() -> Iterator[str]:
 
 
 class _Writer:
-    def __init__(self, site: Site, settings: IngressSettings, *, has_lua: bool) -> None:
+    def __init__(self, site: Site, settings: IngressSettings, host: Host) -> None:
         self._site = site
         self._settings = settings
+        self._has_detour = not host.supports_pool_names
+        self.pool_option = "" if self._has_detour else single_delivery.POOL_OPTION
         self.files: dict[str, str] = {}
         self._targets = {
             f"{name}/": backend_name("hosts", service.namespace, service.name)
@@ -220,7 +227,9 @@ class _Writer:
         host_port = f"%[{_HOST}]" + ("" if port == 443 else f":{port}")
         self._redirect = f"http-request redirect code 308 location https://{host_port}%[pathq]"
         self.scripts: list[str] = []
-        self._counts_bodies = has_lua and any(map(body_limits.limit_bytes, site.routes))
+        self._counts_bodies = host.supports_middleware and any(
+            map(body_limits.limit_bytes, site.routes)
+        )
         if self._counts_bodies:
             self.scripts.append(f"lua-load-per-thread {self._file([body_limits.script()])}")
         self._middleware: MiddlewareRules | None = None
@@ -265,13 +274,23 @@ class _Writer:
         if self._middleware is not None:
             yield from self._middleware.sections()
         if self._counts_bodies:
-            yield from (*body_limits.sections(), *self._logging(), *self._find_site())
-            yield from self._choose_backend()
+            yield from body_limits.sections()
+            yield from self._routing_again()
+        if self._has_detour:
+            yield from single_delivery.sections()
+            yield from self._routing_again(single_delivery.CLIENT_VERSION)
 
-    def _logging(self) -> Iterator[str]:
+    def _routing_again(self, version: str = "%HV") -> Iterator[str]:
+        """The rules of an internal frontend, whose requests already have their forwarded headers."""
+        yield from self._logging(version)
+        yield from self._find_site()
+        yield from self._choose_backend()
+
+    def _logging(self, version: str = "%HV") -> Iterator[str]:
         """X-Real-IP must be final by now."""
         if self._settings.access_log:
-            yield from ("log global", "option dontlognull", f"log-format '{_LOG_FORMAT}'")
+            log_format = _LOG_FORMAT.replace("%HV", version)
+            yield from ("log global", "option dontlognull", f"log-format '{log_format}'")
             yield f"http-request set-log-level silent if {{ src {PROBE_SOURCE} }}"
             yield f"http-response set-var(txn.body) str(events) if {_IS_EVENT_STREAM}"
             if self._settings.trusted_proxies:
@@ -286,17 +305,25 @@ class _Writer:
         yield from self._forwarded_headers()
         yield from self._logging()
         yield from self._named_rules()
+        if not self._has_detour:
+            yield single_delivery.unique_pool()
         if self._counts_bodies:
-            limits = {
-                route_backend(route): str(body_limits.limit_bytes(route))
-                for route in self._site.routes
-            }
-            yield from body_limits.detour(
-                f"{self._prefix_map(self._targets)},map_str({self._map(limits)})"
-            )
+            yield from body_limits.detour(self._body_limit())
+        if self._has_detour:
+            yield from single_delivery.detour(self._body_limit())
         yield from self._choose_backend()
 
+    def _body_limit(self) -> str:
+        """Return an expression for the limit of the request's route, if it has one, or "" if no route does."""
+        limits = {
+            route_backend(route): str(limit)
+            for route in self._site.routes
+            if (limit := body_limits.limit_bytes(route))
+        }
+        return f"{self._prefix_map(self._targets)},map_str({self._map(limits)})" if limits else ""
+
     def _choose_backend(self) -> Iterator[str]:
+        yield from in_progress.track_streams()
         yield f"use_backend %[{self._prefix_map(self._targets)}]"
         yield "default_backend unknown"
 
@@ -310,7 +337,7 @@ class _Writer:
             # The built-in proxy routes a connection by its first request, so services must not share one.
             yield f"backend {backend_name('hosts', service.namespace, service.name)}"
             yield "timeout tunnel 24d"
-            yield f"server {BUILTIN} unix@{HOSTS_SOCKET} send-proxy"
+            yield f"server {BUILTIN} unix@{HOSTS_SOCKET} send-proxy{self.pool_option}"
 
     def backend(self, route: Route) -> Iterator[str]:
         """A route's backend, without its instances."""
@@ -341,13 +368,14 @@ class _Writer:
         if not route.http2:
             # Some servers send a body in response to HEAD, which would corrupt the connection's next response.
             yield "http-request set-header Connection close if METH_HEAD"
+            yield single_delivery.close_after_response()
         if route.sticky:
             secure = " secure" if route.redirect else ""
             yield f"cookie nomadpy_{digest(name, 8)} insert indirect nocache httponly dynamic{secure}"
             yield f"dynamic-cookie-key {digest(name)}"
         if route.source == "ingress":
             path = waiting_socket((route.namespace, route.service))
-            yield f"server {BUILTIN} unix@{path} backup{protocol_options(route)}"
+            yield f"server {BUILTIN} unix@{path} backup{protocol_options(route)}{self.pool_option}"
 
     def _strip_path(self, route: Route) -> Iterator[str]:
         paths = {prefix: prefix[prefix.index("/") :].rstrip(EXACT) for prefix in _prefixes(route)}

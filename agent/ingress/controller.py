@@ -7,19 +7,20 @@ import contextlib
 import errno
 import re
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, NoReturn
 
 import msgspec
 
+from nomadpy.agent.ingress import in_progress
 from nomadpy.agent.ingress.backend_tls import with_usable_cas
 from nomadpy.agent.ingress.backends import BUILTIN, unprotected_backends
 from nomadpy.agent.ingress.certificates import Certificates
 from nomadpy.agent.ingress.configuration import Configuration, Place, Site, configuration
 from nomadpy.agent.ingress.haproxy import SOCKETS, STOP_S, Haproxy, Program, find_program
 from nomadpy.agent.ingress.requests.access_log import AccessLog
-from nomadpy.agent.ingress.runtime_api import HaproxyError, Worker
+from nomadpy.agent.ingress.runtime_api import HaproxyError, NotRunningError, Worker
 from nomadpy.agent.ingress.settings import KEEPALIVED_CONFIG, OFF, IngressSettings
 from nomadpy.agent.proxy.table import ANYWHERE, ServiceKey, Table, key_of
 from nomadpy.models.network.certificates import Bundle, ChallengeRequest, ChallengeStatus
@@ -30,6 +31,7 @@ from nomadpy.models.network.ingress import (
     FloatingPeer,
     Route,
 )
+from nomadpy.models.network.requests import InstanceRequests
 from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.models.stacks.calls import UrlProbe, UrlStatuses
 from nomadpy.pki.pem import plain_pem
@@ -138,6 +140,14 @@ class IngressController:
         from nomadpy.agent.ingress.url_probes import probe_urls
 
         return await probe_urls(lambda: self._served, request, self._get_only_urls)
+
+    async def requests_in_progress(self, alloc_ids: Collection[str]) -> dict[str, InstanceRequests]:
+        """See NodeInProgress. Raises HaproxyError."""
+        try:
+            workers = await self.haproxy.workers.run(*in_progress.COMMANDS)
+        except NotRunningError:
+            workers = await self.haproxy.workers.run_on_replaced(*in_progress.COMMANDS)
+        return await asyncio.to_thread(in_progress.count_requests, workers, alloc_ids)
 
     async def depart(self) -> None:
         """Pass on the floating IP, because the host is shutting down."""

@@ -21,6 +21,8 @@ from nomadpy.agent.ingress import log_rotation
 from nomadpy.agent.ingress.backends import FILES
 from nomadpy.agent.ingress.configuration import Configuration, Host, Place
 from nomadpy.agent.ingress.runtime_api import HaproxyError, RuntimeApi, Worker
+from nomadpy.agent.ingress.single_delivery import POOL_NAMES_SINCE
+from nomadpy.agent.ingress.workers import Workers
 from nomadpy.agent.protection.share import host_memory_mb
 from nomadpy.runtime import programs
 from nomadpy.runtime.atomic_file import ensure_file, replace_file, sync_path
@@ -63,14 +65,19 @@ def find_program(path: str) -> Program | None:
         return None
     build = _run([path, "-vv"], Path("/"))
     version_match = re.search(r"version ((\d+)\.(\d+)[\d.]*)", build)
-    if version_match is None or (int(version_match[2]), int(version_match[3])) < OLDEST:
+    version = (int(version_match[2]), int(version_match[3])) if version_match else (0, 0)
+    if version_match is None or version < OLDEST:
         raise HaproxyError(f"{path} is not HAProxy 2.6 or later; upgrade it")
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
     most, affordable = min(MAX_CONNECTIONS, files // 3), host_memory_mb() * _CONNECTIONS_PER_MB
     # A connection counts twice if it passes through two frontends.
     per_address = affordable // 3 if affordable < most else 0
     host = Host(
-        _worker_user(), min(most, affordable), "+LUA" in build and "+PCRE" in build, per_address
+        user=_worker_user(),
+        max_connections=min(most, affordable),
+        supports_middleware="+LUA" in build and "+PCRE" in build,
+        max_per_address=per_address,
+        supports_pool_names=version >= POOL_NAMES_SINCE,
     )
     return Program(os.path.abspath(path), version_match[1], host)
 
@@ -83,6 +90,7 @@ class Haproxy:
         self.api = RuntimeApi(directory)
         self.exits = 0
         """How often its controller has found that it exited unexpectedly."""
+        self.workers = Workers(self.api)
         self._child: subprocess.Popen[bytes] | None = None
         self._written: set[str] = set()
         """The files of the last successful installation. Their names are digests, so they need no comparison."""
@@ -135,11 +143,14 @@ class Haproxy:
 
     async def reload(self, worker: Worker) -> None:
         """Start a new worker, which takes over the listeners. The old one finishes its requests."""
+        await self.workers.keep_current()
         (self.directory / OUTPUT).write_bytes(b"")
         await self._until_replaced(worker)
 
     async def stop(self, *, gracefully: bool) -> None:
         """Close the listeners, and delete the configuration and the keys."""
+        if gracefully:
+            await self.workers.keep_current()
         await self._until_closed(signal.SIGUSR1 if gracefully else signal.SIGTERM)
         (self.directory / CONFIG).unlink(missing_ok=True)
         shutil.rmtree(self.directory / FILES, ignore_errors=True)

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import collections
 import csv
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NoReturn
 
+from nomadpy.agent.ingress.requests.access_log import AccessLog
 from nomadpy.agent.ingress.runtime_api import HaproxyError, NotRunningError, RuntimeApi
+from nomadpy.agent.ingress.workers import Workers
 from nomadpy.agent.proxy.stats import RouteCounts
 from nomadpy.models.calls.services import CanaryTraffic, IngressTraffic, ServiceTraffic
 from nomadpy.runtime import logs
@@ -20,25 +22,63 @@ CANARY_WINDOW = 200
 """A canary is judged by its newest samples that have at least this many requests."""
 MAX_CANARIES = 10_000
 
-# HAProxy reports latency only as a mean of the last 1,024 requests. Clearing it keeps older intervals out of that mean.
-_READ_AND_CLEAR = "show stat -1 6 -1; clear counters all"
+# This clears only the peaks. Clearing the totals would lose the requests that end between the two commands, and it crashes
+# HAProxy 3.3.0 and 3.4.0 to 3.4.3.
+_READ = ("show stat -1 6 -1", "clear counters")
 _RESPONSES = ("hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx", "hrsp_5xx", "hrsp_other")
 _NO_RESPONSE = ("econ", "eresp", "wredis")
 """A server's failed connections, broken or late responses, and requests that were retried elsewhere."""
-_COLUMNS = frozenset(
-    (
-        *"pxname svname status qtime ctime rtime bin bout scur smax".split(),
-        *_RESPONSES,
-        *_NO_RESPONSE,
-    )
-)
+_TOTALS = ("bin", "bout", *_RESPONSES, *_NO_RESPONSE)
+_COLUMNS = frozenset((*"pxname svname status qtime ctime rtime scur smax".split(), *_TOTALS))
 
 Listener = Callable[[list[RouteCounts], list[ServiceTraffic]], None]
 _CanaryKey = tuple[str, str, str]
+_Row = dict[str, str]
 
 
-async def measure(api: RuntimeApi, has_routes: asyncio.Event, listener: Listener) -> NoReturn:
-    """Pass each interval's counts and rates to `listener`, while the node has routes."""
+class Meter:
+    """Turns the totals of HAProxy's workers into counts for each interval."""
+
+    def __init__(self, workers: Workers, access_log: AccessLog | None = None) -> None:
+        self._workers = workers
+        self._access_log = access_log
+        self._earlier: dict[int, str] = {}
+
+    async def sample(self) -> list[RouteCounts]:
+        """Return the counts since the last call. Raises HaproxyError."""
+        workers = await self._workers.run(*_READ)
+        texts = {worker.pid: worker.outputs[0] for worker in workers}
+        pairs = [(text, self._earlier.get(pid, "")) for pid, text in texts.items()]
+        services = await asyncio.to_thread(_counts_since, pairs)
+        self._earlier = texts
+        for worker in workers:
+            if worker.is_finished:
+                await self._workers.release(worker.pid)
+        if self._access_log is not None and any(counts.requests for counts in services):
+            await _use_logged_latencies(self._access_log, services)
+        return services
+
+
+async def _use_logged_latencies(access_log: AccessLog, services: list[RouteCounts]) -> None:
+    """HAProxy's statistics have only a moving average of several hundred requests, which may span many intervals."""
+    try:
+        means_ms = await access_log.take_mean_latencies()
+    except OSError as error:
+        log.warning("failed to read latencies from the access log", error=str(error))
+        return
+    for counts in services:
+        if (mean_ms := means_ms.get((counts.namespace, counts.service))) is not None:
+            counts.latency_ms = round(mean_ms * counts.requests)
+
+
+async def measure(
+    api: RuntimeApi, has_routes: asyncio.Event, listener: Listener, meter: Meter | None = None
+) -> NoReturn:
+    """Pass each interval's counts and rates to `listener`, while the node has routes.
+
+    meter: by default, one that reads only the current worker.
+    """
+    meter = meter or Meter(Workers(api))
     loop, rates = asyncio.get_running_loop(), Rates()
     since_s: float | None = None
     while True:
@@ -46,7 +86,7 @@ async def measure(api: RuntimeApi, has_routes: asyncio.Event, listener: Listener
             listener([], [])
             await has_routes.wait()
         try:
-            counts = await asyncio.to_thread(parse_stats, await api.command(_READ_AND_CLEAR))
+            counts = await meter.sample()
         except HaproxyError as error:
             log.debug("failed to read HAProxy's statistics", error=error.message)
             listener([], [])
@@ -62,13 +102,29 @@ async def measure(api: RuntimeApi, has_routes: asyncio.Event, listener: Listener
 
 def parse_stats(text: str) -> list[RouteCounts]:
     """Add up the output of `show stat` by service. See backends.py for the names. Raises HaproxyError."""
+    return _counts_since([(text, "")])
+
+
+def _counts_since(outputs: list[tuple[str, str]]) -> list[RouteCounts]:
+    """outputs: each worker's statistics now, and at the previous sample."""
     try:
-        return _counts_by_service(text)
+        return _counts_by_service(row for pair in outputs for row in _increases(*pair))
     except (KeyError, TypeError, ValueError, csv.Error) as error:
         raise HaproxyError(f"HAProxy's statistics are malformed: {error!r}") from error
 
 
-def _counts_by_service(text: str) -> list[RouteCounts]:
+def _increases(text: str, earlier_text: str) -> Iterator[_Row]:
+    earlier = {(row["pxname"], row["svname"]): row for row in _rows(earlier_text)}
+    for row in _rows(text):
+        before = earlier.get((row["pxname"], row["svname"]), {})
+        increases = {name: _sum(row, name) - _sum(before, name) for name in _TOTALS}
+        # Totals go down if someone else has cleared them.
+        if min(increases.values()) >= 0:
+            row.update((name, str(increase)) for name, increase in increases.items())
+        yield row
+
+
+def _rows(text: str) -> Iterator[_Row]:
     header, *lines = text.splitlines() or [""]
     routes = (
         line
@@ -80,9 +136,13 @@ def _counts_by_service(text: str) -> list[RouteCounts]:
         for number, name in enumerate(header.removeprefix("# ").split(","))
         if name in _COLUMNS
     }
-    services: dict[tuple[str, str], RouteCounts] = {}
     for fields in csv.reader(routes):
-        row = {name: fields[number] for name, number in columns.items() if number < len(fields)}
+        yield {name: fields[number] for name, number in columns.items() if number < len(fields)}
+
+
+def _counts_by_service(rows: Iterable[_Row]) -> list[RouteCounts]:
+    services: dict[tuple[str, str], RouteCounts] = {}
+    for row in rows:
         _, namespace, service, _ = row["pxname"].split(":")
         counts = services.setdefault(
             (namespace, service), RouteCounts(namespace=namespace, service=service)
@@ -105,7 +165,7 @@ def _counts_by_service(text: str) -> list[RouteCounts]:
     return list(services.values())
 
 
-def _is_retired(row: dict[str, str]) -> bool:
+def _is_retired(row: _Row) -> bool:
     """Whether a server was removed and has finished its requests. It stays in the statistics until a reload."""
     return row.get("status") == "MAINT" and not _sum(row, "scur", *_RESPONSES, *_NO_RESPONSE)
 
@@ -162,5 +222,5 @@ def _traffic(
     )
 
 
-def _sum(row: dict[str, str], *columns: str) -> int:
+def _sum(row: _Row, *columns: str) -> int:
     return sum(int(row.get(name) or 0) for name in columns)

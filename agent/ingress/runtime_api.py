@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import socket
 from collections.abc import Iterator
@@ -59,23 +60,30 @@ class RuntimeApi:
 
     async def command(self, line: str) -> str:
         """Run a command, such as `show stat`, and return its output."""
-        try:
+        with await self.connect() as sock, haproxy_errors():
+            async with asyncio.timeout(ANSWER_S):
+                return await _exchange(sock, line)
+
+    async def connect(self) -> socket.socket:
+        """Return a nonblocking connection to the current worker."""
+        flags = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
+        with haproxy_errors(), contextlib.ExitStack() as on_error:
+            sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+            on_error.enter_context(sock)
             # A socket path is limited to 107 bytes, and the data directory's path may be longer.
-            with open_fd(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC) as dir_fd:
+            with open_fd(self._directory, flags) as dir_fd:
+                path = f"/proc/self/fd/{dir_fd}/{STATS_SOCKET}"
                 async with asyncio.timeout(ANSWER_S):
-                    return await _exchange(f"/proc/self/fd/{dir_fd}/{STATS_SOCKET}", line)
-        except (FileNotFoundError, ConnectionRefusedError) as error:
-            raise NotRunningError("HAProxy is not running") from error
-        except OSError as error:
-            raise HaproxyError(f"HAProxy is not responding: {str(error) or 'timeout'}") from error
+                    await asyncio.get_running_loop().sock_connect(sock, path)
+            on_error.pop_all()
+        return sock
 
     async def worker(self) -> Worker | None:
         """Return the current worker, or None if HAProxy is not running."""
         try:
-            lines = (await self.command("show info")).splitlines()
+            info = parse_info(await self.command("show info"))
         except NotRunningError:
             return None
-        info = dict(line.split(": ", 1) for line in lines if ": " in line)
         if "Pid" not in info:
             raise HaproxyError("HAProxy closed its statistics socket without a response")
         self.connections = int(info.get("CurrConns", 0))
@@ -125,13 +133,27 @@ def changes(states: States, wanted: Servers) -> Iterator[str]:
             yield f"disable server {'/'.join(key)}"
 
 
-async def _exchange(path: str, line: str) -> str:
+def parse_info(text: str) -> dict[str, str]:
+    """Return the fields in the output of `show info`."""
+    return dict(line.split(": ", 1) for line in text.splitlines() if ": " in line)
+
+
+@contextlib.contextmanager
+def haproxy_errors() -> Iterator[None]:
+    """Turn an error on the statistics socket into a HaproxyError."""
+    try:
+        yield
+    except (FileNotFoundError, ConnectionRefusedError) as error:
+        raise NotRunningError("HAProxy is not running") from error
+    except OSError as error:
+        raise HaproxyError(f"HAProxy is not responding: {str(error) or 'timeout'}") from error
+
+
+async def _exchange(sock: socket.socket, line: str) -> str:
     loop, response = asyncio.get_running_loop(), bytearray()
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as sock:
-        await loop.sock_connect(sock, path)
-        await loop.sock_sendall(sock, f"{line}\n".encode())
-        while data := await loop.sock_recv(sock, 1 << 16):
-            response += data
+    await loop.sock_sendall(sock, f"{line}\n".encode())
+    while data := await loop.sock_recv(sock, 1 << 16):
+        response += data
     if response and not response.endswith(b"\n"):
         raise ConnectionResetError("its response was cut short")
     return response.decode(errors="replace")

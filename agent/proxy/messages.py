@@ -24,7 +24,7 @@ FDS_AT_ONCE = 200
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """op: table | status | hand_over | stop.
+    """op: table | status | in_progress | hand_over | stop.
 
     `status` blocks for up to wait_s, until the alarm count differs from the given one.
     """
@@ -47,7 +47,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     names_at: addresses that serve DNS on port 53. names_inside: network namespaces with a DNS listener of their own.
     name_errors: DNS listeners that failed to open. table, listeners:
-    only in the response to `hand_over`; listeners are in the same order as the file descriptors.
+    only in the response to `hand_over`; listeners are in the same order as the file descriptors. unfinished, routed: only in
+    the response to `in_progress`; the requests at removed allocations by ID, and the IDs that get new connections.
     """
 
     version: str
@@ -63,6 +64,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     resolver_outages: int = 0
     table: Table | None = None
     listeners: list[Listener] = []
+    unfinished: dict[str, int] = {}
+    routed: list[str] = []
 
 
 def code_version() -> str:

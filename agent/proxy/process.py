@@ -33,6 +33,7 @@ from nomadpy.agent.proxy.listening import Listening
 from nomadpy.agent.proxy.lookups import may_find
 from nomadpy.agent.proxy.messages import ListenerError, Request, Status, code_version
 from nomadpy.agent.proxy.peers import Peers
+from nomadpy.agent.proxy.relay import mark_finishing, unfinished_requests
 from nomadpy.agent.proxy.services import Service, Surroundings, dial_inside
 from nomadpy.agent.proxy.stats import ServiceFigures, ServiceStats
 from nomadpy.agent.proxy.table import (
@@ -142,6 +143,8 @@ class ProxyProcess:
             await self._follow(completed(request.table, self._table))
         elif request.op == "hand_over":
             return self._hand_over()
+        elif request.op == "in_progress":
+            return self._in_progress(), []
         elif request.op == "stop":
             self._surroundings.loop.call_later(0.1, self._finished.set)
         elif request.op == "status" and request.wait_s and request.alarms == self._alarms:
@@ -190,6 +193,14 @@ class ProxyProcess:
             ],
         )
 
+    def _in_progress(self) -> Status:
+        return Status(
+            version=self._version,
+            pid=os.getpid(),
+            unfinished=unfinished_requests(),
+            routed=sorted(_alloc_ids(self._table)),
+        )
+
     def _hand_over(self) -> control.Answer:
         status = self._status()
         handed = {**self._listening.hand_over(), **self._name_listening.hand_over()}
@@ -217,6 +228,8 @@ class ProxyProcess:
             self._peers.follow(table.peers)
 
     def _define(self, table: Table) -> None:
+        if removed_allocs := _alloc_ids(self._table) - _alloc_ids(table):
+            mark_finishing(removed_allocs)
         self._table = table
         self._surroundings.residents = {resident.alloc_id: resident for resident in table.residents}
         self._virtual = {
@@ -322,6 +335,10 @@ class ProxyProcess:
     def _busy(self) -> bool:
         all_stats = [*(service.stats for service in self._services.values()), *self._past.values()]
         return self._peers.open > 0 or any(stats.open or stats.waiting for stats in all_stats)
+
+
+def _alloc_ids(table: Table) -> set[str]:
+    return {instance.alloc_id for service in table.services for instance in service.instances}
 
 
 def _totals(previous: ServiceFigures) -> ServiceStats:

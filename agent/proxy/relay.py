@@ -6,15 +6,23 @@ is kept, and reading pauses until it drains, so a slow reader holds at most one 
 An instance can exit just as a request reaches it, so an idempotent HTTP/1 request is kept for retry until the first
 byte of the response arrives. An instance can also exit after the kernel accepts the connection but before the
 client sends anything. In that case another instance can take over, whatever the protocol.
+
+A client whose reused connection closes without a response assumes an expired keep-alive, and sends its request again.
+So an HTTP/1 request that is not idempotent gets a 502 if its instance drops it.
 """
 
 from __future__ import annotations
 
+import collections
+import contextlib
+import fcntl
 import select
 import socket
 import struct
-from collections.abc import Callable
+import termios
+from collections.abc import Callable, Collection
 
+from nomadpy.agent.proxy import http1
 from nomadpy.agent.proxy.stats import ServiceStats
 from nomadpy.runtime.event_loop.relay_selector import READ, WRITE, RelaySelector
 
@@ -27,8 +35,6 @@ OPEN_RELAYS: set[Relay] = set()
 _KEEPALIVE_S = 30
 """An idle connection is probed after this time, and closed if the peer stays silent as long again."""
 _RESET = struct.pack("ii", 1, 0)
-_REPEATABLE = (b"GET ", b"HEAD ", b"OPTIONS ")
-_END = b"\r\n\r\n"
 
 
 class End:
@@ -136,6 +142,11 @@ class End:
 
     def finish(self) -> None:
         """Handle EOF from this side."""
+        # An instance that closed before the request arrived has not processed it, so the client may send it again.
+        if not self.is_client and self._relay.owes_response and not _unacknowledged(self.sock):
+            self.pass_on(memoryview(http1.BAD_GATEWAY))
+            if self.sock.fileno() < 0:
+                return
         self.finished = True
         self.wait(self._events & ~READ)
         self.peer.end()
@@ -150,11 +161,14 @@ class End:
             if peer.responded:
                 stats.requests += 1
                 peer.responded = False
-                if relay.can_repeat:
-                    relay.request = _repeatable(count)
+                relay.is_finishing = False
+                line = http1.REQUEST_LINE.match(data)
+                relay.method = line[1] if line else b""
+                if relay.can_repeat and relay.method in http1.REPEATABLE:
+                    relay.request = _single_request(count)
         else:
             stats.bytes_out += count
-            self.responded = True
+            self.responded = count != http1.CONTINUE_BYTES or data != http1.CONTINUE
             relay.request = b""
         try:
             # Almost always all of it fits.
@@ -200,11 +214,17 @@ class End:
             self._relay.abort()
 
 
-def _repeatable(count: int) -> bytes:
-    """Return the buffer if it holds one complete idempotent request, or else b""."""
-    if BUFFER.startswith(_REPEATABLE) and BUFFER.endswith(_END, 0, count):
+def _single_request(count: int) -> bytes:
+    """Return the buffer if it holds one request without a body, or else b"". A pipelined one might be a POST."""
+    if BUFFER.find(http1.END_OF_HEAD, 0, count) == count - 4:
         return bytes(BUFFER_VIEW[:count])
     return b""
+
+
+def _unacknowledged(sock: socket.socket) -> int:
+    """Return how many of the bytes sent the peer has not acknowledged."""
+    count: int = struct.unpack("i", fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)))[0]
+    return count
 
 
 class Relay:
@@ -212,6 +232,8 @@ class Relay:
 
     can_repeat: whether the request may be retried on another instance. request: the buffered request, kept until
     the response starts. can_reopen: whether another instance may take over because no bytes have been relayed yet.
+    method: that of the latest HTTP/1 request, or b"" for other data. alloc_id: the instance's allocation, if it is known.
+    is_finishing: the instance was removed while it had that request.
     """
 
     __slots__ = (
@@ -220,8 +242,11 @@ class Relay:
         "_instance",
         "_selector",
         "_send_again",
+        "alloc_id",
         "can_reopen",
         "can_repeat",
+        "is_finishing",
+        "method",
         "request",
         "stats",
     )
@@ -238,6 +263,7 @@ class Relay:
         ends: tuple[type[End], type[End]] = (End, End),
         *,
         can_reopen: bool = False,
+        alloc_id: str = "",
     ) -> None:
         """Both sockets must be connected and nonblocking.
 
@@ -246,7 +272,10 @@ class Relay:
         for each side.
         """
         self.stats = stats
+        self.alloc_id = alloc_id
+        self.is_finishing = False
         self.request = b""
+        self.method = request.partition(b" ")[0]
         self._send_again = send_again
         self.can_reopen = can_reopen
         self.can_repeat = send_again is not None
@@ -265,6 +294,16 @@ class Relay:
         """The client and instance sockets."""
         return self._client.sock, self._instance.sock
 
+    @property
+    def awaits_response(self) -> bool:
+        """Whether the instance has an HTTP/1 request, and has not started its response."""
+        return bool(self.method) and not self._instance.responded
+
+    @property
+    def owes_response(self) -> bool:
+        """Whether that request must not be sent again."""
+        return self.awaits_response and self.method not in http1.IDEMPOTENT
+
     def repeat(self) -> bool:
         """The instance disconnected: retry the request on another one. Returns False if that is not possible."""
         if (
@@ -282,8 +321,15 @@ class Relay:
         return True
 
     def abort(self) -> None:
-        """One side was reset: reset the other side too."""
-        for end in (self._client, self._instance):
+        """One side was reset: reset the other side too, unless that could discard a 502."""
+        ends = [self._client, self._instance]
+        # The end of an earlier response may still be buffered.
+        if self.owes_response and not self._client.interest & WRITE:
+            self._instance.responded = True
+            with contextlib.suppress(OSError):
+                self._client.send(memoryview(http1.BAD_GATEWAY))
+                ends.remove(self._client)
+        for end in ends:
             if end.sock.fileno() >= 0:
                 reset(end.sock)
         self.close()
@@ -297,6 +343,20 @@ class Relay:
             end.sock.close()
         OPEN_RELAYS.discard(self)
         self._ended()
+
+
+def mark_finishing(alloc_ids: Collection[str]) -> None:
+    """Note the requests that these removed allocations have. Later ones on the same connections might never stop coming."""
+    for relay in OPEN_RELAYS:
+        if relay.alloc_id in alloc_ids:
+            relay.is_finishing = relay.awaits_response
+
+
+def unfinished_requests() -> dict[str, int]:
+    """Count by allocation ID the noted requests whose response has not started."""
+    return collections.Counter(
+        relay.alloc_id for relay in OPEN_RELAYS if relay.is_finishing and relay.awaits_response
+    )
 
 
 def reset(sock: socket.socket) -> None:

@@ -182,6 +182,7 @@ class Service:
             request,
             ends,
             can_reopen=not retried,
+            alloc_id=instance.alloc_id,
         )
 
     def begin(self, instance: ProxiedInstance) -> Callable[[], None]:

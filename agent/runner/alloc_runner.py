@@ -32,6 +32,7 @@ from nomadpy.models.allocations.allocation import (
     is_of_run,
 )
 from nomadpy.models.jobs.job import TaskGroup
+from nomadpy.models.jobs.request_grace import request_grace_ns
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.statuses import DESIRED_TERMINAL
 from nomadpy.runtime import logs
@@ -504,12 +505,11 @@ class AllocRunner:
                 runner.post(messages.Allowed())
 
     async def _kill_all(self) -> None:
-        """Once the allocation is stopping, kill the tasks in waves, after the hooks and the group's shutdown_delay."""
+        """Once the allocation is stopping, kill the tasks in waves, after the hooks and the drain."""
         await self._until(lambda: self._end is not None)
         await self._hooks.before_stop()
-        delay_ns = self._group.shutdown_delay or 0
-        if self._stop is not None and delay_ns > 0:
-            await self._stops_within(delay_ns / SECOND, no_delay=True)
+        if self._stop is not None:
+            await self._drain()
         for wave in lifecycle.kill_waves(self.definitions()):
             assert self._end is not None
             runners = [self.tasks[name] for name in wave]
@@ -517,13 +517,28 @@ class AllocRunner:
                 runner.post(self._end)
             await self._until(lambda: all(r.state.state == lifecycle.DEAD for r in runners))  # noqa: B023 - awaited immediately
 
-    async def _stops_within(self, wait_s: float, *, no_delay: bool = False) -> bool:
-        """Wait up to that long for the allocation to start stopping. no_delay: only for a stop that skips the delay."""
+    async def _drain(self) -> None:
+        """Wait for both the group's shutdown_delay and the requests in progress, unless the stop skips delays."""
+        async with asyncio.TaskGroup() as group:
+            waits = []
+            if delay_ns := self._group.shutdown_delay:
+                waits.append(group.create_task(asyncio.sleep(delay_ns / SECOND), name="delay"))
+            if request_grace_ns(self._group) and any(r.is_running for r in self.tasks.values()):
+                requests = self._context.finish_requests(self.alloc, self.say, is_stopping=True)
+                waits.append(group.create_task(requests, name=f"requests {self.alloc.id}"))
+            for wait in waits:
+                wait.add_done_callback(lambda _: self._changes.beat())
+            await self._until(
+                lambda: bool(self._end and self._end.no_delay) or all(w.done() for w in waits)
+            )
+            for wait in waits:
+                wait.cancel()
+
+    async def _stops_within(self, wait_s: float) -> bool:
+        """Wait up to that long for the allocation to start stopping."""
         try:
             async with asyncio.timeout(wait_s):
-                await self._until(
-                    lambda: self._end is not None and (self._end.no_delay or not no_delay)
-                )
+                await self._until(lambda: self._end is not None)
         except TimeoutError:
             return False
         return True

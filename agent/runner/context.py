@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from nomadpy.agent import task_env
 from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.drivers.base import Driver
 from nomadpy.agent.fencing.base import Watchdogs
@@ -13,10 +14,12 @@ from nomadpy.agent.hooks.order import HookOrder
 from nomadpy.agent.runner.observers import TaskObserver
 from nomadpy.agent.runner.results import Results
 from nomadpy.agent.services.cluster_reads import ClusterReads
+from nomadpy.agent.services.request_drain import RequestDrain
 from nomadpy.agent.state.local_state import LocalState
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls.images import RegistryLogin
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.request_grace import request_grace_ns
 from nomadpy.models.jobs.stack_meta import MAX_GRACE_PERIOD_S, is_converted
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.nodes.node import Node
@@ -58,9 +61,21 @@ class RunnerContext:
     limits_imported_jobs: bool = False
     registry_login: Callable[[str, str], Awaitable[RegistryLogin]] | None = None
     results: Results | None = None
+    request_drain: RequestDrain | None = None
 
     def kill_timeout_ns(self, task: Task, job: Job | None = None) -> int:
         """How long the task has to exit after its kill signal."""
+        return self._limited_ns(task.kill_timeout, job)
+
+    async def finish_requests(
+        self, alloc: Allocation, say: Callable[[str], None], *, is_stopping: bool
+    ) -> None:
+        """Wait for a deregistered allocation's requests, up to its grace period. See RequestDrain.wait."""
+        grace_ns = self._limited_ns(request_grace_ns(task_env.group_of(alloc)), alloc.job)
+        if grace_ns and self.request_drain is not None:
+            await self.request_drain.wait(alloc.id, grace_ns / 1e9, say, is_stopping=is_stopping)
+
+    def _limited_ns(self, timeout_ns: int, job: Job | None) -> int:
         is_exempt = is_converted(job.meta if job else None) and not self.limits_imported_jobs
         limit_s = MAX_GRACE_PERIOD_S if is_exempt else self.max_kill_timeout_s
-        return min(task.kill_timeout, int(limit_s * 1_000_000_000))
+        return min(timeout_ns, int(limit_s * 1_000_000_000))

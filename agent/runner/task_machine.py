@@ -152,6 +152,11 @@ class TaskMachine:
         """Whether the task is being stopped for a restart that an operator requested."""
         return self._restart is not None and self._restart.by_user
 
+    @property
+    def restarts_gracefully(self) -> bool:
+        """Whether the task is being stopped for a restart, although it works."""
+        return self._kill is None and self._restart is not None and not self._restart.failed
+
     def begin(self) -> list[Instruction]:
         """Return the initial instructions, which are empty unless the task was started before."""
         if self.phase is Phase.RECOVERING:

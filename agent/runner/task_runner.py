@@ -279,6 +279,9 @@ class TaskRunner:
             self._cancel("watch")
             self._cancel("notices")
             self._cancel("before-stop")
+        if isinstance(event, messages.Exited | messages.Kill):
+            # Before a kill, the allocation waits for the requests once for all tasks.
+            self._cancel("requests")
         instructions = self.machine.handle(event, self._context.clock.now_ns())
         self._setup.network = self.machine.record.network
         self._setup.started_at = self.state.started_at
@@ -569,7 +572,13 @@ class TaskRunner:
     async def _before_stop(self) -> None:
         self._setup.restarts_for_user = self.machine.restarts_for_user
         await self._setup.hooks.before_stop()
+        if self.machine.restarts_gracefully:
+            self._spawn("requests", self._finish_requests, _ignore_error)
+            await asyncio.wait([self._children["requests"]])
         self.post(messages.ReadyToStop())
+
+    async def _finish_requests(self) -> None:
+        await self._context.finish_requests(self._setup.alloc, self._setup.say, is_stopping=False)
 
     async def _send(self, signal: str) -> None:
         try:

@@ -32,8 +32,8 @@ from nomadpy.agent.services.registrations import (
 from nomadpy.agent.task_env import TaskEnvironment
 from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.request_grace import is_proxied
 from nomadpy.models.jobs.service import AllocCheckStatus, ReportedService, Service
-from nomadpy.models.network.ingress import has_routing_tags
 from nomadpy.models.network.service_tags import FAILOVER_TAG
 from nomadpy.runtime.clock import Clock
 
@@ -96,12 +96,7 @@ class AllocServices:
     @property
     def proxied(self) -> bool:
         """Whether node proxies route connections to this allocation."""
-        return any(
-            service.proxy is not None
-            or service.ingress is not None
-            or has_routing_tags(service.tags)
-            for _, service in self._services()
-        )
+        return any(is_proxied(service) for _, service in self._services())
 
     # -- lifecycle events --------------------------------------------------------------------------
 

@@ -15,6 +15,7 @@ from nomadpy.faults.chaos.guardian import FaultEvent
 from nomadpy.faults.chaos.outcome import Observation
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.faults import FaultEffect
+from nomadpy.models.jobs.request_grace import before_signal_ns
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.resilience.health import HealthWatch
 from nomadpy.resilience.plan import DEPLOY, PlannedFault
@@ -177,7 +178,7 @@ class DeployedApplication:
     ) -> bool:
         job = fault.service.job
         grace_ns = max(
-            (group.shutdown_delay or 0) + task.shutdown_delay + task.kill_timeout
+            before_signal_ns(group) + task.shutdown_delay + task.kill_timeout
             for group, task in job_tasks(job)
         )
         deadline_s = _CLOCK.monotonic() + grace_ns / SECOND + self._recovery_timeout_s

@@ -9,6 +9,7 @@ from nomadpy.api_client.routes.jobs import deregister, job_document
 from nomadpy.api_client.views import views
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.jobs.job import Job, JobListStub
+from nomadpy.models.jobs.request_grace import before_signal_ns
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import one_line
 from nomadpy.runtime.units import SECOND
@@ -51,7 +52,7 @@ def stop_in_order(client: Client, stubs: Sequence[Job | JobListStub]) -> list[st
 def _has_stopped(client: Client, job: Job, start_ns: int) -> bool:
     # Sidecars stop after the main task.
     grace_ns = sum(
-        (group.shutdown_delay or 0) + task.shutdown_delay + task.kill_timeout
+        before_signal_ns(group) + task.shutdown_delay + task.kill_timeout
         for group, task in job_tasks(job)
     )
     is_reported = False

@@ -81,6 +81,7 @@ async def test_every_method_of_a_node_is_served() -> None:
             "ClientFaults.Check",
             # These are registered in nomadpy/daemon/setup/client_setup.py.
             "Client.RequestFigures",
+            "Client.RequestsInProgress",
             "Client.SearchRequests",
             "ClientIngress.Challenge",
             "ClientIngress.Probe",

@@ -49,6 +49,9 @@ class AccessLog:
         self._history = RequestHistory()
         self._offset: int | None = None
         self._has_gap = False
+        self._started_ns = clock.now_ns()
+        self._latencies: dict[tuple[str, str], tuple[int, int]] = {}
+        """Each service's requests and their total latency in milliseconds, since they were last taken."""
         self._lock = threading.Lock()
         """A thread keeps running after its caller is canceled."""
         self._figures_queue = asyncio.Lock()
@@ -63,6 +66,16 @@ class AccessLog:
         """Rotate a full log without losing its unread requests. Raises OSError and HaproxyError."""
         worker = await self._haproxy.api.worker()
         await self._in_thread(lambda: self._rotate(worker))
+
+    async def take_mean_latencies(self) -> dict[tuple[str, str], float]:
+        """Return the mean in milliseconds since the last call, by namespace and service. Raises OSError."""
+
+        def take() -> dict[tuple[str, str], float]:
+            self._read_new()
+            latencies, self._latencies = self._latencies, {}
+            return {key: total_ms / count for key, (count, total_ms) in latencies.items()}
+
+        return await self._in_thread(take) if self._is_enabled else {}
 
     async def figures(self, _: object, request: NodeFiguresRequest) -> NodeFigures:
         """Client.RequestFigures: the figures up to the present."""
@@ -133,4 +146,10 @@ class AccessLog:
         if self._has_gap and (first_ns := next(filter(None, map(time_ns, lines[1:])), 0)):
             self._history.complete_since_s = first_ns // SECOND + 1
             self._has_gap = False
-        self._history.add(sample(lines))
+        sampled = list(sample(lines))
+        self._history.add(sampled)
+        for request, weight in sampled:
+            if request.time >= self._started_ns:
+                key = (request.namespace, request.service)
+                count, total_ms = self._latencies.get(key, (0, 0))
+                self._latencies[key] = (count + weight, total_ms + weight * request.latency_ms)

@@ -17,7 +17,7 @@ from nomadpy.agent.dns.feed import NameFeed
 from nomadpy.agent.dns.settings import PORT as DNS_PORT
 from nomadpy.agent.host_firewall.controller import HostFirewall
 from nomadpy.agent.ingress.controller import IngressController
-from nomadpy.agent.ingress.meter import measure
+from nomadpy.agent.ingress.meter import Meter, measure
 from nomadpy.agent.ingress.supervision import haproxy_dependency
 from nomadpy.agent.network.task_interfaces import TaskInterfaces
 from nomadpy.agent.proxy.controller.client import ProxyClient, ProxyError
@@ -36,6 +36,7 @@ from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.calls import ProxyTable
 from nomadpy.models.calls.services import ServiceTraffic
 from nomadpy.models.network.ingress import reachable_route
+from nomadpy.models.network.requests import InstanceRequests, NodeInProgress, NodeInProgressRequest
 from nomadpy.models.nodes.proxy import ProxiedService, reachable
 from nomadpy.pki.workload import job_identity
 from nomadpy.rpc.caller import Caller
@@ -143,8 +144,10 @@ class NodeProxy:
                     group.create_task(self._firewall.run(), name="host-firewall")
                 if self.ingress is not None:
                     group.create_task(self.ingress.run(), name="ingress")
-                    meter = measure(self.ingress.haproxy.api, self._has_routes, self._measured)
-                    group.create_task(meter, name="ingress-meter")
+                    haproxy = self.ingress.haproxy
+                    meter = Meter(haproxy.workers, self.ingress.access_log)
+                    measuring = measure(haproxy.api, self._has_routes, self._measured, meter)
+                    group.create_task(measuring, name="ingress-meter")
         finally:
             if self._end_with_agent and self._runs:
                 try:
@@ -165,6 +168,27 @@ class NodeProxy:
             except ProxyError:
                 # `_feed` reports the error.
                 return
+
+    async def requests_in_progress(
+        self, _: object, request: NodeInProgressRequest
+    ) -> NodeInProgress:
+        """Client.RequestsInProgress: add up those of the ingress and of the proxy process."""
+        allocs: dict[str, InstanceRequests] = {}
+        if self.ingress is not None:
+            allocs = await self.ingress.requests_in_progress(set(request.alloc_ids))
+        try:
+            # A process that is no longer needed keeps running until its connections close.
+            status = await self._client.request(Request(op="in_progress"))
+        except ProxyError:
+            # Nothing waits for requests that a missing process cannot finish. `_feed` reports the error.
+            return NodeInProgress(allocs=allocs)
+        for alloc_id in request.alloc_ids:
+            ingress = allocs.get(alloc_id, InstanceRequests())
+            unfinished = ingress.unfinished + status.unfinished.get(alloc_id, 0)
+            is_routed = ingress.is_routed or alloc_id in status.routed
+            if unfinished or is_routed:
+                allocs[alloc_id] = InstanceRequests(unfinished=unfinished, is_routed=is_routed)
+        return NodeInProgress(allocs=allocs)
 
     async def _settle(self) -> None:
         """Notice when all allocations are restored. Feeding must not wait for that: restoring one waits for the proxy."""

@@ -364,6 +364,7 @@ class ClientParts:
             task_interfaces=InterfaceScan(self._task_interfaces).current,
         )
         agent.dependencies.add_from([self.overlay, self.policy, self.proxy])
+        self._calls.register(requests.CLIENT_IN_PROGRESS, self.proxy.requests_in_progress)
         if self.pool is not None and self.servers is not None:
             self.attachments = Attachments(
                 self.pool,

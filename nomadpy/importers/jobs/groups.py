@@ -148,7 +148,8 @@ def _update(update: Update, group: Group, *, everywhere: bool) -> Block:
     needed_s = update.healthy_s + max(graces, default=0) + 60
     # A new instance may first have to wait for the old one to exit.
     if (stop_s := max(task.stop_wait_s or 0 for task in group.containers)) > MAX_KILL_TIMEOUT_S:
-        needed_s = max(needed_s, 300) + stop_s
+        # One that serves requests gets that time to finish them, and again after its signal.
+        needed_s = max(needed_s, 300) + (2 * stop_s if group.endpoints else stop_s)
     if update.deadline_s or needed_s > 300:
         deadline_s = max(update.deadline_s, needed_s)
         block.attributes["healthy_deadline"] = duration(deadline_s - 10)

@@ -97,6 +97,45 @@ class NodeMatches(Call, frozen=True, kw_only=True, omit_defaults=True):
     now_ns: int = 0
 
 
+class InstanceRequests(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """One node's traffic to an allocation.
+
+    unfinished: the requests at its instances that the node has removed. is_routed: the node still sends it new ones.
+    """
+
+    unfinished: int = 0
+    is_routed: bool = False
+
+
+class NodeInProgressRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Client.RequestsInProgress."""
+
+    node_id: str = ""
+    alloc_ids: tuple[str, ...]
+
+
+class NodeInProgress(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """allocs: by ID, without those that are idle and no longer routed."""
+
+    allocs: dict[str, InstanceRequests] = msgspec.field(default_factory=dict)
+
+
+class InProgressRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Requests.InProgress, from the node that runs the allocation. node_ids: the nodes to query, or None for all."""
+
+    node_id: str
+    secret_id: str
+    alloc_id: str
+    node_ids: tuple[str, ...] | None = None
+
+
+class InProgress(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """nodes: by ID, as in NodeInProgress. unreachable: the IDs of the nodes that did not respond."""
+
+    nodes: dict[str, InstanceRequests] = msgspec.field(default_factory=dict)
+    unreachable: tuple[str, ...] = ()
+
+
 # -- API ------------------------------------------------------------------------------------------
 
 

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 from nomadpy.models.envelope import Answer
 from nomadpy.models.network.requests import (
+    InProgress,
+    InProgressRequest,
     NodeFigures,
     NodeFiguresRequest,
+    NodeInProgress,
+    NodeInProgressRequest,
     NodeMatches,
     NodeSearchRequest,
 )
 from nomadpy.models.usage import UsageRead
-from nomadpy.rpc.method import SERVERS, Method
+from nomadpy.rpc.method import AGENTS, SERVERS, Method
 
 FIGURES = Method(
     name="Requests.Figures",
@@ -26,12 +30,26 @@ LIST = Method(
     where="any",
     needs=("namespace:read-logs",),
 )
+IN_PROGRESS = Method(
+    name="Requests.InProgress",
+    request=InProgressRequest,
+    reply=InProgress,
+    where="any",
+    roles=AGENTS,
+)
 
 # Servers only, because clients do not check the caller's access to the namespace.
 CLIENT_FIGURES = Method(
     name="Client.RequestFigures",
     request=NodeFiguresRequest,
     reply=NodeFigures,
+    where="node",
+    roles=SERVERS,
+)
+CLIENT_IN_PROGRESS = Method(
+    name="Client.RequestsInProgress",
+    request=NodeInProgressRequest,
+    reply=NodeInProgress,
     where="node",
     roles=SERVERS,
 )

@@ -79,8 +79,8 @@ UNCOMPARED_IN_RESPONSES = {
 }
 # Each proxy words its own pages.
 UNCOMPARED_IN_OWN_PAGES = {"content-type", "cache-control"}
-# The ingress does not tell applications its node's name.
-UNCOMPARED_IN_REQUESTS = {"x-forwarded-server"}
+# The ingress does not tell applications its node's name, and it closes its connection after a POST.
+UNCOMPARED_IN_REQUESTS = {"x-forwarded-server", "connection"}
 
 
 def tags_of(name, auth_address):

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from nomadpy.agent.ingress import runtime_api
-from nomadpy.agent.ingress.meter import parse_stats
+from nomadpy.agent.ingress.meter import Meter
 from tests.support.agent.ingress_world import HOST, ingress_node, instance_at, route
 from tests.support.waiting import until
 
@@ -79,9 +79,10 @@ async def test_a_removed_canary_is_reported_only_until_its_requests_are_counted(
         assert await node.names(URL, 3) == {"canary": 3}
         await node.serve(route("web", await node.instance("stable")))
 
+        meter = Meter(node.haproxy.workers)
+
         async def sample():
-            text = await node.haproxy.api.command("show stat; clear counters all")
-            (counts,) = parse_stats(text)
+            (counts,) = await meter.sample()
             return counts.canaries
 
         assert await sample() == {"canary": (3, 0)}

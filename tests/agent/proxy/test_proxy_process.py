@@ -11,9 +11,11 @@ import signal
 import socket
 import ssl
 import subprocess
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
+import psutil
 import pytest
 
 from nomadpy.agent.proxy.controller import client as client_module
@@ -26,6 +28,8 @@ from tests.support.agent.proxy_world import TIMEOUT_S, Backend, World
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.real_time
+
+POST = b"POST / HTTP/1.1\r\nHost: web\r\nContent-Length: 0\r\n\r\n"
 
 
 async def test_round_robin_skips_instances_that_refuse_connections(
@@ -62,7 +66,7 @@ class EchoBackend(Backend):
     [
         (b"GET / HTTP/1.1\r\nHost: web\r\n\r\n", 1, True),
         # A request that may have taken effect must not be repeated.
-        (b"POST / HTTP/1.1\r\nHost: web\r\nContent-Length: 0\r\n\r\n", 1, False),
+        (b"GET / HTTP/1.1\r\nHost: web\r\n\r\n" + POST, 1, False),
         (b"GET / HTTP/1.1\r\nHost: web\r\n", 1, False),
         (b"hello\r\n\r\n", 1, False),
         # A request that crashes instances must not reach all of them.
@@ -90,6 +94,82 @@ async def test_an_unanswered_request_is_retried_once(
     for instance in instances:
         instance.close()
     await until(lambda: _has_no_connections(world))
+
+
+class CrashingBackend(Backend):
+    """Resets each connection after a request and its body."""
+
+    def _repeat(self, connection: socket.socket) -> None:
+        with connection:
+            if b"100-continue" in connection.recv(65536):
+                connection.sendall(b"HTTP/1.1 100 Continue\r\n\r\n")
+                connection.recv(65536)
+            reset(connection)
+
+
+@pytest.mark.parametrize(
+    ("kind", "continues"),
+    [(DroppingBackend, False), (CrashingBackend, False), (CrashingBackend, True)],
+)
+async def test_a_dropped_post_gets_a_502_and_no_other_instance(
+    world: World, kind: type[Backend], continues: bool
+) -> None:
+    with contextlib.closing(kind("a")) as dropping, contextlib.closing(EchoBackend("b")) as echo:
+        await world.serve(dropping, echo)
+        async with asyncio.timeout(TIMEOUT_S):
+            reader, writer = await world.connect()
+            if continues:
+                writer.write(POST.replace(b"0\r\n", b"4\r\nExpect: 100-continue\r\n"))
+                await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"body" if continues else POST)
+            assert (await reader.read()).startswith(b"HTTP/1.1 502 ")
+            writer.close()
+
+
+async def test_a_post_that_meets_an_expired_keep_alive_is_left_for_its_client_to_retry(
+    world: World,
+) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        instance = ProxiedInstance(id="a", address="127.0.0.1", port=listener.getsockname()[1])
+        status = await world.serve(SimpleNamespace(instance=instance))
+        with socket.create_connection(("127.0.0.1", world.port), TIMEOUT_S) as client:
+            connection, _ = listener.accept()
+            connection.sendall(b"x")
+            assert client.recv(1) == b"x"
+            await world.stats()
+            # The proxy then handles the request first, and passes it to a closed connection.
+            proxy = psutil.Process(status.pid)
+            proxy.suspend()
+            await until(lambda: proxy.status() == psutil.STATUS_STOPPED)
+            client.sendall(POST)
+            connection.close()
+            proxy.resume()
+            with contextlib.suppress(ConnectionResetError):
+                assert client.recv(100) == b""
+
+
+async def test_only_requests_from_before_an_instance_left_count_as_unfinished(world: World) -> None:
+    async def in_progress() -> tuple[dict[str, int], list[str]]:
+        status = await world.client.request(Request(op="in_progress"))
+        return status.unfinished, status.routed
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, contextlib.ExitStack() as stack:
+        port = listener.getsockname()[1]
+        instance = ProxiedInstance(id="a", alloc_id="old", address="127.0.0.1", port=port)
+        await world.serve(SimpleNamespace(instance=instance))
+        for request in (b"another protocol", POST):
+            client = stack.enter_context(socket.create_connection(("127.0.0.1", world.port)))
+            client.sendall(request)
+            connection = stack.enter_context(listener.accept()[0])
+            assert connection.recv(100) == request
+        assert await in_progress() == ({}, ["old"])
+        await world.serve()
+        assert await in_progress() == ({"old": 1}, [])
+        connection.sendall(b"HTTP/1.1 204 No Content\r\n\r\n")
+        client.recv(100)
+        client.sendall(POST)
+        connection.recv(100)
+        assert await in_progress() == ({}, [])
 
 
 class ExitingBackend(Backend):

@@ -34,11 +34,19 @@ from nomadpy.models.jobs.resources import (
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.jobs.task_blocks import RestartPolicy
+from nomadpy.models.network.requests import InProgress, InProgressRequest
 from nomadpy.models.nodes.node import Node, NodeResources
 from nomadpy.models.nodes.stats import HostStats, StreamFrame
 from nomadpy.models.nodes.volume_conflict import CopiesReply
 from nomadpy.rpc.method import Method, StreamMethod
-from nomadpy.rpc.methods import allocs, host_volumes, nodes, service_registrations, variables
+from nomadpy.rpc.methods import (
+    allocs,
+    host_volumes,
+    nodes,
+    requests,
+    service_registrations,
+    variables,
+)
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import NoLeaderError, NotFoundError, UnreachableError
 from nomadpy.simulator.real_agents.scripted_tasks import ScriptedDriver
@@ -87,6 +95,7 @@ class FakeServers:
         self.read: list[calls.Read] = []
         self.services: dict[str, ServiceRegistration] = {}
         self.service_mark = 0
+        self.in_progress: Callable[[InProgressRequest], InProgress] = lambda _: InProgress()
         self._moved = asyncio.Event()
 
     def want(self, alloc: Allocation) -> None:
@@ -168,6 +177,8 @@ class FakeServers:
                 return calls.NodeReply(index=self.index, ttl_ns=self.ttl_ns, services=self._mark())
             case service_registrations.REPORT:
                 return self._report_services(request)
+            case requests.IN_PROGRESS:
+                return self.in_progress(request)
             case allocs.RENEW_LEASE:
                 return calls.LeaseReply(granted=True)
             case nodes.EMIT_EVENT:

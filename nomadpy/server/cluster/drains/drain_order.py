@@ -21,6 +21,7 @@ from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.csi.plugin import plugin_blocks
 from nomadpy.models.gotime import to_ns
 from nomadpy.models.jobs.job import Job, TaskGroup, find_group
+from nomadpy.models.jobs.request_grace import before_signal_ns
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.nodes.drain_progress import DrainingAllocation
 from nomadpy.models.nodes.node import Node, is_rebooting
@@ -220,7 +221,7 @@ def stops_within_ns(group: TaskGroup) -> int:
         t for t in tasks if not t.leader and t.lifecycle is not None and t.lifecycle.sidecar
     ]
     rest = [t for t in tasks if t not in leaders and t not in sidecars]
-    return (group.shutdown_delay or 0) + sum(map(_longest_ns, (leaders, rest, sidecars)))
+    return before_signal_ns(group) + sum(map(_longest_ns, (leaders, rest, sidecars)))
 
 
 def _longest_ns(tasks: Sequence[Task]) -> int:

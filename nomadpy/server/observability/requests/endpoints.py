@@ -17,6 +17,7 @@ from nomadpy.runtime.units import SECOND
 from nomadpy.server.kernel.endpoint_base import Services, written
 from nomadpy.server.observability.requests import parameters, scope
 from nomadpy.server.observability.requests.figures import request_figures
+from nomadpy.server.observability.requests.in_progress import RequestsInProgress
 from nomadpy.server.observability.requests.listing import SETTLE_NS, list_requests
 from nomadpy.server.observability.requests.releases import release_marks
 from nomadpy.server.observability.usage.fan_out import without_names
@@ -34,6 +35,8 @@ class RequestEndpoints:
         self._keyring = services.keyring
         services.router.register(methods.FIGURES, self.figures)
         services.router.register(methods.LIST, self.list)
+        in_progress = RequestsInProgress(services.core, services.router)
+        services.router.register(methods.IN_PROGRESS, in_progress.query)
 
     async def figures(self, context: CallContext, request: UsageRead) -> Answer:
         """Return rates, errors and latencies. Paths need read-logs."""
