@@ -2,13 +2,17 @@
 
 import contextlib
 import re
+import shutil
+from collections import Counter
 
 import pytest
 import yaml
 from jepsen_style.lab.host import Host
 from jepsen_style.lab.lab import on_each
 
+from tests.support.docs.doc_blocks import ROOT
 from tests.support.drill import disaster
+from tests.support.drill.payments import Payments
 from tests.support.drill.production_checks import ledger_errors
 from tests.support.drill.production_client import HOST_NAME, connect
 from tests.support.waiting import wait
@@ -168,6 +172,40 @@ def test_a_release_of_server_errors_is_undone(default):
             "the alert",
         )
         default.nomadpy("down -f errors.yaml")
+
+
+def test_no_payment_runs_twice_through_ten_killed_instances_and_ten_updates(default):
+    project = shutil.copytree(ROOT / "tests/drill/payments", default.project.parent / "payments")
+    up = "up -f ../payments/compose.yaml"
+    payments = Payments(default.hosts)
+
+    def kill_during_a_payment():
+        before = wait(payments.recorded, "the payments")
+        wait(lambda: len(payments.recorded()) > len(before), "another payment")
+        (host,) = default.hosts_of("shop")
+        host.run("docker kill $(docker ps -qf 'name=^shop-[0-9a-f-]{36}$')")
+        wait(payments.is_served, "a new instance")
+
+    with default.step("Another stack's slow POSTs"):
+        default.nomadpy(up)
+        wait(payments.is_served, "the shop")
+        with payments.sending() as during_kills:
+            for _ in range(10):
+                kill_during_a_payment()
+        with payments.sending() as during_updates:
+            for release in range(1, 11):
+                (project / "release").write_text(str(release))
+                default.nomadpy(up)
+        recorded = Counter(payments.recorded())
+        default.nomadpy("down -f ../payments/compose.yaml")
+
+    outcomes = Counter(during_kills.values()), Counter(during_updates.values())
+    print("Kills: {}. Updates: {}.".format(*map(dict, outcomes)), f"Recorded: {recorded.total()}")
+    assert not {number: count for number, count in recorded.items() if count > 1}
+    assert set(during_updates.values()) == {"200 over HTTP/2"}
+    assert outcomes[0]["502 over HTTP/2"] >= 10
+    sent = during_kills | during_updates
+    assert {number for number, status in sent.items() if status.startswith("200")} <= set(recorded)
 
 
 def test_a_checkout_without_the_password_changes_nothing(default):

@@ -99,7 +99,9 @@ async def test_a_removed_instance_is_busy_with_requests_but_not_with_streams(tmp
             return not await state()
 
         await node.serve(route("web", await node.server("old", handle)))
-        await stack.enter_async_context(session.ws_connect("/ws", timeout=aiohttp.ClientWSTimeout(ws_close=0.1)))
+        await stack.enter_async_context(
+            session.ws_connect("/ws", timeout=aiohttp.ClientWSTimeout(ws_close=0.1))
+        )
         for method, path in (("GET", "/events"), ("POST", "/events"), ("GET", "/download")):
             await stack.enter_async_context(session.request(method, path))
         payment = asyncio.create_task(node.get(f"{URL}/pay", "-dx", "--http2-prior-knowledge"))
