@@ -6,7 +6,7 @@ import hashlib
 import pytest
 
 from nomadpy.api_client.client import Client, Settings
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.importers.compose_host import ComposeHost
 from nomadpy.importers.registry import convert
 from nomadpy.importers.stack_storage import INCOMPLETE, Deployed, StackStorage
@@ -148,6 +148,57 @@ def test_a_copy_searches_every_host_of_a_large_cluster(monkeypatch, holders):
         else:
             with pytest.raises(CliError, match="has data on h0 and h159"):
                 _ = moving.source
+
+
+@pytest.mark.parametrize("source", ["h1", "local"])
+@pytest.mark.parametrize(
+    ("status", "is_healthy", "reason"),
+    [
+        ("disconnected", True, "it is disconnected"),
+        ("down", True, "it is down"),
+        ("ready", False, "its Docker is not running"),
+        ("ready", True, "needs `nomadpy cluster upgrade`"),
+    ],
+)
+def test_nothing_is_copied_past_a_host_that_cannot_be_searched(
+    monkeypatch, converted, source, status, is_healthy, reason
+):
+    def project_on(_client, node_id, *_, **__):
+        if node_id == "2":
+            raise ApiError(501, "unsupported", "searching")
+        return ComposeProject(data=[ROWS] if source == "h1" else [])
+
+    nodes = [
+        {"ID": "1", "Name": "h1", "Status": "ready", "Drivers": {"docker": {"Healthy": True}}},
+        {"ID": "2", "Name": "h2", "Status": status, "Drivers": {"docker": {"Healthy": is_healthy}}},
+    ]
+    local = {"rows": ["shop_rows"]} if source == "local" else {}
+    monkeypatch.setattr(moving_in, "compose_project", project_on)
+    monkeypatch.setattr(moving_in.local_docker, "compose_volumes", lambda _: local)
+    monkeypatch.setattr(moving_in.local_docker, "creation_times", lambda _: set())
+    with (
+        fake_agent({"GET /v1/nodes": nodes}, monkeypatch) as agent,
+        contextlib.closing(Client(Settings(agent.address))) as client,
+    ):
+
+        def check(copy_from="", **options):
+            sources = Sources(paths=[], copy_volumes=True, copy_from=copy_from)
+            moving = moving_in.MovingIn(client, sources, "shop")
+            moving.check(
+                converted(
+                    moving.source,
+                    "rows:/rows",
+                    docker_volumes=local,
+                    copy_docker_volumes=True,
+                    **options,
+                )[1]
+            )
+
+        with pytest.raises(CliError, match=rf"(?s)h2: .*{reason}.*`-copy-from {source}`"):
+            check()
+        check(copy_from=source)
+        # A rerun has nothing left to copy.
+        check(deployed=deployed("host:5" if source == "h1" else "docker"))
 
 
 def test_volumes_that_share_a_service_are_placed_with_the_data(converted):

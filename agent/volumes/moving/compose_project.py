@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import os
 import posixpath
@@ -13,14 +14,12 @@ from msgspec.structs import replace
 
 from nomadpy.agent.alloc_dir.private_paths import is_within
 from nomadpy.agent.drivers.docker.policy import LABEL_PREFIX
-from nomadpy.agent.volumes.conflicts.marks import last_change_ns
 from nomadpy.jobspec.host_paths import why_not_data
 from nomadpy.models.nodes.compose_project import ComposeContainer, ComposeData, ComposeProject
 
 _LABEL = "com.docker.compose."
 _ACTIVE = ("running", "paused", "restarting")
 _MAX_DIGESTED_BYTES = 4 << 20
-_END_OF_TIME_NS = 1 << 63
 
 Row = dict[str, Any]
 
@@ -46,8 +45,8 @@ def describe_project(
     described = []
     for _, item in sorted(data.items()):
         writers = [_name(row) for row in containers if _can_write(row, item, project)]
-        change_time = _change_time(item) if change_times and not item.problem else 0
-        described.append(replace(item, writers=tuple(sorted(writers)), change_time=change_time))
+        scanned = _with_change_time(item) if change_times and not item.problem else item
+        described.append(replace(scanned, writers=tuple(sorted(writers))))
     return ComposeProject(
         containers=tuple(_container(row, data) for row in services), data=tuple(described)
     )
@@ -161,7 +160,23 @@ def _can_write(container: Row, data: ComposeData, project: str) -> bool:
     return False
 
 
-def _change_time(data: ComposeData) -> int:
-    if data.kind == "file":
-        return os.stat(data.path).st_mtime_ns
-    return last_change_ns(data.path, _END_OF_TIME_NS)
+def _with_change_time(data: ComposeData) -> ComposeData:
+    try:
+        return replace(data, change_time=_last_change_ns(data.path))
+    except OSError as error:
+        return replace(data, problem=f"cannot read {error.filename}: {error.strerror}")
+
+
+def _last_change_ns(root: str) -> int:
+    """Return when anything in a tree was last modified. Every entry is read, because any one of them can be the newest."""
+    latest_ns, pending = 0, [root]
+    while pending:
+        path = pending.pop()
+        # Deleting an entry changes its directory, which the next scan sees.
+        with contextlib.suppress(FileNotFoundError):
+            status = os.lstat(path)
+            # A file that is dated in the future would hide every change until then.
+            latest_ns = max(latest_ns, min(status.st_mtime_ns, status.st_ctime_ns))
+            if stat.S_ISDIR(status.st_mode):
+                pending += (os.path.join(path, name) for name in os.listdir(path))
+    return latest_ns

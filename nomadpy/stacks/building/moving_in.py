@@ -10,6 +10,7 @@ from functools import cached_property
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.routes.lookups import readable
 from nomadpy.api_client.routes.moving import compose_project
 from nomadpy.api_client.views import views
 from nomadpy.importers.compose_host import ComposeHost
@@ -21,7 +22,6 @@ from nomadpy.runtime.printable import each_line, in_sentence, one_line
 from nomadpy.stacks.building import local_docker
 from nomadpy.stacks.building.host_copies import compose_command
 from nomadpy.stacks.building.sources import Sources
-from nomadpy.stacks.cluster import docker_nodes
 from nomadpy.stacks.deployed import StackState
 
 MAX_NODES = 16
@@ -44,6 +44,8 @@ class MovingIn:
         """Why a place could not be searched."""
         self._failures: list[str] = []
         """Those of them that were unexpected."""
+        self._unsearched: list[str] = []
+        """Those of them that concern a host which this token could otherwise search."""
 
     @cached_property
     def local_volumes(self) -> dict[str, list[str]]:
@@ -79,6 +81,8 @@ class MovingIn:
         """Reject a draft that would start on the wrong data."""
         if self.source:
             check_copies(self.source, storage)
+            if any(seed.hosted for seed in storage.seeds.values()):
+                self._require_complete_search(self.source.name)
         elif volumes := [name for seed in storage.seeds.values() for name in seed.docker_volumes]:
             # This machine's Docker can be a host's. Daemon IDs would not tell, because cloned machines share them.
             local = local_docker.creation_times(volumes)
@@ -90,6 +94,19 @@ class MovingIn:
             ]
             if names:
                 raise _ambiguous(self._host_project, [LOCAL, *names])
+            self._require_complete_search(LOCAL)
+
+    def _require_complete_search(self, place: str) -> None:
+        """A host that was not searched may have the real data, and `place` only an old or a test copy."""
+        if not self._unsearched or self._node_name:
+            return
+        lines = [
+            f'No changes were made: these hosts could not be searched for the data of "{self._host_project}":',
+            *(f"  {reason}" for reason in sorted(self._unsearched)),
+            f"Fix that, or to copy the data on {'this machine' if place == LOCAL else place} anyway, "
+            f"add `{shlex.join(['-copy-from', place])}`.",
+        ]
+        raise CliError(each_line(lines))
 
     def warnings(self, state: StackState, storage: StackStorage) -> Iterator[str]:
         """Say what the deployment leaves behind on the hosts, and which of their ports it may not get."""
@@ -109,9 +126,10 @@ class MovingIn:
         """Those that have anything of the project. For a mere notice, only the oldest MAX_NODES are queried."""
         if self._node_name == LOCAL:
             return []
-        if (nodes := docker_nodes(self._client)) is None:
+        if (listed := readable(self._client, "/v1/nodes", resources=True)) is None:
             self._obstacles.append("The hosts: searching them requires a management token.")
             return []
+        nodes = self._searchable(views(NodeListStub, listed))
         if self._node_name:
             names = ", ".join(sorted(node.name for node in nodes)) or "none"
             if not (nodes := [node for node in nodes if self._node_name in (node.name, node.id)]):
@@ -127,6 +145,24 @@ class MovingIn:
             hosts = filter(None, pool.map(self._search, nodes))
             return [host for host in hosts if host.found.data or host.found.containers]
 
+    def _searchable(self, nodes: Sequence[NodeListStub]) -> list[NodeListStub]:
+        """Return the ready nodes that run Docker, and note the others that may have data in it."""
+        searchable = []
+        for node in nodes:
+            if (docker := (node.drivers or {}).get("docker")) is None:
+                continue
+            if node.status != "ready":
+                self._skip(node, f"it is {node.status}.")
+            elif not docker.healthy:
+                self._skip(node, "its Docker is not running.")
+            else:
+                searchable.append(node)
+        return searchable
+
+    def _skip(self, node: NodeListStub, reason: str) -> None:
+        self._obstacles.append(f"{node.name}: {reason}")
+        self._unsearched.append(f"{node.name}: {reason}")
+
     def _search(self, node: NodeListStub) -> ComposeHost | None:
         copies = self._sources.copy_volumes
         timeout_s = _SCAN_TIMEOUT_S if copies else _NOTICE_TIMEOUT_S
@@ -136,14 +172,15 @@ class MovingIn:
         except CliError as error:
             reason = str(error)
             if isinstance(error, ApiError) and error.code == 403:
-                reason = "searching it requires a management token."
-            elif isinstance(error, ApiError) and error.code in (404, 501):
+                self._obstacles.append(f"{node.name}: searching it requires a management token.")
+                return None
+            if isinstance(error, ApiError) and error.code in (404, 501):
                 reason = "it is unreachable, or needs `nomadpy cluster upgrade`."
             else:
                 self._failures.append(
                     f"Cannot check whether {node.name} has this project's data from Docker Compose. {error}"
                 )
-            self._obstacles.append(f"{node.name}: {reason}")
+            self._skip(node, reason)
             return None
         return ComposeHost(node.id, node.name, self._host_project, found)
 

@@ -8,8 +8,10 @@ import pytest
 
 from nomadpy.agent.volumes.capture import files
 from nomadpy.agent.volumes.capture.errors import CopyError
+from nomadpy.agent.volumes.conflicts import marks
 from nomadpy.agent.volumes.moving import archive_worker, copy_worker
 from nomadpy.agent.volumes.moving.compose_project import describe_project
+from tests.support.waiting import wait
 
 pytestmark = pytest.mark.real_time
 
@@ -34,6 +36,33 @@ def test_every_running_container_that_can_write_to_the_data_is_named(tmp_path):
     ]
     (found,) = describe_project("shop", containers, []).data
     assert found.writers == ("neighbor", "paused")
+
+
+@pytest.mark.parametrize("has_future_file", [False, True])
+def test_a_change_to_any_file_is_noticed(tmp_path, monkeypatch, has_future_file):
+    # The check for conflicts reads only so many files, which is not enough here.
+    monkeypatch.setattr(marks, "MAX_SCANNED_FILES", 2)
+    (deep := tmp_path / "a/b/c").mkdir(parents=True)
+    (deep / "row").write_text("old")
+    for path in (tmp_path, *tmp_path.rglob("*")):
+        os.utime(path, (1, 1))
+    if has_future_file:
+        os.utime(tmp_path, (2**32, 2**32))
+
+    def change_time():
+        return (
+            describe_project("shop", [container("db", tmp_path)], [], change_times=True)
+            .data[0]
+            .change_time
+        )
+
+    before = change_time()
+
+    def is_noticed():
+        (deep / "row").write_text("new")
+        return change_time() > before
+
+    wait(is_noticed, "a later change time", 2)
 
 
 def test_a_task_cannot_pose_as_a_project_and_system_paths_are_not_data(tmp_path):
