@@ -1,6 +1,6 @@
 """Mark servers and keys that must no longer write backups. Functions that take a storage block, and raise StorageError.
 
-Servers that a quorum recovery left behind, and a cluster that was restored with replaced keys, cannot learn of that from
+Servers that a quorum recovery or a restore left behind, and a cluster that was restored with replaced keys, cannot learn of that from
 their own state. The bucket is the only thing that they share with the cluster that replaced them.
 """
 

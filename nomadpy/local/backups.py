@@ -8,7 +8,7 @@ import os
 import re
 import tempfile
 import zlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -28,6 +28,7 @@ from nomadpy.models.cluster.backups import (
     BackupsEnabled,
     EncryptionKeys,
     ItemKey,
+    LostServers,
     RecoveryFile,
     Storage,
 )
@@ -68,6 +69,12 @@ def configure(client: Client, change: BackupChange) -> BackupsEnabled:
 def replace_keys(client: Client, keys: EncryptionKeys) -> None:
     """Have the cluster encrypt new backups with these keys, which must already be in a recovery file."""
     client.put(f"{PATH}/keys", msgspec.to_builtins(keys), doing="replacing the backup keys")
+
+
+def retire_servers(client: Client, server_ids: Sequence[str]) -> None:
+    """Mark servers in the bucket, so that any cluster that has one of them stops writing backups."""
+    body = msgspec.to_builtins(LostServers(server_ids=list(server_ids)))
+    client.put(f"{PATH}/retired-servers", body, doing="marking the lost servers in the bucket")
 
 
 def read_recovery(client: Client) -> RecoveryFile:

@@ -184,6 +184,7 @@ class ClusterRestore(Operation[RestoreOptions]):
         report_network(client, None, READY_S)
         data.restore()
         self._check_original()
+        data.fence_original()
         data.release()
         return client
 

@@ -86,6 +86,22 @@ class DataRestore:
             self._save()
         self._save()
 
+    def fence_original(self) -> None:
+        """Keep the old hosts from writing backups if they ever boot. A failure must not keep the jobs down, so it is a warning."""
+        server_ids = self._journal.original.server_ids
+        if self._journal.is_rehearsal or not server_ids:
+            return
+        try:
+            self._reader.retry(lambda: policy.retire_servers(self._client, server_ids))
+        except CliError as error:
+            self._client.warn(
+                f"Warning: {error}\nIf the old hosts boot, they write to your backups, so delete those machines."
+            )
+        else:
+            self._client.report(
+                "Marked the old servers in the bucket, so they cannot write backups"
+            )
+
     def release(self) -> None:
         """End the hold, and wait for the jobs. The scheduler places none whose volume is still missing."""
         journal = self._journal

@@ -62,6 +62,7 @@ class Original(msgspec.Struct):
     servers: int
     dedicated_servers: int
     nodes: list[Profile]
+    server_ids: list[str] = []
 
 
 class Journal(msgspec.Struct, kw_only=True):

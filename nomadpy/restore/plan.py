@@ -67,6 +67,8 @@ def plan_cluster(
         parts=list(parts_of(state, to_ns(meta.created))),
         network=cluster_network(state),
     )
+    if until_ns and not is_rehearsal:
+        journal.original.server_ids += _later_servers(recovery, journal)
     first, file = (
         rewrite.for_new_hosts(state, now_ns=now_ns, entropy=entropy, rehearsal_ca=ca),
         io.BytesIO(),
@@ -110,6 +112,19 @@ def _newest_intact(
     return newest.contents
 
 
+def _later_servers(recovery: RecoveryFile, journal: Journal) -> list[str]:
+    """Return the servers that joined after the chosen snapshot, and may have replaced all of its own."""
+    later = [
+        backup
+        for backup in recovery_file.snapshots(recovery)
+        if not is_within(_time_ns(backup), journal.until_ns)
+    ]
+    # They are not being restored, so it does not matter that some are unreadable.
+    newest = next(_intact_snapshots(recovery, reversed(later), lambda _: None), None)
+    servers = newest.contents.meta.servers if newest else ()
+    return [server.id for server in servers if server.id not in journal.original.server_ids]
+
+
 class _Intact(NamedTuple):
     time: str
     contents: archive.Contents
@@ -148,6 +163,7 @@ def _original(state: Snapshot, meta: archive.Meta) -> Original:
             split_host_port(address)[0] not in client_hosts for address in servers
         ),
         nodes=list(map(profile_of, nodes)),
+        server_ids=[server.id for server in meta.servers],
     )
 
 

@@ -46,7 +46,10 @@ def bucket_with(snapshots, file_keys):
         bucket = s3.new_bucket()
         for second, keys, length in snapshots:
             plain, encrypted = io.BytesIO(), io.BytesIO()
-            meta = archive.Meta(id="test", index=1, term=1, created=from_ns(second * SECOND))
+            servers = [archive.Server(id=f"server-{second}", address="192.0.2.1:4647")]
+            meta = archive.Meta(
+                id="test", index=1, term=1, created=from_ns(second * SECOND), servers=servers
+            )
             archive.write(plain, meta, persist.write(store.snapshot()))
             BackupKeys(Path("key"), keys.state_key).encrypt(io.BytesIO(plain.getvalue()), encrypted)
             s3.put(
@@ -114,6 +117,16 @@ def test_only_a_rehearsal_gets_another_ca(recovery, is_rehearsal):
     journal, snapshot = plan_cluster(recovery, is_rehearsal=is_rehearsal, until_ns=0, warn=print)
     ca = archive.state_of(archive.read(io.BytesIO(snapshot))).node_authority()
     assert (ca.ca_certificate_pem.decode() != journal.original.ca_pem) == is_rehearsal
+
+
+@pytest.mark.parametrize(
+    ("until_s", "expected"), [(0, ["server-20"]), (15, ["server-10", "server-20"])]
+)
+def test_the_servers_to_fence_include_those_that_joined_after_the_snapshot(
+    recovery, until_s, expected
+):
+    journal, _ = plan_cluster(recovery, is_rehearsal=False, until_ns=until_s * SECOND, warn=print)
+    assert journal.original.server_ids == expected
 
 
 def test_the_plan_has_the_snapshots_network_settings(recovery):

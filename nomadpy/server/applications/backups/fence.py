@@ -47,7 +47,7 @@ def server_problem(
     for server_id, address in sorted(servers.items()):
         if (marker := retirement.server_marker(server_id)) in markers:
             return Fence(
-                cause=f"Backups are read-only, because `nomadpy cluster recover` continued the cluster without the server at {address}",
+                cause=f"Backups are read-only, because `nomadpy cluster recover` or `cluster restore` continued the cluster without the server at {address}",
                 next_step="Power off these hosts, which are a second copy of it. If this is now the only copy, "
                 f"delete {storage.url}/{layout.RETIRED}/{marker}",
             )
