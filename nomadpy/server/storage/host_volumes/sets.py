@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from nomadpy.fsm.commands import VolumeReplicationSet
 from nomadpy.models.jobs.job import VolumeRequest
+from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.nodes.host_volume import HostVolume, host_requests, index_of, source_of
 from nomadpy.models.nodes.volume_replica import ReplicationPolicy
 from nomadpy.runtime.printable import in_sentence
@@ -21,6 +22,7 @@ class VolumeSets:
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
         self._links: dict[str, _Links] = {}
+        self._stacks: dict[str, dict[str, str]] = {}
         self._by_name: dict[tuple[str, str], dict[str, HostVolume]] = {}
 
     def of(self, volume: HostVolume) -> list[HostVolume]:
@@ -35,6 +37,29 @@ class VolumeSets:
             if not other.deleting
         }
         return self._linked(volume, anywhere | self._neighbors(volume))
+
+    def in_stack(self, volume: HostVolume) -> list[HostVolume]:
+        """Return the volumes that this one's stack writes to, on any node. That is none if it belongs to no stack."""
+        stacks = self._stacks_in(volume.namespace)
+        if (stack := stacks.get(_base(volume.name))) is None:
+            return []
+        return [
+            other
+            for other in self._snapshot.host_volumes(volume.namespace)
+            if stacks.get(_base(other.name)) == stack and not other.deleting
+        ]
+
+    def replicated_with(self, members: Sequence[HostVolume]) -> list[HostVolume]:
+        """Return a set, and the other replicated volumes that its stack has on its node, ordered by ID."""
+        together = {member.id: member for member in members}
+        neighbors = self._neighbors(members[0])
+        if len(neighbors) > len(members):
+            stacks = self._stacks_in(members[0].namespace)
+            own = {stacks.get(_base(member.name)) for member in members} - {None}
+            for other in neighbors.values():
+                if other.is_replicated and stacks.get(_base(other.name)) in own:
+                    together |= {row.id: row for row in self.of(other) if row.is_replicated}
+        return [together[volume_id] for volume_id in sorted(together)]
 
     def replicated(self) -> list[list[HostVolume]]:
         """Return every set of replicated volumes once, without its members that are not replicated."""
@@ -65,6 +90,19 @@ class VolumeSets:
                 if other.namespace == volume.namespace and not other.deleting
             }
         return self._by_name[key]
+
+    def _stacks_in(self, namespace: str) -> dict[str, str]:
+        """Return the stack that writes to each source."""
+        if namespace not in self._stacks:
+            self._stacks[namespace] = {
+                _base(request.source): job.meta[STACK_KEY]
+                for job in self._snapshot.jobs(namespace)
+                if job.meta and STACK_KEY in job.meta and not job.parent_id
+                for group in job.task_groups or ()
+                for request in host_requests(group)
+                if not request.read_only
+            }
+        return self._stacks[namespace]
 
     def _links_in(self, namespace: str) -> _Links:
         if namespace not in self._links:

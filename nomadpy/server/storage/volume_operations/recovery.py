@@ -13,14 +13,14 @@ from nomadpy.backups.selection import (
     why_skipped,
 )
 from nomadpy.fsm.formats import require_format
-from nomadpy.jobspec.data_mounts import data_mounts
 from nomadpy.models.gotime import from_ns
-from nomadpy.models.jobs.stack_meta import STACK_KEY
+from nomadpy.models.nodes.copy_times import time_gap
 from nomadpy.models.nodes.host_volume import PENDING, HostVolume
 from nomadpy.models.nodes.volume_backup import RECOVERY_FORMAT, VolumeBackup
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.runtime.units import duration_in_words
 from nomadpy.server.storage.host_volumes.rules import check_idle
+from nomadpy.server.storage.host_volumes.sets import VolumeSets
 from nomadpy.server.workloads.fencing.rules import fence_of
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import LEASES
@@ -106,30 +106,53 @@ def unreachable_replicas(snapshot: Snapshot, volume: HostVolume, since_ns: int) 
     ]
 
 
-def stack_mismatch(snapshot: Snapshot, volume: HostVolume, job_ids: Collection[str]) -> list[str]:
-    """Return a warning if its jobs' stack has volumes on other nodes, such as uploads that a database's rows refer to."""
-    jobs = [job for job in snapshot.jobs(volume.namespace) if STACK_KEY in (job.meta or ())]
-    stacks = {(job.meta or {})[STACK_KEY] for job in jobs if job.id in job_ids}
-    sources = {
-        mount.source
-        for job in jobs
-        if (job.meta or {})[STACK_KEY] in stacks
-        for mount in data_mounts(job)
-        if mount.kind == "volume" and not mount.read_only
-    }
-    names = {
-        f'"{other.name}"'
-        for other in snapshot.host_volumes()
-        if other.namespace == volume.namespace
-        and other.node_id != volume.node_id
-        and other.name.partition("[")[0] in sources
-    }
-    if not names:
+def stack_mismatch(
+    snapshot: Snapshot, volume: HostVolume, job_ids: Collection[str], copy_ns: int = 0
+) -> list[str]:
+    """Return warnings if its stack's other volumes will be from another time, such as uploads that a database's rows refer to.
+
+    job_ids: the jobs that use the volume. copy_ns: the time of the copy to recover, by default that of its newest.
+    """
+    if not job_ids:
         return []
-    return [
-        f"the stack's other volumes ({', '.join(sorted(names))}) do not go back to this time, so they can have later "
-        "writes; to return all of them to one time afterward, use `nomadpy backup restore`"
-    ]
+    sets = VolumeSets(snapshot)
+    copy_ns = copy_ns or _newest_copy_ns(snapshot, volume)
+    warnings, current = [], set()
+    # The volumes of its own set are recovered together, and have their own warnings.
+    own = {member.id for member in sets.of(volume)}
+    for other in sets.in_stack(volume):
+        if other.id in own:
+            continue
+        if (other_ns := _returns_to_ns(snapshot, other, copy_ns)) is None:
+            current.add(f'"{other.name}"')
+        elif gap := time_gap({volume.name: copy_ns, other.name: other_ns}):
+            warnings.append(gap)
+    if current:
+        warnings.append(
+            f"the stack's other volumes ({', '.join(sorted(current))}) do not go back to this time, so they can have later writes"
+        )
+    if warnings:
+        warnings[-1] += (
+            "; to return all of them to one time afterward, use `nomadpy backup restore`"
+        )
+    return warnings
+
+
+def _returns_to_ns(snapshot: Snapshot, volume: HostVolume, since_ns: int) -> int | None:
+    """Return the time that a volume will go back to, or that it went back to after `since_ns`. None if it is intact."""
+    last = volume.operation
+    is_recovery = last is not None and last.kind == "recover" and not last.error
+    if last and is_recovery and (volume.is_busy or last.end_time > since_ns):
+        return last.generation.time if last.generation else volume.last_backup_time
+    node = snapshot.node(volume.node_id)
+    if is_reachable(node, volume) or (node is not None and node.status == "ready"):
+        return None
+    return _newest_copy_ns(snapshot, volume)
+
+
+def _newest_copy_ns(snapshot: Snapshot, volume: HostVolume) -> int:
+    replica = usable_replica(snapshot, volume)
+    return max(replica.time if replica else 0, volume.last_backup_time)
 
 
 def own_backups(volume: HostVolume, backups: list[VolumeBackup]) -> list[VolumeBackup]:

@@ -24,7 +24,7 @@ def replicas(facts: Facts) -> Results:
         if has_conflict or is_node_lost(facts.state, volume):
             yield condition.unknown()
             continue
-        status = status_of(facts.state, sets.of(volume), facts.now_ns)
+        status = status_of(facts.state, sets.of(volume), facts.now_ns, sets)
         inspect = f"See {command('volume status', volume.namespace, volume.id[:8])}."
         if status.state == "behind":
             cause = f"The replica on {status.node_name} is from {timestamp(status.time)}"

@@ -124,19 +124,21 @@ class ReplicaKeeper(Duty):
                 fenced += (whole := sets.of(members[0]))
                 yield from self._failover(snapshot, whole)
             if all(placement.is_intact(snapshot, member) for member in members):
-                yield from self._replication(snapshot, members)
+                yield from self._replication(snapshot, members, sets)
         if transitions := failover.fence_changes(snapshot, fenced):
             yield self._proposal(
                 ["fences"], AllocTransition(transitions=transitions, evaluations=[])
             )
 
-    def _replication(self, snapshot: Snapshot, members: Sequence[HostVolume]) -> Iterator[_Work]:
+    def _replication(
+        self, snapshot: Snapshot, members: Sequence[HostVolume], sets: VolumeSets
+    ) -> Iterator[_Work]:
         now_ns, ids = self._core.clock.now_ns(), [member.id for member in members]
         if schedule.is_too_new(members, now_ns) or replica_problem(
             snapshot, snapshot.node(members[0].node_id)
         ):
             return
-        target = placement.choose_node(snapshot, members, now_ns)
+        target = placement.choose_node(snapshot, members, now_ns, sets)
         if target is None or target.status != "ready":
             return
         rows = [row for volume_id in ids if (row := replica_on(snapshot, volume_id, target.id))]

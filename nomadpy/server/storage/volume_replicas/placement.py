@@ -15,6 +15,7 @@ from nomadpy.scheduler.capacity.readiness import not_ready
 from nomadpy.scheduler.placement.feasibility import failed_constraint
 from nomadpy.server.cluster.liveness.restarts import is_restarting
 from nomadpy.server.storage.host_volumes.rules import free_bytes, name_conflict, replica_problem
+from nomadpy.server.storage.host_volumes.sets import VolumeSets
 from nomadpy.server.storage.volume_operations.targets import Obstacles
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import REVOCATIONS
@@ -28,22 +29,37 @@ _MAX_NODES = 3
 _MAX_FAILURES = 4
 _AWS_ZONE = "platform.aws.placement.availability-zone"
 
+_Rows = dict[str, list[VolumeReplica]]
+"""Replicas by node ID."""
 
-def choose_node(snapshot: Snapshot, members: Sequence[HostVolume], now_ns: int) -> Node | None:
-    """Return the node to copy to: the current one while it works, and otherwise the best new one."""
-    rows: dict[str, list[VolumeReplica]] = {}
-    for member in members:
-        for row in replicas_of(snapshot, member.id):
-            rows.setdefault(row.node_id, []).append(row)
-    holders = [
-        node
-        for node in filter(None, map(snapshot.node, rows))
-        if not _mismatch(snapshot, members, node)
-        and not _is_lost(snapshot, node, rows[node.id], now_ns)
-    ]
+
+def choose_node(
+    snapshot: Snapshot, members: Sequence[HostVolume], now_ns: int, sets: VolumeSets | None = None
+) -> Node | None:
+    """Return the node to copy to: the current one while it works, and otherwise the best new one.
+
+    The volumes that a stack has on one node share a target if any node can take them all. Otherwise, losing that target
+    too would send only some of them back to a backup. sets: those of this snapshot, if the caller has them.
+    """
+    together = (sets or VolumeSets(snapshot)).replicated_with(members)
+    if len(together) > len(members) and (shared := _working_node(snapshot, together, now_ns)):
+        return shared
+    if node := _working_node(snapshot, members, now_ns):
+        return node
+    rows = _rows_by_node(snapshot, members)
+    holders = _holders(snapshot, members, rows, now_ns)
+    return min(holders, key=lambda node: rows[node.id][0].attempt_time, default=None)
+
+
+def _working_node(snapshot: Snapshot, members: Sequence[HostVolume], now_ns: int) -> Node | None:
+    """Return the best node on which copies of all these volumes succeed, or have not been tried."""
+    rows = _rows_by_node(snapshot, members)
+    holders = _holders(snapshot, members, rows, now_ns)
 
     def works(node: Node) -> bool:
-        return not (_is_leaving(node) or any(map(_is_failing, rows[node.id])))
+        if _is_leaving(node) or any(map(_is_failing, rows[node.id])):
+            return False
+        return len(rows[node.id]) == len(members) or _has_room(snapshot, members, node)
 
     def preference(node: Node) -> tuple[bool, int, int, str]:
         times = [row.time for row in rows[node.id] if row.time]
@@ -51,9 +67,26 @@ def choose_node(snapshot: Snapshot, members: Sequence[HostVolume], now_ns: int) 
 
     if working := list(filter(works, holders)):
         return max(working, key=preference)
-    if len(holders) < _MAX_NODES and (new := _best_new_node(snapshot, members, set(rows))):
-        return new
-    return min(holders, key=lambda node: rows[node.id][0].attempt_time, default=None)
+    return _best_new_node(snapshot, members, set(rows)) if len(holders) < _MAX_NODES else None
+
+
+def _rows_by_node(snapshot: Snapshot, members: Sequence[HostVolume]) -> _Rows:
+    rows: _Rows = {}
+    for member in members:
+        for row in replicas_of(snapshot, member.id):
+            rows.setdefault(row.node_id, []).append(row)
+    return rows
+
+
+def _holders(
+    snapshot: Snapshot, members: Sequence[HostVolume], rows: _Rows, now_ns: int
+) -> list[Node]:
+    return [
+        node
+        for node in filter(None, map(snapshot.node, rows))
+        if not _mismatch(snapshot, members, node)
+        and not _is_lost(snapshot, node, rows[node.id], now_ns)
+    ]
 
 
 def why_no_node(snapshot: Snapshot, members: Sequence[HostVolume]) -> str:
@@ -142,11 +175,13 @@ def _rejection(snapshot: Snapshot, members: Sequence[HostVolume], node: Node) ->
         return f"it is {node.status}"
     if problem := _mismatch(snapshot, members, node) or not_ready(node).replace("node", "it", 1):
         return problem
+    return "" if _has_room(snapshot, members, node) else "it has too little disk space"
+
+
+def _has_room(snapshot: Snapshot, members: Sequence[HostVolume], node: Node) -> bool:
     needed = sum(used_bytes(snapshot.node(member.node_id), member.id) for member in members)
     unreserved = sum(volume.excess_bytes for volume in snapshot.host_volumes_by_node(node.id))
-    if needed + unreserved > free_bytes(snapshot, node, {member.id for member in members}):
-        return "it has too little disk space"
-    return ""
+    return needed + unreserved <= free_bytes(snapshot, node, {member.id for member in members})
 
 
 def _best_new_node(

@@ -12,6 +12,7 @@ from nomadpy.models.nodes.volume_conflict import conflict_of
 from nomadpy.models.nodes.volume_replica import ONLY_NODE, ReplicationStatus, VolumeReplica
 from nomadpy.runtime.units import SECOND, duration_in_words
 from nomadpy.server.storage.host_volumes.rules import replica_problem
+from nomadpy.server.storage.host_volumes.sets import VolumeSets
 from nomadpy.server.storage.volume_replicas import failover, placement, schedule
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.volume_replicas import replica_on, usable_replica
@@ -24,15 +25,17 @@ _SHORTER_PAUSE = (
 )
 
 
-def status_of(snapshot: Snapshot, members: Sequence[HostVolume], now_ns: int) -> ReplicationStatus:
-    """Return the status of the first volume of a set."""
+def status_of(
+    snapshot: Snapshot, members: Sequence[HostVolume], now_ns: int, sets: VolumeSets | None = None
+) -> ReplicationStatus:
+    """Return the status of the first volume of a set. sets: those of this snapshot, if the caller has them."""
     volume = members[0]
     if not volume.is_replicated:
         return _with_newest(
             snapshot, volume, ReplicationStatus(state="off", policy=volume.replication)
         )
     replicated = [member for member in members if member.is_replicated]
-    target = placement.choose_node(snapshot, replicated, now_ns)
+    target = placement.choose_node(snapshot, replicated, now_ns, sets)
     attempt = replica_on(snapshot, volume.id, target.id) if target else None
     problem, remedy = _node_problem(snapshot, replicated, target)
     is_stalled = bool(problem)

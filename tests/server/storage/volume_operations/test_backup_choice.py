@@ -191,18 +191,17 @@ async def test_a_schedule_causes_a_warning_until_the_volumes_share_it_and_their_
         assert data.capture_id == wal.capture_id != ""
 
 
-async def test_the_plan_names_the_volumes_of_the_stack_that_keep_later_writes(monkeypatch):
-    def mounting(name, source, stack):
-        definition = job(
-            name,
-            group={"Volumes": {"v": {"Name": "v", "Type": "host", "Source": source}}},
-            Meta={"nomadpy_stack": stack},
-        )
-        definition["TaskGroups"][0]["Tasks"][0]["VolumeMounts"] = [
-            {"Volume": "v", "Destination": "/v"}
-        ]
-        return definition
+def mounting(name, source, stack):
+    definition = job(
+        name,
+        group={"Volumes": {"v": {"Name": "v", "Type": "host", "Source": source}}},
+        Meta={"nomadpy_stack": stack},
+    )
+    definition["TaskGroups"][0]["Tasks"][0]["VolumeMounts"] = [{"Volume": "v", "Destination": "/v"}]
+    return definition
 
+
+async def test_the_plan_names_the_volumes_of_the_stack_that_keep_later_writes(monkeypatch):
     async with service(monkeypatch) as app:
         for name in ("uploads", "unrelated"):
             volume = HostVolume(
@@ -219,3 +218,21 @@ async def test_the_plan_names_the_volumes_of_the_stack_that_keep_later_writes(mo
         assert "stack" not in (await app.plan("data"))[1]
         await app.world.register(mounting("db", "data", "shop"))
         assert 'other volumes ("uploads") do not go back' in (await app.plan("data"))[1]
+
+
+async def test_a_recovery_says_which_of_a_stacks_lost_volumes_is_older(monkeypatch):
+    async with service(monkeypatch) as app:
+        await app.world.register(mounting("db", "data", "shop"))
+        await app.world.register(mounting("web", "wal", "shop"))
+        await app.world.call(host_volumes.BACK_UP, calls.Write(id=app.volume("wal").id))
+        await app.world.until(lambda: app.volume("wal").last_backup_time)
+        app.add("wal", app.volume("wal").last_backup_time)
+        await asyncio.sleep(420)
+        app.add("data", app.volume("wal").last_backup_time + 420 * SECOND)
+        await app.lose_node()
+        gap = 'volume "wal" will be about 7 minutes older than that of "data"'
+        assert gap in (await app.plan("data"))[1]
+        await app.recover("wal")
+        warnings = (await app.plan("data"))[1]
+        assert gap in warnings
+        assert "later writes" not in warnings

@@ -4,8 +4,11 @@ import pytest
 
 from nomadpy.daemon.gauges.alerts import _replica_age_s
 from nomadpy.fsm.commands import VolumeReplicasWrite
+from nomadpy.models import calls
 from nomadpy.models.calls.volume_backups import VolumeTaskReply
 from nomadpy.models.jobs.constraint import Constraint
+from nomadpy.models.jobs.stack_meta import STACK_KEY
+from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_replica import (
     RSYNC_ATTRIBUTE,
     USED_MB_ATTRIBUTE,
@@ -16,8 +19,11 @@ from nomadpy.models.nodes.volume_replica import (
 from nomadpy.rpc.methods import host_volumes
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.storage.volume_replicas.placement import choose_node
+from nomadpy.state.engine.store import StateStore
+from nomadpy.state.tables import volume_replicas
 from tests.support.server.alert_world import alerts
-from tests.support.server.volume_storage import ATTRIBUTES, StorageNode, storage
+from tests.support.server.server_world import job
+from tests.support.server.volume_storage import ATTRIBUTES, WRITER, StorageNode, storage
 
 ELSEWHERE = {"datacenter": "dc9"}
 
@@ -47,6 +53,65 @@ async def test_a_replica_stays_in_the_pool_needs_space_and_prefers_another_zone(
         await add_node(s, "n3", **b)
         node = choose_node(s.world.state, [s.volume], 0)
         assert (node and node.name) == expected
+
+
+async def stack_volumes(s, count):
+    """Return volumes on the first node, each used by another service of one stack."""
+    for number in range(count):
+        name = f"v{number}"
+        volume = HostVolume(
+            name=name,
+            plugin_id="mkdir",
+            requested_capabilities=[WRITER],
+            node_id=s.nodes[0].node.id,
+            replication=ReplicationPolicy(),
+        )
+        await s.world.call(host_volumes.CREATE, calls.HostVolumeWrite(volume=volume))
+        requests = {name: {"Name": name, "Type": "host", "Source": name}}
+        await s.world.register(
+            job(name, group={"Volumes": requests}) | {"Meta": {STACK_KEY: "shop"}}
+        )
+    return sorted(s.world.state.host_volumes(), key=lambda volume: volume.name)
+
+
+def targets(state, volumes):
+    return [choose_node(state, [volume], 0).name for volume in volumes]
+
+
+async def test_a_stacks_new_replicas_go_to_one_node():
+    async with storage() as s:
+        for number in range(2, 8):
+            await add_node(s, f"n{number}")
+        volumes = await stack_volumes(s, 6)
+        assert len(set(targets(s.world.state, volumes))) == 1
+
+
+async def test_a_stacks_scattered_replicas_join_unless_no_node_takes_them_all():
+    async with storage() as s:
+        n2, n3 = await add_node(s, "n2"), await add_node(s, "n3")
+        rows, uploads = volumes = await stack_volumes(s, 2)
+        store = StateStore()
+        store.replace(s.world.state)
+
+    def add_replica(volume, node, time=0, **fields):
+        generation = ReplicaGeneration(id="g", epoch=0, time=time) if time else None
+        row = VolumeReplica(
+            namespace="default",
+            volume_id=volume.id,
+            node_id=node.id,
+            generation=generation,
+            **fields,
+        )
+        with store.transaction(store.index + 1) as tx:
+            volume_replicas.put(tx, row)
+
+    add_replica(rows, n2, 2)
+    add_replica(uploads, n3, 1)
+    assert targets(store.snapshot(), volumes) == ["n2", "n2"]
+    add_replica(uploads, n2, problem="space")
+    assert targets(store.snapshot(), volumes) == ["n3", "n3"]
+    add_replica(rows, n3, problem="space")
+    assert targets(store.snapshot(), volumes) == ["n2", "n3"]
 
 
 async def test_the_age_metric_counts_only_a_replica_on_a_node_that_is_up():
