@@ -20,6 +20,10 @@ _CANNOT_RUN = ("cannot run on node", "lacks the CPU or memory")
 """A plan's warnings about its target, as opposed to those about its copy."""
 
 
+class UnknownHostError(CliError):
+    """No host matches a name, address or ID."""
+
+
 class OldHost(NamedTuple):
     """The host to replace. An ID is "" if it lacked that role."""
 
@@ -84,7 +88,7 @@ def find_old_host(
     at_address = {member.id for member in members if member.address == wanted.rpartition("@")[2]}
 
     def has_id(agent_id: str) -> bool:
-        return len(wanted) >= _MIN_ID_PREFIX and agent_id.startswith(wanted)
+        return agent_id == wanted or (len(wanted) >= _MIN_ID_PREFIX and agent_id.startswith(wanted))
 
     matches = [a for a in current if wanted == a.name or has_id(a.id) or a.id in at_address]
     if matches:
@@ -93,8 +97,10 @@ def find_old_host(
         # A host that was reinstalled leaves its earlier identity on record.
         registered = [a for a in matches if any(member.id == a.id for member in members)]
         matches = registered + [a for a in matches if all(a.role != r.role for r in registered)]
+        renamed = _renamed_host(matches, current, members)
+        matches = renamed or matches
         ids = {agent.role: agent.id for agent in matches}
-        if len(ids) < len(matches) or len({agent.name for agent in matches}) > 1:
+        if len(ids) < len(matches) or (len({agent.name for agent in matches}) > 1 and not renamed):
             listed = ", ".join(f"{a.role} {a.name} ({a.id[:8]})" for a in matches)
             raise CliError(f'Several hosts match "{wanted}": {listed}. Specify one by its ID.')
         return OldHost(matches[0].name, ids.get("server", ""), ids.get("client", ""))
@@ -102,7 +108,7 @@ def find_old_host(
         r for r in revocations if r.kind != "certificate" and (wanted == r.name or has_id(r.id))
     ]
     if not revoked:
-        raise CliError(
+        raise UnknownHostError(
             f'No other host has the name, address or ID "{wanted}". See `nomadpy cluster status`.'
         )
     last = max(revoked, key=lambda row: row.create_index)
@@ -112,6 +118,22 @@ def find_old_host(
         if (r.create_index, r.name) == (last.create_index, last.name)
     }
     return OldHost(last.name, ids.get("server", ""), ids.get("client", ""), is_revoked=True)
+
+
+def _renamed_host(
+    matches: Sequence[HostAgent], agents: Sequence[HostAgent], members: Sequence[Member]
+) -> list[HostAgent]:
+    """Return the client and the server of the matching host if their names differ, or an empty list.
+
+    Raft keeps the name that a server joined with, so only the address shows that they are one host.
+    """
+    addresses = {member.id: member.address for member in members}
+    wanted = {addresses.get(agent.id) for agent in matches}
+    if len(wanted) != 1 or None in wanted:
+        return []
+    pair = sorted((a for a in agents if addresses.get(a.id) in wanted), key=lambda a: a.role)
+    is_one_host = [agent.role for agent in pair] == ["client", "server"]
+    return pair if is_one_host and pair[0].name != pair[1].name else []
 
 
 def volumes_of(client: Client, old: OldHost) -> list[HostVolumeStub]:

@@ -9,6 +9,7 @@ from nomadpy.api_client import contexts
 from nomadpy.api_client.client import Response
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import resolve_settings
+from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.provisioning.operations.add import Add, AddOptions
 from nomadpy.provisioning.operations.address import AddressChange, AddressOptions
 from nomadpy.provisioning.operations.init import Init, InitOptions
@@ -22,6 +23,7 @@ from nomadpy.provisioning.progress import Progress
 from nomadpy.provisioning.remote.operation import ClusterOperation
 from nomadpy.provisioning.remote.settings import HostSettings
 from nomadpy.restore.cluster import ClusterRestore, RestoreOptions
+from nomadpy.runtime.units import SECOND
 from tests.support.scripted_hosts import Killed, ScriptedHosts
 
 H1, H2, H3, H4 = (f"root@192.0.2.{number}" for number in range(1, 5))
@@ -100,7 +102,7 @@ CASES = {
         "fresh fresh fresh",
         ClusterRestore,
         RestoreOptions(recovery_file=Path(), destinations=[H1, H2, H3]),
-        {"servers": THREE, "restored": [True]},
+        {"servers": THREE, "restored": [True], "retired": 1},
     ),
 }
 
@@ -257,3 +259,42 @@ def test_a_recovery_marks_the_lost_servers_even_if_one_is_not_revoked(
     with pytest.raises(CliError, match=promise):
         run("recover")
     assert hosts.retired_servers == {hosts.hosts[name].server_id for name in ("h3", "h4", "h5")}
+
+
+@pytest.mark.parametrize("wanted", ["h3", "db1.example.org", "192.0.2.3"])
+@pytest.mark.parametrize("name", ["recover", "replace"])
+def test_a_renamed_host_is_found_by_either_name(name, wanted, monkeypatch, tmp_path):
+    hosts = hosts_for(name, monkeypatch, tmp_path)
+    hosts.hosts["h3"].node = {"Name": "db1.example.org"}
+    hosts.responses["/v1/backup"] = {"Policy": {"URL": "s3://b"}}
+    run(name, **({"lost": [wanted, "h4", "h5"]} if name == "recover" else {"old": wanted}))
+    assert hosts.summary() == hosts.summary() | CASES[name][3]
+    assert name == "replace" or hosts.hosts["h3"].server_id in hosts.retired_servers
+
+
+def test_the_plan_of_a_recovery_says_which_volume_is_older(monkeypatch, tmp_path):
+    hosts = hosts_for("recover", monkeypatch, tmp_path)
+    hosts.add_volume("uploads", "h3")
+    meta = {STACK_KEY: "shop"}
+    hosts.responses["/v1/jobs"] = [{"ID": name, "Meta": meta} for name in hosts.volumes]
+    for name, replica_host in (("db", "h1"), ("uploads", "h4")):
+        hosts.volumes[name]["LastBackupTime"] = 60 * SECOND
+        group = {"Volumes": {"data": {"Type": "host", "Source": name}}}
+        hosts.responses[f"/v1/job/{name}"] = {"ID": name, "TaskGroups": [group]}
+        hosts.responses[f"/v1/volume/host/{name}/replication"] = {
+            "State": "current",
+            "NodeID": hosts.hosts[replica_host].node_id,
+            "Time": 480 * SECOND,
+        }
+    with Recover(resolve_settings({}), CASES["recover"][2], Progress(lambda _: None)) as recover:
+        plan = "\n".join(recover.plan().describe())
+    assert "default/db from its replica of 1970-01-01 00:08:00 UTC" in plan
+    assert "default/uploads from its backup of 1970-01-01 00:01:00 UTC" in plan
+    assert 'volume "uploads" will be about 7 minutes older than that of "db"' in plan
+    assert hosts.steps == []
+
+
+def test_a_rehearsal_does_not_fence_the_original(monkeypatch, tmp_path):
+    hosts = hosts_for("restore", monkeypatch, tmp_path)
+    run("restore", is_rehearsal=True)
+    assert not hosts.retired_servers

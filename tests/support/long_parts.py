@@ -55,7 +55,7 @@ PARTS = {
     "drill-setup": "drill/test_providers.py drill/test_over_ssh.py drill/test_tool_install.py",
     "drill-production": "drill/test_production*.py drill/test_runbooks.py",
     "drill-upgrade": "drill/test_default_upgrade.py",
-    "drill-hard-days": "drill/test_default_laptop.py drill/test_default_moving.py drill/test_default_quorum.py",
+    "drill-hard-days": "drill/test_default_laptop.py drill/test_default_moving.py drill/test_default_quorum.py drill/test_default_recovery.py",
     "drill-default-other": "drill/test_default_*.py drill/test_recorded_backups.py",
     "drill-alerts": "drill/test_alert*.py",
     "drill-dependencies": "drill/test_dependencies.py",

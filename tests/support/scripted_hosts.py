@@ -138,6 +138,7 @@ class ScriptedHosts:
             "installed": [host.name for host in self.hosts.values() if host.version and host.is_on],
             "rebooted": [host.name for host in self.members if host.boots],
             "moved": [host.name for host in self.members if "data" in host.files],
+            "retired": len(self.retired_servers),
             "addresses": [host.address for host in self.members],
             "volumes": {name: names.get(row["NodeID"]) for name, row in self.volumes.items()},
             "contexts": [context.address for context in contexts.list_contexts()],
@@ -172,7 +173,7 @@ class ScriptedHosts:
 
     def _snapshot(self, _recovery, *, warn, **options):
         original, parts = (
-            Original("", [], self.original_servers, 0, []),
+            Original("", [], self.original_servers, 0, [], ["old-server"]),
             [Part("job", "default", "web")],
         )
         name = str(next(self._numbers))
@@ -340,11 +341,16 @@ class ScriptedHosts:
                 "ID": row["ID"],
                 "Name": row["Name"],
                 "Role": role,
-                "Online": self.hosts[row["Name"]].is_on,
+                "Online": row["Status"] in ("alive", "ready"),
             }
             for role, rows in (("server", servers), ("client", nodes))
             for row in rows
         ]
+        for row in agents:
+            # A server that has left Raft is known by its certificate, which has its host's current name.
+            host = next(host for host in self.members if row["ID"] in host.ids)
+            if host not in self.peers_of(agent):
+                row["Name"] = host.node.get("Name", host.name)
         empty = "jobs allocations ingress/routes cluster/join-tokens"
         documents = dict.fromkeys(empty.split(), ()) | {
             "acl/token/self": {"Type": "management", "Global": True, "CreateIndex": 0},

@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-import msgspec
-
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.views import view, views
+from nomadpy.api_client.views import view
 from nomadpy.local import backups
-from nomadpy.models.cluster.backups import ROTATION_FORMAT, LostServers
-from nomadpy.models.cluster.cluster_status import ClusterStatus, ServerStatus
-from nomadpy.models.nodes.host_volume import HostVolumeStub
+from nomadpy.models.cluster.backups import ROTATION_FORMAT
+from nomadpy.models.cluster.cluster_status import ClientStatus, ClusterStatus, ServerStatus
+from nomadpy.models.cluster.hosts import HostAgent
+from nomadpy.models.cluster.operator import MissingServer
 from nomadpy.provisioning import inventory, maintenance, replacement
 from nomadpy.provisioning.inventory import Member
+from nomadpy.provisioning.recovery_forecast import forecast, gap_warnings
 from nomadpy.provisioning.remote.facts import HostFacts
 from nomadpy.provisioning.remote.lost_host import LostHost, require_silent, wait_for_jobs
 from nomadpy.provisioning.remote.operation import (
@@ -32,25 +32,32 @@ from nomadpy.provisioning.remote.servers import (
     tolerance_warning,
     tolerated_failures,
 )
-from nomadpy.provisioning.replacement import OldHost
+from nomadpy.provisioning.replacement import OldHost, UnknownHostError
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.printable import one_line
 
 _DOWN_S = 30
 
 
 @dataclass(frozen=True, kw_only=True)
 class RecoverOptions(HostOptions):
-    """lost: host names. timeout_s: how long recovered jobs have to become healthy."""
+    """lost: host names, addresses or IDs. timeout_s: how long recovered jobs have to become healthy."""
 
     lost: Sequence[str]
     timeout_s: float = 600
 
 
 class RecoverPlan(NamedTuple):
-    """volumes: by the name of each lost host. restarts: the survivors' hosts, unless the cluster already has a leader."""
+    """volumes: by the name of each lost host. restarts: the survivors' hosts, unless the cluster already has a leader.
+
+    copies: the step that recovers each volume. warnings: about stacks whose volumes would be from different times.
+    """
 
     volumes: dict[str, list[str]]
     survivors: list[ServerStatus]
     restarts: list[HostFacts]
+    copies: Mapping[str, str] = {}
+    warnings: Sequence[str] = ()
 
     def describe(self) -> list[str]:
         """Return the plan's lines."""
@@ -64,26 +71,42 @@ class RecoverPlan(NamedTuple):
                 ],
             )
         for name, volumes in self.volumes.items():
-            steps = [
-                f"Recover the volume {volume} from its newest copy. Later writes are lost"
-                for volume in volumes
-            ]
+            steps = [self.copies.get(volume, f"Recover the volume {volume}") for volume in volumes]
             steps.append("Revoke its certificate permanently")
             lines += indented(f"{name} (it must be powered off, and stay off)", steps)
+        lines += map(one_line, self.warnings)
         if any(self.volumes.values()):
-            lines.append("The time of each copy is shown for confirmation before it is used")
+            lines.append("Each copy is checked and shown for confirmation before it is used")
         return lines + tolerance_warning(sum(server.voter for server in self.survivors))
 
 
 def surviving_servers(servers: Sequence[ServerStatus], lost: Sequence[str]) -> list[ServerStatus]:
-    """Pure. Raises CliError if a lost server is connected, or if no voter would remain."""
+    """lost: names or IDs. Pure. Raises CliError if a lost server is connected, or if no voter would remain."""
     for server in servers:
-        if server.name in lost and server.status == "alive":
+        if _is_lost(server, lost) and server.status == "alive":
             raise CliError(f"{server.name} is connected to the cluster, so nothing was changed.")
-    survivors = [server for server in servers if server.name not in lost]
+    survivors = [server for server in servers if not _is_lost(server, lost)]
     if not any(server.voter for server in survivors):
         raise CliError("No voting server would remain. Use `nomadpy cluster restore` instead.")
     return survivors
+
+
+def _is_lost(server: ServerStatus, lost: Sequence[str]) -> bool:
+    return server.id in lost or server.name in lost
+
+
+def known_agents(status: ClusterStatus, members: Sequence[Member]) -> list[HostAgent]:
+    """Return the agents that a server can list without a leader. Pure."""
+    agents = [
+        HostAgent(
+            id=row.id, name=row.name, role="server" if row.is_server else "client", online=row.is_up
+        )
+        for row in members
+    ]
+    return agents + [
+        HostAgent(id=row.id, name=row.name, role="server", online=False)
+        for row in status.missing_servers
+    ]
 
 
 def peers_file(survivors: Sequence[ServerStatus]) -> str:
@@ -97,14 +120,17 @@ def peers_file(survivors: Sequence[ServerStatus]) -> str:
 
 def check_quorum_is_lost(status: ClusterStatus, lost: Sequence[str]) -> None:
     """Raise CliError unless these hosts exist, and their loss explains why there is no leader. Pure."""
-    known = {server.name for server in status.servers}
-    known.update(server.name for server in status.missing_servers)
-    known.update(client.name for client in status.clients or ())
+    agents: list[ServerStatus | MissingServer | ClientStatus] = [
+        *status.servers,
+        *status.missing_servers,
+        *(status.clients or ()),
+    ]
+    known = {key for agent in agents for key in (agent.name, agent.id)}
     for name in lost:
         if name not in known:
             raise CliError(f'No host is named "{name}". See `nomadpy cluster status`.')
-    voters = [server.name for server in status.servers if server.voter]
-    remaining = [name for name in voters if name not in lost]
+    voters = [server for server in status.servers if server.voter]
+    remaining = [server.name for server in voters if not _is_lost(server, lost)]
     if tolerated_failures(len(voters), len(remaining)) >= 0:
         raise CliError(
             f"Nothing was changed, because {', '.join(remaining)} can elect a leader. "
@@ -118,25 +144,27 @@ class Recover(ClusterOperation[RecoverOptions]):
     def plan(self) -> RecoverPlan:
         """Check that the lost hosts do not respond, and that every other server's host does."""
         client = self.client
-        lost = self.options.lost
         status = self._status()
-        survivors = surviving_servers(status.servers, lost)
         members = inventory.members(client, stale=True)
         # Revoking needs the same rights, so a token without them fails before any change.
         if client.get("/v1/acl/token/self", {"stale": "true"})["Type"] != "management":
             raise CliError("Recovering a cluster requires a management token.")
-        if status.leader:
-            self._find_lost_hosts()
-        for name in lost:
-            self._require_silent([member for member in members if member.name == name])
+        self._identify_lost_hosts(status, members)
+        survivors = surviving_servers(status.servers, self._lost_keys)
+        for old in self._lost:
+            self._require_silent([member for member in members if member.id in old.ids])
         restarts = [] if status.leader else self._open_survivors(status, survivors, members)
-        query = {"type": "host", "namespace": "*", "stale": "true"}
-        names = {member.id: member.name for member in members}
-        volumes: dict[str, list[str]] = {name: [] for name in lost}
-        for volume in views(HostVolumeStub, client.get("/v1/volumes", query)):
-            if names.get(volume.node_id) in volumes:
-                volumes[names[volume.node_id]].append(f"{volume.namespace}/{volume.name}")
-        return RecoverPlan(volumes, survivors, restarts)
+        names = {old.node_id: old.name for old in self._lost if old.node_id}
+        forecasts = forecast(client, names.keys(), SystemClock.now_ns())
+        volumes: dict[str, list[str]] = {
+            name: [] for name in (*(old.name for old in self._lost), *self._unlisted)
+        }
+        copies = {}
+        for row in forecasts:
+            if row.volume.node_id in names:
+                volumes[names[row.volume.node_id]].append(row.title)
+                copies[row.title] = row.describe()
+        return RecoverPlan(volumes, survivors, restarts, copies, gap_warnings(forecasts))
 
     def apply(self, plan: RecoverPlan) -> None:
         """Restore the quorum, recover the volumes, revoke the lost hosts, and wait for the recovered jobs."""
@@ -153,7 +181,10 @@ class Recover(ClusterOperation[RecoverOptions]):
                 host.revoke()
         advice = indented(
             "To replace the lost hosts and their database members, run:",
-            (f"nomadpy cluster replace {name} USER@NEW" for name in plan.volumes),
+            (
+                f"nomadpy cluster replace {name} USER@NEW"
+                for name in (host.identity.name for host in lost_hosts)
+            ),
         )
         if failures:
             raise CliError(
@@ -174,11 +205,7 @@ class Recover(ClusterOperation[RecoverOptions]):
         try:
             if not (server_ids and backups.overview(self.client).policy.url):
                 return f"{risk}, and write to any backup location that those use."
-            self.client.put(
-                f"{backups.PATH}/retired-servers",
-                msgspec.to_builtins(LostServers(server_ids=server_ids)),
-                doing="marking the lost servers in the bucket",
-            )
+            backups.retire_servers(self.client, server_ids)
             if self._status().upgrade.log_format < ROTATION_FORMAT:
                 return f"{risk}, and write to your backups unless they run nomadpy 0.4 or later."
         except CliError as error:
@@ -220,13 +247,13 @@ class Recover(ClusterOperation[RecoverOptions]):
         ]
         if 0 < len(pending) < len(hosts):
             return pending
-        check_quorum_is_lost(status, self.options.lost)
+        check_quorum_is_lost(status, self._lost_keys)
         return [host.facts for host in hosts]
 
     def _restore_quorum(self, plan: RecoverPlan) -> None:
         # The confirmation may have taken long enough for a host to return.
         status = self._status()
-        surviving_servers(status.servers, self.options.lost)
+        surviving_servers(status.servers, self._lost_keys)
         if status.leader:
             return
         peers = peers_file(plan.survivors)
@@ -252,19 +279,48 @@ class Recover(ClusterOperation[RecoverOptions]):
             member = next(row for row in inventory.members(self.client) if row.id == survivor.id)
             repair_context(self.client, self.hosts.open_member(member))
 
-    def _find_lost_hosts(self) -> list[OldHost]:
+    @property
+    def _lost_keys(self) -> list[str]:
+        return [*(agent_id for old in self._lost for agent_id in old.ids), *self._unlisted]
+
+    def _identify_lost_hosts(self, status: ClusterStatus, members: Sequence[Member]) -> None:
+        """Resolve the user's names once, because a server loses the name that it had in Raft when the quorum is restored."""
+        self._lost: list[OldHost] = []
+        # After an interruption, a survivor that has already restarted no longer lists the lost servers.
+        self._unlisted: list[str] = []
+        if status.leader:
+            self._lost = self._find_hosts(self.options.lost)
+            return
+        agents = known_agents(status, members)
+        for wanted in self.options.lost:
+            try:
+                old = replacement.find_old_host(wanted, agents, members, (), ())
+            except UnknownHostError:
+                self._unlisted.append(wanted)
+            else:
+                if old not in self._lost:
+                    self._lost.append(old)
+
+    def _find_hosts(self, wanted: Sequence[str]) -> list[OldHost]:
         agents = maintenance.survey(self.client).agents
         members = inventory.members(self.client)
         revocations = inventory.revocations(self.client)
+        found = (replacement.find_old_host(key, agents, members, revocations, ()) for key in wanted)
+        return list(dict.fromkeys(found))
+
+    def _current_lost_hosts(self) -> list[OldHost]:
+        """The leader also knows the servers that the survivors had already dropped."""
+        keys = [*(old.ids[-1] for old in self._lost), *self._unlisted]
+        server_ids = {old.node_id: old.server_id for old in self._lost if old.node_id}
         return [
-            replacement.find_old_host(name, agents, members, revocations, ())
-            for name in self.options.lost
+            old._replace(server_id=server_ids.get(old.node_id) or old.server_id)
+            for old in self._find_hosts(keys)
         ]
 
     def _declare_lost(self) -> list[LostHost]:
         """Mark every lost node as down before any recovery, so that none is chosen as a target."""
         client = self.client
-        hosts = self._find_lost_hosts()
+        hosts = self._current_lost_hosts()
 
         def mark_down() -> str:
             up = {member.id for member in inventory.members(client) if member.is_up}

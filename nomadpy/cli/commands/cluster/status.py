@@ -35,19 +35,26 @@ def status(call: Call) -> int:
     if not call.formatted(cluster):
         _show(call, cluster)
     if not cluster["Leader"]:
-        raise CliError(_why_no_leader(cluster["Servers"]))
+        raise CliError(_why_no_leader(cluster["Servers"], cluster["Clients"] or []))
     return 0
 
 
-def _why_no_leader(servers: list[Json]) -> str:
+def _why_no_leader(servers: list[Json], clients: list[Json]) -> str:
     voters = [server for server in servers if server["Voter"]]
-    down = [server["Name"] for server in voters if server["Status"] != "alive"]
+    down = [server for server in voters if server["Status"] != "alive"]
     if not down or 2 * len(down) < len(voters):
         return "The cluster has no leader. An election takes a few seconds. If this lasts, run: nomadpy doctor"
+    # Raft keeps the name that a server joined with, which a rerun of the command could no longer look up.
+    current = {client["Name"] for client in clients}
+    hosts = [
+        server["Name"] if server["Name"] in current or not clients else server["ID"][:8]
+        for server in down
+    ]
+    names = ", ".join(server["Name"] for server in down)
     return (
-        f"The cluster has lost its quorum, because {len(down)} of {len(voters)} servers do not respond: {', '.join(down)}.\n"
+        f"The cluster has lost its quorum, because {len(down)} of {len(voters)} servers do not respond: {names}.\n"
         "Running tasks continue, but nothing can be deployed or rescheduled. Start those hosts, or run `systemctl restart nomadpy` on them.\n"
-        f"If they will not return, run: nomadpy cluster recover {shlex.join(down)}"
+        f"If they will not return, run: nomadpy cluster recover {shlex.join(hosts)}"
     )
 
 

@@ -237,7 +237,7 @@ def replace(call: Call) -> int:
 
 @command(
     "cluster recover [options] <lost-host>...",
-    """Recover from a lost quorum over SSH, given the names of the hosts that will not return. They must stay powered off.
+    """Recover from a lost quorum over SSH, given the names or IDs of the hosts that will not return. They must stay powered off.
 
 Restarts the surviving servers as a cluster of their own, recovers the lost hosts' volumes from replicas or backups, and
 revokes those hosts. It stops if one of them still responds. It is safe to rerun. Requires a management token.""",
