@@ -69,10 +69,10 @@ def test_the_printed_command_recovers_a_renamed_host(site):
         return re.search(r"cluster recover (\S+ \S+)", printed)
 
     names = wait(advice, "the advice", 120)[1]
-    print(plan := site.nomadpy(f"cluster recover -dry-run {site.home.name} {replica_host}"))
-    assert re.search(r'"notes-uploads" will be about .* older than that of "notes-data"', plan)
-    print(printed := site.nomadpy(f"cluster recover -yes {names}"))
-    assert "later writes;" not in printed
+    plan = site.nomadpy(f"cluster recover -dry-run {site.home.name} {replica_host}")
+    assert re.search(r'"notes-uploads".* will be about [^"]* older than "notes-data"', plan)
+    printed = site.nomadpy(f"cluster recover -yes {names}")
+    assert not re.search("other volumes .[^)]*notes-(data|uploads)", printed)
     check_ledger(site)
     assert "Restarting" not in site.nomadpy(f"cluster recover -yes {names}")
 

@@ -290,7 +290,7 @@ def test_the_plan_of_a_recovery_says_which_volume_is_older(monkeypatch, tmp_path
         plan = "\n".join(recover.plan().describe())
     assert "default/db from its replica of 1970-01-01 00:08:00 UTC" in plan
     assert "default/uploads from its backup of 1970-01-01 00:01:00 UTC" in plan
-    assert 'volume "uploads" will be about 7 minutes older than that of "db"' in plan
+    assert '"uploads" will be about 7 minutes older than "db"' in plan
     assert hosts.steps == []
 
 

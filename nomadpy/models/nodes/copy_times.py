@@ -2,21 +2,30 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Mapping
 
+from nomadpy.runtime.printable import in_sentence
 from nomadpy.runtime.units import SECOND, duration_in_words
 
 
 def time_gap(times_ns: Mapping[str, int]) -> str:
-    """Return a clause on the oldest and the newest of these volumes, or "" if they are within a second of each other.
+    """Return a clause that lists these volumes from the oldest to the newest, or "" if they are from the same second.
 
     times_ns: by name, the time of each volume's data. Those with 0 have no copy, and are left out.
     """
-    known = sorted((time_ns, name) for name, time_ns in times_ns.items() if time_ns)
-    if not known or (gap_ns := known[-1][0] - known[0][0]) < SECOND:
+    moments: list[tuple[int, list[str]]] = []
+    for time_ns, name in sorted((time_ns, name) for name, time_ns in times_ns.items() if time_ns):
+        if not moments or time_ns - moments[-1][0] >= SECOND:
+            moments.append((time_ns, []))
+        moments[-1][1].append(f'"{name}"')
+    gaps = [
+        f"will be about {duration_in_words(newer_ns - older_ns)} older than {in_sentence(names)}"
+        for (older_ns, _), (newer_ns, names) in itertools.pairwise(moments)
+    ]
+    if not gaps:
         return ""
-    older, newer = known[0][1], known[-1][1]
     return (
-        f'the data of volume "{older}" will be about {duration_in_words(gap_ns)} older than that of "{newer}", '
-        f'so "{newer}" can refer to files or rows that "{older}" lacks'
+        f"the data in {in_sentence(moments[0][1])} {', which '.join(gaps)}, "
+        "so newer records can refer to files or rows that are missing"
     )

@@ -230,7 +230,7 @@ async def test_a_recovery_says_which_of_a_stacks_lost_volumes_is_older(monkeypat
         await asyncio.sleep(420)
         app.add("data", app.volume("wal").last_backup_time + 420 * SECOND)
         await app.lose_node()
-        gap = 'volume "wal" will be about 7 minutes older than that of "data"'
+        gap = '"wal" will be about 7 minutes older than "data"'
         assert gap in (await app.plan("data"))[1]
         await app.recover("wal")
         warnings = (await app.plan("data"))[1]
