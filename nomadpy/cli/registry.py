@@ -116,6 +116,9 @@ COMMANDS: dict[str, Entry] = {
     "cluster revocations": Entry("trust", "revocations", "List revoked agents and certificates"),
     "cluster revoke": Entry("trust", "revoke_certificate", "Revoke a user certificate"),
     "cluster rotate-ca": Entry("trust", "rotate_ca", "Replace the cluster's CA"),
+    "cluster rotate-credentials": Entry(
+        "cluster.credentials", "rotate_credentials", "End the access of a lost laptop"
+    ),
     "cluster set": Entry("cluster_settings", "set_", "Change cluster-wide settings"),
     "cluster settings": Entry("cluster_settings", "show", "Show cluster-wide settings"),
     "cluster unset": Entry("cluster_settings", "unset", "Remove cluster-wide settings"),

@@ -154,12 +154,16 @@ def storage_from(url: str, environment: Mapping[str, str], read: Callable[[str],
     return storage
 
 
+def default_recovery_path(cluster_id: str) -> Path:
+    """Return a path in the home directory, because the current one may be a repository or a build context."""
+    return Path.home() / f"nomadpy-recovery-{cluster_id[:8]}.json"
+
+
 class RecoveryTarget:
     """Where a recovery file will go. Creating this checks all that can be checked before the cluster changes."""
 
     def __init__(self, cluster_id: str, path: str = "", keyring_file: str = "") -> None:
-        # The current directory may be a repository or a build context.
-        self.path = Path(path) if path else Path.home() / f"nomadpy-recovery-{cluster_id[:8]}.json"
+        self.path = Path(path) if path else default_recovery_path(cluster_id)
         try:
             self.existing = recovery_file.read(self.path) if self.path.exists() else None
             key = load_key_file(Path(keyring_file)) if keyring_file else b""

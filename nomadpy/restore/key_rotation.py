@@ -62,9 +62,35 @@ def rotate(client: Client, target: backups.RecoveryTarget) -> Rotation:
         )
     if not before.policy.enabled:
         raise CliError("Cluster backups are off. Run `nomadpy backup enable` first.")
-    _require_finalized(client)
-    current = backups.read_recovery(client)
-    keys, is_resumed = choose_keys(current.keys, target.existing, SystemEntropy())
+    require_finalized(client)
+    return prove(client, target, start(client, target))
+
+
+def prove(client: Client, target: backups.RecoveryTarget, recovery: RecoveryFile) -> Rotation:
+    """Wait for the requested backups, test them, and confirm the recovery file if they all open with its keys."""
+    stopped, problems = _switch_databases(client, backups.overview(client))
+    backups.wait(client, backups=True, tests=False)
+    client.put(f"{backups.PATH}/test", doing="requesting test restores")
+    overview = backups.wait(client, backups=False, tests=True)
+    problems += unproven(overview, recovery.keys.id, stopped)
+    if not problems:
+        target.save(client, recovery)
+    return Rotation(
+        overview, problems, [*_uncovered(overview, stopped), *_outdated_file(target, recovery)]
+    )
+
+
+def start(
+    client: Client, target: backups.RecoveryTarget, *, may_resume: bool = True
+) -> RecoveryFile:
+    """Save new keys, give them to the cluster, and return the recovery file as it will be once they are proven.
+
+    may_resume: use the keys of an unfinished rotation in the target, which is safe unless that file was exposed.
+    """
+    current, file = backups.read_recovery(client), target.existing
+    if file and not may_resume:
+        file = replace(file, is_unconfirmed=False)
+    keys, is_resumed = choose_keys(current.keys, file, SystemEntropy())
     if error := next(key_errors(keys), ""):
         raise CliError(f"The keys were not changed: {error}.")
     recovery = replace(current, version=recovery_file.VERSION, keys=keys)
@@ -79,14 +105,14 @@ def rotate(client: Client, target: backups.RecoveryTarget) -> Rotation:
         raise CliError(
             f"{failure}\nThe rotation is not finished. Run this command again."
         ) from failure
-    stopped, problems = _switch_databases(client, backups.overview(client))
-    backups.wait(client, backups=True, tests=False)
-    client.put(f"{backups.PATH}/test", doing="requesting test restores")
-    overview = backups.wait(client, backups=False, tests=True)
-    problems += unproven(overview, keys.id, stopped)
-    if not problems:
-        target.save(client, recovery)
-    return Rotation(overview, problems, list(_uncovered(overview, stopped)))
+    return recovery
+
+
+def _outdated_file(target: backups.RecoveryTarget, recovery: RecoveryFile) -> Iterator[str]:
+    """Name the file that `backup enable` writes by default, which can combine the former keys with a new access key."""
+    path = backups.default_recovery_path(recovery.cluster_id)
+    if path.exists() and not path.samefile(target.path):
+        yield f"Delete {path}, which is an outdated recovery file."
 
 
 def unproven(overview: BackupOverview, keys_id: str, stopped: Collection[ItemKey]) -> Iterator[str]:
@@ -122,8 +148,8 @@ def _uncovered(overview: BackupOverview, stopped: Collection[ItemKey]) -> Iterat
             yield f"The {item.title} has a backup location and keys of its own, which were not changed."
 
 
-def _require_finalized(client: Client) -> None:
-    """The servers check this too, but by then the recovery file has been replaced."""
+def require_finalized(client: Client) -> None:
+    """Raise CliError unless every server can rotate keys. The servers check this too, but by then the recovery file has been replaced."""
     status = view(ClusterStatus, client.get("/v1/cluster/status", doing="reading the log format"))
     if status.upgrade.log_format < ROTATION_FORMAT:
         raise CliError(

@@ -1,5 +1,6 @@
 """The laptop that set up the default site is stolen with the recovery file. The steps run in order."""
 
+import gzip
 import hmac
 import json
 import os
@@ -15,16 +16,18 @@ from jepsen_style.fixtures.postgres import base_image_archive
 
 from tests.support.drill import disaster
 from tests.support.drill.laptop import Laptop
+from tests.support.s3_servers import minio_client
 from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
-ROTATE = f"backup rotate-keys -recovery-file {disaster.RECOVERY_FILE}"
+ROTATE = f"cluster rotate-credentials -yes -recovery-file {disaster.RECOVERY_FILE}"
 
 
 @pytest.fixture(scope="module")
 def site(_site):
     base_image = base_image_archive()
+    minio_client()
     site = _site.build_default()
     with base_image.open("rb") as archive:
         site.laptop.host.feed("docker import - debian:trixie-slim", archive)
@@ -32,7 +35,7 @@ def site(_site):
     site.nomadpy("postgres attach orders notes-web")
     sql(site, "CREATE TABLE orders AS SELECT 1 AS n")
     site.wait_for_image_copies()
-    with disaster.enabled_backups(site) as site.objects:
+    with disaster.enabled_backups(site, access_key="lost-key") as site.objects:
         site.stolen, site.stolen_keys = site.laptop, keys_in_file(site)
         site.early_rows = set(site.client.ledger)
         site.nomadpy("backup run")
@@ -58,9 +61,9 @@ def stored_rows(site):
 def age_opens(site, key, keys):
     identity = pyrage.x25519.Identity.from_str(keys["StateKey"])
     try:
-        return bool(pyrage.decrypt(site.s3.get(site.bucket, key), [identity]))
+        return gzip.decompress(pyrage.decrypt(site.s3.get(site.bucket, key), [identity]))
     except pyrage.DecryptError:
-        return False
+        return b""
 
 
 def restic(site, directory, keys, *words):
@@ -108,41 +111,36 @@ def test_a_new_laptop_ends_the_access_of_the_stolen_one(site):
     for server in site.hosts:
         server.write("/root/.ssh/authorized_keys", (host.home / ".ssh/id_ed25519.pub").read_text())
     site.nomadpy(f"context admin -use -ssh root@{site.hosts[2].address} prod")
-    listing = site.nomadpy("acl token list")
-    assert "dev@second-laptop (context admin)" in listing
-
-    def delete(name):
-        (row,) = (line for line in listing.splitlines() if name in line)
-        site.nomadpy(f"acl token delete {re.search(r'[0-9a-f-]{36}', row)[0]}")
-
-    with site.step("Replacing the tokens, the CA and the root keys"):
-        site.stolen.type_in("nomadpy job status")
-        delete("dev@laptop (setup)")
-        assert "token" in site.stolen.type_in("nomadpy backup recovery-file", fails=True)
-        site.hosts[0].run(". /etc/nomadpy/admin.env; nomadpy job status")
-        delete("Bootstrap Token")
-        site.nomadpy("cluster rotate-ca")
-        site.nomadpy("cluster ca -update")
-        site.nomadpy("operator root keyring rotate -full")
-
-
-def test_an_interrupted_rotation_leaves_a_file_that_works_and_is_resumed(site):
+    site.stolen.type_in("nomadpy job status")
+    new_key = " ".join(map("=".join, site.s3.access_key("add", "new-key").items()))
+    site.s3.access_key("rm", "lost-key")
     laptop = site.laptop
-    (laptop.host.home / "output").write_text("")
-    with site.step("Rotating the backup keys"):
+
+    def kill_after(text):
+        (laptop.host.home / "output").write_text("")
         with ThreadPoolExecutor() as pool:
-            command = f"echo $$ >../pid; exec nomadpy {ROTATE}"
+            command = f"echo $$ >../pid; export {new_key}; exec nomadpy {ROTATE}"
             run = pool.submit(laptop.attempt, command, ">../output 2>&1")
-            wait(lambda: run.done() or "Backing up" in laptop.transcript, "the first backup", 300)
+            wait(lambda: run.done() or text in laptop.transcript, text, 300)
             assert not run.done(), laptop.transcript
             laptop.host.run("kill -9 $(cat pid)")
         print(laptop.transcript)
+
+    with site.step("Rotating the credentials"):
+        kill_after("Step 2 of 3")
+        assert "token" in site.stolen.type_in("nomadpy backup recovery-file", fails=True)
+        kill_after("Backing up")
         keys = keys_in_file(site)
         assert "works" in site.nomadpy(f"backup verify {disaster.RECOVERY_FILE}")
-        printed = site.nomadpy(ROTATE)
-        assert "Resuming" in printed
-        assert "The keys are replaced" in printed
+        printed = laptop.type_in(f"{new_key} nomadpy {ROTATE}")
+        assert "Resume the rotation" in printed
+        assert "Bootstrap Token" in printed
         assert keys_in_file(site) == keys
+    with site.step("Rotating them again"):
+        laptop.type_in(f"nomadpy {ROTATE}")
+    assert not list(laptop.host.home.rglob("nomadpy-recovery-*.json"))
+    with site.step("Deploying with the new credentials"):
+        site.nomadpy("stack redeploy notes")
     site.at_rotation = site.objects()
     sql(site, "INSERT INTO orders VALUES (3)")
     site.writer, site.client = site.client, None
@@ -171,6 +169,13 @@ def test_the_stolen_file_opens_no_new_backup(site):
     assert snapshots
     assert all(age_opens(site, key, new) and not age_opens(site, key, old) for key in snapshots)
 
+    # Whatever the lost file opens must lack the current token, even if it was saved during the rotation.
+    token = re.search(r"Secret ID += (\S+)", site.nomadpy("acl token self"))[1].encode()
+    states = [key for key in objects if key.endswith(".snap.age")]
+    assert any(token in age_opens(site, key, new) for key in states)
+    assert any(age_opens(site, key, old) for key in states)
+    assert not any(token in age_opens(site, key, old) for key in states)
+
     def directories(pattern):
         return {"/".join(key.split("/")[:3]) for key in written if re.search(pattern, key)}
 
@@ -189,7 +194,7 @@ def test_the_stolen_file_opens_no_new_backup(site):
     assert re.search("CryptoError|FormatError", rejection)
 
     verify = f"nomadpy backup verify {disaster.RECOVERY_FILE}"
-    assert "has replaced this recovery file" in site.stolen.type_in(verify, fails=True)
+    assert "rejected the access key" in site.stolen.type_in(verify, fails=True)
 
 
 def test_the_new_file_restores_the_cluster(site):

@@ -182,3 +182,15 @@ async def test_a_client_of_an_older_release_prevents_a_rotation_but_can_be_revok
         await world.rotate()
         await world.rotated()
         await old.crash(power=False)
+
+
+async def test_a_node_secret_from_an_earlier_snapshot_is_no_token_after_a_rotation(tmp_path):
+    async with trust_world(tmp_path) as world:
+        await until(lambda: world.leader() and list(world.state.nodes()))
+        secret = next(iter(world.state.nodes())).secret_id
+        assert world.leader().process.server.authenticator.look_up(secret)
+        await world.rotate()
+        await world.rotated()
+        assert world.leader().process.server.authenticator.look_up(secret) is None
+        await world.run_job("web", 1)
+        await until(lambda: len(world.running()) == 1)

@@ -61,6 +61,23 @@ class S3Server:
         settings += [f"environment.{name}={self.environment[name]}" for name in credentials]
         return "cluster set " + " ".join(f"volume_backups.{pair}" for pair in settings)
 
+    def access_key(self, action, name):
+        """Have MinIO "add" or "rm" an access key, and return its variables. Run `minio_client` while there is a network."""
+        alias = self.endpoint.replace("//", f"//{ACCESS_KEY}:{SECRET_KEY}@")
+        secret = f"secret-of-{name}"
+        words = (
+            [ACCESS_KEY, f"--access-key={name}", f"--secret-key={secret}"]
+            if action == "add"
+            else [name]
+        )
+        with tempfile.TemporaryDirectory() as home:
+            variables = {"HOME": home, "MC_HOST_s3": alias, "MC_UPDATE": "off"}
+            if ca_file := self.environment.get("AWS_CA_BUNDLE"):
+                variables["SSL_CERT_FILE"] = ca_file
+            command = [minio_client(), "admin", "user", "svcacct", action, "s3", *words]
+            subprocess.run(command, env=os.environ | variables, check=True, capture_output=True)
+        return {"AWS_ACCESS_KEY_ID": name, "AWS_SECRET_ACCESS_KEY": secret}
+
     def keys(self, bucket):
         pages = self.client.get_paginator("list_objects_v2").paginate(Bucket=bucket)
         return sorted(entry["Key"] for page in pages for entry in page.get("Contents", []))
@@ -75,6 +92,10 @@ class S3Server:
 def free_port():
     with socket.create_server(("127.0.0.1", 0)) as listener:
         return listener.getsockname()[1]
+
+
+def minio_client():
+    return partner("mc", "minio-client", from_path=False)
 
 
 def _minio():

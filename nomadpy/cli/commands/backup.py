@@ -240,8 +240,8 @@ def rotate_keys(call: Call) -> int:
     say(
         f"\nThe keys are replaced. New backups in {rotation.overview.policy.url} were opened with the new keys.\n"
         "Replace every copy of the recovery file now. Earlier files open no new backup, but they still open the earlier\n"
-        "ones, which hold your tokens and CA, and they have the bucket's access key. If one was exposed, follow\n"
-        '"A laptop is lost, or an administrator leaves" in the manual.'
+        "ones, which hold your tokens and CA, and they have the bucket's access key. If one was exposed, run:\n"
+        "nomadpy cluster rotate-credentials"
     )
     return 0
 

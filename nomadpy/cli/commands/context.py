@@ -144,11 +144,11 @@ def from_settings(name: str, settings: Settings) -> Context:
         )
     context = Context(name, **{field: getattr(settings, field) for field in Context._fields[1:]})
     if settings.ca_cert:
-        from nomadpy.cli.commands.trust import _CERTIFICATE
+        from nomadpy.api_client.ca_rotation import CERTIFICATE
         from nomadpy.pki.pem import plain_pem
 
         # The file may also hold a private key, which must not be copied.
-        certificates = _CERTIFICATE.findall(
+        certificates = CERTIFICATE.findall(
             plain_pem(read_file(settings.ca_cert, max_mb=1).encode())
         )
         if not certificates:

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import re
-import time
 from pathlib import Path
 from typing import Any
 
+from nomadpy.api_client import ca_rotation
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import JSON, Call, command
@@ -15,17 +14,6 @@ from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import pairs, say, section, short, stamp_text, table, warn
 
 Row = dict[str, Any]
-
-ROTATION = "/v1/cluster/ca-rotation"
-POLL_S = 0.5
-MAX_FAILED_POLLS = 120
-NAMED_AGENTS = 5
-_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----\n?", re.DOTALL)
-_PHASES = {
-    "trust": "Step 1 of 3: distributing the new CA",
-    "reissue": "Step 2 of 3: reissuing certificates",
-    "retire": "Step 3 of 3: retiring the old CA",
-}
 
 
 @command(
@@ -121,14 +109,13 @@ def rotate_ca(call: Call) -> int:
     if options.on("status"):
         if options.on("detach") or options.on("force"):
             raise UsageError("-status cannot be combined with -detach or -force")
-        status = client.get(ROTATION, doing="querying the CA rotation")
+        status = client.get(ca_rotation.ROTATION, doing="querying the CA rotation")
         if not call.formatted(status):
             _show_status(client, status)
         return 0
-    query = {"force": True} if options.on("force") else None
-    status = client.put(ROTATION, query=query, doing="rotating the CA")
+    status = ca_rotation.start(client, force=options.on("force"))
     if not options.on("detach"):
-        status = _follow(client, status, quiet=call.wants_data)
+        status = ca_rotation.follow(client, status, (lambda _: None) if call.wants_data else say)
     if call.formatted(status):
         return 0
     if status["Phase"]:
@@ -147,48 +134,15 @@ def rotate_ca(call: Call) -> int:
     return 0
 
 
-def _follow(client: Client, status: Row, *, quiet: bool) -> Row:
-    last_printed, failures = "", 0
-    while status["Phase"]:
-        if not quiet and (line := _progress(status)) != last_printed:
-            say(last_printed := line)
-        time.sleep(POLL_S)  # noqa: TID251
-        try:
-            status, failures = client.get(ROTATION, doing="querying the CA rotation"), 0
-        except CliError as error:
-            # A leader election or a restart of this agent does not stop the rotation.
-            failures += 1
-            if failures > MAX_FAILED_POLLS or error.is_rejection:
-                raise CliError(
-                    f"{error}\nThe rotation continues on the servers. To check on it, run: "
-                    "nomadpy cluster rotate-ca -status"
-                ) from error
-    return status
-
-
-def _progress(status: Row) -> str:
-    lines = [_PHASES.get(status["Phase"], "In progress")]
-    stuck = [agent for agent in status["Waiting"] if agent["Reason"] != "in progress"]
-    lines += [
-        f"  Waiting for {agent['Role']} {agent['Name']}: {agent['Reason']}"
-        for agent in stuck[:NAMED_AGENTS]
-    ]
-    if len(stuck) > NAMED_AGENTS:
-        lines.append(f"  Waiting for {len(stuck) - NAMED_AGENTS} more; see -status")
-    if any(agent["Reason"] == "offline" for agent in stuck):
-        lines.append(
-            "  Start offline agents or revoke them. To skip offline clients, run this again with -force."
-        )
-    elif status["Waiting"] and not stuck:
-        lines[0] += f" ({status['Agents'] - len(status['Waiting'])}/{status['Agents']} done)"
-    return "\n".join(lines)
-
-
 def _show_status(client: Client, status: Row) -> None:
     phase = status["Phase"]
     has_rotated = bool(phase or status["Retired"])
     rows = [
-        ("Status", _PHASES.get(phase, phase) or ("Complete" if has_rotated else "Never rotated")),
+        (
+            "Status",
+            ca_rotation.PHASES.get(phase, phase)
+            or ("Complete" if has_rotated else "Never rotated"),
+        ),
         ("Signing CA", f"SHA-256 {status['Fingerprint']}"),
     ]
     if has_rotated:
@@ -234,25 +188,21 @@ def ca(call: Call) -> int:
     name = call.client.settings.ca_cert
     if call.options.on("update") and not (name or call.client.settings.ca_pem):
         raise UsageError("-update requires -ca-cert or NOMAD_CACERT, or a context with a CA")
-    response = call.client.get("/v1/cluster/authority", doing="querying the CA")
-    trusted = response.get("Trusted") or [response["Certificate"]]
     if not call.options.on("update"):
-        say("".join(trusted).rstrip())
+        say(b"".join(ca_rotation.current_certificates(call.client, ())).decode().rstrip())
         return 0
-    from nomadpy.api_client.contexts import get_context, save_context
-    from nomadpy.provisioning.local.files import write
+    if name:
+        from nomadpy.provisioning.local.files import write
 
-    path, current = Path(name).resolve(), [pem.encode() for pem in trusted]
-    managed = [*current, *(pem.encode() for pem in response.get("Retired") or ())]
-    context = None if name else get_context(call.client.settings.context)
-    before = _CERTIFICATE.findall(context.ca_pem.encode()) if context else _certificates(path)
-    after = [*current, *(pem for pem in before if pem not in managed)]
-    if context:
-        name = f'context "{context.name}"'
-        save_context(context._replace(ca_pem=b"".join(after).decode()))
-    elif after != before:
-        write(path, b"".join(after))
-    say(f"{name} is up to date" if after == before else f"Updated {name}")
+        path = Path(name).resolve()
+        before = _certificates(path)
+        after = ca_rotation.current_certificates(call.client, before)
+        if has_changed := after != before:
+            write(path, b"".join(after))
+    else:
+        name = f'context "{call.client.settings.context}"'
+        has_changed = ca_rotation.update_context(call.client)
+    say(f"Updated {name}" if has_changed else f"{name} is up to date")
     return 0
 
 
@@ -260,6 +210,6 @@ def _certificates(path: Path) -> list[bytes]:
     from nomadpy.pki.pem import plain_pem
 
     try:
-        return _CERTIFICATE.findall(plain_pem(path.read_bytes()))
+        return ca_rotation.CERTIFICATE.findall(plain_pem(path.read_bytes()))
     except OSError as cause:
         raise CliError(f"Error reading {path}: {cause.strerror}") from cause

@@ -12,6 +12,8 @@ from nomadpy.runtime.units import SECOND
 
 POLICY_FORMAT = 12
 ROTATION_FORMAT = 14
+PAUSED_CHANGE_FORMAT = 15
+"""From this log format on, every server knows `BackupChange.keeps_paused`."""
 RELAY_PORT = 8011
 RELAY_ENDPOINT = f"https://127.0.0.1:{RELAY_PORT}"
 """Where a database reaches the cluster's storage, inside its own network namespace."""
@@ -133,13 +135,15 @@ class ClusterBackupPolicy(Wire, frozen=True, kw_only=True):
 class BackupChange(Wire, frozen=True, kw_only=True):
     """Enables backups. Null keeps a setting. keys: from a recovery file, for a cluster that has none.
 
-    force: allow another destination, or one that some hosts cannot reach.
+    force: allow another destination, or one that some hosts cannot reach. keeps_paused: change the settings, but do not
+    turn on backups that are off.
     """
 
     storage: Storage | None = None
     schedule: BackupSchedule | None = None
     keys: EncryptionKeys | None = None
     force: bool = False
+    keeps_paused: bool = False
 
 
 class BackupsEnabled(Wire, frozen=True, kw_only=True):

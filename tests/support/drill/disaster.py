@@ -17,13 +17,14 @@ RECOVERY_FILE = "recovery.json"
 
 
 @contextlib.contextmanager
-def enabled_backups(site):
-    """Yield a function that returns the name and time of every object in the bucket."""
+def enabled_backups(site, access_key=""):
+    """Yield a function that returns the name and time of every object in the bucket. access_key: one to create and use."""
     with s3_server("minio", GATEWAY, tls=True) as s3:
         ca_file = shutil.copy(s3.environment["AWS_CA_BUNDLE"], site.laptop.host.home)
+        key = s3.access_key("add", access_key) if access_key else {}
         variables = [
             f"{name}={value}"
-            for name, value in (s3.environment | {"AWS_CA_BUNDLE": ca_file}).items()
+            for name, value in (s3.environment | key | {"AWS_CA_BUNDLE": ca_file}).items()
         ]
         bucket = s3.new_bucket()
         site.s3, site.bucket = s3, bucket

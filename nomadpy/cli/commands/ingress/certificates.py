@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
+from nomadpy.api_client import certificate_renewals
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError
-from nomadpy.cli.core.output import each_line, say, section, stamp, table, warn
+from nomadpy.cli.core.output import each_line, say, section, stamp, table
 from nomadpy.local.text_input import read_file
-
-_ISSUED = ("acme", "cluster")
 
 
 @command(
@@ -119,48 +117,16 @@ def renew(call: Call) -> int:
                 f'Host name "{host}" has no certificate. See `nomadpy ingress certificate list`.'
             )
         say("No certificates found")
-    issued = {(row["Namespace"], row["Name"]) for row in chosen if row["Source"] in _ISSUED}
-    for namespace, name in sorted(issued):
-        call.client.put(
-            f"{_path(name)}/renew", None, {"namespace": namespace}, doing=f"renewing {name}"
-        )
-        say(f'Renewing "{name}"')
-    problems = [] if call.options.on("detach") else _await_renewals(call, issued)
+    problems = certificate_renewals.renew(call.client, chosen, waits=not call.options.on("detach"))
     problems += [
-        f'"{row["Name"]}" in namespace {row["Namespace"]} has an uploaded key. Replace it with `nomadpy ingress certificate upload`.'
+        certificate_renewals.upload_advice(row)
         for row in chosen
-        if row["Source"] == "uploaded" or (host and row["Source"] not in _ISSUED)
+        if row["Source"] == "uploaded"
+        or (host and row["Source"] not in certificate_renewals.ISSUED)
     ]
     if problems:
         raise CliError("\n".join(problems))
     return 0
-
-
-def _await_renewals(call: Call, waiting: set[tuple[str, str]]) -> list[str]:
-    """Return the errors. waiting: namespaces and host names."""
-    problems, index = [], 0
-    while waiting:
-        rows, index = RetryingReader(call.client, warn).get_indexed(
-            "/v1/ingress/certificates",
-            {"index": index, "wait": "10s"},
-            doing="listing certificates",
-        )
-        rows = [
-            row
-            for row in rows
-            if (row["Namespace"], row["Name"]) in waiting and row["Source"] in _ISSUED
-        ]
-        waiting = set()
-        for row in rows:
-            if row["Status"] in ("pending", "renewing"):
-                waiting.add((row["Namespace"], row["Name"]))
-            elif row["Status"] == "failing":
-                problems.append(f'Failed to renew "{row["Name"]}", and will retry: {row["Error"]}')
-            elif row["Status"] == "unused":
-                say(f'Dropped the unused certificate of "{row["Name"]}"')
-            else:
-                say(f'Renewed "{row["Name"]}"')
-    return problems
 
 
 def _path(name: str) -> str:

@@ -119,8 +119,7 @@ class Authenticator:
         if acl_token is not None:
             return self._token_principal(snapshot, acl_token)
         node = snapshot.node_by_secret(token)
-        # A revoked server knows the secret of every node that had registered by then.
-        if node is None or node.create_index < trust_state(snapshot).server_revoked_index:
+        if node is None or node.create_index < _secrets_exposed_index(snapshot):
             return None
         return self._node_principal(snapshot, node)
 
@@ -186,3 +185,12 @@ def _rules(snapshot: Snapshot, names: list[str]) -> list[str]:
     """The rules of the policies that exist."""
     policies = (snapshot.acl_policy(name) for name in names)
     return [policy.rules for policy in policies if policy is not None]
+
+
+def _secrets_exposed_index(snapshot: Snapshot) -> int:
+    """Return the index of the last server revocation or CA rotation.
+
+    Both follow the theft of a server or a snapshot, which has the secret of every node that had registered by then.
+    """
+    trust, ca = trust_state(snapshot), snapshot.node_authority()
+    return max(trust.server_revoked_index, ca.create_index if ca and trust.chain else 0)

@@ -112,7 +112,7 @@ class Enabling:
         is_same_place = previous and _place(previous.storage) == _place(secrets.storage)
         policy = replace(
             policy,
-            enabled=True,
+            enabled=policy.enabled or not change.keeps_paused,
             url=secrets.storage.url,
             endpoint=secrets.storage.endpoint,
             schedule=change.schedule or policy.schedule,

@@ -13,12 +13,13 @@ from nomadpy.backups.verification import TIMEOUT_S, run_scratch_server
 from nomadpy.models.cluster.backup_calls import TaskResult
 from nomadpy.models.cluster.backups import RecoveryFile, Retention
 from nomadpy.pki.keyring import Keyring
+from nomadpy.runtime.errors import ConflictError
 from nomadpy.server.applications.backups.secrets import load_secrets
 from nomadpy.server.cluster.cluster_settings.store import SettingsStore
 from nomadpy.server.cluster.snapshots.destinations import S3_DEADLINE_S, S3Destination
 from nomadpy.server.cluster.snapshots.files import meta_of
 from nomadpy.server.kernel.core import Core
-from nomadpy.server.storage.backup_policy import cluster_id
+from nomadpy.server.storage.backup_policy import cluster_id, policy_of
 
 
 class StateBackups:
@@ -34,6 +35,9 @@ class StateBackups:
         # A deposed leader must not save stale state.
         await core.raft.read_index()
         recovery, state = self._recovery(), core.snapshot()
+        # A rotation of all credentials pauses the backups, so that the former keys encrypt no new secret.
+        if not policy_of(state).enabled:
+            raise ConflictError("backups were disabled while the snapshot was being prepared")
         storage = recovery.storage
         keys = BackupKeys(Path("the backup policy"), recovery.keys.state_key)
         destination = S3Destination(

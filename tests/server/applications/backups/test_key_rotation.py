@@ -8,8 +8,14 @@ from msgspec.structs import replace
 
 from nomadpy.backups.keys import next_keys
 from nomadpy.backups.retirement import keys_marker, server_marker
-from nomadpy.models.cluster.backup_calls import KeysWrite, LostServersWrite, RelayRequest
-from nomadpy.models.cluster.backups import LostServers
+from nomadpy.models import calls
+from nomadpy.models.cluster.backup_calls import (
+    BackupWrite,
+    KeysWrite,
+    LostServersWrite,
+    RelayRequest,
+)
+from nomadpy.models.cluster.backups import BackupChange, LostServers, Retention
 from nomadpy.models.cluster.settings import ClientSettingsRequest
 from nomadpy.rpc.methods import backups as methods
 from nomadpy.rpc.methods import cluster_settings
@@ -17,9 +23,10 @@ from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.applications.backups import fence
+from nomadpy.server.applications.backups.state_backups import StateBackups
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import ALERTS
-from tests.support.server.backup_policy import SimulatedBucket, enable
+from tests.support.server.backup_policy import STORAGE, SimulatedBucket, enable
 from tests.support.server.volume_storage import storage
 
 
@@ -118,3 +125,24 @@ async def test_a_follower_hands_out_no_credentials_before_the_leader_checks(buck
         settings, grant = await credentials(store, world.followers[0])
         assert settings.is_rehearsal
         assert grant.read_only
+
+
+async def test_paused_backups_take_a_new_access_key_without_saving_a_snapshot(monkeypatch):
+    real_save = StateBackups.save
+    bucket = SimulatedBucket(monkeypatch)
+    async with storage() as store:
+        world = store.world
+        await bucket.connect(store)
+        await enable(world)
+        await world.until(lambda: bucket.saved_by)
+        await world.call(methods.DISABLE, calls.Write())
+        bucket.saved_by.clear()
+        change = BackupChange(storage=replace(STORAGE, access_key_id="new"), keeps_paused=True)
+        await world.call(methods.ENABLE, BackupWrite(change=change))
+        await asyncio.sleep(60)
+        keeper = world.leader.server.backups
+        assert keeper.fence._secrets().storage.access_key_id == "new"
+        assert not bucket.saved_by
+        # A snapshot that had begun before the pause must not take the later state either.
+        with pytest.raises(ConflictError, match="disabled"):
+            await real_save(keeper._state_backups(), Retention())
