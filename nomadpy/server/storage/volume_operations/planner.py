@@ -182,7 +182,7 @@ class Planner:
         warnings = plan.summary.warnings + recovery.unreachable_replicas(
             snapshot, volume, copy.time
         )
-        warnings += recovery.stack_mismatch(snapshot, volume, plan.summary.jobs, copy.time)
+        warnings += recovery.stack_mismatch(snapshot, volume, plan.summary.jobs, copy)
         last = volume.operation
         if last and copy.time < restore_time(volume) and copy.id != last.backup_id:
             advice = (

@@ -17,6 +17,7 @@ from nomadpy.models.gotime import from_ns
 from nomadpy.models.nodes.copy_times import time_gap
 from nomadpy.models.nodes.host_volume import PENDING, HostVolume
 from nomadpy.models.nodes.volume_backup import RECOVERY_FORMAT, VolumeBackup
+from nomadpy.models.nodes.volume_replica import ReplicaGeneration
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.runtime.units import duration_in_words
 from nomadpy.server.storage.host_volumes.rules import check_idle
@@ -107,16 +108,22 @@ def unreachable_replicas(snapshot: Snapshot, volume: HostVolume, since_ns: int) 
 
 
 def stack_mismatch(
-    snapshot: Snapshot, volume: HostVolume, job_ids: Collection[str], copy_ns: int = 0
+    snapshot: Snapshot,
+    volume: HostVolume,
+    job_ids: Collection[str],
+    copy: VolumeBackup | ReplicaGeneration | None = None,
 ) -> list[str]:
     """Return warnings if its stack's other volumes will be from another time, such as uploads that a database's rows refer to.
 
-    job_ids: the jobs that use the volume. copy_ns: the time of the copy to recover, by default that of its newest.
+    job_ids: the jobs that use the volume. copy: the one to recover, by default its newest.
     """
     if not job_ids:
         return []
     sets = VolumeSets(snapshot)
-    copy_ns = copy_ns or _newest_copy_ns(snapshot, volume)
+    copy_ns = copy.time if copy else _newest_copy_ns(snapshot, volume)
+    if isinstance(copy, VolumeBackup) and 0 < volume.last_backup_time <= copy.time:
+        # Of the others' backups, the state has only when they started. A capture's later time would look like a gap.
+        copy_ns = volume.last_backup_time
     warnings, current = [], set()
     # The volumes of its own set are recovered together, and have their own warnings.
     own = {member.id for member in sets.of(volume)}

@@ -236,3 +236,18 @@ async def test_a_recovery_says_which_of_a_stacks_lost_volumes_is_older(monkeypat
         warnings = (await app.plan("data"))[1]
         assert gap in warnings
         assert "later writes" not in warnings
+
+
+async def test_backups_that_started_together_are_not_reported_as_apart(monkeypatch):
+    async with service(monkeypatch) as app:
+        await app.world.register(mounting("db", "data", "shop"))
+        await app.world.register(mounting("web", "wal", "shop"))
+        request = calls.Write(id=app.volume("data").id, flags={"with": app.volume("wal").id})
+        await app.world.call(host_volumes.BACK_UP, request)
+        await app.world.until(
+            lambda: app.volume("data").last_backup_time and app.volume("wal").last_backup_time
+        )
+        for name in ("data", "wal"):
+            app.add(name, app.volume(name).last_backup_time + 30 * SECOND)
+        await app.lose_node()
+        assert "older than" not in (await app.plan("data"))[1]

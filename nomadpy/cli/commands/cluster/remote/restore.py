@@ -59,7 +59,7 @@ def _print_result(journal: Journal, client: Client, hosts: list[Host]) -> None:
         say(
             "Anything that was written after those times is not in the restored cluster.\n"
             f'The context "{context}" reaches the cluster. Point your DNS records at: {addresses}\n'
-            "Erase the old hosts before they start again, because they would write to the same backups.\n"
+            "Erase the old hosts before they start again, because they would run your jobs as a second cluster.\n"
             "If you deleted a token or revoked a certificate after the snapshot, it works again, so repeat that now.\n"
             "If the addresses changed, give your team and CI new contexts with `nomadpy context share`."
         )
