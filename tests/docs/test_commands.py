@@ -32,7 +32,7 @@ NOT_RUN = {
     "docs/guide/hosts.md": 3,
     "docs/guide/install.md": 1,
     "docs/guide/recovery.md": 3,
-    "docs/guide/team.md": 1,
+    "docs/guide/team.md": 2,
     "docs/guide/update.md": 1,
     "docs/guide/upgrade.md": 1,
     "docs/how-to/cloud-networks.md": 1,
