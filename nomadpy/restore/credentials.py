@@ -93,6 +93,7 @@ class CredentialRotation(ClusterOperation[CredentialOptions]):
     def apply(self, plan: CredentialPlan) -> list[str]:
         """Carry out the remaining steps, and return what a person still has to do."""
         journal = self._journal = plan.journal
+        self._is_retrying_backups = "backup-keys" in journal.done
         actions: dict[Step, Callable[[], list[str]]] = {
             "tokens": self._replace_tokens,
             "ca": self._replace_ca,
@@ -267,7 +268,9 @@ class CredentialRotation(ClusterOperation[CredentialOptions]):
 
     def _back_up(self) -> list[str]:
         client = self.client
-        client.put(f"{backups.PATH}/run", doing="requesting backups")
+        # Resuming the backups has requested them. Another round would only make an earlier one expire.
+        if self._is_retrying_backups:
+            client.put(f"{backups.PATH}/run", doing="requesting backups")
         rotation = key_rotation.prove(client, self._target, backups.read_recovery(client))
         if rotation.problems:
             listed = "".join(f"\n  {one_line(problem)}" for problem in rotation.problems)

@@ -136,8 +136,6 @@ def test_a_new_laptop_ends_the_access_of_the_stolen_one(site):
         assert "Resume the rotation" in printed
         assert "Bootstrap Token" in printed
         assert keys_in_file(site) == keys
-    with site.step("Rotating them again"):
-        laptop.type_in(f"nomadpy {ROTATE}")
     assert not list(laptop.host.home.rglob("nomadpy-recovery-*.json"))
     with site.step("Deploying with the new credentials"):
         site.nomadpy("stack redeploy notes")
@@ -195,6 +193,12 @@ def test_the_stolen_file_opens_no_new_backup(site):
 
     verify = f"nomadpy backup verify {disaster.RECOVERY_FILE}"
     assert "rejected the access key" in site.stolen.type_in(verify, fails=True)
+
+
+def test_a_second_rotation_replaces_the_keys_again(site):
+    before = keys_in_file(site)
+    assert "Resume" not in site.nomadpy(ROTATE)
+    assert keys_in_file(site)["StateKey"] != before["StateKey"]
 
 
 def test_the_new_file_restores_the_cluster(site):
