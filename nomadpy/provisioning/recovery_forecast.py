@@ -6,6 +6,7 @@ from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.errors import ApiError
 from nomadpy.api_client.views import view, views
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.jobs.job import Job, JobListStub
@@ -41,6 +42,17 @@ def forecast(client: Client, lost_node_ids: Collection[str], now_ns: int) -> lis
     """Return the lost volumes, and the other volumes in their namespaces. Raises CliError."""
     listed = client.get("/v1/volumes", {"type": "host", "namespace": "*", **_STALE})
     volumes = views(HostVolumeStub, listed)
+    try:
+        return _with_copies(client, volumes, lost_node_ids, now_ns)
+    except ApiError as error:
+        # The recovery is urgent, and it shows each copy again before it uses it.
+        client.warn(f"Warning: the plan cannot show the times of the volumes' copies. {error}")
+        return [Forecast(row, "", "", 0) for row in volumes if row.node_id in lost_node_ids]
+
+
+def _with_copies(
+    client: Client, volumes: Sequence[HostVolumeStub], lost_node_ids: Collection[str], now_ns: int
+) -> list[Forecast]:
     namespaces = sorted({row.namespace for row in volumes if row.node_id in lost_node_ids})
     stacks = {namespace: _stacks_by_volume(client, namespace) for namespace in namespaces}
     forecasts = []

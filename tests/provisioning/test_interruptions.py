@@ -298,3 +298,10 @@ def test_a_rehearsal_does_not_fence_the_original(monkeypatch, tmp_path):
     hosts = hosts_for("restore", monkeypatch, tmp_path)
     run("restore", is_rehearsal=True)
     assert not hosts.retired_servers
+
+
+def test_a_recovery_continues_if_the_servers_cannot_predict_its_copies(monkeypatch, tmp_path):
+    hosts = hosts_for("recover", monkeypatch, tmp_path)
+    hosts.responses["/v1/volume/host/db/replication"] = Response(404, {}, b"unknown route")
+    run("recover")
+    assert hosts.summary()["volumes"] == {"db": "h1"}
