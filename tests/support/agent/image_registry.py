@@ -13,6 +13,7 @@ import shutil
 import socket
 import tarfile
 import threading
+import uuid
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -40,6 +41,8 @@ class Registry:
         self.flows = threading.Event()
         self.flows.set()
         self.partial_downloads = self.dropped = 0
+        # Every layer contains this, so that no daemon has it from an earlier test or run.
+        self._id = uuid.uuid4().hex
         self._blobs: dict[str, bytes] = {}
         self._manifests: dict[str, bytes] = {}
 
@@ -54,7 +57,7 @@ class Registry:
         volumes: tuple[str, ...] = (),
     ) -> str:
         """Build an image with this text in /says and return its name. `health` is its HEALTHCHECK."""
-        layer = _layer(says)
+        layer = _layer(says, self._id)
         config = {
             "architecture": "amd64",
             "os": "linux",
@@ -127,7 +130,7 @@ def _is_sent(data: bytes, connection: socket.socket) -> bool:
     return True
 
 
-def _layer(says: str) -> bytes:
+def _layer(says: str, registry_id: str) -> bytes:
     busybox = shutil.which("busybox")
     assert busybox is not None, "busybox-static is not installed"
     buffer = io.BytesIO()
@@ -135,6 +138,7 @@ def _layer(says: str) -> bytes:
         for name, data, mode in (
             ("bin/busybox", Path(busybox).read_bytes(), 0o755),
             ("says", says.encode(), 0o644),
+            ("registry", registry_id.encode(), 0o644),
         ):
             entry = tarfile.TarInfo(name)
             entry.size, entry.mode = len(data), mode
