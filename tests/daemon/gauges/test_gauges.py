@@ -11,7 +11,6 @@ from typing import Any, cast
 
 import pytest
 
-from nomadpy.daemon.gauges import fsm_timing
 from nomadpy.daemon.gauges.collect import HostFigures, RuntimeGauges, certificate_gauges
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import encode_entry
@@ -24,6 +23,7 @@ from nomadpy.rpc.metric_names import FIGURES
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.metrics import Registry
+from nomadpy.server.kernel import fsm_timing
 from nomadpy.server.kernel.fsm_timing import MeasuredStateMachine
 from nomadpy.state.engine.store import StateStore
 
