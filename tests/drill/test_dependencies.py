@@ -27,6 +27,8 @@ STEADY_S = 25
 """How long a job must work. That spans two crashes."""
 WATCH_S = 45
 """A fault gets this long to do its damage."""
+RESTART_WATCH_S = 90
+"""Longer than the cluster takes to move work."""
 CONSEQUENCES = ("job-unhealthy", "ingress-errors", "ingress-slow")
 
 
@@ -54,7 +56,11 @@ class Case:
         must_move = self._fault in self._dependency.moved
         if must_move and not (has_moved and self._observer.works("site-web", STEADY_S)):
             errors.append("the stateless service does not work on the other host")
-        if time.time() - self._started < WATCH_S:
+        is_restart = self._fault == "restart"
+        assert not (is_restart and (is_alerted or has_moved)), (
+            f"a short restart was not ignored: {alerts}"
+        )
+        if time.time() - self._started < (RESTART_WATCH_S if is_restart else WATCH_S):
             errors.append("it is too early to tell")
         return errors
 

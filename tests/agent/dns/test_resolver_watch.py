@@ -26,7 +26,8 @@ async def test_a_slow_domain_is_no_outage():
 
 async def test_a_host_without_a_resolver_has_no_outage():
     watch = ResolverWatch(upstream := Upstream(is_up=False))
-    await watch.observe(responded=False)
+    async with asyncio.timeout(60):
+        await watch.observe(responded=False)
     assert not upstream.questions
 
 

@@ -24,6 +24,7 @@ class Dependency(NamedTuple):
 
     alerted: the faults that need an alert even if the application works. moved: those that must move stateless containers.
     on_server: the host is also one of three servers, and the fault takes that server down.
+    restart: a short outage, which must raise no alert and move nothing.
     """
 
     named: str
@@ -33,6 +34,7 @@ class Dependency(NamedTuple):
     alerted: tuple[str, ...] = ()
     moved: tuple[str, ...] = ()
     on_server: bool = False
+    restart: Callable | None = None
 
 
 def _once(script, repair="true"):
@@ -156,7 +158,14 @@ _DELETE_TUNNELS = "ip link delete nomadpy-wg; ip link delete nomadpy-vx"
 _DROP_TUNNELS = "INPUT -p udp --dport 4650:4651 -j DROP"
 
 DEPENDENCIES = {
-    "docker": _service("Docker", "docker", also="docker.socket", alerted=FAULTS, moved=FAULTS),
+    "docker": _service(
+        "Docker",
+        "docker",
+        also="docker.socket",
+        alerted=FAULTS,
+        moved=FAULTS,
+        restart=_once("systemctl stop docker.socket docker; sleep 10; systemctl start docker"),
+    ),
     "containerd": _service(
         "containerd", "containerd", alerted=("stop", "freeze"), moved=("stop", "freeze")
     ),
@@ -190,5 +199,8 @@ DEPENDENCIES = {
     ),
 }
 CASES = [
-    (name, fault) for name in DEPENDENCIES for fault in FAULTS if getattr(DEPENDENCIES[name], fault)
+    (name, fault)
+    for name in DEPENDENCIES
+    for fault in (*FAULTS, "restart")
+    if getattr(DEPENDENCIES[name], fault)
 ]

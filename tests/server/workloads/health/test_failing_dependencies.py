@@ -9,9 +9,12 @@ from nomadpy.models.jobs.service import Ingress, Service, ServiceProxy
 from nomadpy.models.nodes import dependencies
 from nomadpy.models.nodes.dependencies import FAILING, RESTARTED, DependencyFailure, attribute_of
 from nomadpy.models.nodes.node import DEPENDENCIES_ATTRIBUTE
+from nomadpy.rpc.methods import jobs
 from nomadpy.server.workloads.health.assess import assess
 from nomadpy.state import schema
 from tests.support.scheduler.scheduling_world import World, make_group, make_job, make_node
+from tests.support.server.routed_jobs import register_instances, routed_job
+from tests.support.server.server_world import running
 
 GROUPS = {
     "plain": {},
@@ -99,3 +102,18 @@ def test_a_failed_driver_is_named_after_its_allocation_has_failed(world):
 def test_an_unreadable_report_breaks_no_assessment(world):
     report(world, "own", {DEPENDENCIES_ATTRIBUTE: "[1"})
     assert not unhealthy(world)
+
+
+async def test_cached_health_follows_the_ingress_of_a_node_without_the_job():
+    async with running() as servers:
+        own = await servers.node("n0")
+        await servers.register(routed_job(HostNames=["a.example.org"], Redirect=False))
+        await register_instances(servers, own)
+        other = await servers.node("n1")
+        attributes = other.node.attributes
+        failure = DependencyFailure(
+            name="it", stage=FAILING, summary="it is down", scopes=(dependencies.ROUTES,)
+        )
+        for failures, state in (([], "healthy"), ([failure], "degraded"), ([], "healthy")):
+            await other.register(attributes=attributes | attribute_of(failures))
+            assert (await servers.get(jobs.HEALTH, "web"))["State"] == state
