@@ -10,28 +10,37 @@ from nomadpy.agent.drivers.docker.engine import DockerEngine
 
 TIMEOUT_S = 20.0
 """For each request. A daemon that starts many containers at once can be slow."""
+_NO_CONTAINERD = Reading(problem="Docker cannot reach containerd")
 
 
-async def probe_daemon(engine: DockerEngine, title: str, *, with_containerd: bool) -> Reading:
-    """Ping the daemon. with_containerd: also have Docker query containerd, without which it misses every exit."""
-    problem, detail = "", ""
+async def probe_daemon(engine: DockerEngine, title: str) -> Reading:
+    """Ping the daemon. title: its name in a sentence."""
+    if error := await _ping(engine):
+        problem = f"{title} is not responding"
+        return Reading(problem=problem, detail=error, exits=engine.dropped_waits)
+    return Reading(exits=engine.dropped_waits)
+
+
+async def probe_containerd(engine: DockerEngine) -> Reading:
+    """Have Docker query containerd, without which it misses every exit. A failure of Docker itself does not count here."""
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            version = await engine.version()
+    except TimeoutError:
+        return Reading() if await _ping(engine) else _NO_CONTAINERD
+    except DriverError:
+        return Reading()
+    # Docker lists containerd only if it responds. Other engines behind Docker's socket list neither name.
+    components = {component.get("Name") for component in version.get("Components") or ()}
+    is_missing = "Engine" in components and "containerd" not in components
+    return _NO_CONTAINERD if is_missing else Reading()
+
+
+async def _ping(engine: DockerEngine) -> str:
+    """Return the error, or ""."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
             await engine.ping()
     except (DriverError, TimeoutError) as error:
-        problem = f"{title} is not responding"
-        detail = str(error) or f"no response from {engine.endpoint} within {TIMEOUT_S:g}s"
-    if with_containerd and not problem and not await reaches_containerd(engine):
-        problem = f"{title} cannot reach containerd"
-    return Reading(problem=problem, detail=detail, exits=engine.dropped_waits)
-
-
-async def reaches_containerd(engine: DockerEngine) -> bool:
-    """Docker lists containerd's version only if containerd responds. Other engines behind its socket have no containerd."""
-    try:
-        async with asyncio.timeout(TIMEOUT_S):
-            version = await engine.version()
-    except (DriverError, TimeoutError):
-        return False
-    components = {component.get("Name") for component in version.get("Components") or ()}
-    return "containerd" in components or "Engine" not in components
+        return str(error) or f"no response from {engine.endpoint} within {TIMEOUT_S:g}s"
+    return ""

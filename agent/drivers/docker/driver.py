@@ -33,7 +33,7 @@ from nomadpy.agent.drivers.base import (
 )
 from nomadpy.agent.drivers.cleanup import ContainerOwner
 from nomadpy.agent.drivers.config_schema import decode
-from nomadpy.agent.drivers.daemon_probe import probe_daemon
+from nomadpy.agent.drivers.daemon_probe import probe_containerd, probe_daemon
 from nomadpy.agent.drivers.docker import host as docker_host
 from nomadpy.agent.drivers.docker import join as docker_join
 from nomadpy.agent.drivers.docker import stats as docker_stats
@@ -275,18 +275,28 @@ class DockerDriver:
         daemon = Dependency(
             name=self.name,
             title="Docker",
-            fix="Run `systemctl status docker containerd` on the host, and restart them. If you removed Docker, restart the agent.",
+            fix="Run `systemctl status docker` on the host, and restart it. If you removed Docker, restart the agent.",
             probe=self.probe,
             drivers=(self.name,),
         )
-        return [daemon]
+        containerd = Dependency(
+            name="containerd",
+            title="containerd",
+            fix="Run `systemctl status containerd` on the host, and restart it.",
+            probe=self._probe_containerd,
+            drivers=(self.name,),
+        )
+        return [daemon, containerd]
 
     async def probe(self) -> Reading:
         """Check the daemon, unless this host does not seem to have one."""
         if not (self._tasks or self._has_responded):
             return Reading()
-        # Docker runs two programs to report its versions, so an idle node only pings it.
-        return await probe_daemon(self._engine, "Docker", with_containerd=bool(self._tasks))
+        return await probe_daemon(self._engine, "Docker")
+
+    async def _probe_containerd(self) -> Reading:
+        # Docker runs two programs to report its versions, which an idle node should not pay for.
+        return await probe_containerd(self._engine) if self._tasks else Reading()
 
     def validate(self, config: dict[str, Any]) -> list[str]:
         """Return every config error that can be detected without knowing the node."""

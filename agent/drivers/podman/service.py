@@ -91,7 +91,7 @@ class PodmanService(DockerDriver):
         """Check the service while it has tasks. A request would keep an idle one from exiting."""
         if not self._tasks:
             return Reading(exits=self._podman.dropped_waits)
-        return await probe_daemon(self._podman, "Podman", with_containerd=False)
+        return await probe_daemon(self._podman, "Podman")
 
     def validate(self, config: dict[str, Any]) -> list[str]:  # noqa: ARG002
         """PodmanDriver has validated the task already, including its translation."""

@@ -103,6 +103,7 @@ async def test_the_task_of_a_hung_supervisor_is_unknown_but_can_be_stopped(tmp_p
 async def test_docker_and_containerd_are_told_apart(tmp_path, monkeypatch):
     docker = docker_daemon.PrivateDocker()
     driver = container_tasks.make_driver(docker.endpoint)
+    _, containerd = driver.dependencies()
     try:
         assert await driver.probe() == Reading(), "a host without Docker has no failure"
         await asyncio.to_thread(docker.start)
@@ -110,14 +111,17 @@ async def test_docker_and_containerd_are_told_apart(tmp_path, monkeypatch):
         task = container_tasks.make_task(tmp_path, "sleep 300")
         await driver.start(task)
         waiting = asyncio.ensure_future(driver.wait(task.id))
-        assert await driver.probe() == Reading()
+        assert await driver.probe() == await containerd.probe() == Reading()
         with monkeypatch.context() as patch:
             patch.setattr(daemon_probe, "TIMEOUT_S", SHORT_S)
             with frozen(docker._containerd.pid):
-                assert (await driver.probe()).problem == "Docker cannot reach containerd"
+                assert (await containerd.probe()).problem == "Docker cannot reach containerd"
+                assert await driver.probe() == Reading()
             with frozen(docker._daemon.pid):
                 assert (await driver.probe()).problem == "Docker is not responding"
+                assert await containerd.probe() == Reading()
         docker.kill()
+        assert await containerd.probe() == Reading()
         assert (await driver.probe()).problem == "Docker is not responding"
         await asyncio.to_thread(docker.start)
         reading = await driver.probe()
