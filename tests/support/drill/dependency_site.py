@@ -79,7 +79,7 @@ def containers_of(host, service):
 class DependencySite:
     """steady: the server, which also runs the web service's peer. victim: a client with a separate data disk.
 
-    With `on_server`, the victim is a server too, and a third host keeps the quorum.
+    With `on_server`, the victim is the leader of three servers.
     """
 
     def __init__(self, lab, release, name, *, on_server):
@@ -159,7 +159,17 @@ class DependencySite:
         for job in JOBS:
             wait(lambda job=job: self._is_on_victim(job), f"{job} to run on the victim")
         self.api.put(eligibility, {"Eligibility": "eligible"})
+        if self._voter is not None:
+            wait(self._is_led_by_victim, "the victim to lead")
         wait_for_none(self._complaints)
+
+    def _is_led_by_victim(self):
+        """That is the harder case, because a follower keeps forwarding its client's reports."""
+        address = f"{self.victim.address}:4647"
+        if self.api.get("/v1/status/leader") == address:
+            return True
+        self.nomadpy(f"operator raft transfer-leadership -peer-address {address} || true")
+        return False
 
     def _unhealthy_nodes(self):
         return [
