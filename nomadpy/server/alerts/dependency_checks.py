@@ -9,9 +9,13 @@ from msgspec.structs import replace
 from nomadpy.models.cluster.alerts import DEPENDENCY_FAILED
 from nomadpy.models.nodes.dependencies import DependencyFailure, parse_failures, reported_failures
 from nomadpy.models.nodes.node import Node
-from nomadpy.server.alerts.host_checks import responds
+from nomadpy.server.alerts.host_checks import hosts_with_lost_pings, responds
 from nomadpy.server.kernel.problems import Condition, Facts, Problem, Results, Unknown
-from nomadpy.server.workloads.health.failing_dependencies import NodeFailure, node_failures
+from nomadpy.server.workloads.health.failing_dependencies import (
+    BROKEN_TUNNEL,
+    NodeFailure,
+    node_failures,
+)
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select
 from nomadpy.state.schema import NODES
@@ -45,20 +49,26 @@ def _reports(facts: Facts) -> Iterator[NodeFailure]:
             yield from ((namesakes[0], failure) for failure in parse_failures(report))
 
 
-def host_causes(state: Snapshot) -> dict[str, str]:
+def host_causes(facts: Facts) -> dict[str, str]:
     """Return a clause about the first current failure for each namespace that has affected work."""
+    state = facts.state
+    failures = node_failures(state)
+    # Failing requests raise their alert sooner than lost pings do.
+    for name in hosts_with_lost_pings(facts):
+        namesakes = select(state.rows(NODES), "name", name.lower())
+        failures += [(node, BROKEN_TUNNEL) for node in namesakes]
     return {
         namespace: failure.on(node)
-        for node, failure in reversed(node_failures(state))
+        for node, failure in reversed(failures)
         for namespace in _namespaces(state, node, failure)
     }
 
 
 def with_host_causes(
-    results: Sequence[Problem | Unknown], state: Snapshot
+    results: Sequence[Problem | Unknown], facts: Facts
 ) -> Sequence[Problem | Unknown]:
     """Name a failing dependency in the alerts of the same namespace, because jobs also fail when their database does."""
-    if not (causes := host_causes(state)):
+    if not (causes := host_causes(facts)):
         return results
 
     def explained(problem: Problem) -> Problem:

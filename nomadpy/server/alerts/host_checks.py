@@ -144,6 +144,11 @@ def tunnels(facts: Facts) -> Results:
             )
 
 
+def hosts_with_lost_pings(facts: Facts) -> list[str]:
+    """Return the names of the hosts that could not reach a peer through the tunnel in their last report."""
+    return [name for name, host in facts.hosts.items() if host.report.unreachable]
+
+
 def _in_maintenance(node: Node) -> bool:
     return is_drained(node) and node.drain_strategy is None and not is_rebooting(node)
 

@@ -65,7 +65,7 @@ CHECKS: dict[Check, TableSpec[Any, Any] | None] = {
     job_checks.missing_channels: schema.RUN_NOTICES,
     job_checks.channels: schema.ALERT_CHANNELS,
 }
-"""A check that scans a table runs when that table has changed, and every RECHECK_S. The others run in every round.
+"""A check that scans a table runs when that table or the results of pings have changed, and every RECHECK_S. The others run in every round.
 
 Features add their own to `Extensions.alert_checks`.
 """
@@ -157,7 +157,7 @@ class AlertMonitor(Duty):
         silences = list(values(facts.state.rows(schema.ALERT_SILENCES)))
         await self._report_outage(facts)
         after_outage = self._core.clock.monotonic() < self._settled_s
-        explained = dependency_checks.with_host_causes(results, facts.state)
+        explained = dependency_checks.with_host_causes(results, facts)
         unexpected = without_expected(explained, facts, after_outage=after_outage)
         await self._store(stored, self._tracker.update(stored, unexpected, silences, facts.now_ns))
         await self._queue_notices(facts.now_ns)
@@ -187,7 +187,11 @@ class AlertMonitor(Duty):
     ) -> list[Problem | Unknown]:
         if table is None:
             return list(check(facts))
-        version = (facts.state.table_index(table.name), self._core.clock.monotonic() // RECHECK_S)
+        version = (
+            facts.state.table_index(table.name),
+            self._core.clock.monotonic() // RECHECK_S,
+            host_checks.hosts_with_lost_pings(facts),
+        )
         if check not in self._results or self._results[check][0] != version:
             work = functools.partial(_relevant_results, check, facts)
             is_large = len(facts.state.rows(table)) > MAX_INLINE_ROWS

@@ -152,7 +152,7 @@ def _recent_release(facts: Facts, condition: Condition, job_ids: Sequence[str]) 
     """Return a sentence about the last release before the problem began, or "" if there is none or a host is the likelier cause."""
     stored = facts.state.rows(ALERTS).get(condition.id)
     has_joined_incident = stored is not None and stored.incident != stored.id
-    if has_joined_incident or condition.namespace in host_causes(facts.state):
+    if has_joined_incident or condition.namespace in host_causes(facts):
         return ""
     latest_start_ns = facts.now_ns - _WAITS_S[condition.kind] * SECOND
     start_ns = stored.start_time if stored else latest_start_ns

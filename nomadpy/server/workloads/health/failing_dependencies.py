@@ -19,7 +19,7 @@ from nomadpy.state.schema import ALERTS, NODES, JobKey
 
 NodeFailure = tuple[Node, DependencyFailure]
 
-_BROKEN_TUNNEL = DependencyFailure(
+BROKEN_TUNNEL = DependencyFailure(
     name="tunnel",
     stage=FAILING_STAGE,
     summary="the cluster network's tunnel is not passing traffic",
@@ -36,7 +36,7 @@ def node_failures(snapshot: Snapshot) -> list[NodeFailure]:
         for failure in current_failures(node)
     ]
     for alert in select(snapshot.rows(ALERTS), "broken_tunnel", True):
-        failures += [(node, _BROKEN_TUNNEL) for node in _nodes_of(snapshot, alert)]
+        failures += [(node, BROKEN_TUNNEL) for node in _nodes_of(snapshot, alert)]
     return failures
 
 

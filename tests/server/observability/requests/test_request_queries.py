@@ -5,14 +5,17 @@ import contextlib
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from nomadpy.agent.ingress.haproxy import Haproxy
 from nomadpy.agent.ingress.requests.access_log import AccessLog
 from nomadpy.api_client.views import view
 from nomadpy.models import calls
 from nomadpy.models.calls.services import IngressTraffic, ServiceTraffic
+from nomadpy.models.cluster.alerts import HostReport
 from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.jobs.health import JobHealth
+from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.models.network.ingress import HAPROXY_ATTRIBUTE
 from nomadpy.models.nodes.dependencies import ALLOCATIONS, FAILING, DependencyFailure, attribute_of
 from nomadpy.models.stacks.verdict import HealthWatch
@@ -22,12 +25,13 @@ from nomadpy.rpc.methods import alerts as alert_methods
 from nomadpy.rpc.methods import jobs, requests, scaling
 from nomadpy.runtime.errors import InvalidRequestError, PermissionDeniedError
 from nomadpy.server.cluster.events import from_changes
+from nomadpy.server.kernel.problems import HostState
 from nomadpy.server.observability.requests.figures import request_figures
 from tests.support.agent.access_lines import line
 from tests.support.server.acl_world import managed
 from tests.support.server.alert_world import Outbox, alerts
 from tests.support.server.routed_jobs import register_instances, routed_job
-from tests.support.server.server_world import body, running
+from tests.support.server.server_world import body, job, running
 
 SITE = routed_job(HostNames=["a.example.org"], Redirect=False)
 
@@ -173,6 +177,26 @@ async def test_failing_requests_name_a_failing_dependency_instead_of_a_release(t
         assert alert.cause.startswith('The disk is stuck on node "n0", which may explain this: 50%')
         assert "began after" not in alert.cause
         assert alert.incident == alerts(world, "dependency-failed")[0].incident
+
+
+async def test_failing_requests_name_lost_pings_before_those_have_an_alert(tmp_path):
+    async with running() as world, contextlib.AsyncExitStack() as stack:
+        node = await Ingress(world, tmp_path / "n0").attach(stack)
+        resources = node.node.node.node_resources
+        bridged = replace(
+            resources, networks=[*(resources.networks or ()), NetworkResource(mode="bridge")]
+        )
+        attributes = node.node.node.attributes | {"plugins.cni.version.bridge": "1.0.0"}
+        await node.node.register(node_resources=bridged, attributes=attributes)
+        await world.register(SITE)
+        await world.register(job("db", group={"Networks": [{"Mode": "bridge"}]}))
+        await register_instances(world, node.node)
+        report = HostReport(time=0, unreachable=("10.64.1.0/24",))
+        world.leader.server.alerts.poller.hosts = {"n0": HostState(report, 0)}
+        await node.serve_for(150, 500)
+        (alert,) = alerts(world, "ingress-errors")
+        assert alert.cause.startswith("The cluster network's tunnel is not passing traffic")
+        assert "began after" not in alert.cause
 
 
 @pytest.mark.slow
