@@ -97,7 +97,9 @@ class Case:
         return is_on_victim and self._dependency.named in alert["Cause"]
 
     def _misleads(self, alert):
-        return alert["Kind"] in CONSEQUENCES and not self._blames_cause(alert["Cause"])
+        # An earlier case's slow requests stay in the figures for minutes.
+        is_new = alert["ModifyTime"] / 1e9 > self._started
+        return is_new and alert["Kind"] in CONSEQUENCES and not self._blames_cause(alert["Cause"])
 
     def _blames_cause(self, text):
         """A host whose server is down counts as lost, so only its own alert has the details."""
