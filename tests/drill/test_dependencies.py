@@ -25,6 +25,8 @@ SITES = int(os.environ.get("NOMADPY_DEPENDENCY_SITES", "4"))
 DEADLINE_S = 120
 STEADY_S = 25
 """How long a job must work. That spans two crashes."""
+RECOVERED_S = 3
+"""The same once the fault cannot reach it any more."""
 WATCH_S = 45
 """A fault gets this long to do its damage."""
 RESTART_WATCH_S = 90
@@ -54,7 +56,7 @@ class Case:
         if self._fault in self._dependency.alerted and not is_alerted:
             errors.append(f"no alert names the cause and the host: {alerts}")
         must_move = self._fault in self._dependency.moved
-        if must_move and not (has_moved and self._observer.works("site-web", STEADY_S)):
+        if must_move and not (has_moved and self._observer.works("site-web", RECOVERED_S)):
             errors.append("the stateless service does not work on the other host")
         is_restart = self._fault == "restart"
         assert not (is_restart and (is_alerted or has_moved)), (
@@ -88,7 +90,10 @@ class Case:
         health = self._site.health(job)
         is_named = health["State"] != "healthy" and self._blames_cause(health["Reason"])
         self._note("status", is_named)
-        if self._observer.works(job, STEADY_S) or (is_named and is_alerted):
+        has_left = job == "site-web" and "moved" in self._first_seen
+        if self._observer.works(job, RECOVERED_S if has_left else STEADY_S) or (
+            is_named and is_alerted
+        ):
             return ""
         return f"{job} does not work. Its health is {health}, and the cause has {'an' if is_alerted else 'no'} alert"
 
@@ -118,7 +123,7 @@ def run_case(site, name, fault):
 
         def wait_until_working():
             for job in JOBS:
-                wait(lambda job=job: observer.works(job, 3), f"{job} to work")
+                wait(lambda job=job: observer.works(job, RECOVERED_S), f"{job} to work")
 
         wait_until_working()
         case = Case(site, observer, name, fault)

@@ -30,6 +30,7 @@ from nomadpy.server.observability.requests.figures import request_figures
 from tests.support.agent.access_lines import line
 from tests.support.server.acl_world import managed
 from tests.support.server.alert_world import Outbox, alerts
+from tests.support.server.network_world import PLUGINS
 from tests.support.server.routed_jobs import register_instances, routed_job
 from tests.support.server.server_world import body, job, running
 
@@ -186,7 +187,8 @@ async def test_failing_requests_name_lost_pings_before_those_have_an_alert(tmp_p
         bridged = replace(
             resources, networks=[*(resources.networks or ()), NetworkResource(mode="bridge")]
         )
-        attributes = node.node.node.attributes | {"plugins.cni.version.bridge": "1.0.0"}
+        plugins = {f"plugins.cni.version.{name}": "1.1.1" for name in PLUGINS}
+        attributes = node.node.node.attributes | plugins
         await node.node.register(node_resources=bridged, attributes=attributes)
         await world.register(SITE)
         await world.register(job("db", group={"Networks": [{"Mode": "bridge"}]}))
