@@ -103,6 +103,9 @@ def _checked_digests(state: Snapshot, request: ReleaseScale) -> dict[str, str]:
             raise InvalidRequestError(
                 f'stack "{request.stack[:128]}" has no job "{change.job_id[:128]}"'
             )
-        group_to_scale(state, job, change)
+        try:
+            group_to_scale(state, job, change)
+        except InvalidRequestError as error:
+            raise InvalidRequestError(f'job "{job.id}": {error.message}') from error
         digests[job.id] = job_digest(job)
     return digests

@@ -61,7 +61,8 @@ async def test_scaling_does_not_supersede_a_release_or_another_scaling():
 
 
 @pytest.mark.parametrize(
-    ("counts", "message"), [({"b": -1}, "negative"), ({"stranger": 2}, 'has no job "stranger"')]
+    ("counts", "message"),
+    [({"b": -1}, 'job "b": .*negative'), ({"stranger": 2}, 'has no job "stranger"')],
 )
 async def test_one_bad_count_changes_none(counts, message):
     async with stack() as app:
