@@ -1,5 +1,6 @@
 """The laptop that set up the default site is stolen with the recovery file. The steps run in order."""
 
+import contextlib
 import gzip
 import hmac
 import json
@@ -116,6 +117,15 @@ def test_a_new_laptop_ends_the_access_of_the_stolen_one(site):
     site.s3.access_key("rm", "lost-key")
     laptop = site.laptop
 
+    opened = {}
+
+    def read_snapshots():
+        """Open each snapshot with the lost keys before a later one makes it expire."""
+        for key in site.objects():
+            if key.endswith(".snap.age") and key not in opened:
+                with contextlib.suppress(site.s3.client.exceptions.NoSuchKey):
+                    opened[key] = age_opens(site, key, site.stolen_keys)
+
     def kill_after(text):
         (laptop.host.home / "output").write_text("")
         with ThreadPoolExecutor() as pool:
@@ -125,6 +135,7 @@ def test_a_new_laptop_ends_the_access_of_the_stolen_one(site):
             assert not run.done(), laptop.transcript
             laptop.host.run("kill -9 $(cat pid)")
         print(laptop.transcript)
+        read_snapshots()
 
     with site.step("Rotating the credentials"):
         kill_after("Step 2 of 3")
@@ -136,6 +147,11 @@ def test_a_new_laptop_ends_the_access_of_the_stolen_one(site):
         assert "Resume the rotation" in printed
         assert "Bootstrap Token" in printed
         assert keys_in_file(site) == keys
+    read_snapshots()
+    token = re.search(r"Secret ID += (\S+)", site.nomadpy("acl token self"))[1].encode()
+    assert any(opened.values())
+    assert not any(token in state for state in opened.values())
+    assert token in age_opens(site, max(opened), keys)
     assert not list(laptop.host.home.rglob("nomadpy-recovery-*.json"))
     with site.step("Deploying with the new credentials"):
         site.nomadpy("stack redeploy notes")
@@ -166,13 +182,6 @@ def test_the_stolen_file_opens_no_new_backup(site):
     snapshots = [key for key in written if key.endswith(".snap.age")]
     assert snapshots
     assert all(age_opens(site, key, new) and not age_opens(site, key, old) for key in snapshots)
-
-    # Whatever the lost file opens must lack the current token, even if it was saved during the rotation.
-    token = re.search(r"Secret ID += (\S+)", site.nomadpy("acl token self"))[1].encode()
-    states = [key for key in objects if key.endswith(".snap.age")]
-    assert any(token in age_opens(site, key, new) for key in states)
-    assert any(age_opens(site, key, old) for key in states)
-    assert not any(token in age_opens(site, key, old) for key in states)
 
     def directories(pattern):
         return {"/".join(key.split("/")[:3]) for key in written if re.search(pattern, key)}
