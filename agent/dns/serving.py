@@ -18,8 +18,8 @@ from nomadpy.agent.dns.messages import SERVER_FAILURE, refusal
 from nomadpy.agent.dns.resolver_watch import ResolverWatch
 from nomadpy.agent.dns.settings import DnsSettings
 from nomadpy.agent.proxy.lookups import ALL, policy_names, readable
+from nomadpy.agent.proxy.sockets.transparent import virtual_addresses
 from nomadpy.agent.proxy.table import Resident, Table
-from nomadpy.agent.proxy.transparent import virtual_addresses
 from nomadpy.models.network.policy import VIRTUAL_ZONE
 from nomadpy.models.network.service_tags import CLUSTER_ZONE
 from nomadpy.models.nodes.proxy import ConsulNames, ProxiedService

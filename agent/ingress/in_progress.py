@@ -9,16 +9,22 @@ import collections
 import csv
 import re
 from collections.abc import Collection, Iterator, Sequence
-from typing import TYPE_CHECKING
+from typing import NamedTuple
 
 from nomadpy.models.network.requests import InstanceRequests
-
-if TYPE_CHECKING:
-    from nomadpy.agent.ingress.workers import WorkerOutput
 
 _TABLE = "streams"
 COMMANDS = ("show stat -1 4 -1", f"show table {_TABLE}")
 _ENTRY = re.compile(r"key=(\S+) .*conn_cur=(\d+)")
+
+
+class WorkerOutput(NamedTuple):
+    """outputs: one for each command. is_finished: the worker was replaced, and had no connection left before they ran."""
+
+    pid: int
+    is_current: bool
+    is_finished: bool
+    outputs: list[str]
 
 
 def track_streams() -> Iterator[str]:

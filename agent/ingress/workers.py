@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-from typing import NamedTuple
 
+from nomadpy.agent.ingress.in_progress import WorkerOutput
 from nomadpy.agent.ingress.runtime_api import (
     ANSWER_S,
     HaproxyError,
@@ -20,15 +20,6 @@ from nomadpy.agent.ingress.runtime_api import (
 )
 
 _PROMPT = b"\n> "
-
-
-class WorkerOutput(NamedTuple):
-    """outputs: one for each command. is_finished: the worker was replaced, and had no connection left before they ran."""
-
-    pid: int
-    is_current: bool
-    is_finished: bool
-    outputs: list[str]
 
 
 class _Session:

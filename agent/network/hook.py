@@ -46,7 +46,6 @@ from nomadpy.agent.overlay.host import OverlayError
 from nomadpy.agent.overlay.membership import BRIDGE, Member, Membership
 from nomadpy.agent.policy.enforcer import PolicyEnforcer
 from nomadpy.agent.policy.view import port_of
-from nomadpy.agent.proxy import transparent
 from nomadpy.agent.proxy.controller.local_allocations import (
     Residents,
     guarded_ports,
@@ -55,6 +54,7 @@ from nomadpy.agent.proxy.controller.local_allocations import (
     upstream_variables,
     with_resolved_services,
 )
+from nomadpy.agent.proxy.sockets import transparent
 from nomadpy.jobspec.interpolate import interpolate, interpolate_value
 from nomadpy.jobspec.validation.patterns import valid_hostname
 from nomadpy.models.allocations.allocation import Allocation, AllocNetworkStatus

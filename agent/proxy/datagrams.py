@@ -8,8 +8,8 @@ import socket
 import struct
 from collections.abc import Callable
 
-from nomadpy.agent.proxy.namespace_sockets import can_preserve, dial_as
 from nomadpy.agent.proxy.services import Service
+from nomadpy.agent.proxy.sockets.namespace_sockets import can_preserve, dial_as
 from nomadpy.models.nodes.proxy import ProxiedInstance
 from nomadpy.runtime.event_loop.relay_selector import READ, RelaySelector
 

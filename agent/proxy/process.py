@@ -26,7 +26,6 @@ from nomadpy.agent.dns.serving import NameServer
 from nomadpy.agent.dns.settings import PORT
 from nomadpy.agent.proxy import control
 from nomadpy.agent.proxy.datagrams import Datagrams
-from nomadpy.agent.proxy.dead_peers import close_dead_relays
 from nomadpy.agent.proxy.exposed import ExposedPaths
 from nomadpy.agent.proxy.host_routing import WebPort
 from nomadpy.agent.proxy.listening import Listening
@@ -35,6 +34,8 @@ from nomadpy.agent.proxy.messages import ListenerError, Request, Status, code_ve
 from nomadpy.agent.proxy.peers import Peers
 from nomadpy.agent.proxy.relay import mark_finishing, unfinished_requests
 from nomadpy.agent.proxy.services import Service, Surroundings, dial_inside
+from nomadpy.agent.proxy.sockets.dead_peers import close_dead_relays
+from nomadpy.agent.proxy.sockets.transparent import original_address, virtual_addresses
 from nomadpy.agent.proxy.stats import ServiceFigures, ServiceStats
 from nomadpy.agent.proxy.table import (
     EXPOSED,
@@ -52,7 +53,6 @@ from nomadpy.agent.proxy.table import (
     service_named,
     split,
 )
-from nomadpy.agent.proxy.transparent import original_address, virtual_addresses
 from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.event_loop.notifier import wait_at_most

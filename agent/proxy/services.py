@@ -15,9 +15,9 @@ from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.agent.proxy import peers
 from nomadpy.agent.proxy.balance import choose, steady
 from nomadpy.agent.proxy.cooldowns import Cooldowns
-from nomadpy.agent.proxy.namespace_sockets import can_preserve, dial_as
 from nomadpy.agent.proxy.relay import End, Relay, prepare, reset
 from nomadpy.agent.proxy.secure import SecureEnd
+from nomadpy.agent.proxy.sockets.namespace_sockets import can_preserve, dial_as
 from nomadpy.agent.proxy.stats import ServiceStats
 from nomadpy.agent.proxy.table import LocalInstance, Resident, may_connect, policy_admits, port_here
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService

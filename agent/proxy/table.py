@@ -12,7 +12,7 @@ from collections.abc import Collection, Mapping
 import msgspec
 
 from nomadpy.agent.dns.settings import INSIDE, PORT, DnsSettings
-from nomadpy.agent.proxy import transparent
+from nomadpy.agent.proxy.sockets import transparent
 from nomadpy.models.network.addresses import is_within
 from nomadpy.models.nodes.proxy import ConsulNames, LookupGrant, ProxiedInstance, ProxiedService
 

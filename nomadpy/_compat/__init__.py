@@ -17,7 +17,7 @@ FORMER = {
     "models.jobs.preview": {"models.stacks.variables": "MARKER_PREFIX"},
     "models.jobs.stack_meta": {"models.stacks.variables": "RECORD_PREFIX KEPT_IMAGES_ITEM"},
     "cli.commands.trust": {
-        "api_client.ca_rotation": "ROTATION POLL_S MAX_FAILED_POLLS NAMED_AGENTS"
+        "api_client.monitoring.ca_rotation": "ROTATION POLL_S MAX_FAILED_POLLS NAMED_AGENTS"
     },
     "stacks.rollout": {"models.stacks.verdict": "SETTLE_S"},
     "stacks.history": {"models.stacks.history": "MAX_RELEASES add_release abandon_after"},

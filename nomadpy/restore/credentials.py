@@ -9,9 +9,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from nomadpy.api_client import ca_rotation, certificate_renewals, contexts
+from nomadpy.api_client import contexts
 from nomadpy.api_client.client import Settings
 from nomadpy.api_client.errors import ApiError, CliError, ignoring_status
+from nomadpy.api_client.monitoring import ca_rotation, certificate_renewals
 from nomadpy.api_client.views import view
 from nomadpy.local import backups
 from nomadpy.models.cluster.backups import PAUSED_CHANGE_FORMAT, BackupChange, Storage

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from nomadpy.agent.overlay.host import OverlayError, find, run
-from nomadpy.agent.proxy.namespace_sockets import MARK
+from nomadpy.agent.proxy.sockets.namespace_sockets import MARK
 from nomadpy.agent.proxy.table import LocalInstance, Resident
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 from nomadpy.runtime import logs

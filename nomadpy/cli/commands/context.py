@@ -144,7 +144,7 @@ def from_settings(name: str, settings: Settings) -> Context:
         )
     context = Context(name, **{field: getattr(settings, field) for field in Context._fields[1:]})
     if settings.ca_cert:
-        from nomadpy.api_client.ca_rotation import CERTIFICATE
+        from nomadpy.api_client.monitoring.ca_rotation import CERTIFICATE
         from nomadpy.pki.pem import plain_pem
 
         # The file may also hold a private key, which must not be copied.

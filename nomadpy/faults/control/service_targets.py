@@ -8,8 +8,8 @@ import re
 from typing import TYPE_CHECKING, NamedTuple
 
 from nomadpy.agent.network.hook import HOST_MODES, wanted_network
-from nomadpy.agent.proxy import transparent
 from nomadpy.agent.proxy.controller import local_allocations
+from nomadpy.agent.proxy.sockets import transparent
 from nomadpy.agent.proxy.table import ANYWHERE
 from nomadpy.agent.volumes.capture import freezer
 from nomadpy.faults.control.preflight import may_change_network

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from nomadpy.agent.proxy.namespace_sockets import MARK as PROXY_MARK
+from nomadpy.agent.proxy.sockets.namespace_sockets import MARK as PROXY_MARK
 from nomadpy.agent.resets.sockets import FAULT_RESET_DSCP
 
 REJECT_MARK = 0x6E710000

@@ -8,8 +8,8 @@ import struct
 import pytest
 
 from nomadpy.agent.proxy.cooldowns import Cooldowns
-from nomadpy.agent.proxy.dead_peers import is_dead
 from nomadpy.agent.proxy.relay import prepare
+from nomadpy.agent.proxy.sockets.dead_peers import is_dead
 from nomadpy.demo.client import until
 
 SO_ATTACH_FILTER = 26

@@ -82,6 +82,8 @@ NO_OPERAND = {
 OFFLINE = {"operator snapshot inspect", "operator snapshot redact", "operator snapshot state"}
 TWO_CLUSTERS = {"migrate-from"}
 """Its own tests give each cluster a different token."""
+CONTEXT_ONLY = {"cluster rotate-credentials"}
+"""It saves a new token in the context, so it rejects a token from anywhere else."""
 FILE_REJECTING_COMMANDS = {
     "image push",
     "ingress middleware apply",
@@ -122,7 +124,7 @@ def test_every_api_command_sends_the_token(
         assert set(agent.tokens) == {"secret"}
         run(capsys, "job", "status")
         assert agent.tokens[-1] == "another"
-    assert silent == OFFLINE | FILE_REJECTING_COMMANDS | TWO_CLUSTERS
+    assert silent == OFFLINE | FILE_REJECTING_COMMANDS | TWO_CLUSTERS | CONTEXT_ONLY
 
 
 def test_a_token_with_invalid_characters_is_rejected_without_being_shown(

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from nomadpy.api_client import certificate_renewals
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.monitoring import certificate_renewals
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError
 from nomadpy.cli.core.output import each_line, say, section, stamp, table
