@@ -28,22 +28,24 @@ def hosts_file(hostname: str, addresses: list[str]) -> str:
 
 def host_resolv_conf() -> str:
     """Return the host's resolv.conf, bypassing the systemd-resolved stub, which only the host can reach."""
-    for path in (RESOLV_CONF, _BEHIND_STUB):
-        try:
-            with open(path, encoding="utf-8", errors="replace") as file:
-                text = file.read(64 * 1024)
-        except OSError:
-            continue
-        if servers(reachable(text)):
-            return text
-    return ""
+    texts = [_read(RESOLV_CONF), _read(_BEHIND_STUB)]
+    # With only a loopback server, such as dnsmasq, the search domains still apply.
+    return next((text for text in texts if servers(reachable(text))), texts[0])
+
+
+def _read(path: str) -> str:
+    try:
+        with open(path, encoding="utf-8", errors="replace") as file:
+            return file.read(64 * 1024)
+    except OSError:
+        return ""
 
 
 def resolv_conf(dns: DNSConfig | None, host: str, own: str = "", search: str = "") -> str:
     """Generate an allocation's /etc/resolv.conf from the job's settings, with the host's as defaults.
 
     own: the node's DNS server, which replaces the host's; "" if there is none.
-    search: a domain that it serves. It is searched last, so that it shadows no other name.
+    search: a domain that it serves. It is searched after the job's domains or the host's, so that it shadows none of their names.
     """
     # `domain` is the older spelling of a `search` with one entry.
     lines = [re.sub(r"^domain\b", "search", line) for line in reachable(host).splitlines()]
@@ -55,16 +57,38 @@ def resolv_conf(dns: DNSConfig | None, host: str, own: str = "", search: str = "
         return [f"{key} {' '.join(values)}"] if one_line else [f"{key} {value}" for value in values]
 
     searches = choose("search", requested.searches, one_line=True)
+    options = choose("options", requested.options, one_line=True)
     if search and own and not requested.servers:
-        # Resolvers use only the last `search` line.
-        words = searches[-1].split() if searches else ["search"]
-        searches = [" ".join(dict.fromkeys((*words, search)))]
+        domains = [*_domains(searches), search]
+        if _searches_only_the_cluster(requested) and not _searches_dotted_names_first(options):
+            domains += _domains(choose("search", None, one_line=True))
+        searches = [" ".join(("search", *dict.fromkeys(domains)))]
     chosen = [
         *searches,
         *choose("nameserver", requested.servers or ([own] if own else None), one_line=False),
-        *choose("options", requested.options, one_line=True),
+        *options,
     ]
     return "".join(f"{line}\n" for line in chosen)
+
+
+def _domains(search_lines: list[str]) -> list[str]:
+    """Return the domains of the last `search` line, which is the only one that resolvers use.
+
+    systemd-resolved writes "." if there are none. Its stub refuses a single label, and glibc tries no domain after a refusal.
+    """
+    domains = search_lines[-1].split()[1:] if search_lines else []
+    return [domain for domain in domains if domain != "."]
+
+
+def _searches_only_the_cluster(dns: DNSConfig) -> bool:
+    """Whether a job's search domains only stand for its stack, so that they do not replace the host's."""
+    return all(domain.endswith(f".{VIRTUAL_ZONE}.nomad") for domain in dns.searches or ())
+
+
+def _searches_dotted_names_first(option_lines: list[str]) -> bool:
+    """Whether `ndots` is raised, so that a wildcard record in one of the host's domains would capture `example.com`."""
+    values = re.findall(r"\bndots:(\d{1,2})", " ".join(option_lines))
+    return bool(values) and int(values[-1]) > 1
 
 
 def servers(text: str) -> list[str]:
