@@ -238,6 +238,8 @@ def _own_listeners(table: Table, service: ProxiedService) -> list[Listener]:
         addresses = tuple(
             at for at in table.dns_port_addresses if service.publish or at in addresses
         )
+    if service.is_ipv4_only:
+        addresses = tuple(address for address in addresses if ":" not in address)
     return [Listener(service.protocol, address, service.port) for address in addresses]
 
 

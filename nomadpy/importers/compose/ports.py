@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.model import Container, Endpoint, Group, Workload, slug
 from nomadpy.importers.source import Field
-from nomadpy.models.network.service_tags import CLIENT_ADDRESS_TAG, MAX_GATED_PORTS
+from nomadpy.models.network.service_tags import CLIENT_ADDRESS_TAG, IPV4_ONLY_TAG, MAX_GATED_PORTS
 
 MAX_RANGE = 512
 """Each published port is a service, and a job can have 1,000."""
@@ -21,6 +21,7 @@ USUAL_PORTS = {
     "zookeeper": 2181,
 }  # fmt: skip
 """Default ports by image name. Compose files rarely list ports that only other services use."""
+_WILDCARD_VERSIONS = {"0.0.0.0": 4, "::": 6, "[::]": 6}  # noqa: S104 - compared, not bound
 _SHORT = re.compile(r"(?:(?:(.*):)?([\d-]*):)?([\d-]+)(?:/(tcp|udp))?", re.IGNORECASE)
 _MENTION = re.compile(r"(?<![\w.-])(?:(https?)://)?([\w.-]++)(?::(\d{2,5})\b)?", re.ASCII)
 
@@ -32,6 +33,8 @@ class _Mapping(NamedTuple):
     address: str = ""
     on_host: bool = False
     is_checked: bool = True
+    ip_version: int = 0
+    """The version of a wildcard address, or 0 if the entry has none."""
 
 
 def connect(project: Project, workloads: dict[str, Workload]) -> None:
@@ -58,6 +61,7 @@ def connect(project: Project, workloads: dict[str, Workload]) -> None:
             _add(mapping, entry, workload, hosts)
         if project.inputs.compose_semantics:
             _preserve_client_addresses(service, group)
+            _limit_ip_versions(mappings, group)
         if not (project.inputs.compose_semantics and routed):
             for entry in service["ports"]:
                 for mapping in _mappings(entry, routed=routed):
@@ -106,6 +110,22 @@ def _preserve_client_addresses(service: Field, group: Group) -> None:
                 "an instance sees the client's address only for IPv4 connections to its own node; "
                 "other clients appear to come from a private address"
             )
+
+
+def _limit_ip_versions(mappings: Mapping[_Mapping, Field], group: Group) -> None:
+    """Behind NAT, 0.0.0.0 keeps a port off the internet, because the host's IPv6 address is public."""
+    entries: dict[tuple[int, bool], dict[int, Field]] = {}
+    for mapping, entry in mappings.items():
+        if not mapping.address and not mapping.on_host:
+            entries.setdefault((mapping.outside, mapping.udp), {})[mapping.ip_version] = entry
+    for endpoint in group.endpoints:
+        if not endpoint.published or endpoint.local:
+            continue
+        by_version = entries[endpoint.published, endpoint.udp]
+        if by_version.keys() == {4}:
+            endpoint.tags.append(IPV4_ONLY_TAG)
+        elif by_version.keys() == {6}:
+            by_version[6].differs("the port is also open over IPv4")
 
 
 def _names(name: str, service: Field, group: Group, *, routed: bool) -> list[str]:
@@ -166,7 +186,8 @@ def _mappings(entry: Field, *, routed: bool) -> list[_Mapping]:
         entry.differs("only the first port in the range is published")
     if len(container_ports) > _MAX_CHECKED_PORTS:
         entry.differs("the ports of such a large range get traffic even if a health check fails")
-    if address in ("0.0.0.0", "::", "[::]"):  # noqa: S104 - compared, not bound
+    ip_version = _WILDCARD_VERSIONS.get(address, 0)
+    if ip_version:
         address = ""
     if address and not on_host:
         entry.differs(
@@ -176,8 +197,9 @@ def _mappings(entry: Field, *, routed: bool) -> list[_Mapping]:
         entry.differs(
             "other services must use the published UDP port; they cannot reach it by name"
         )
+    is_checked = len(container_ports) <= _MAX_CHECKED_PORTS
     return [
-        _Mapping(*pair, udp, address, on_host, len(container_ports) <= _MAX_CHECKED_PORTS)
+        _Mapping(*pair, udp, address, on_host, is_checked, ip_version)
         for pair in zip(container_ports, outside, strict=False)
     ]
 

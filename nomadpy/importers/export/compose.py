@@ -12,6 +12,7 @@ from nomadpy.importers.export.jobs import Unit, extra_hosts, given, memory_mb, s
 from nomadpy.importers.jobs.stack import STACK_KEY
 from nomadpy.importers.model import MHZ_PER_CORE, slug
 from nomadpy.importers.source import Field
+from nomadpy.models.network.service_tags import IPV4_ONLY_TAG
 
 Block = dict[str, Any]
 
@@ -147,6 +148,13 @@ def _storage(unit: Unit, task: Field, project: Block) -> Block:
     return {"volumes": volumes, "configs": configs}
 
 
+def _host_ip(service: Field) -> str:
+    if not service["Proxy"]["Publish"].flag():
+        return "127.0.0.1"
+    is_ipv4_only = any(tag.value == IPV4_ONLY_TAG for tag in service["Tags"])
+    return "0.0.0.0" if is_ipv4_only else ""  # noqa: S104 - exported, not bound
+
+
 def _network(unit: Unit, name: str, hosts: set[str]) -> Block:
     ports = [
         {"target": unit.ports[label], "published": port, "mode": "host"}
@@ -157,14 +165,13 @@ def _network(unit: Unit, name: str, hosts: set[str]) -> Block:
     for service in served:
         proxy = service["Proxy"]
         if published := proxy["Port"].port():
-            address = "" if proxy["Publish"].flag() else "127.0.0.1"
             target = unit.port(service["PortLabel"])
             ports.append(
                 given(
                     target=target,
                     published=published,
                     protocol=proxy["Protocol"].text(),
-                    host_ip=address,
+                    host_ip=_host_ip(service),
                 )
             )
     registered = {

@@ -9,6 +9,8 @@ from nomadpy.models.jobs.job import TaskGroup
 
 CLIENT_ADDRESS_TAG = "nomadpy.client-address"
 """A published port passes the client's address to the instances on the same node."""
+IPV4_ONLY_TAG = "nomadpy.ipv4-only"
+"""The service's port is closed over IPv6."""
 RESET_TAG = "nomadpy.reset-on-failure"
 """Open connections to an instance are reset when one of its checks starts failing."""
 ELECTED_TAG = "nomadpy.health=any"
