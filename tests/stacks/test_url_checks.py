@@ -17,6 +17,7 @@ from nomadpy.stacks.reporting import probes, url_checks
 from tests.support.cli.faking import fake_agent
 
 HERE = "127.0.0.1"
+OWN_IPV6 = "2001:db8::11"
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
@@ -73,7 +74,7 @@ def check(tmp_path, monkeypatch):
         return result
 
     monkeypatch.setattr(
-        url_checks, "find_entrances", lambda _: url_checks.Entrances([HERE], {HERE})
+        url_checks, "find_entrances", lambda _: url_checks.Entrances([HERE], {HERE}, [OWN_IPV6])
     )
     return check
 
@@ -93,12 +94,29 @@ def test_a_site_that_responds_has_no_notes(check, status):
         ({"dns": None}, None, "DNS is unavailable"),
         ({"dns": ["127.0.0.9"]}, None, "resolves to 127.0.0.9"),
         ({"dns": [HERE, "::1"]}, True, "resolves to ::1,"),
+        ({"dns": [HERE, "2001:db8::99"]}, True, f"this DNS record: shop.test AAAA {OWN_IPV6}"),
     ],
 )
 def test_a_problem_is_reported_with_its_cause(check, site, reachable, note):
     result = check(**site)
     assert result.reachable is reachable
     assert note in " ".join(result.notes)
+
+
+def test_a_record_with_a_nodes_own_ipv6_address_is_accepted(check):
+    assert check(dns=[OWN_IPV6, HERE])[2:] == (True, [])
+
+
+def test_the_nodes_ipv6_addresses_come_from_their_interfaces(monkeypatch):
+    networks = [{"Mode": "bridge", "IP": ""}, {"IP": "192.0.2.11"}, {"IP": OWN_IPV6}]
+    routes = {
+        "GET /v1/nodes": [{"ID": "n", "Address": "192.0.2.11", "Status": "ready"}],
+        "GET /v1/node/n": {"NodeResources": {"Networks": networks}},
+    }
+    with fake_agent(routes, monkeypatch) as agent:
+        entrances = url_checks.find_entrances(Client(Settings(agent.address)))
+    assert entrances.ipv6 == [OWN_IPV6]
+    assert OWN_IPV6 not in entrances.preferred
 
 
 def test_a_resolver_that_hangs_is_not_awaited(monkeypatch):

@@ -16,8 +16,8 @@ from urllib.parse import urlsplit
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.polling import poll
-from nomadpy.api_client.routes.lookups import readable
-from nomadpy.api_client.routes.nodes import list_nodes, node_attributes
+from nomadpy.api_client.routes.lookups import find, readable
+from nomadpy.api_client.routes.nodes import list_nodes
 from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import views
 from nomadpy.models.network.certificates import IngressCertificate
@@ -55,10 +55,14 @@ class UrlCheck(NamedTuple):
 
 
 class Entrances(NamedTuple):
-    """preferred: the addresses at which to try the ingress, best first. known: every address of the cluster."""
+    """preferred: the addresses at which to try the ingress, best first. known: every address that the cluster advertises.
+
+    ipv6: the nodes' own IPv6 addresses. They are not tried, because this machine may have no IPv6.
+    """
 
     preferred: list[str]
     known: set[str]
+    ipv6: Sequence[str] = ()
 
 
 def check_urls(client: Client, namespace: str, urls: Sequence[tuple[str, str]]) -> list[UrlCheck]:
@@ -117,7 +121,7 @@ def check_route(
     notes += problems if probe.error or is_blocked else []
     if parts.scheme == "https":
         notes += _certificate_notes(client, namespace, certificate, probe)
-    notes += _dns_notes(host, resolved, entrances.known, addresses[0])
+    notes += _dns_notes(host, resolved, entrances, addresses[0])
     if probe.error or is_blocked or resolved == []:
         return UrlCheck(job, url, False, notes)
     return UrlCheck(job, url, True if own else None, notes)
@@ -160,8 +164,12 @@ def find_entrances(client: Client) -> Entrances:
     reached = resolve(host.hostname or "") or []
     stubs = [stub for stub in list_nodes(client, optional=True) if stub.address]
     floating, serving, conflicting = list[str](), [], set[str]()
+    ipv6 = list[str]()
     for stub in [stub for stub in stubs if stub.status == "ready"][:_MAX_NODES]:
-        attributes = node_attributes(client, stub.id)
+        node = find(client, f"/v1/node/{stub.id}", optional=True) or {}
+        attributes = node.get("Attributes") or {}
+        networks = (node.get("NodeResources") or {}).get("Networks") or ()
+        ipv6 += [network["IP"] for network in networks if ":" in network.get("IP", "")]
         address = attributes.get(PUBLIC_ATTRIBUTE, stub.address)
         floating += attributes.get(FLOATING_ATTRIBUTE, "").split()[:1]
         if "cannot listen on 0.0.0.0" in attributes.get(PROBLEMS_ATTRIBUTE, ""):
@@ -175,7 +183,8 @@ def find_entrances(client: Client) -> Entrances:
     known = {*preferred, *(stub.address for stub in stubs)}
     if not is_local(client):
         known = {address for address in known if not is_loopback(address)}
-    return Entrances([address for address in preferred if address in known], known)
+    ipv6 = [address for address in ipv6 if not is_loopback(address)]
+    return Entrances([address for address in preferred if address in known], known, ipv6)
 
 
 def is_local(client: Client) -> bool:
@@ -237,9 +246,10 @@ def _certificate_notes(
 
 
 def _dns_notes(
-    host: str, resolved: list[str] | None, known: set[str], address: str
+    host: str, resolved: list[str] | None, entrances: Entrances, address: str
 ) -> Iterator[str]:
     record = f"{host} {'AAAA' if ':' in address else 'A'} {address}"
+    own = {*entrances.known, *entrances.ipv6}
     if resolved is None:
         yield "DNS is unavailable on this machine, so the name was not checked."
         yield f"It needs this DNS record: {record}"
@@ -247,11 +257,22 @@ def _dns_notes(
         yield f"This name is reserved for examples. Use your own, and point it to {address}."
     elif not resolved:
         yield f"The name does not resolve. Create this DNS record: {record}"
-    elif others := [other for other in resolved if other not in known]:
+    elif others := [other for other in resolved if other not in own]:
         yield f"The name resolves to {', '.join(others)}, which no node advertises."
+        if all(":" in other for other in others) and len(others) < len(resolved):
+            yield from _stale_ipv6_notes(host, entrances.ipv6)
+            return
         yield f"Unless that leads to the cluster, replace it with this DNS record: {record}"
     else:
         return
     with contextlib.suppress(ValueError):
         if not ipaddress.ip_address(address).is_global:
             yield "That address is private. For a public site, use the host's public address."
+
+
+def _stale_ipv6_notes(host: str, addresses: Sequence[str]) -> Iterator[str]:
+    yield "Let's Encrypt and browsers try IPv6 first."
+    if addresses:
+        yield f"Unless that leads to the cluster, replace it with this DNS record: {host} AAAA {addresses[0]}"
+    else:
+        yield "Unless that leads to the cluster, delete its AAAA record."
