@@ -165,7 +165,9 @@ def scale(call: Call) -> int:
     counts = {name: int(count) for name, count in pairs}
     with deploy_lock(call) as lock:
         scaled = scale_services(call.client, call.operand(), counts, lock, call.confirm_on_terminal)
-    return 0 if call.options.on("detach") else follow_stack(call, scaled)
+    if call.options.on("detach"):
+        return 0
+    return follow_stack(call, scaled, result_command="stack services")
 
 
 @command(

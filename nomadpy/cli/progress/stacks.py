@@ -137,8 +137,10 @@ def show_stack_protection(
         say(each_line(list(dict.fromkeys(lines))))
 
 
-def follow_stack(call: Call, registered: list[tuple[JobText, Row]]) -> int:
-    """Return the exit code of `job run` for the first job that does not come up."""
+def follow_stack(
+    call: Call, registered: list[tuple[JobText, Row]], *, result_command: str = "stack history"
+) -> int:
+    """Return the exit code of `job run` for the first job that does not come up. result_command: suggested after an interrupt."""
     screen, job_ids = _screen(call), [job.id for job, _ in registered]
     if screen:
         screen.add_jobs({job.id: job.job for job, _ in registered})
@@ -151,7 +153,7 @@ def follow_stack(call: Call, registered: list[tuple[JobText, Row]]) -> int:
             raise
         job = registered[0][0]
         hint = format_command(
-            call.client.settings, "stack history", [stack_name(job.job)], namespace=job.namespace
+            call.client.settings, result_command, [stack_name(job.job)], namespace=job.namespace
         )
         text = f"Stopped monitoring. The rollout continues.\nFor its result, run: {hint}"
         raise CliError(text, status=INTERRUPTED) from cause

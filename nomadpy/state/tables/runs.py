@@ -205,6 +205,21 @@ def with_key(reads: Reads, job: JobKey, key: str, fingerprint: str | None) -> St
     return rows[0] if rows else None
 
 
+def job_with_token(reads: Reads, job: JobKey, token: str) -> Job | None:
+    """Return the child job that was dispatched with an idempotency token, or whose run has it as its key."""
+    if children := select(reads.rows(JOBS), "dispatch_token", (*job, token)):
+        return children[0]
+    row = with_key(reads, job, token, None)
+    return reads.job(row.run.namespace, row.run.run_job_id) if row else None
+
+
+def dispatched_with(reads: Reads, job: JobKey, token: str) -> StoredRun | None:
+    """Return the run of the child job that has an idempotency token."""
+    child = job_with_token(reads, job, token)
+    rows = select(reads.rows(RUNS), "run_job", (child.namespace, child.id)) if child else []
+    return max(rows, key=lambda row: row.run.create_index, default=None)
+
+
 def retryable(reads: Reads, run_id: str) -> StoredRun:
     """Return a run that can be retried. Raises NotFoundError or ConflictError."""
     row = reads.rows(RUNS).get(run_id)

@@ -26,7 +26,7 @@ from nomadpy.rpc.methods import releases as methods
 from nomadpy.runtime.errors import InvalidRequestError, UnsupportedError
 from nomadpy.server.applications.releases.endpoints import origin_of
 from nomadpy.server.kernel.endpoint_base import Services, evaluation_of, written
-from nomadpy.server.workloads.jobs.count_changes import group_to_scale, scale_group
+from nomadpy.server.workloads.jobs.count_changes import group_to_scale, scale_group, with_count
 from nomadpy.server.workloads.jobs.writes import single
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import RELEASES
@@ -46,7 +46,7 @@ class StackScaling:
         if (present := core.log_format()) < SCALING_FORMAT:
             text = needs_finalization("scaling as a release", SCALING_FORMAT, present)
             raise UnsupportedError(text, status=501)
-        digests = _checked_digests(core.snapshot(), request)
+        digests = await self._checked_digests(context, request)
         request_id = request.options.request_id
         steps: dict[str, ServiceRollout] = {}
         warnings: dict[str, str] = {}
@@ -80,7 +80,9 @@ class StackScaling:
         async def check(snapshot: Snapshot, job: Job) -> None:
             notes[:] = await self._enforcement.check(snapshot, job, context.principal)
 
-        applied, evaluation = await scale_group(self._core, change.options.namespace, change, check)
+        applied, evaluation = await scale_group(
+            self._core, change.options.namespace, change, check, may_interrupt=_deploys_only_counts
+        )
         step = ServiceRollout(
             job_id=change.job_id,
             state="started",
@@ -90,22 +92,31 @@ class StackScaling:
         )
         return step, notes
 
+    async def _checked_digests(self, context: CallContext, request: ReleaseScale) -> dict[str, str]:
+        """Return each job's digest. Raises an error if a count cannot change, before any has."""
+        state, namespace = self._core.snapshot(), single(request.options)
+        if not 0 < len(request.changes) <= MAX_JOBS:
+            raise InvalidRequestError(f"Counts must have between 1 and {MAX_JOBS} entries")
+        digests = {}
+        for change in request.changes:
+            job = state.job(namespace, change.job_id)
+            if job is None or (job.meta or {}).get(STACK_KEY) != request.stack:
+                raise InvalidRequestError(
+                    f'stack "{request.stack[:128]}" has no job "{change.job_id[:128]}"'
+                )
+            try:
+                group = group_to_scale(state, job, change, _deploys_only_counts)
+                count = group.count if change.count is None else change.count
+                scaled = with_count(self._core, job, group, count)
+            except InvalidRequestError as error:
+                raise InvalidRequestError(f'job "{job.id}": {error.message}') from error
+            await self._enforcement.check(state, scaled, context.principal)
+            digests[job.id] = job_digest(job)
+        return digests
 
-def _checked_digests(state: Snapshot, request: ReleaseScale) -> dict[str, str]:
-    """Return each job's digest. Raises InvalidRequestError if a count cannot change, before any has."""
-    namespace = single(request.options)
-    if not 0 < len(request.changes) <= MAX_JOBS:
-        raise InvalidRequestError(f"Counts must have between 1 and {MAX_JOBS} entries")
-    digests = {}
-    for change in request.changes:
-        job = state.job(namespace, change.job_id)
-        if job is None or (job.meta or {}).get(STACK_KEY) != request.stack:
-            raise InvalidRequestError(
-                f'stack "{request.stack[:128]}" has no job "{change.job_id[:128]}"'
-            )
-        try:
-            group_to_scale(state, job, change)
-        except InvalidRequestError as error:
-            raise InvalidRequestError(f'job "{job.id}": {error.message}') from error
-        digests[job.id] = job_digest(job)
-    return digests
+
+def _deploys_only_counts(state: Snapshot, job: Job) -> bool:
+    """Whether a job differs from its last stable version only in its counts, so that a count that does not fit can be corrected."""
+    versions = state.job_versions(job.namespace, job.id)
+    stable = next((version for version in versions if version.stable), None)
+    return stable is not None and job_digest(stable) == job_digest(job)

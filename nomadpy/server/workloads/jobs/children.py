@@ -27,8 +27,7 @@ from nomadpy.server.workloads.jobs.child_admission import (
 from nomadpy.server.workloads.jobs.periodic import launch
 from nomadpy.server.workloads.jobs.writes import single
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.engine.table import select
-from nomadpy.state.schema import JOBS
+from nomadpy.state.tables import runs
 
 TRIES = 60
 
@@ -52,7 +51,7 @@ class JobChildren:
             raise ValidationError("parameterized job not found")
         check_caller(context.principal, parent)
         token = request.idempotency_token
-        before = _dispatched_by(snapshot, parent, token)
+        before = runs.job_with_token(snapshot, (parent.namespace, parent.id), token)
         if before is not None:
             return _response(before, "", 0, snapshot.index)
         check_launch(core, parent)
@@ -172,11 +171,6 @@ def _created_at(snapshot: Snapshot, proposed: Job, index: int) -> Job | None:
     return next(
         (job for job in changed_since if (job.create_index, job.parent_id) == expected), None
     )
-
-
-def _dispatched_by(snapshot: Snapshot, parent: Job, token: str) -> Job | None:
-    matches = select(snapshot.rows(JOBS), "dispatch_token", (parent.namespace, parent.id, token))
-    return matches[0] if matches else None
 
 
 def _response(child: Job, eval_id: str, eval_index: int, index: int) -> Answer:

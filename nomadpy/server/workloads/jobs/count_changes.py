@@ -26,24 +26,43 @@ ATTEMPTS = 5
 
 Check = Callable[[Snapshot, Job], Awaitable[None]]
 """Raises an error to reject the scaled job."""
+MayInterrupt = Callable[[Snapshot, Job], bool]
+"""Whether a new count may replace the job's active deployment."""
+
+
+def _never(_snapshot: Snapshot, _job: Job) -> bool:
+    return False
 
 
 async def scale_group(
-    core: Core, namespace: str, request: JobScale, check: Check | None = None
+    core: Core,
+    namespace: str,
+    request: JobScale,
+    check: Check | None = None,
+    *,
+    may_interrupt: MayInterrupt = _never,
 ) -> tuple[Applied, Evaluation | None]:
     """Change the count, or record an event only. Raises the errors of Job.Scale, and what Core.propose raises."""
     for attempt in range(ATTEMPTS):
         try:
-            return await _scaled(core, namespace, request, check, attempt)
+            return await _scaled(
+                core, namespace, request, check, attempt, may_interrupt=may_interrupt
+            )
         except ConflictError:
             # The job changed in the meantime. A request without an index applies to the current job.
             if request.enforce_index is not None:
                 raise
-    return await _scaled(core, namespace, request, check, ATTEMPTS)
+    return await _scaled(core, namespace, request, check, ATTEMPTS, may_interrupt=may_interrupt)
 
 
 async def _scaled(
-    core: Core, namespace: str, request: JobScale, check: Check | None, attempt: int
+    core: Core,
+    namespace: str,
+    request: JobScale,
+    check: Check | None,
+    attempt: int,
+    *,
+    may_interrupt: MayInterrupt,
 ) -> tuple[Applied, Evaluation | None]:
     """Scale the current job. Raises ConflictError if it changes before the write."""
     snapshot = core.snapshot()
@@ -51,19 +70,12 @@ async def _scaled(
     if job is None:
         raise NotFoundError(f'job "{request.job_id}" not found')
     check_registration_enabled(snapshot)
-    group = group_to_scale(snapshot, job, request)
+    group = group_to_scale(snapshot, job, request, may_interrupt)
     now_ns = core.clock.now_ns()
     changed: Job | None = None
     evaluation: Evaluation | None = None
     if request.count is not None:
-        remember = core.log_format() >= SCALED_COUNTS
-        groups = [
-            scaled_to(g, request.count, remember=remember) if g is group else g
-            for g in job.task_groups or []
-        ]
-        changed = msgspec.structs.replace(job, task_groups=groups, submit_time=now_ns)
-        if too_many := count_errors(changed, core.settings.job_max_count):
-            raise InvalidRequestError(too_many[0])
+        changed = with_count(core, job, group, request.count)
         if check is not None:
             await check(snapshot, changed)
         if new_evaluations.is_schedulable(job):
@@ -99,7 +111,21 @@ async def _scaled(
     return applied, evaluation
 
 
-def group_to_scale(snapshot: Snapshot, job: Job, request: JobScale) -> TaskGroup:
+def with_count(core: Core, job: Job, group: TaskGroup, count: int) -> Job:
+    """Return the job with a group's new count. Raises InvalidRequestError if the total is too high."""
+    remember = core.log_format() >= SCALED_COUNTS
+    groups = [
+        scaled_to(g, count, remember=remember) if g is group else g for g in job.task_groups or []
+    ]
+    changed = msgspec.structs.replace(job, task_groups=groups, submit_time=core.clock.now_ns())
+    if too_many := count_errors(changed, core.settings.job_max_count):
+        raise InvalidRequestError(too_many[0])
+    return changed
+
+
+def group_to_scale(
+    snapshot: Snapshot, job: Job, request: JobScale, may_interrupt: MayInterrupt
+) -> TaskGroup:
     """Return the request's group. Raises InvalidRequestError if the request cannot be carried out."""
     if request.count is not None and request.count < 0:
         raise InvalidRequestError("scaling action count can't be negative")
@@ -118,6 +144,7 @@ def group_to_scale(snapshot: Snapshot, job: Job, request: JobScale) -> TaskGroup
             deployment is not None
             and deployment.status in DEPLOYMENT_ACTIVE
             and deployment.job_create_index == job.create_index
+            and not may_interrupt(snapshot, job)
         ):
             raise InvalidRequestError("job scaling blocked due to active deployment")
         _check_bounds(group.scaling, request.count)

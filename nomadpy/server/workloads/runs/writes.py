@@ -76,7 +76,10 @@ class RunWrites:
         fingerprint = _fingerprint(request, inputs)
         # A check can come before the inputs are known.
         expected = None if call.check_only and not inputs else fingerprint
-        if original := runs.with_key(snapshot, job, call.idempotency_key, expected):
+        key = call.idempotency_key
+        if original := (
+            runs.with_key(snapshot, job, key, expected) or runs.dispatched_with(snapshot, job, key)
+        ):
             return self._answer(context, original.run.id)
         child = await self._child(context, self._parent(*job), request)
         command = replace(

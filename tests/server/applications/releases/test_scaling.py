@@ -62,7 +62,11 @@ async def test_scaling_does_not_supersede_a_release_or_another_scaling():
 
 @pytest.mark.parametrize(
     ("counts", "message"),
-    [({"b": -1}, 'job "b": .*negative'), ({"stranger": 2}, 'has no job "stranger"')],
+    [
+        ({"b": -1}, 'job "b": .*negative'),
+        ({"b": 50_001}, 'job "b": .*job_max_count'),
+        ({"stranger": 2}, 'has no job "stranger"'),
+    ],
 )
 async def test_one_bad_count_changes_none(counts, message):
     async with stack() as app:
@@ -71,6 +75,26 @@ async def test_one_bad_count_changes_none(counts, message):
         with pytest.raises(InvalidRequestError, match=message):
             await scale(app.world, a=2, **counts)
         assert app.world.state.job("default", "a").task_groups[0].count == 1
+
+
+async def test_a_count_that_does_not_fit_can_be_corrected():
+    async with stack() as app:
+        await app.up(service("a", 1))
+        too_many = await scale(app.world, a=5000)
+        await app.world.settled()
+        assert app.world.state.latest_deployment("default", "a").status == "running"
+        assert (await result(app, await scale(app.world, a=2))).status == "deployed"
+        assert app.running() == [("a", 1)] * 2
+        await result(app, too_many)
+
+
+async def test_scaling_does_not_interrupt_an_update():
+    async with stack() as app:
+        await app.up(service("a", 1))
+        await app.submit(service("a", 2))
+        await app.world.settled()
+        with pytest.raises(InvalidRequestError, match="active deployment"):
+            await scale(app.world, a=2)
 
 
 async def test_only_the_newest_scalings_are_kept():

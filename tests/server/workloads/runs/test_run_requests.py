@@ -197,6 +197,18 @@ async def test_dispatch_keeps_to_the_bounds_of_a_runs_block_and_only_then():
         assert (child.priority, child.task_groups[0].max_run_duration) == (91, None)
 
 
+@pytest.mark.parametrize("fields", [{}, {"RunPolicy": BOUNDS}], ids=["plain", "runs block"])
+async def test_a_token_starts_one_run_whichever_route_repeats_it(fields):
+    async with running() as world:
+        await world.register(work(**fields))
+        child = await dispatch(world, idempotency_token="first")
+        assert (await submit(world, key="first"))["RunJobID"] == child.id
+        run = await submit(world, key="second")
+        assert (await dispatch(world, idempotency_token="second")).id == run["RunJobID"]
+        assert run["RunJobID"] != child.id
+        assert (await submit(world))["RunJobID"] not in (child.id, run["RunJobID"])
+
+
 async def test_a_flood_of_dispatches_shares_the_queue_limit_and_can_be_repeated():
     async with running(3) as world:
         await world.register(work(RunPolicy={"MaxQueued": 3}))
