@@ -6,7 +6,8 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
-from nomadpy.models.cluster.alerts import DEPENDENCY_FAILED
+from nomadpy.jobspec.dependencies import BATCH_TYPES
+from nomadpy.models.cluster.alerts import DEPENDENCY_FAILED, Alert
 from nomadpy.models.nodes.dependencies import DependencyFailure, parse_failures, reported_failures
 from nomadpy.models.nodes.node import Node
 from nomadpy.server.alerts.host_checks import hosts_with_lost_pings, responds
@@ -73,12 +74,18 @@ def with_host_causes(
 
     def explained(problem: Problem) -> Problem:
         alert, cause = problem.alert, causes.get(problem.alert.namespace, "")
-        if alert.kind not in _EXPLAINED or cause in alert.cause:
+        if alert.kind not in _EXPLAINED or cause in alert.cause or _is_result(facts.state, alert):
             return problem
         text = f"{_sentence(cause)}, which may explain this: {alert.cause}"
         return problem._replace(alert=replace(alert, cause=text))
 
     return [result if isinstance(result, Unknown) else explained(result) for result in results]
+
+
+def _is_result(state: Snapshot, alert: Alert) -> bool:
+    """Whether an alert reports how a batch job ended, which may have been long before the failure."""
+    job = state.job(alert.namespace, alert.subject.removeprefix("job/"))
+    return alert.kind == "job-unhealthy" and job is not None and job.type in BATCH_TYPES
 
 
 def _namespaces(state: Snapshot, node: Node, failure: DependencyFailure) -> frozenset[str]:

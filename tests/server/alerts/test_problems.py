@@ -26,7 +26,13 @@ from nomadpy.models.images import Blob, Image
 from nomadpy.models.jobs.service import ReportedService
 from nomadpy.models.network.overlay import PROBLEM_ATTRIBUTE, ClusterNetwork
 from nomadpy.models.network.service_tags import ELECTED_TAG, FAILOVER_TAG
-from nomadpy.models.nodes.dependencies import FAILING, RESTARTED, DependencyFailure, attribute_of
+from nomadpy.models.nodes.dependencies import (
+    ALLOCATIONS,
+    FAILING,
+    RESTARTED,
+    DependencyFailure,
+    attribute_of,
+)
 from nomadpy.models.nodes.volume_backup import BackupPolicy
 from nomadpy.models.nodes.volume_usage import USED_MB_ATTRIBUTE
 from nomadpy.postgres import record
@@ -543,3 +549,17 @@ async def test_a_lost_node_mentions_dns_records_if_the_cluster_serves_sites(monk
         await world.node()
         (problem,) = host_checks.lost_nodes(SimpleNamespace(state=world.state))
     assert ("DNS records" in problem.alert.next_step) == bool(jobs)
+
+
+async def test_a_failed_run_is_not_blamed_on_a_later_failure_of_a_host():
+    async with contextlib.AsyncExitStack() as stack:
+        world, node = await _periodic(stack.enter_async_context)
+        await node.report(*node.allocs(), status="failed")
+        (before,) = await world.until(lambda: alerts(world, "job-unhealthy"), seconds=60)
+        failure = DependencyFailure(
+            name="disk", stage=FAILING, summary="the disk is stuck", scopes=(ALLOCATIONS,)
+        )
+        await node.register(attributes=node.node.attributes | attribute_of([failure]))
+        await asyncio.sleep(90)
+        assert alerts(world, "dependency-failed")
+        assert [alert.cause for alert in alerts(world, "job-unhealthy")] == [before.cause]
