@@ -8,7 +8,7 @@ from nomadpy.agent.dns.forward import Forwarder
 
 RETRY_S = 2.0
 _ROOT_QUERY = bytes.fromhex("0001 0000 0001 0000 0000 0000 00 0002 0001")
-"""Asks for the root's NS records without recursion, so a server responds at once, if only with an error."""
+"""Asks for the root's NS records without recursion, so a server responds immediately, if only with an error."""
 
 
 class ResolverWatch:

@@ -9,7 +9,7 @@ from nomadpy.agent.drivers.base import DriverError
 from nomadpy.agent.drivers.docker.engine import DockerEngine
 
 TIMEOUT_S = 20.0
-"""For each request. A daemon that starts many containers at once can be slow."""
+"""For each request. A daemon that starts many containers concurrently can be slow."""
 _NO_CONTAINERD = Reading(problem="Docker cannot reach containerd")
 
 

@@ -1,6 +1,6 @@
 """Count the requests that HAProxy's removed instances are still serving. Pure.
 
-WebSockets, event streams and gRPC streams do not end by themselves, so HAProxy tracks them in a table, and they are left out.
+WebSockets, event streams and gRPC streams can stay open indefinitely, so HAProxy tracks them in a table, and they are left out.
 """
 
 from __future__ import annotations

@@ -457,7 +457,7 @@ def _starts_run(job: dict[str, Any]) -> bool:
 def of_scaled_stack(
     needs: Needs, rights: Rights, request: ReleaseScale, objects: Objects
 ) -> ReleaseScale:
-    """Check the namespace, and each job as if it were scaled by itself."""
+    """Check the namespace, and each job as if it were scaled separately."""
     require(needs, rights, namespace_of(request))
     for change in request.changes:
         _reject_denied_run(rights, namespace_of(request), change.job_id, objects)

@@ -130,7 +130,7 @@ def generate_with_dependency(seed: int) -> Sequence:
     """Return a seed's sequence for a job with `depends_on`, which Nomad does not have.
 
     Its cluster steps are those of `generate`. Between them, the job is changed, stopped or purged, and then submitted
-    again, often while its dependency does not hold.
+    again, often while its dependency is not met.
     """
     entropy = SeededEntropy(f"dependent-sequence-{seed}")
     job_type = entropy.choice(("service", "service", "service", "batch", "system"))

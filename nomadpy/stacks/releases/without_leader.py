@@ -67,7 +67,7 @@ def announce(client: Client, reason: str) -> None:
     """Tell the user that this command judges the rollout. reason: why the servers cannot."""
     client.report(
         one_line(
-            f"The servers cannot carry out this release: {reason}. This command updates all services at once and "
+            f"The servers cannot carry out this release: {reason}. This command updates all services concurrently and "
             "checks their health, but not their requests."
         )
     )

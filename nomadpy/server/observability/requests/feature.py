@@ -1,4 +1,4 @@
-"""Register the figures and logs of ingress requests."""
+"""Register the metrics and logs of ingress requests."""
 
 from __future__ import annotations
 

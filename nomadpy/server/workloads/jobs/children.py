@@ -70,7 +70,7 @@ class JobChildren:
                     or attempt == TRIES
                 ):
                     raise
-                # The log remembers a rejection too, although the queue may have room by now.
+                # The log remembers a rejection too, although the queue may have capacity by now.
                 command = await self._command(context, parent, request)
                 dispatch_key = f"{dispatch_key}/full"
                 continue
