@@ -34,6 +34,7 @@ log = logs.get(__name__)
 
 INITIALIZING = "initializing"
 READY = "ready"
+DOWN = "down"
 
 _CALL_TIMEOUT_S = 10.0
 _DEFAULT_TTL_S = 10.0
@@ -103,6 +104,8 @@ class Registration:
         )
         self._status = INITIALIZING
         self._wake = asyncio.Event()
+        self._is_leaving = False
+        self._has_left = asyncio.Event()
         self._fingerprint_due = asyncio.Event()
         self._contact_s = clock.monotonic()
         self._next_within_s = 0.0
@@ -164,12 +167,18 @@ class Registration:
         """Send the next heartbeat now."""
         self._wake.set()
 
+    async def leave(self) -> None:
+        """Send a last heartbeat, which marks the node down. Waits until the servers have acknowledged it."""
+        self._is_leaving = True
+        self._wake.set()
+        await self._has_left.wait()
+
     async def report_machine(self, _context: object, _request: MachineRequest) -> MachineReply:
         """Client.Machine, which proves that this machine is alive when another one claims its identity."""
         return MachineReply(machine=machine_of(self._node))
 
     async def run(self) -> None:
-        """Register, then send heartbeats forever."""
+        """Register, then send heartbeats until the node leaves."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._heartbeat_loop(), name="heartbeat")
             group.create_task(self._refresh_periodically(), name="fingerprint")
@@ -188,6 +197,10 @@ class Registration:
         while True:
             self._wake.clear()
             try:
+                if self._is_leaving:
+                    await self._send_heartbeat(DOWN)
+                    self._has_left.set()
+                    return
                 wait_s = await self._register_or_heartbeat()
                 backoff.reset()
                 self.problem = ""
@@ -216,21 +229,21 @@ class Registration:
             if self._status == READY:
                 return self._pause_s(reply)
         self._status = READY
-        reply = await self._caller.call(
-            nodes.HEARTBEAT,
-            NodeHeartbeat(
-                node_id=self._identity.id,
-                secret_id=self._identity.secret,
-                status=READY,
-                machine=machine_of(self._node),
-            ),
-            timeout_s=_CALL_TIMEOUT_S,
-        )
+        reply = await self._send_heartbeat(READY)
         await self._on_server_reply(reply)
         if not self.registered.is_set():
             log.info("node is ready", node_id=self._identity.id)
             self.registered.set()
         return self._pause_s(reply)
+
+    async def _send_heartbeat(self, status: str) -> NodeReply:
+        request = NodeHeartbeat(
+            node_id=self._identity.id,
+            secret_id=self._identity.secret,
+            status=status,
+            machine=machine_of(self._node),
+        )
+        return await self._caller.call(nodes.HEARTBEAT, request, timeout_s=_CALL_TIMEOUT_S)
 
     async def _register(self, node: Node) -> NodeReply:
         with_secret = msgspec.structs.replace(

@@ -56,7 +56,6 @@ REASONS: dict[str, str] = {
     "client.cpu_disable_dmidecode": "dmidecode is not used",
     "client.default_ineligible": "new nodes always register as eligible; use `nomadpy node eligibility`",
     "client.disk_free_mb": "free disk space is detected automatically",
-    "client.drain_on_shutdown": "tasks keep running when the client stops; drain the node first",
     "client.fingerprint": "fingerprinters run every minute, and failures are logged",
     "client.gc_inode_usage_threshold": "allocations are garbage collected based on count and disk usage",
     "client.gc_parallel_destroys": _TUNING,
@@ -166,11 +165,17 @@ def unused_settings(config: Config) -> list[str]:
         reason = _reason(path)
         if path in _FEDERATION_SETTINGS and not config.other_regions:
             reason = "server.federated_regions lists no other regions"
+        if path.startswith("client.drain_on_shutdown") and not _leaves(config):
+            reason = "neither leave_on_terminate nor leave_on_interrupt is set"
         if reason is not None and origin != "-dev" and not _is_outer(path, config):
             lines.append(f"{origin}: {path} has no effect: {reason}")
     options = client_options.option_warnings(config.client.options)
     lines += [config.origin("client.options") + warning for warning in options]
     return lines + consul_warnings(config) + identity_warnings(config) + vault_warnings(config)
+
+
+def _leaves(config: Config) -> bool:
+    return config.leave_on_terminate or config.leave_on_interrupt
 
 
 def _inner_origins(config: Config) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""Hand over this host's roles and stop its tasks while the host shuts down.
+"""Prepare for the agent's exit: drain a client that leaves, and hand over the roles and tasks of a host that shuts down.
 
 The agent stays up until its tasks have exited, because they may need its APIs to release a lock. If it is not running,
 the unit in systemd.py stops the tasks instead.
@@ -12,8 +12,10 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
 from nomadpy.agent.drivers import shutdown
+from nomadpy.agent.node.leaving import drain_before_exit
 from nomadpy.daemon import systemd
 from nomadpy.models.cluster.alerts import RebootReport
+from nomadpy.models.nodes.node import DrainSpec
 from nomadpy.rpc.methods.alerts import NODE_REBOOT, SERVER_REBOOT
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError, UnsupportedError
@@ -29,13 +31,29 @@ _STEP_S = 5.0
 _STOP_LIMIT_US = 15 * 60 * 10**6
 
 
-async def depart(node: Node, notifier: systemd.Notifier) -> None:
-    """Prepare for the agent's exit. Unless the whole host is shutting down, this only announces a restart."""
-    jobs = await asyncio.to_thread(systemd.queued_jobs)
-    if not (kind := systemd.shutdown_kind(jobs)):
-        if node.agent is not None and systemd.is_restarting(jobs, systemd.own_service()):
-            await _attempt("announcement", _report(node, is_back=False, keeps_tasks=True))
+async def depart(
+    node: Node, notifier: systemd.Notifier, *, leaves: bool = False, is_service: bool = True
+) -> None:
+    """leaves: the signal is one on which the agent leaves the cluster. is_service: systemd knows why it was sent."""
+    jobs = await asyncio.to_thread(systemd.queued_jobs) if is_service else ""
+    kind, agent = systemd.shutdown_kind(jobs), node.agent
+    if not kind and agent is not None and systemd.is_restarting(jobs, systemd.own_service()):
+        await _attempt("announcement", _report(node, is_back=False, keeps_tasks=True))
         return
+    drain = node.config.client.drain_on_shutdown if leaves else None
+    is_drained = False
+    if agent is not None and drain is not None:
+        notifier.send(f"EXTEND_TIMEOUT_USEC={max(drain.deadline, 0) // 1000 + _STOP_LIMIT_US}")
+        deadline = -1 if drain.force else drain.deadline
+        spec = DrainSpec(deadline=deadline, ignore_system_jobs=drain.ignore_system_jobs)
+        is_drained = await drain_before_exit(agent, spec, stops_host=bool(kind))
+    if kind:
+        await _hand_over(node, notifier, kind)
+    if agent is not None and is_drained:
+        await _attempt("leave", agent.registration.leave())
+
+
+async def _hand_over(node: Node, notifier: systemd.Notifier, kind: str) -> None:
     log.info("the host is shutting down; handing over its work", kind=kind)
     notifier.send(f"EXTEND_TIMEOUT_USEC={_STOP_LIMIT_US}")
     async with asyncio.TaskGroup() as group:

@@ -155,15 +155,18 @@ async def _run(
     if node.server is not None and config.tls.auto_renew:
         announcer = Announcer(config, node.server, SystemClock())
         helpers.append(loop.create_task(announcer.run(), name="announcer"))
-    before_exit = None
-    if notifier.is_system_service or systemd.own_service():
+    before_exit = before_leaving = None
+    is_service = notifier.is_system_service or bool(systemd.own_service())
+    if is_service or config.client.drain_on_shutdown is not None:
         from nomadpy.daemon import departure
 
-        before_exit = functools.partial(departure.depart, node, notifier)
+        depart = functools.partial(departure.depart, node, notifier, is_service=is_service)
+        before_exit, before_leaving = depart, functools.partial(depart, leaves=True)
+    if is_service:
         helpers.append(loop.create_task(departure.report_return(node), name="report-return"))
     restarting = False
     try:
-        return await serve(node, started, before_exit)
+        return await serve(node, started, before_exit, before_leaving)
     except asyncio.CancelledError:
         if not moved.is_set():
             raise

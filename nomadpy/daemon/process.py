@@ -73,6 +73,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.data_dir_lock import lock_data_dir
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import ConfigError, NomadError
+from nomadpy.runtime.event_loop import reload_signal
 from nomadpy.runtime.event_loop.watchdog import Watchdog
 from nomadpy.runtime.gc_tuning import collect_steadily, without_collections
 from nomadpy.runtime.metrics import Registry
@@ -563,8 +564,12 @@ async def serve(
     node: Node,
     started: Callable[[], None],
     before_exit: Callable[[], Awaitable[None]] | None = None,
+    before_leaving: Callable[[], Awaitable[None]] | None = None,
 ) -> int:
-    """Run a node until SIGINT or SIGTERM, and return the exit code. The node keeps serving during `before_exit`."""
+    """Run a node until SIGINT or SIGTERM, and return the exit code. The node keeps serving during `before_exit`.
+
+    before_leaving: runs instead of `before_exit` if the agent is configured to leave the cluster on the signal.
+    """
     loop = asyncio.get_running_loop()
     main = asyncio.current_task()
     assert main is not None
@@ -577,10 +582,12 @@ async def serve(
     leaving: list[asyncio.Task[None]] = []
 
     async def leave(number: int) -> None:
+        is_leaving = leaves[signal.Signals(number)]
+        prepare = before_leaving if is_leaving and before_leaving else before_exit
         try:
-            if before_exit is not None:
-                await before_exit()
-            if leaves[signal.Signals(number)]:
+            if prepare is not None:
+                await prepare()
+            if is_leaving:
                 await node.leave()
         finally:
             main.cancel()
@@ -596,12 +603,14 @@ async def serve(
 
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, stop, number)
-    loop.add_signal_handler(signal.SIGHUP, node.reload)
+    reload_signal.deliver_to(lambda: loop.call_soon_threadsafe(node.reload))
     try:
         await node.run(started)
     except asyncio.CancelledError:
         if not signals:
             raise
+    finally:
+        reload_signal.hold()
     return 0
 
 

@@ -22,7 +22,7 @@ from nomadpy.models.cluster.backups import HIDDEN_ITEMS, BackupOverview
 from nomadpy.models.cluster.hosts import HostSurvey
 from nomadpy.models.network.exposure import Exposure
 from nomadpy.models.network.overlay import NO_TUNNEL
-from nomadpy.models.nodes.node import NOT_RESPONDING
+from nomadpy.models.nodes.node import LEFT, NOT_RESPONDING
 
 _MAX_NAMES = 5
 _REPLACE = "If a host will not return, run `nomadpy cluster replace HOST USER@NEW`."
@@ -215,6 +215,7 @@ def check_network(status: Mapping[str, Any]) -> list[Finding]:
 
 def check_nodes(nodes: Sequence[Mapping[str, Any]]) -> list[Finding]:
     """Report nodes that are not ready, and drivers that are installed but broken."""
+    nodes = [node for node in nodes if node.get("StatusDescription") != LEFT]
     if not nodes:
         fix = "Add a client: `nomadpy cluster token create`."
         return [Finding("nodes", "warn", "The cluster has no clients, so it cannot run jobs", fix)]

@@ -96,7 +96,7 @@ def _wheel(package: dict[str, bytes], version: str) -> bytes:
     files = package | {
         f"{info}/METADATA": f"Metadata-Version: 2.1\nName: nomadpy\nVersion: {version}\n".encode(),
         f"{info}/WHEEL": b"Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
-        f"{info}/entry_points.txt": b"[console_scripts]\nnomadpy = nomadpy.cli.main:main\n",
+        f"{info}/entry_points.txt": b"[console_scripts]\nnomadpy = nomadpy.__main__:main\n",
     }
     files[f"{info}/RECORD"] = _record(files) + f"{info}/RECORD,,\r\n".encode()
     archive = io.BytesIO()

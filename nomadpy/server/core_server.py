@@ -57,6 +57,7 @@ from nomadpy.server.cluster.liveness.stranded import StrandedAllocations
 from nomadpy.server.cluster.new_cluster import NewCluster
 from nomadpy.server.cluster.nodes.endpoints import NodeReads, NodeWrites
 from nomadpy.server.cluster.nodes.identity_claims import IdentityClaims
+from nomadpy.server.cluster.nodes.leaving import Leaving
 from nomadpy.server.cluster.nodes.node_agents import NodeAgents
 from nomadpy.server.cluster.nodes.pools import Pools
 from nomadpy.server.cluster.operator_api.cluster_status import ClusterStatuses
@@ -269,7 +270,7 @@ class CoreServer:
         self.add_task("alloc-reports", reports.run)
         NodeAgents(self.services, reports)
         self.claims = IdentityClaims(self.services)
-        self.add_endpoints(NodeReads, NodeWrites, Drains, Pools)
+        self.add_endpoints(NodeReads, NodeWrites, Drains, Leaving, Pools)
 
     def _add_peers(self, upgrade_timer: UpgradeTimer | None, gate: PeerGate) -> None:
         self.formats = LogFormats(self.core, self.members, upgrade_timer)

@@ -13,9 +13,9 @@ def files_matching(pattern, *packages):
 
 def test_only_the_entry_points_name_the_cli():
     found = files_matching(r"""nomadpy(\.| import )cli\b|["']\.*cli\.\w""", "nomadpy", "agent")
-    # _compat lists the CLI's former names, and the bundle declares the `nomadpy` script.
+    # _compat lists the CLI's former names.
     others = [name for name in found if not name.startswith(("nomadpy/cli/", "nomadpy/_compat/"))]
-    assert sorted(others) == ["nomadpy/__main__.py", "nomadpy/provisioning/bundle.py"]
+    assert sorted(others) == ["nomadpy/__main__.py"]
 
 
 def test_the_libraries_never_print_or_prompt():

@@ -48,6 +48,29 @@ def test_sighup_during_config_loading_does_not_stop_the_agent(tmp_path: Path) ->
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("moment", ["import", "exit"])
+def test_sighup_outside_the_event_loop_does_not_kill_the_agent(tmp_path, monkeypatch, moment):
+    """An agent that restarts in place closes its loop, just like one that exits."""
+    hooks = {
+        "import": "sys.addaudithook(lambda event, args: event == 'import' and args[0] == 'nomadpy.cli' and hang_up())",
+        "exit": "atexit.register(hang_up)",
+    }
+    (tmp_path / "sitecustomize.py").write_text(
+        "import atexit, signal, sys\n"
+        "def hang_up():\n"
+        "    if 'agent' in sys.argv:\n"
+        "        print('sending SIGHUP', flush=True)\n"
+        "        signal.raise_signal(signal.SIGHUP)\n" + hooks[moment]
+    )
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    with AgentProcess(tmp_path, "", "-dev") as agent:
+        agent.until_ready()
+        agent.signal(signal.SIGTERM)
+        assert agent.exit_code() == 0
+        assert "sending SIGHUP" in agent.output
+
+
+@pytest.mark.slow
 def test_an_explicit_data_dir_is_kept_and_reused(tmp_path: Path) -> None:
     home = tmp_path / "home"
     ids = []

@@ -16,8 +16,10 @@ from nomadpy.config.keyring import keyring_settings
 from nomadpy.config.load import load_text
 from nomadpy.config.unused import unused_settings
 from nomadpy.config.validation import check_tls
-from nomadpy.daemon import process
+from nomadpy.daemon import departure, process
+from nomadpy.daemon.systemd import Notifier
 from nomadpy.faults.control.handlers import refusal
+from nomadpy.models.nodes.node import DrainSpec
 from nomadpy.runtime.errors import ConfigError
 from tests.support.agent_process import AgentProcess
 from tests.support.vault.vault_world import VaultWorld, using_vault
@@ -100,6 +102,28 @@ async def test_an_agent_leaves_only_on_the_chosen_signal(monkeypatch, setting, n
     node = mock.AsyncMock(config=config_with(f"{setting} = true"), run=run)
     await asyncio.create_task(process.serve(node, None))
     assert node.leave.called == ((setting == "leave_on_interrupt") == (number == signal.SIGINT))
+
+
+@pytest.mark.parametrize(
+    ("setting", "spec"),
+    [
+        ('deadline = "9s"', DrainSpec(deadline=9 * 10**9)),
+        ("force = true", DrainSpec(deadline=-1)),
+        ("ignore_system_jobs = true", DrainSpec(deadline=3600 * 10**9, ignore_system_jobs=True)),
+    ],
+    ids=["deadline", "force", "ignore_system_jobs"],
+)
+async def test_a_client_that_leaves_drains_as_configured(monkeypatch, setting, spec):
+    drain = mock.AsyncMock()
+    monkeypatch.setattr(departure, "drain_before_exit", drain)
+    block = f"client {{\ndrain_on_shutdown {{ {setting} }}\n}}"
+    assert "neither leave_on_terminate" in "".join(unused_settings(config_with(block)))
+    node = mock.AsyncMock(config=config_with(f"leave_on_terminate = true\n{block}"))
+    assert not unused_settings(node.config)
+    await departure.depart(node, Notifier({}), leaves=False, is_service=False)
+    assert not drain.called
+    await departure.depart(node, Notifier({}), leaves=True, is_service=False)
+    drain.assert_awaited_once_with(node.agent, spec, stops_host=False)
 
 
 @pytest.mark.real_time

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import signal
 import sys
 
 from nomadpy.api_client.errors import CliError
@@ -87,10 +86,10 @@ def agent(call: Call) -> int:
     values = {name.replace("-", "_"): value for name, value in call.options.given.items()}
     if "servers" in values:
         values["servers"] = [a for word in values["servers"] for a in word.split(",") if a]
-    # A reload during startup must not kill the agent. Use a handler, because tasks would inherit SIG_IGN.
-    signal.signal(signal.SIGHUP, lambda _number, _frame: None)
+    from nomadpy.runtime.event_loop import reload_signal
     from nomadpy.runtime.gc_tuning import without_collections
 
+    reload_signal.hold()
     with without_collections():
         from nomadpy.daemon import main
 

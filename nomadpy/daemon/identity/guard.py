@@ -104,7 +104,6 @@ class IdentityGuard:
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGINT, stopped.set)
         loop.add_signal_handler(signal.SIGTERM, stopped.set)
-        loop.add_signal_handler(signal.SIGHUP, lambda: None)
         with lock_data_dir(Path(self._config.data_dir)):
             async with self._claimant() as claimant, asyncio.TaskGroup() as group:
                 reports = group.create_task(claimant.report_quarantine(self._servers()))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import QueryOptions
-from nomadpy.models.nodes.node import Node
+from nomadpy.models.nodes.node import DrainSpec, Node
 
 
 class NodeRegister(Call, frozen=True, kw_only=True, omit_defaults=True):
@@ -30,6 +30,26 @@ class NodeHeartbeat(Call, frozen=True, kw_only=True, omit_defaults=True):
     secret_id: str
     status: str
     machine: str = ""
+
+
+class NodeLeave(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """A client's request to be drained before it exits. It is repeated until the drain is complete.
+
+    `stops_host` means that the whole host is shutting down.
+    """
+
+    node_id: str
+    secret_id: str
+    spec: DrainSpec
+    stops_host: bool = False
+
+
+class LeaveReply(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """`stays` means that no drain was started, because an operator's command is restarting the agent or its host."""
+
+    is_drained: bool = False
+    holds_data: bool = False
+    stays: bool = False
 
 
 class ServerAddress(Call, frozen=True, kw_only=True, omit_defaults=True):

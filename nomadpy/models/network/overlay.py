@@ -68,7 +68,7 @@ class NodeSubnet(Wire, frozen=True, kw_only=True):
     """A subnet and its owner.
 
     active: other nodes route to it. retired: they do not, but it stays reserved, because a node that was removed from the
-    cluster may still run allocations. released: an operator confirmed that the node is gone, so it can be reassigned.
+    cluster may still run allocations. released: the node left, or an operator confirmed that it is gone, so it can be reassigned.
     """
 
     subnet: str

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.models.base import ZERO_TIME, Duration, Time, Wire, always
+from nomadpy.models.gotime import from_ns
 from nomadpy.models.jobs.resources import Attribute, NetworkResource
 
 ALL_POOL = "all"
@@ -189,6 +190,16 @@ class DrainStrategy(Wire, frozen=True, kw_only=True):
     force_deadline: Time = ZERO_TIME
     started_at: Time = ZERO_TIME
 
+    @classmethod
+    def starting(cls, spec: DrainSpec, now_ns: int) -> DrainStrategy:
+        """Return the strategy of a drain that starts now."""
+        return cls(
+            deadline=spec.deadline,
+            ignore_system_jobs=spec.ignore_system_jobs,
+            force_deadline=from_ns(now_ns + spec.deadline if spec.deadline > 0 else 0),
+            started_at=from_ns(now_ns),
+        )
+
 
 class NodeEvent(Wire, frozen=True, kw_only=True):
     message: str = ""
@@ -338,6 +349,23 @@ def is_rebooting(node: Node) -> bool:
     """Whether a node is out of service for `cluster reboot`, and so expected back with its disks."""
     drain = node.last_drain
     return drain is not None and REBOOT_DRAIN_KEY in (drain.meta or ()) and is_drained(node)
+
+
+LEAVE_DRAIN_KEY = "nomadpy.leave"
+"""The metadata of a drain that a client started as it shut down. Its value is the node's former eligibility."""
+LEFT = "left the cluster"
+"""The status description of a node that went down after it started such a drain."""
+
+
+def is_leaving(node: Node) -> bool:
+    """Whether a node has started to drain itself for a shutdown, and has not returned since."""
+    drain = node.last_drain
+    return drain is not None and LEAVE_DRAIN_KEY in (drain.meta or ()) and is_drained(node)
+
+
+def has_left(node: Node) -> bool:
+    """Whether a node is down because it left the cluster."""
+    return node.status_description == LEFT
 
 
 class NodeListStub(Wire, frozen=True, kw_only=True, omit_defaults=True):

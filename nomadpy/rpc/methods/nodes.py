@@ -31,6 +31,13 @@ HEARTBEAT = Method(
     where="leader",
     roles=AGENTS,
 )
+LEAVE = Method(
+    name="Node.Leave",
+    request=calls.NodeLeave,
+    reply=calls.LeaveReply,
+    where="leader",
+    roles=AGENTS,
+)
 CLIENT_ALLOCS = Method(
     name="Node.ClientAllocs",
     request=calls.ClientAllocsRequest,

@@ -6,12 +6,13 @@ from collections.abc import Iterable
 
 from nomadpy.models.cluster.alerts import MAX_CLOCK_SKEW_S, HostFinding
 from nomadpy.models.network.overlay import PROBLEM_ATTRIBUTE
-from nomadpy.models.nodes.node import Node, is_drained, is_rebooting, is_suspect
+from nomadpy.models.nodes.node import Node, has_left, is_drained, is_rebooting, is_suspect
 from nomadpy.server.kernel.problems import Condition, Facts, HostState, Problem, Results, command
 from nomadpy.server.storage.growth import filling
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import ALERTS, WEB_CERTIFICATES
 from nomadpy.state.tables import node_subnets
+from nomadpy.state.tables.host_volumes import written_static_volumes
 
 LOST_S = 30
 """Longer than an agent restart."""
@@ -25,12 +26,21 @@ def responds(node: Node) -> bool:
 
 
 def lost_nodes(facts: Facts) -> Results:
-    """A node is expected to go away after a drain, or when its host is reinstalled."""
+    """A node is expected to go away after a drain, when it leaves, or when its host is reinstalled."""
     present = {(node.name, node.http_addr) for node in facts.state.nodes() if responds(node)}
     for node in facts.state.nodes():
-        if (node.name, node.http_addr) in present or _in_maintenance(node):
+        if (node.name, node.http_addr) in present:
             continue
         condition = Condition("node-lost", f"host/{node.name}", object_id=node.id)
+        if has_left(node) and (volumes := written_static_volumes(facts.state, node)):
+            yield condition.problem(
+                "warning",
+                f"The node left with what jobs wrote to its static host volumes: {', '.join(volumes)}",
+                "Start the host again, or keep its disk. If the data is not needed, run `nomadpy system gc`.",
+                wait_s=LOST_S,
+            )
+        if has_left(node) or _in_maintenance(node):
+            continue
         if node.status == "initializing":
             yield condition.unknown()
             continue

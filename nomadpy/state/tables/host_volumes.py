@@ -91,6 +91,27 @@ def upsert(tx: Transaction, volumes: Iterable[HostVolume]) -> list[str]:
     return ids
 
 
+def holds_data(state: Reads, node: Node) -> bool:
+    """Whether a node has a dynamic host volume, or a static one that was written to."""
+    return bool(state.host_volumes_by_node(node.id) or written_static_volumes(state, node))
+
+
+def written_static_volumes(state: Reads, node: Node) -> list[str]:
+    """Return the names of a node's static volumes that its allocations could write to.
+
+    System jobs do not count, because what they write concerns only their own host.
+    """
+    static = {name for name, info in (node.host_volumes or {}).items() if not info.id}
+    written = {
+        source_of(request, index_of(alloc.name))
+        for alloc in state.allocs_by_node(node.id)
+        if alloc.job is not None and alloc.job.type not in ("system", "sysbatch")
+        for request in host_requests(find_group(alloc.job, alloc.task_group))
+        if not request.read_only
+    }
+    return sorted(static & written)
+
+
 def _excess_bytes(state: Reads, volume: HostVolume) -> int:
     if state.log_format() < USAGE_FORMAT:
         return 0

@@ -91,10 +91,10 @@ def claimed(reads: Reads, node_id: str, endpoint: Endpoint, in_use: str) -> Node
     return NodeSubnet(subnet=subnet, node_id=node_id, node_name=node.name, endpoint=endpoint)
 
 
-def retire(tx: Transaction, node_id: str) -> None:
-    """Stop routing to a node that was removed, and keep its subnet reserved."""
+def retire(tx: Transaction, node_id: str, *, is_unused: bool = False) -> None:
+    """Stop routing to a node that was removed. Its subnet stays reserved, unless it is known to be unused."""
     if row := node_subnet(tx, node_id):
-        _put(tx, replace(row, state="retired"))
+        _put(tx, replace(row, state="released" if is_unused else "retired"))
 
 
 def release(tx: Transaction, subnets: list[str]) -> None:

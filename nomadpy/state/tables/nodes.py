@@ -16,12 +16,15 @@ from nomadpy.models import gotime
 from nomadpy.models.autoscaling.pool_scaling import PoolScaling
 from nomadpy.models.nodes.node import (
     DEFAULT_POOL,
+    LEFT,
     NOT_RESPONDING,
     DrainMetadata,
     DrainStrategy,
     Node,
     NodeEvent,
     NodePool,
+    has_left,
+    is_leaving,
     is_suspect,
 )
 from nomadpy.runtime.errors import (
@@ -37,6 +40,8 @@ from nomadpy.state.tables import host_volumes, node_subnets
 
 EVENTS_KEPT = 10
 SECOND_NS = SECOND
+LEFT_SINCE = 15
+"""The first log format in which a node is marked as having left."""
 
 ELIGIBLE = "eligible"
 INELIGIBLE = "ineligible"
@@ -92,7 +97,7 @@ def _registered_again(tx: Transaction, existing: Node, node: Node) -> Node:
         node,
         create_index=existing.create_index,
         status=status,
-        status_description=existing.status_description,
+        status_description="" if returns and has_left(existing) else existing.status_description,
         status_updated_at=tx.now_ns // SECOND_NS if returns else existing.status_updated_at,
         scheduling_eligibility=existing.scheduling_eligibility,
         drain=existing.drain,
@@ -114,7 +119,9 @@ def set_status(tx: Transaction, node_id: str, status: str, event: NodeEvent | No
         missed = tx.index
     elif status == "ready":
         missed = 0
-    if status != "ready" and is_suspect(node):
+    if status == "down" and is_leaving(node) and tx.log_format() >= LEFT_SINCE:
+        node = msgspec.structs.replace(node, status_description=LEFT)
+    elif (status != "ready" and is_suspect(node)) or (status != "down" and has_left(node)):
         node = msgspec.structs.replace(node, status_description="")
     tx.put(
         schema.NODES,
@@ -238,11 +245,19 @@ def deregister(tx: Transaction, node_ids: Iterable[str]) -> None:
     """Remove nodes. Raises NotFoundError when none of them is known."""
     removed = []
     for node_id in node_ids:
-        removed.append(tx.delete(schema.NODES, node_id))
-        node_subnets.retire(tx, node_id)
+        node = tx.delete(schema.NODES, node_id)
+        removed.append(node)
+        node_subnets.retire(tx, node_id, is_unused=node is not None and _left_empty(tx, node))
         host_volumes.follow(tx, node_id)
     if all(node is None for node in removed):
         raise NotFoundError("node not found")
+
+
+def _left_empty(tx: Transaction, node: Node) -> bool:
+    """Whether a node left after it reported the end of all its allocations."""
+    return has_left(node) and all(
+        alloc.client_status in ("complete", "failed") for alloc in tx.allocs_by_node(node.id)
+    )
 
 
 def note_alloc_updates(tx: Transaction, node_ids: Iterable[str]) -> None:

@@ -7,9 +7,16 @@ type Contact = Pick<NodeRow, "Status" | "StatusDescription">;
 /** The description of a node that no server can reach. Its status stays "ready" until its heartbeat expires. */
 const NOT_RESPONDING = "not responding";
 
-export const isLost = (node: Contact): boolean => node.Status === "down" || node.Status === "disconnected" || node.StatusDescription === NOT_RESPONDING;
+/** The description of a node that drained itself and shut down. */
+const LEFT = "left the cluster";
+
+export const hasLeft = (node: Contact): boolean => node.StatusDescription === LEFT;
+
+export const isLost = (node: Contact): boolean =>
+  (node.Status === "down" && !hasLeft(node)) || node.Status === "disconnected" || node.StatusDescription === NOT_RESPONDING;
 
 export function nodeState(node: Contact & Pick<NodeRow, "Drain" | "SchedulingEligibility">): { word: string; tone: Tone } {
+  if (hasLeft(node)) return { word: "left", tone: "ended" };
   if (node.Status !== "ready") return { word: node.Status, tone: toneOf(node.Status) };
   if (isLost(node)) return { word: NOT_RESPONDING, tone: "bad" };
   if (node.Drain) return { word: "draining", tone: "warning" };

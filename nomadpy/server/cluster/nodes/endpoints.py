@@ -9,7 +9,6 @@ import msgspec
 from nomadpy.fsm import commands
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
-from nomadpy.models.gotime import from_ns
 from nomadpy.models.nodes.node import DrainStrategy, Node
 from nomadpy.models.replies import NodeDrainUpdateResponse, NodeEligibilityUpdateResponse
 from nomadpy.models.scheduling.evaluation import Evaluation
@@ -105,13 +104,7 @@ class NodeWrites:
         strategy: DrainStrategy | None = None
         evaluations: list[Evaluation] = []
         if request.spec is not None:
-            deadline = request.spec.deadline
-            strategy = DrainStrategy(
-                deadline=deadline,
-                ignore_system_jobs=request.spec.ignore_system_jobs,
-                force_deadline=from_ns(now_ns + deadline if deadline > 0 else 0),
-                started_at=from_ns(now_ns),
-            )
+            strategy = DrainStrategy.starting(request.spec, now_ns)
             message = "Node drain strategy set"
         else:
             message = "Node drain strategy unset"

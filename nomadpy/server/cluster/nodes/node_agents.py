@@ -13,7 +13,7 @@ from nomadpy.models.allocations.allocation import DesiredTransition
 from nomadpy.models.cluster.machines import are_different, machine_of
 from nomadpy.models.csi.plugin import plugin_health
 from nomadpy.models.nodes.dependencies import current_failures
-from nomadpy.models.nodes.node import PRESSURE_ATTRIBUTE, Node, pressure_of
+from nomadpy.models.nodes.node import PRESSURE_ATTRIBUTE, Node, is_leaving, pressure_of
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import allocs, nodes
@@ -30,6 +30,7 @@ from nomadpy.server.access.identity.token_readiness import require_ready_node
 from nomadpy.server.cluster.liveness.missed_heartbeats import SilentNodes
 from nomadpy.server.cluster.liveness.node_events import node_event
 from nomadpy.server.cluster.nodes.identity_claims import Takeovers
+from nomadpy.server.cluster.nodes.leaving import welcome_back
 from nomadpy.server.cluster.nodes.pools import check_implicit_pool
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.reads.query import Found
@@ -41,6 +42,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.schema import RESTORED
 from nomadpy.state.tables.cluster_settings import settings_index
+from nomadpy.state.tables.host_volumes import holds_data
 from nomadpy.state.tables.node_subnets import cluster_network
 from nomadpy.state.tables.services import mark_of
 
@@ -107,6 +109,8 @@ class NodeAgents:
             self._introductions.check(snapshot, node, request.introduction)
         if snapshot.node_pool(pool) is None:
             check_implicit_pool(pool, core.settings)
+        if known is not None and is_leaving(known) and node.status == "initializing":
+            await welcome_back(core, known)
         applied = await core.propose(commands.NodeRegister(node=node))
         await core.raft.wait_applied(applied.index, timeout_s=5)
         evaluations: list[Evaluation] = []
@@ -224,7 +228,10 @@ class NodeAgents:
                 new_capacity=request.status == "ready",
             )
         event = None
-        if node.status in ("down", "disconnected"):
+        if request.status == "down" and is_leaving(node):
+            suffix = " with data in its host volumes" if holds_data(core.snapshot(), node) else ""
+            event = node_event(f"Node left the cluster{suffix}", "Cluster", now_ns)
+        elif node.status in ("down", "disconnected"):
             event = node_event("Node reregistered by heartbeat", "Cluster", now_ns)
         applied = await core.propose(
             commands.NodeStatus(

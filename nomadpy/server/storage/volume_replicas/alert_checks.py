@@ -3,13 +3,24 @@
 from __future__ import annotations
 
 from nomadpy.models.nodes.host_volume import HostVolume
+from nomadpy.models.nodes.node import Node, has_left
 from nomadpy.models.nodes.volume_backup import UNAVAILABLE_ATTRIBUTE
 from nomadpy.models.nodes.volume_conflict import conflict_of
 from nomadpy.models.nodes.volume_replica import ONLY_NODE
-from nomadpy.server.kernel.problems import HOUR, Condition, Facts, Results, command, timestamp
+from nomadpy.server.cluster.liveness.restarts import is_restarting
+from nomadpy.server.kernel.problems import (
+    HOUR,
+    Condition,
+    Facts,
+    Problem,
+    Results,
+    command,
+    timestamp,
+)
 from nomadpy.server.storage.host_volumes.sets import VolumeSets
 from nomadpy.server.storage.volume_replicas.failover import is_node_lost
 from nomadpy.server.storage.volume_replicas.status import status_of
+from nomadpy.state.tables.volume_replicas import usable_replica
 
 _NO_REPLICA_S = 900
 """Long enough for a reboot, and then for a rebuild to finish."""
@@ -44,13 +55,16 @@ def replicas(facts: Facts) -> Results:
 
 
 def directories(facts: Facts) -> Results:
-    """Report the volumes whose directory is outdated or missing."""
+    """Report the volumes whose directory is outdated or missing, or whose node has left."""
     for volume in facts.state.host_volumes():
         node = facts.state.node(volume.node_id)
         if node is None or volume.deleting:
             continue
         target = (volume.namespace, volume.id[:8])
-        if conflict := conflict_of(node, volume.id):
+        if has_left(node):
+            if not is_restarting(facts.state, node.name, facts.now_ns):
+                yield _left_behind(facts, volume, node)
+        elif conflict := conflict_of(node, volume.id):
             keep_newer = "put the original directory back or mount its disk"
             if conflict.newer is not None:
                 keep_newer = f"run {command('volume resolve -keep newer', *target)}"
@@ -69,6 +83,28 @@ def directories(facts: Facts) -> Results:
                 wait_s=30,
                 group=f"missing/{node.id}",
             )
+
+
+def _left_behind(facts: Facts, volume: HostVolume, node: Node) -> Problem:
+    recover = command("volume recover", volume.namespace, volume.id[:8])
+    delete = command("volume delete -type host -force", volume.namespace, volume.id[:8])
+    replica = usable_replica(facts.state, volume)
+    if replica is not None and replica.generation is not None:
+        holding = f"the volume's writes since its replica of {timestamp(replica.generation.time)}"
+        alternative = f"To continue from the replica, run {recover}."
+    elif volume.last_backup_time:
+        holding = f"the volume's writes since its backup of {timestamp(volume.last_backup_time)}"
+        alternative = f"To continue from the backup, run {recover}."
+    else:
+        holding = "the volume"
+        alternative = f"If the data is not needed, run {delete}."
+    return _condition("volume-missing", volume).problem(
+        "critical",
+        f"Node {node.name} left the cluster with the only copy of {holding}",
+        f"Start the host again, or keep its disk. {alternative}",
+        wait_s=30,
+        group=f"missing/{node.id}",
+    )
 
 
 def volume_events(facts: Facts) -> Results:

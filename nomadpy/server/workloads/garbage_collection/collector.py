@@ -30,6 +30,7 @@ from nomadpy.models.allocations.handover import UNPLACED_RETENTION_NS, is_awaite
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.stack_meta import STACK_KEY
+from nomadpy.models.nodes.node import Node, has_left
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.stacks.variables import restore_path
@@ -48,12 +49,15 @@ from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import ALLOCS, EVALS, JobKey
 from nomadpy.state.tables import restore_mode
+from nomadpy.state.tables.host_volumes import holds_data
 
 log = logs.get(__name__)
 
 IN_ONE_ENTRY = 120
 """Small enough to apply quickly, but still a large entry, which is applied without scans (server/kernel/fsm_timing.py)."""
 PURGE_LOOK_S = 0.5
+LEFT_NODE_GC_S = 300.0
+"""How long a node that left stays listed, which is enough for a reboot."""
 JOIN_TOKEN_GC_S = 3600.0
 """How long an expired join token stays listed, so that its creator can see why it is rejected."""
 
@@ -190,8 +194,8 @@ def collect(
         n.id
         for n in snapshot.nodes()
         if n.status in ("down", "disconnected")
-        and old(n.status_updated_at * 1_000_000_000, settings.node_gc_s)
-        and is_confirmed(settings.node_gc_s)
+        and old(n.status_updated_at * 1_000_000_000, kept_s := _node_gc_s(snapshot, n, settings))
+        and is_confirmed(kept_s)
         and all(_has_finished(a) or is_unreplaced(a) for a in snapshot.allocs_by_node(n.id))
     ]
     tokens = [
@@ -215,6 +219,12 @@ def collect(
             if t.expires_ns <= now_ns
         ),
     )
+
+
+def _node_gc_s(snapshot: Snapshot, node: Node, settings: ServerSettings) -> float:
+    if has_left(node) and not holds_data(snapshot, node):
+        return min(LEFT_NODE_GC_S, settings.node_gc_s)
+    return settings.node_gc_s
 
 
 def without_results(snapshot: Snapshot, keys: Iterable[JobKey]) -> list[JobKey]:

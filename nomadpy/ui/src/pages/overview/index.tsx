@@ -14,7 +14,7 @@ import { isActive, progressOf } from "../../deployment-state.ts";
 import { NO_RUNS, where } from "../../filter.ts";
 import { plural, sentence, withShortIds } from "../../format.ts";
 import { isUnhealthy, stateOf } from "../../health.ts";
-import { isLost } from "../../node-state.ts";
+import { hasLeft, isLost } from "../../node-state.ts";
 import { allocationLink, BASE, jobLink, nodeLink } from "../../router.ts";
 import { type ServerReport, serverCounts } from "../../server-health.ts";
 import { session } from "../../session.ts";
@@ -137,7 +137,8 @@ function Totals({ jobs, nodes, servers }: { jobs: JobStub[]; nodes: NodeStub[] |
   );
 }
 
-function NodesTile({ nodes }: { nodes: NodeStub[] }) {
+function NodesTile({ nodes: listed }: { nodes: NodeStub[] }) {
+  const nodes = listed.filter((node) => !hasLeft(node));
   const lost = nodes.filter(isLost).length;
   const ready = nodes.filter((node) => node.Status === "ready" && !isLost(node)).length;
   return (
