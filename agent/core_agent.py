@@ -32,7 +32,7 @@ from nomadpy.agent.hooks.base import HookedTask, SetupError
 from nomadpy.agent.hooks.disk_limit import FULL_PERCENT, DiskLimitHook
 from nomadpy.agent.hooks.order import HookOrder, core_hooks
 from nomadpy.agent.hooks.services import NodeServices
-from nomadpy.agent.node.capacity import with_compute_for
+from nomadpy.agent.node.capacity import with_compute_for, without_host_cores
 from nomadpy.agent.node.container_files import ContainerFiles
 from nomadpy.agent.node.events import NodeEvents
 from nomadpy.agent.node.grants import GrantsHook
@@ -553,12 +553,15 @@ class CoreAgent:
                 **self._full(),
             },
             node_max_allocs=config.node_max_allocs,
+            scheduling_eligibility="ineligible"
+            if config.default_ineligible
+            else described.scheduling_eligibility,
             links=fingerprint.links or {},
             node_resources=self.devices.on_node(fingerprint.node_resources),
         )
         described = self.dependencies.describe(described)
-        runners = self.sync.runners.values()
-        return with_compute_for(described, [r.alloc for r in runners if not r.is_terminal])
+        running = [runner.alloc for runner in self.sync.runners.values() if not runner.is_terminal]
+        return without_host_cores(with_compute_for(described, running), running)
 
     def _reserved(self) -> NodeReservedResources:
         if not (self.memory and self.memory.platform_mb):

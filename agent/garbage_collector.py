@@ -32,13 +32,15 @@ class GarbageLimits(msgspec.Struct, frozen=True, kw_only=True):
     """Garbage collection limits.
 
     interval_s: how often to check. max_allocs: counts all allocations on the node. max_age_s: time since the
-    allocation stopped; 0 for no limit. disk_percent: disk usage above which the oldest are collected.
+    allocation stopped; 0 for no limit. disk_percent, inode_percent: the usage of disk space and of inodes above
+    which the oldest are collected.
     """
 
     interval_s: float = 60.0
     max_allocs: int = 50
     max_age_s: float = 0.0
     disk_percent: float = 80.0
+    inode_percent: float = 70.0
 
 
 class Ended(msgspec.Struct, frozen=True, kw_only=True):
@@ -50,7 +52,13 @@ class Ended(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def choose(
-    ended: Sequence[Ended], limits: GarbageLimits, *, total: int, disk_percent: float, now_ns: int
+    ended: Sequence[Ended],
+    limits: GarbageLimits,
+    *,
+    total: int,
+    disk_percent: float,
+    now_ns: int,
+    inode_percent: float = 0.0,
 ) -> list[str]:
     """Choose allocations to collect, oldest first and failed ones last. For a full disk, returns one at a time."""
     oldest = sorted(ended, key=lambda e: (e.failed, e.finished_ns, e.alloc_id))
@@ -59,7 +67,8 @@ def choose(
     if limits.max_age_s > 0:
         before_ns = now_ns - int(limits.max_age_s * SECOND)
         chosen += [e.alloc_id for e in oldest[surplus:] if e.finished_ns < before_ns]
-    if not chosen and oldest and disk_percent > limits.disk_percent:
+    is_full = disk_percent > limits.disk_percent or inode_percent > limits.inode_percent
+    if not chosen and oldest and is_full:
         chosen = [oldest[0].alloc_id]
     return chosen
 
@@ -103,6 +112,7 @@ class GarbageCollector:
                 self._limits,
                 total=len(self._sync.runners),
                 disk_percent=await self._directories.disk_used_percent(),
+                inode_percent=await self._directories.inodes_used_percent(),
                 now_ns=self._clock.now_ns(),
             )
             if not chosen:

@@ -53,6 +53,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True):
     volume_backups: VolumeBackupsBlock | None = None
     csi_dir: str = ""
     node_max_allocs: int = 0
+    default_ineligible: bool = False
+    """Servers take the eligibility only from a node's first registration."""
     options: dict[str, str] = {}
     max_kill_timeout_s: float = 30.0
     limits_imported_jobs: bool = False

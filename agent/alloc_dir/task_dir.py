@@ -92,6 +92,10 @@ class TaskDirectories(Protocol):
         """Return the usage of the underlying disk, from 0 to 100."""
         ...
 
+    async def inodes_used_percent(self) -> float:
+        """Return the usage of the underlying disk's inodes, from 0 to 100."""
+        ...
+
     async def disk_used_bytes(self) -> int:
         """Return the usage of the underlying disk in bytes."""
         ...
@@ -154,6 +158,10 @@ class MemoryDirectories:
         return sorted(self._files)
 
     async def disk_used_percent(self) -> float:
+        """See TaskDirectories."""
+        return 0.0
+
+    async def inodes_used_percent(self) -> float:
         """See TaskDirectories."""
         return 0.0
 
@@ -244,6 +252,11 @@ class HostDirectories:
         """See TaskDirectories."""
         usage = await asyncio.to_thread(shutil.disk_usage, self._base)
         return 100.0 * usage.used / max(usage.total, 1)
+
+    async def inodes_used_percent(self) -> float:
+        """See TaskDirectories. A file system without a fixed number, such as Btrfs, reports none."""
+        usage = await asyncio.to_thread(os.statvfs, self._base)
+        return 100.0 * (usage.f_files - usage.f_ffree) / max(usage.f_files, 1)
 
     async def disk_used_bytes(self) -> int:
         """See TaskDirectories."""

@@ -80,6 +80,7 @@ def build(
     chroot: Mapping[str, str] | None = None,
     dynamic_ids: range = DEFAULT_IDS,
     private: PrivatePaths | None = None,
+    host_cores: frozenset[int] = frozenset(),
 ) -> Drivers:
     """Build the drivers. Raises ConfigError for an invalid plugin block.
 
@@ -89,7 +90,7 @@ def build(
 
     state_dir: for state that survives agent restarts; "" disables it. alloc_dir: the parent of allocation directories.
     chroot: maps host paths to paths in `exec` containers; empty for the defaults. dynamic_ids: the UIDs of dynamic
-    users. private: the paths hidden from isolated tasks.
+    users. private: the paths hidden from isolated tasks. host_cores: the cores that tasks may not run on.
     """
     old = options or {}
     raw_exec = dict(plugins.get("raw_exec", {}))
@@ -101,7 +102,7 @@ def build(
     if "volumes" not in docker and "docker.volumes.enabled" in old:
         docker["volumes"] = {"enabled": client_options.DOCKER_VOLUMES.read(old)}
     fork_server = ForkServer()
-    cpu = CpuControl()
+    cpu = CpuControl(host_cores)
     shared: dict[str, Any] = {
         "core_mhz": core_mhz,
         "cgroup_parent": cgroup_parent,
@@ -144,8 +145,11 @@ def build(
     for name in plugins:
         if name not in drivers and name != optional.PODMAN_PLUGIN:
             log.warning("plugin block refers to an unknown driver", driver=name)
-    allowed = set(client_options.DRIVERS_ALLOWED.read(old))
-    denied = set(client_options.DRIVERS_DENIED.read(old))
+    allowed = {
+        *client_options.DRIVERS_ALLOWED.read(old),
+        *client_options.DRIVER_WHITELIST.read(old),
+    }
+    denied = {*client_options.DRIVERS_DENIED.read(old), *client_options.DRIVER_BLACKLIST.read(old)}
     for name in sorted((allowed | denied) - drivers.keys()):
         log.warning("driver.allowlist or driver.denylist names an unknown driver", driver=name)
     if "exec" in denied and not allowed:

@@ -18,6 +18,9 @@ from nomadpy.agent.fingerprint.parts import (
     parse_ids,
 )
 from nomadpy.models.nodes.node import NodeCore, NodeCpuResources, NodeProcessors, NodeTopology
+from nomadpy.runtime import logs
+
+log = logs.get(__name__)
 
 # A fallback for hosts that report no frequency (some virtual machines), so that jobs can be placed.
 GUESS_MHZ = 1000
@@ -37,16 +40,32 @@ def core_mhz() -> float:
     return sum(_speed(core) for core in cores) / len(cores)
 
 
+def host_cores(config: FingerprintConfig) -> frozenset[int]:
+    """Return the cores that no task may use: the reserved ones, and those outside `reservable_cores`."""
+    present = frozenset(os.sched_getaffinity(0))
+    reservable = present.intersection(parse_ids(config.reservable_cores)) or present
+    return present - reservable.difference(parse_ids(config.reserved_cores))
+
+
+def warn_of_missing_cores(config: FingerprintConfig) -> None:
+    """Log the configured cores that this process cannot run on."""
+    listed = {*parse_ids(config.reservable_cores), *parse_ids(config.reserved_cores)}
+    if missing := sorted(listed - os.sched_getaffinity(0)):
+        log.warning(
+            "reservable_cores or reserved.cores lists cores that this host lacks; ignoring them",
+            cores=format_ids(missing),
+        )
+
+
 def fingerprint(config: FingerprintConfig) -> Part:
     """Read /proc/cpuinfo and /sys. This runs no benchmark, so it takes about a millisecond."""
     nodes = _nodes()
     cores = _cores(nodes)
     speed = max(_speed(core) for core in cores)
     total = config.cpu_total_compute or sum(_speed(core) for core in cores)
-    present = {core.id for core in cores}
-    reservable = [c for c in parse_ids(config.reservable_cores) if c in present] or sorted(present)
-    reserved = {c for c in parse_ids(config.reserved_cores) if c in present}
-    usable = max(0, total - config.reserved_cpu_mhz - total * len(reserved) // len(cores))
+    withheld = host_cores(config)
+    reservable = [core.id for core in cores if core.id not in withheld]
+    usable = max(0, total - config.reserved_cpu_mhz - total * len(withheld) // len(cores))
     attributes = {
         "cpu.arch": architecture(),
         "cpu.frequency": str(speed),

@@ -1,18 +1,19 @@
 """Keep a node's advertised CPU capacity at or above what is already allocated. Pure.
 
-After an upgrade, the client may measure the CPU frequency differently. If capacity dropped below the allocated
+After an upgrade, the client may measure the CPU frequency differently, and an operator may reserve cores at any time. If capacity dropped below the allocated
 amount, servers would reject in-place updates. Servers never allocate more than a node advertises, so this has no
 effect otherwise.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 import msgspec
 
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.nodes.node import Node
+from nomadpy.models.allocations.exclusive_resources import cores_of
+from nomadpy.models.nodes.node import Node, NodeReservedCpuResources
 
 
 def with_compute_for(node: Node, running: Iterable[Allocation]) -> Node:
@@ -35,6 +36,37 @@ def with_compute_for(node: Node, running: Iterable[Allocation]) -> Node:
         node,
         attributes=attributes,
         node_resources=msgspec.structs.replace(resources, cpu=cpu),
+    )
+
+
+def without_host_cores(node: Node, running: Sequence[Allocation]) -> Node:
+    """Withhold the cores that tasks may not use, and add their share of the CPU to the node's reservation.
+
+    What `running` holds is withheld only after it exits.
+    """
+    resources, reserved = node.node_resources, node.reserved_resources
+    if resources is None or reserved is None or resources.processors.topology is None:
+        return node
+    if resources.cpu.reservable_cpu_cores is None:
+        return node
+    present = {core.id for core in resources.processors.topology.cores or ()}
+    host_cores = present.difference(resources.cpu.reservable_cpu_cores)
+    if not host_cores:
+        return node
+    held = {core for alloc in running for core in cores_of(alloc)}
+    share_mhz = resources.cpu.cpu_shares * len(host_cores) // len(present)
+    free_mhz = resources.cpu.cpu_shares - reserved.cpu.cpu_shares - sum(map(held_mhz, running))
+    withheld = NodeReservedCpuResources(
+        cpu_shares=reserved.cpu.cpu_shares + max(0, min(share_mhz, free_mhz)),
+        reserved_cpu_cores=sorted(host_cores - held) or None,
+    )
+    cpu = msgspec.structs.replace(
+        resources.cpu, reservable_cpu_cores=sorted(present - (host_cores - held))
+    )
+    return msgspec.structs.replace(
+        node,
+        node_resources=msgspec.structs.replace(resources, cpu=cpu),
+        reserved_resources=msgspec.structs.replace(reserved, cpu=withheld),
     )
 
 

@@ -220,7 +220,6 @@ class Server(ServerOptions, ConfigBlock, frozen=True, kw_only=True):
     raft_snapshot_threshold: int = 0
     raft_snapshot_interval: Duration = 0
     raft_trailing_logs: int = 0
-    job_default_priority: int = 50
     job_max_source_size: str = "1M"
     job_tracked_versions: Annotated[int, Rule(POSITIVE.allows, "must be at least 1")] = 6
     ingress_tags: list[str] = []

@@ -132,6 +132,8 @@ DOCKER_PRIVILEGED = Option("docker.privileged.enabled", str, "", "An older form 
 DOCKER_VOLUMES = Option("docker.volumes.enabled", str, "", "An older form of the Docker plugin's `volumes.enabled`")
 DRIVERS_ALLOWED = Option("driver.allowlist", _names, "", "The only drivers to load")
 DRIVERS_DENIED = Option("driver.denylist", _names, "", "The drivers not to load")
+DRIVER_WHITELIST = Option("driver.whitelist", _names, "", "An older name of `driver.allowlist`")
+DRIVER_BLACKLIST = Option("driver.blacklist", _names, "", "An older name of `driver.denylist`")
 RAW_EXEC = Option("driver.raw_exec.enable", switch, "false", "An older form of the `raw_exec` plugin's `enabled`", "false")
 ENFORCE_DISKS = Option("ephemeral_disk.enforce", _matching("(?i)true|false|1|0|pressure", '"true", "false" or "pressure"'), "true",
                        "Evict allocations that exceed their disk size. `pressure` does so only on a nearly full disk", "true")

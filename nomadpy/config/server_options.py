@@ -45,6 +45,7 @@ class ServerOptions(msgspec.Struct, frozen=True, kw_only=True):
     plan_on_followers: bool = False
     """Whether followers plan while a full batch waits; see server/workloads/scheduling/follower_worker.py."""
     suspect_after_probes: Annotated[int, _PROBES] = 4
+    job_default_priority: int = 50
     job_max_priority: Annotated[int, between(1, PRIORITY_CAP)] = 100
     job_max_count: int = 50_000
     image_limit_mb: Annotated[int, not_negative("; 0 disables image uploads")] = 20 * 1024

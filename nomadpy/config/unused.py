@@ -27,7 +27,6 @@ _TUNING = "the value is not configurable"
 _JOIN = "the agent retries servers until they respond, and the interval is not configurable"
 _SEARCH = "search limits are not configurable"
 _UI = "the web UI uses a fixed policy that allows no other hosts"
-_SCHED = "set it with `nomadpy operator scheduler set-config` instead"
 _NO_INFRA = "group networks do not need a pause container"
 _METRICS = "all metrics are always exposed, with fixed names and labels"
 
@@ -54,10 +53,8 @@ REASONS: dict[str, str] = {
     "client.client_min_port": "drivers run inside the agent process and do not need ports",
     "client.common_plugin_dir": _PLUGINS,
     "client.cpu_disable_dmidecode": "dmidecode is not used",
-    "client.default_ineligible": "new nodes always register as eligible; use `nomadpy node eligibility`",
-    "client.disk_free_mb": "free disk space is detected automatically",
+    "client.disk_free_mb": "it is deprecated in Nomad; use disk_total_mb or reserved.disk",
     "client.fingerprint": "fingerprinters run every minute, and failures are logged",
-    "client.gc_inode_usage_threshold": "allocations are garbage collected based on count and disk usage",
     "client.gc_parallel_destroys": _TUNING,
     "client.gc_volumes_on_node_gc": _VOLUMES,
     "client.log_file": _LOGS,
@@ -91,13 +88,9 @@ REASONS: dict[str, str] = {
     "server.csi_plugin_gc_threshold": _CSI,
     "server.csi_volume_claim_gc_interval": _CSI,
     "server.csi_volume_claim_gc_threshold": _CSI,
-    "server.default_scheduler_config.memory_oversubscription_enabled": _SCHED,
     "server.default_scheduler_config.node_limit_for_feasibility_checks": "the scheduler always considers every node",
-    "server.default_scheduler_config.pause_eval_broker": _SCHED,
-    "server.default_scheduler_config.reject_job_registration": _SCHED,
     "server.deploy_query_rate_limit": _TUNING,
     "server.encrypt": "traffic between servers is encrypted with TLS",
-    "server.job_default_priority": _TUNING,
     "server.job_max_source_size": _TUNING,
     "server.job_tracked_versions": _TUNING,
     "server.license_path": _ENTERPRISE,
@@ -165,7 +158,6 @@ def unused_settings(config: Config) -> list[str]:
         reason = _reason(path)
         if path in _FEDERATION_SETTINGS and not config.other_regions:
             reason = "server.federated_regions lists no other regions"
-        if path.startswith("client.drain_on_shutdown") and not _leaves(config):
             reason = "neither leave_on_terminate nor leave_on_interrupt is set"
         if reason is not None and origin != "-dev" and not _is_outer(path, config):
             lines.append(f"{origin}: {path} has no effect: {reason}")

@@ -32,6 +32,7 @@ from nomadpy.models.network.overlay import settings_problem
 from nomadpy.runtime.errors import ConfigError
 
 LOG_LEVELS = ("TRACE", "DEBUG", "INFO", "WARN", "WARNING", "ERROR", "OFF")
+_CORE_RANGE = re.compile(r"\s*([0-9]{1,5}\s*(-\s*[0-9]{1,5}\s*)?)?")
 
 
 def check(config: Config) -> None:
@@ -342,6 +343,13 @@ def _client(config: Config) -> list[str]:
     ):
         if getattr(client, name) < 0:
             reject(name, "must not be negative")
+    core_lists = {
+        "reservable_cores": client.reservable_cores,
+        "reserved.cores": client.reserved.cores,
+    }
+    for name, text in core_lists.items():
+        if not all(_CORE_RANGE.fullmatch(part) for part in text.split(",")):
+            reject(name, f'must list cores, such as "0-3,6", not {text!r}')
     pressure = client.pressure
     if not (0 <= pressure.disk <= 100 and 0 <= pressure.memory <= 100):
         reject(

@@ -48,7 +48,8 @@ def server_settings(
 ) -> ServerSettings:
     """Build the server settings."""
     server = config.server
-    preemption = server.default_scheduler_config.preemption_config
+    scheduler = server.default_scheduler_config
+    preemption = scheduler.preemption_config
     tracker = server.plan_rejection_tracker
     join = [*server.server_join.retry_join, *server.server_join.start_join]
     return ServerSettings(
@@ -102,7 +103,10 @@ def server_settings(
         snapshots=_snapshots(config),
         autoscaler=_autoscaler(config),
         health_webhook=_health_webhook(config),
-        scheduler_algorithm=server.default_scheduler_config.scheduler_algorithm or "binpack",
+        scheduler_algorithm=scheduler.scheduler_algorithm or "binpack",
+        memory_oversubscription=scheduler.memory_oversubscription_enabled,
+        reject_job_registration=scheduler.reject_job_registration,
+        pause_eval_broker=scheduler.pause_eval_broker,
         preemption=PreemptionConfig(
             system_scheduler_enabled=preemption.system_scheduler_enabled,
             sys_batch_scheduler_enabled=preemption.sysbatch_scheduler_enabled,

@@ -150,6 +150,7 @@ def test_omitted_settings_have_nomads_defaults() -> None:
         (SERVER + 'client { host_volume "v" { path = "x" } }', ["client.host_volume.v requires an absolute path"]),
         (SERVER + "server { raft_multiplier = 11 }", ["server.raft_multiplier must be between 1 and 10"]),
         (SERVER + 'server { enabled_schedulers = ["cron"] }', ["unknown scheduler 'cron'"]),
+        (SERVER + 'client {\nenabled = true\nreserved { cores = "first" }\n}', ["client.reserved.cores must list cores"]),
         (SERVER + "server { job_default_priority = 101 }", ["must be between 1 and job_max_priority (100)"]),
     ],
 )  # fmt: skip

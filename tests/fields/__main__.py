@@ -1,4 +1,4 @@
-"""`python -m tests.fields [PREFIX...]`: check that each `mutation` test fails when its field is ignored."""
+"""`python -m tests.fields [PREFIX...]`: check that each `mutation` or `agent` test fails when its field is ignored."""
 
 from __future__ import annotations
 
@@ -10,11 +10,16 @@ import pytest
 
 from tests.fields import ledger
 from tests.fields.inventory import by_path
-from tests.fields.mutation import run_test
+from tests.fields.mutation import Run, run_test
 
 ISOLATED = "NOMADPY_FIELDS_ISOLATED"
 SETUP = 'ip link set lo up && mount -t tmpfs tmpfs /run && "$@"; exit $?'
 TIMEOUT_S = 120
+
+
+def timeout_s(proof: str, control: Run) -> float:
+    """A test of a real agent fails by itself, and must get the time to stop that agent."""
+    return TIMEOUT_S if proof == "agent" else 10 + 4 * control.seconds
 
 
 class Mutations:
@@ -27,12 +32,12 @@ class Mutations:
         items = {item.nodeid.removeprefix("tests/"): item for item in session.items}
         gc.freeze()
         controls = {}
-        for field, _, test in self.entries:
+        for field, proof, test in self.entries:
             if test not in controls and test in items:
                 controls[test] = run_test(items[test], None, TIMEOUT_S)
             if test not in controls or not controls[test].passed:
                 problem = "is missing, or fails without the mutation"
-            elif run_test(items[test], by_path()[field], 10 + 4 * controls[test].seconds).passed:
+            elif run_test(items[test], by_path()[field], timeout_s(proof, controls[test])).passed:
                 problem = "passes although the field is ignored"
             else:
                 continue
@@ -56,10 +61,12 @@ def main(prefixes: list[str]) -> int:
     entries = [
         entry
         for entry in ledger.entries()
-        if entry.proof == "mutation" and entry.field.startswith(tuple(prefixes) or "")
+        if entry.proof != "named" and entry.field.startswith(tuple(prefixes) or "")
     ]
     if not entries:
-        sys.exit(f"no `mutation` row of {ledger.PATH.name} starts with {' or '.join(prefixes)}")
+        sys.exit(
+            f"no `mutation` or `agent` row of {ledger.PATH.name} starts with {' or '.join(prefixes)}"
+        )
     files = sorted({f"tests/{entry.test.partition('::')[0]}" for entry in entries})
     return pytest.main(["--tb=no", *files], [Mutations(entries)])
 

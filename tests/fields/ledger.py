@@ -10,7 +10,7 @@ PATH = Path(__file__).with_name("effects.tsv")
 
 
 class Entry(NamedTuple):
-    """test: a pytest ID below tests/. proof: `mutation` or `named`; see README.md."""
+    """test: a pytest ID below tests/. proof: `agent`, `mutation` or `named`; see README.md."""
 
     field: str
     proof: str

@@ -26,6 +26,9 @@ _NOT_EFFECTS = re.compile(
 )
 """Code that only checks, compares, converts or displays values, as FILE:FUNCTION."""
 
+omitted = ""
+"""The path of the ignored field. A real agent runs in another process, so its file omits the setting."""
+
 
 class Run(NamedTuple):
     passed: bool
@@ -48,6 +51,8 @@ def run_test(item: pytest.Item, ignored: Field | None, timeout_s: float) -> Run:
 
 
 def _ignore(field: Field) -> None:
+    global omitted
+    omitted = field.path
     slot, default = getattr(field.struct, field.attribute), field.default
 
     def read(struct: Any) -> Any:

@@ -2,6 +2,7 @@
 
 import functools
 import json
+import re
 import subprocess
 import sys
 
@@ -28,6 +29,14 @@ IN_SHARED_BLOCKS = (
     "agent.client.server_join.start_join",
 )
 """Fields that have a tested effect elsewhere, and none at this place."""
+
+PROOFS = ("agent", "mutation", "named")
+ABOUT_RESOURCES = re.compile(
+    r"agent\.client\.(reserved\.|pressure\.|host_network\.|gc_|node_|default_|device\.ids"
+    r"|\w*(cpu|cores|memory|disk|dynamic_port|speed|kill_timeout)\w*$)"
+    r"|agent\.server\.(default_scheduler_config\.|job_(default|max)_)"
+)
+"""The settings that decide what a node offers, where work runs and when it is removed."""
 
 
 def identity(field):
@@ -89,12 +98,22 @@ def test_a_field_with_neither_is_found():
     )
 
 
+def test_every_setting_about_resources_is_observed_on_a_real_agent():
+    observed = {entry.field for entry in ledger.entries() if entry.proof == "agent"}
+    unobserved = [
+        field.path
+        for field in all_fields()
+        if ABOUT_RESOURCES.match(field.path) and field.path not in observed and not warns(field)
+    ]
+    assert unobserved == [], "add a test to tests/fields/test_resource_settings.py"
+
+
 def test_every_listed_test_exists():
     source = functools.cache(lambda path: path.read_text() if path.exists() else "")
     missing = []
     for entry in ledger.entries():
         file, name = entry.test.partition("[")[0].split("::")
-        if f"def {name}(" not in source(TESTS / file) or entry.proof not in ("mutation", "named"):
+        if f"def {name}(" not in source(TESTS / file) or entry.proof not in PROOFS:
             missing.append(entry)
     assert missing == [], "update tests/fields/effects.tsv"
 

@@ -41,7 +41,9 @@ def weight_of(shares: int) -> int:
 class CpuControl:
     """The CPU claims of one agent's running tasks; its drivers share one instance."""
 
-    def __init__(self) -> None:
+    def __init__(self, host_cores: frozenset[int] = frozenset()) -> None:
+        """host_cores: the cores that the operator withholds from tasks."""
+        self._host_cores = host_cores
         self._claims: dict[str, _Claim] = {}
         self._writing = asyncio.Lock()
         self._warned: set[str] = set()
@@ -72,7 +74,7 @@ class CpuControl:
 
     async def _apply(self, only: str | None, *, widen: bool) -> None:
         async with self._writing:
-            reserved = frozenset(core for claim in self._claims.values() for core in claim.cores)
+            reserved = self._host_cores.union(*(claim.cores for claim in self._claims.values()))
             claims = [claim for name, claim in self._claims.items() if only in (None, name)]
             if claims:
                 await asyncio.to_thread(self._write, claims, reserved, widen=widen)

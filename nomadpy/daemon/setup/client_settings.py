@@ -12,6 +12,7 @@ from nomadpy import NOMAD_COMPATIBLE
 from nomadpy.agent.alloc_dir.private_paths import PrivatePaths
 from nomadpy.agent.artifact.settings import ArtifactSettings
 from nomadpy.agent.fingerprint.parts import FingerprintConfig
+from nomadpy.agent.fingerprint.run import reserved as reserved_resources
 from nomadpy.agent.garbage_collector import GarbageLimits
 from nomadpy.agent.network.settings import PACKAGED, NetworkSettings
 from nomadpy.agent.node.pressure import PressureLimits
@@ -31,11 +32,6 @@ from nomadpy.models.cluster.joining import INTRO_TOKEN_FILE
 from nomadpy.models.nodes.node import (
     HostNetworkInfo,
     HostVolumeInfo,
-    NodeReservedCpuResources,
-    NodeReservedDiskResources,
-    NodeReservedMemoryResources,
-    NodeReservedNetworkResources,
-    NodeReservedResources,
 )
 from nomadpy.runtime.errors import ConfigError
 
@@ -43,7 +39,6 @@ from nomadpy.runtime.errors import ConfigError
 def agent_config(config: Config, http: str, servers: list[str], machine: str = "") -> AgentConfig:
     """Build the client settings."""
     client = config.client
-    reserved = client.reserved
     private = private_paths(config)
     return AgentConfig(
         name=config.name,
@@ -59,17 +54,13 @@ def agent_config(config: Config, http: str, servers: list[str], machine: str = "
         servers=servers,
         http_addr=http,
         tls_enabled=config.tls.http,
-        reserved=NodeReservedResources(
-            cpu=NodeReservedCpuResources(cpu_shares=reserved.cpu),
-            memory=NodeReservedMemoryResources(memory_mb=reserved.memory),
-            disk=NodeReservedDiskResources(disk_mb=reserved.disk),
-            networks=NodeReservedNetworkResources(reserved_host_ports=reserved.reserved_ports),
-        ),
+        reserved=reserved_resources(fingerprint_config(config, http)),
         host_volumes=_static_volumes(config),
         host_volumes_dir=client.host_volumes_dir,
         host_volume_plugin_dir=client.host_volume_plugin_dir,
         volume_backups=client.volume_backups,
         node_max_allocs=client.node_max_allocs,
+        default_ineligible=client.default_ineligible,
         options=client.options,
         max_kill_timeout_s=client.max_kill_timeout / 1e9,
         limits_imported_jobs="client.max_kill_timeout" in config.origins,
@@ -77,6 +68,7 @@ def agent_config(config: Config, http: str, servers: list[str], machine: str = "
             interval_s=client.gc_interval / 1e9,
             max_allocs=client.gc_max_allocs,
             disk_percent=client.gc_disk_usage_threshold,
+            inode_percent=client.gc_inode_usage_threshold,
         ),
         pressure=PressureLimits(
             disk=client.pressure.disk,

@@ -17,7 +17,7 @@ from nomadpy.agent.dns.feed import NameFeed
 from nomadpy.agent.dns.settings import DnsSettings, dns_settings, with_gateways
 from nomadpy.agent.drivers.registry import build
 from nomadpy.agent.fingerprint.consul import consul_attributes
-from nomadpy.agent.fingerprint.cpu import core_mhz
+from nomadpy.agent.fingerprint.cpu import core_mhz, host_cores, warn_of_missing_cores
 from nomadpy.agent.fingerprint.run import HostFingerprint
 from nomadpy.agent.hooks import read_only_logs
 from nomadpy.agent.hooks.order import HookOrder
@@ -164,6 +164,8 @@ class ClientParts:
         Path(settings.data_dir).mkdir(mode=0o711, parents=True, exist_ok=True)
         let_through(Path(config.data_dir), Path(settings.alloc_dir))
         speed, users = core_mhz(), config.client.users
+        overrides = fingerprint_config(config, self._http)
+        warn_of_missing_cores(overrides)
         drivers = self.drivers = build(
             driver_plugins(config.plugins),
             self._clock,
@@ -175,6 +177,7 @@ class ClientParts:
             chroot=config.client.chroot_env,
             dynamic_ids=range(users.dynamic_user_min, users.dynamic_user_max + 1),
             private=private_paths(config),
+            host_cores=host_cores(overrides),
         )
         self.host = HostFigures(
             HostSampler(self._clock, alloc_dir=settings.alloc_dir, core_mhz=speed), self._clock

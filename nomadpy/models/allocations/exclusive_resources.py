@@ -70,7 +70,7 @@ def clash(one: Allocation, other: Allocation) -> str:
         for address, port, _, shared in ports_of(other):
             if not shared and (address, port) in exclusive:
                 return f"port {port}"
-        cores = _cores(one) & _cores(other)
+        cores = cores_of(one) & cores_of(other)
         if cores:
             return f"core {min(cores)}"
         devices = _devices(one)
@@ -81,7 +81,8 @@ def clash(one: Allocation, other: Allocation) -> str:
     return f"volume {min(written)[1]}" if written else ""
 
 
-def _cores(alloc: Allocation) -> set[int]:
+def cores_of(alloc: Allocation) -> set[int]:
+    """Return the cores that the allocation's tasks have reserved."""
     tasks = (alloc.allocated_resources.tasks if alloc.allocated_resources else None) or {}
     return {core for task in tasks.values() for core in task.cpu.reserved_cores or ()}
 

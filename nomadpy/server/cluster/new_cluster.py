@@ -72,6 +72,9 @@ class NewCluster(Duty):
             config = SchedulerConfiguration(
                 scheduler_algorithm=core.settings.scheduler_algorithm,
                 preemption_config=core.settings.preemption,
+                memory_oversubscription_enabled=core.settings.memory_oversubscription,
+                reject_job_registration=core.settings.reject_job_registration,
+                pause_eval_broker=core.settings.pause_eval_broker,
             )
             await core.propose(SchedulerConfigSet(config=config, cas=None))
         if snapshot.active_root_key() is None:

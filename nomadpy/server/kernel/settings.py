@@ -105,7 +105,8 @@ class ServerSettings(ServerOptions, msgspec.Struct, frozen=True, kw_only=True):
     rejections.py for `plan_rejection_*` (threshold 0 disables it). `introduction_*` set
     whether new nodes need a token (none, warn or strict) and its lifetime.
 
-    Scheduling: `scheduler_algorithm` and `preemption` apply only at bootstrap. `fair_share`
+    Scheduling: `scheduler_algorithm`, `preemption`, `memory_oversubscription`,
+    `reject_job_registration` and `pause_eval_broker` apply only at bootstrap. `fair_share`
     orders namespaces by weight (weighted), by cluster usage (dominant), or not at all
     (priority). `autoscaler` None disables scaling policies.
 
@@ -164,6 +165,9 @@ class ServerSettings(ServerOptions, msgspec.Struct, frozen=True, kw_only=True):
     leader_wait_s: float = 8.0
     scheduler_algorithm: str = "binpack"
     preemption: PreemptionConfig = PreemptionConfig(system_scheduler_enabled=True)
+    memory_oversubscription: bool = False
+    reject_job_registration: bool = False
+    pause_eval_broker: bool = False
     plan_rejection_threshold: int = 0
     plan_rejection_window_s: float = _BLOCK.plan_rejection_tracker.node_window / 1e9
     fair_share: str = _BLOCK.fair_share.mode

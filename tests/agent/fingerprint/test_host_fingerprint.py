@@ -109,7 +109,8 @@ def test_configuration_overrides_detected_values() -> None:
     parts = {name: fingerprinter(config) for name, fingerprinter in FINGERPRINTERS.items()}
     fingerprint = merge(config, parts, {}, 0)
     assert fingerprint.attributes["cpu.totalcompute"] == "9000"
-    assert fingerprint.attributes["cpu.usablecompute"] == "8000"
+    cores = int(fingerprint.attributes["cpu.numcores"])
+    assert int(fingerprint.attributes["cpu.usablecompute"]) == 8000 - 9000 * (cores - 1) // cores
     assert fingerprint.resources.cpu.reservable_cpu_cores == [0]
     assert (fingerprint.resources.memory.memory_mb, fingerprint.resources.disk.disk_mb) == (64, 77)
     assert fingerprint.resources.node_networks is not None

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.agent.node.capacity import held_mhz, with_compute_for
+from nomadpy.agent.node.capacity import held_mhz, with_compute_for, without_host_cores
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.lifecycle import TaskLifecycle
 from nomadpy.models.jobs.resources import (
@@ -16,6 +16,7 @@ from nomadpy.models.jobs.resources import (
 )
 from nomadpy.models.nodes.node import (
     Node,
+    NodeCore,
     NodeCpuResources,
     NodeProcessors,
     NodeReservedCpuResources,
@@ -23,7 +24,7 @@ from nomadpy.models.nodes.node import (
     NodeResources,
     NodeTopology,
 )
-from nomadpy.scheduler.capacity.fit import capacity, usage
+from nomadpy.scheduler.capacity.fit import allocs_fit, capacity, usage
 from tests.support.agent.agent_world import World, allocation, task
 
 
@@ -79,6 +80,26 @@ def test_a_lower_cpu_rating_still_covers_running_tasks() -> None:
     set_by_operator = node(2400, override_total_compute=2400)
     assert with_compute_for(set_by_operator, running) == set_by_operator
     assert with_compute_for(Node(), running) == Node()
+
+
+def test_a_newly_reserved_core_is_withheld_once_its_task_has_exited() -> None:
+    host = node(4000, cores=[NodeCore(id=core) for core in range(4)])
+    cpu = NodeCpuResources(cpu_shares=4000, total_cpu_cores=4, reservable_cpu_cores=[2, 3])
+    host = msgspec.structs.replace(
+        host, node_resources=msgspec.structs.replace(host.node_resources, cpu=cpu)
+    )
+    on_core_0 = AllocatedTaskResources(
+        cpu=AllocatedCpuResources(cpu_shares=1000, reserved_cores=[0])
+    )
+    running = [
+        allocation(allocated_resources=AllocatedResources(tasks={"task": on_core_0})),
+        alloc_with(main=(2500, "", False)),
+    ]
+    busy = without_host_cores(host, running)
+    assert allocs_fit(busy, running).ok
+    assert (capacity(busy).cpu, capacity(busy).cores) == (3500, {0, 2, 3})
+    idle = capacity(without_host_cores(host, []))
+    assert (idle.cpu, idle.cores) == (1900, {2, 3})
 
 
 async def test_an_upgraded_agent_registers_enough_capacity_for_its_tasks() -> None:

@@ -54,6 +54,7 @@ from nomadpy.server.workloads.job_admission.newer_settings import (
     without_newer_settings,
 )
 from nomadpy.server.workloads.job_admission.parents import with_stored_run, with_verified_parent
+from nomadpy.server.workloads.job_admission.resource_settings import ignored_memory_max
 from nomadpy.server.workloads.job_admission.scaling_policies import policy_notes
 from nomadpy.server.workloads.job_admission.similar_jobs import SimilarJobs
 from nomadpy.server.workloads.job_admission.task_networks import isolation_warnings, network_escapes
@@ -107,7 +108,12 @@ def admit(
     shape = similar.shape_of(raw, namespace) if similar and previous is None else None
     known = shape.renamed(raw) if shape else None
     job = canonical = known or canonicalize(
-        raw, region=settings.region, namespace=namespace, previous=previous, new_policy_id=new_id
+        raw,
+        region=settings.region,
+        namespace=namespace,
+        previous=previous,
+        new_policy_id=new_id,
+        default_priority=settings.job_default_priority,
     )
     job, parent_warnings = with_verified_parent(snapshot, job, rights)
     job = with_stored_run(job, previous)
@@ -187,6 +193,7 @@ def admit(
         *parent_warnings,
         *team_warnings,
         *warnings(job),
+        *ignored_memory_max(job, snapshot),
         *without_effect(job, federated=federated),
         *undefined_claims(job, namespace_row),
         *datacenter_warnings,

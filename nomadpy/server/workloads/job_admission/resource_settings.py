@@ -1,0 +1,36 @@
+"""Warn about the settings in a `resources` block that have no effect in this cluster."""
+
+from __future__ import annotations
+
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.task import Task
+from nomadpy.scheduler.settings import effective_config
+from nomadpy.state.engine.snapshot import Snapshot
+
+
+def ignored_memory_max(job: Job, snapshot: Snapshot) -> list[str]:
+    """Return a warning for each task whose `memory_max` needs oversubscription, while that is off."""
+    names = [
+        f"{group.name}.{task.name}"
+        for group in job.task_groups or ()
+        for task in group.tasks or ()
+        if _needs_oversubscription(task)
+    ]
+    if not names or effective_config(snapshot, job).memory_oversubscription_enabled:
+        return []
+    if snapshot.scheduler_config().memory_oversubscription_enabled:
+        advice = f'Node pool "{job.node_pool}" disables it in its scheduler_config'
+    else:
+        advice = "Run `nomadpy operator scheduler set-config -memory-oversubscription=true`"
+    return [
+        f'Memory oversubscription is not enabled; Task "{name}" memory_max value will be ignored. {advice}.'
+        for name in names
+    ]
+
+
+def _needs_oversubscription(task: Task) -> bool:
+    """Docker's `memory_hard_limit` always applies, and importers set both."""
+    if task.resources is None:
+        return False
+    hard_limit_mb = (task.config or {}).get("memory_hard_limit")
+    return task.resources.memory_max_mb not in (0, task.resources.memory_mb, hard_limit_mb)
