@@ -158,6 +158,7 @@ def unused_settings(config: Config) -> list[str]:
         reason = _reason(path)
         if path in _FEDERATION_SETTINGS and not config.other_regions:
             reason = "server.federated_regions lists no other regions"
+        if path.startswith("client.drain_on_shutdown") and not _leaves(config):
             reason = "neither leave_on_terminate nor leave_on_interrupt is set"
         if reason is not None and origin != "-dev" and not _is_outer(path, config):
             lines.append(f"{origin}: {path} has no effect: {reason}")

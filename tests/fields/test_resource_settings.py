@@ -128,7 +128,7 @@ def test_dynamic_ports_come_from_their_range(agent):
 
 
 def test_the_node_reports_its_network_speed(agent):
-    assert 77 in [network["MBits"] for network in agent.node["NodeResources"]["Networks"]]
+    assert 77 in [network.get("MBits") for network in agent.node["NodeResources"]["Networks"]]
 
 
 def test_the_node_takes_a_limited_number_of_allocations(agent):
@@ -197,7 +197,7 @@ def test_a_node_that_starts_ineligible_takes_work_once_an_operator_allows_it(tmp
         node_id = agent.node["ID"]
         agent.put(f"/v1/node/{node_id}/eligibility", {"Eligibility": "eligible"})
         # New metadata makes the node register again.
-        agent.put("/v1/client/metadata", {"Meta": {"checked": "yes"}})
+        agent.put("/v1/client/metadata", {"Meta": {"checked": "yes"}}, method="POST")
         agent.until(lambda: "checked" in agent.node["Meta"], "the next registration")
         assert agent.fits()
 

@@ -74,10 +74,10 @@ class AgentProcess:
         except (urllib.error.URLError, OSError):
             return None
 
-    def put(self, path: str, body: Any) -> Any:
+    def put(self, path: str, body: Any, method: str = "PUT") -> Any:
         """Send JSON and return the JSON response."""
         request = urllib.request.Request(
-            f"http://127.0.0.1:{self.http}{path}", json.dumps(body).encode(), method="PUT"
+            f"http://127.0.0.1:{self.http}{path}", json.dumps(body).encode(), method=method
         )
         with urllib.request.urlopen(request, timeout=10) as reply:
             return json.loads(reply.read())

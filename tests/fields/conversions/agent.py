@@ -270,7 +270,7 @@ def server_list(config):
 
 @converts("agent", CONFIG, "client.chroot_env client.users")
 def driver_settings(config):
-    parts = mock.Mock(_config=config, _server_caller=lambda: (None, []))
+    parts = mock.Mock(_config=config, _http="127.0.0.1:4646", _server_caller=lambda: (None, []))
     on_host = dict.fromkeys(("create_traversable", "Path", "let_through"), mock.DEFAULT)
     with mock.patch.multiple(client_setup, **on_host):
         call = first_call(

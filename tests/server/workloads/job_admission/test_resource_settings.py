@@ -21,7 +21,7 @@ async def test_memory_max_gets_a_warning_until_oversubscription_is_enabled(memor
         # Nomad 1.11.3 uses these words.
         assert "memory_max value will be ignored" in await submit(world, spec)
         config = SchedulerConfiguration(memory_oversubscription_enabled=True)
-        await world.server.core.propose(commands.SchedulerConfigSet(config=config, cas=None))
+        await world.leader.server.core.propose(commands.SchedulerConfigSet(config=config, cas=None))
         assert "memory_max" not in await submit(world, spec)
 
 
