@@ -33,10 +33,11 @@ from nomadpy.agent.hooks.disk_limit import FULL_PERCENT, DiskLimitHook
 from nomadpy.agent.hooks.order import HookOrder, core_hooks
 from nomadpy.agent.hooks.services import NodeServices
 from nomadpy.agent.node.capacity import with_compute_for, without_host_cores
-from nomadpy.agent.node.container_files import ContainerFiles
+from nomadpy.agent.node.container_files import SHARED, ContainerFiles
 from nomadpy.agent.node.events import NodeEvents
 from nomadpy.agent.node.grants import GrantsHook
 from nomadpy.agent.node.metadata import Metadata
+from nomadpy.agent.node.outside_load import OutsideLoad, Use
 from nomadpy.agent.node.pressure import Pressure
 from nomadpy.agent.node.registration import Fingerprint, Registration, load_identity
 from nomadpy.agent.orphans.sweep import OrphanSweep
@@ -105,6 +106,7 @@ class CoreExtensions(msgspec.Struct, frozen=True, kw_only=True):
     """What the daemon connects to a client.
 
     servers: updated with addresses from heartbeats. more_hooks: run after the standard hooks. inside: see agent/services/probes.py.
+    next_use: see OutsideLoad. Without it, the node reports no outside load.
     """
 
     servers: ServerList | None = None
@@ -117,6 +119,7 @@ class CoreExtensions(msgspec.Struct, frozen=True, kw_only=True):
     retained_logs: RetainedLogs | None = None
     on_reply: Callable[[NodeReply], None] = lambda _: None
     memory: MemoryGuard | None = None
+    next_use: Callable[[], Awaitable[Use]] | None = None
 
 
 class CoreAgent:
@@ -159,6 +162,7 @@ class CoreAgent:
         self._directories = overrides.directories or HostDirectories(Path(config.alloc_dir))
         self.has_disk = isinstance(self._directories, HostDirectories)
         self._identity = NodeIdentity(id="", secret="")
+        self._outside_load = self._outside_load_monitor(extensions.next_use)
         self._init_node(fingerprint, extensions.servers, extensions.local_addresses)
         self.devices = extensions.devices or Devices()
         self.task_credentials = signed = overrides.credentials or ServerCredentials(
@@ -256,6 +260,20 @@ class CoreAgent:
             self.dependencies.add(*disk.dependencies())
         self.metadata = Metadata(config.meta, self.state, self._changed)
 
+    def _outside_load_monitor(
+        self, next_use: Callable[[], Awaitable[Use]] | None
+    ) -> OutsideLoad | None:
+        if next_use is None:
+            return None
+        return OutsideLoad(
+            next_use=next_use,
+            host_stats=self._host_stats,
+            node=lambda: self.registration.node,
+            allocs=self._live_allocs,
+            tasks_disk_bytes=lambda: sum(self.disk_limits.users(SHARED).values()),
+            changed=self._changed,
+        )
+
     def _add_features(self) -> None:
         """The core has none. Agent overrides this."""
 
@@ -346,7 +364,7 @@ class CoreAgent:
             self._garbage,
             self.metadata,
             self.clock,
-            host_stats=self._host_stats,
+            host_stats=self._outside_load.stats if self._outside_load else self._host_stats,
             alloc_root=self._directories.root,
             logs=task_logs,
             retained_logs=retained_logs,
@@ -474,6 +492,9 @@ class CoreAgent:
                         self.memory.run(self._allocated_mb, self._changed), name="memory-guard"
                     )
                 self.registration.refresh()
+                if self._outside_load is not None:
+                    await self._outside_load.look()
+                    group.create_task(self._outside_load.run(), name="outside-load")
                 if self._pressure is not None:
                     group.create_task(self._pressure.run(), name="pressure")
                 group.create_task(self.registration.run(), name="registration")
@@ -551,6 +572,7 @@ class CoreAgent:
                     else {}
                 ),
                 **self._full(),
+                **(self._outside_load.attributes if self._outside_load else {}),
             },
             node_max_allocs=config.node_max_allocs,
             scheduling_eligibility="ineligible"
@@ -560,8 +582,11 @@ class CoreAgent:
             node_resources=self.devices.on_node(fingerprint.node_resources),
         )
         described = self.dependencies.describe(described)
-        running = [runner.alloc for runner in self.sync.runners.values() if not runner.is_terminal]
+        running = self._live_allocs()
         return without_host_cores(with_compute_for(described, running), running)
+
+    def _live_allocs(self) -> list[Allocation]:
+        return [runner.alloc for runner in self.sync.runners.values() if not runner.is_terminal]
 
     def _reserved(self) -> NodeReservedResources:
         if not (self.memory and self.memory.platform_mb):

@@ -7,13 +7,15 @@ effect otherwise.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.exclusive_resources import cores_of
+from nomadpy.models.jobs.resources import AllocatedTaskResources
 from nomadpy.models.nodes.node import Node, NodeReservedCpuResources
+from nomadpy.models.nodes.outside_load import Load
 
 
 def with_compute_for(node: Node, running: Iterable[Allocation]) -> Node:
@@ -70,8 +72,23 @@ def without_host_cores(node: Node, running: Sequence[Allocation]) -> Node:
     )
 
 
+def held_load(allocs: Iterable[Allocation]) -> Load:
+    """Return what the allocations reserve together."""
+    cpu = memory = disk = 0
+    for alloc in allocs:
+        cpu += held_mhz(alloc)
+        memory += _peak(alloc, lambda task: task.memory.memory_mb)
+        disk += alloc.allocated_resources.shared.disk_mb if alloc.allocated_resources else 0
+    return Load(cpu, memory, disk)
+
+
 def held_mhz(alloc: Allocation) -> int:
-    """Return an allocation's peak CPU, given that prestart, main and poststop tasks run in separate phases."""
+    """Return an allocation's peak CPU."""
+    return _peak(alloc, lambda task: task.cpu.cpu_shares)
+
+
+def _peak(alloc: Allocation, size: Callable[[AllocatedTaskResources], int]) -> int:
+    """Prestart, main and poststop tasks run in separate phases."""
     resources = alloc.allocated_resources
     turns = {"prestart": 0, "": 0, "poststop": 0}
     sidecars = 0
@@ -79,7 +96,7 @@ def held_mhz(alloc: Allocation) -> int:
         lifecycle = ((resources.task_lifecycles if resources else None) or {}).get(name)
         hook = lifecycle.hook if lifecycle is not None else ""
         if hook == "prestart" and lifecycle is not None and lifecycle.sidecar:
-            sidecars += task.cpu.cpu_shares
+            sidecars += size(task)
         else:
-            turns[hook if hook in turns else ""] += task.cpu.cpu_shares
+            turns[hook if hook in turns else ""] += size(task)
     return max(turns.values()) + sidecars

@@ -49,11 +49,11 @@ def host_memory_mb() -> int:
 
 def available_mb() -> int:
     """Return the memory that the host can still provide. Swap is read only when it can matter."""
-    available = (int(psutil.virtual_memory().available) + _zfs_cache_bytes()) >> 20
+    available = (int(psutil.virtual_memory().available) + zfs_cache_bytes()) >> 20
     return available + (int(psutil.swap_memory().free) >> 20 if available < 4 * LOW_MB else 0)
 
 
-def _zfs_cache_bytes() -> int:
+def zfs_cache_bytes() -> int:
     """Return what ZFS's cache gives up on demand, which the kernel does not count as available."""
     try:
         rows = (line.split() for line in _ZFS_STATS.read_text(encoding="ascii").splitlines())

@@ -1,17 +1,21 @@
 """Sample the node's tasks, host and services, store the results, and serve Client.Usage.
 
 Task runners report starts, exits and restarts as they happen, so those counts are exact and short
-tasks are not missed. Everything else is sampled every FINE_STEP_S, and before each query.
+tasks are not missed. Everything else is sampled every FINE_STEP_S, and before each query. The same
+samples give the node's outside load (agent/node/outside_load.py).
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Any, NoReturn
 
 from nomadpy.agent import task_env
+from nomadpy.agent.node.outside_load import Use
+from nomadpy.agent.protection.share import zfs_cache_bytes
 from nomadpy.agent.resources.counters import CgroupCounters, Reading, read_host
 from nomadpy.agent.runner.observers import TaskChange
 from nomadpy.agent.runner.task_machine import LIVE, Phase
@@ -57,14 +61,17 @@ class UsageRecorder:
 
     def __init__(
         self,
-        store: UsageStore,
+        store: UsageStore | None,
         clock: Clock,
         *,
         core_mhz: float,
         host: Callable[[], Reading] = read_host,
         run_blocking: Callable[..., Awaitable[Any]] = asyncio.to_thread,
     ) -> None:
-        """`core_mhz` is the frequency of one core. The simulator replaces `host` and `run_blocking`."""
+        """Without a store, it keeps no history. `core_mhz` is the frequency of one core.
+
+        The simulator replaces `host` and `run_blocking`.
+        """
         self._store = store
         self._clock = clock
         self._core_mhz = core_mhz
@@ -83,6 +90,10 @@ class UsageRecorder:
         self._write_failed = False
         self._sampling = asyncio.Lock()
         self._querying = asyncio.Lock()
+        self._step_ended = asyncio.Event()
+        self._has_reported_use = False
+        # Since the last `next_use`: the milliseconds, and the host's and the tasks' MHz-milliseconds.
+        self._step_ms = self._step_host_cpu = self._step_tasks_cpu = 0
 
     async def run(self) -> None:
         """Record until canceled, then write what is left."""
@@ -96,10 +107,33 @@ class UsageRecorder:
             with self._surviving_errors():
                 self._close_interval(self._read_host(), self._clock.monotonic())
             await self._write()
-            await self._run_blocking(self._store.close)
+            if self._store is not None:
+                await self._run_blocking(self._store.close)
+
+    async def next_use(self) -> Use:
+        """Wait for the next periodic sample, and return the usage since the last call. The first call measures at once."""
+        if self._has_reported_use:
+            await self._step_ended.wait()
+        else:
+            self._has_reported_use = True
+            async with self._sampling:
+                host, _ = await self._measure(list(self._tasks.values()))
+            self._host.memory_kib = host.memory_bytes // KIB
+        self._step_ended.clear()
+        available_cpu = max(1.0, self._step_ms * self._core_mhz * (os.cpu_count() or 1))
+        use = Use(
+            host_cpu=self._step_host_cpu / available_cpu,
+            tasks_cpu=self._step_tasks_cpu / available_cpu,
+            host_memory_mb=(self._host.memory_kib - zfs_cache_bytes() // KIB) // KIB,
+            tasks_memory_mb=sum(task.meter.memory_kib for task in self._tasks.values()) // KIB,
+        )
+        self._step_ms = self._step_host_cpu = self._step_tasks_cpu = 0
+        return use
 
     async def query(self, _context: object, request: NodeUsageRequest) -> NodeUsageReply:
         """Client.Usage: the matching series, up to the present."""
+        if self._store is None:
+            raise DefiniteError("usage_history is disabled on this client")
         # Queries wait here, where they can be canceled, instead of in a thread.
         async with self._querying:
             await self._sample()
@@ -179,6 +213,8 @@ class UsageRecorder:
                 # Aligned to the wall clock, so that each sample covers exactly one interval.
                 await asyncio.sleep(FINE_STEP_S - self._clock.now_ns() / 1e9 % FINE_STEP_S)
                 await self._sample()
+                if not self._sample_failed:
+                    self._step_ended.set()
             await self._write()
 
     async def _sample(self) -> None:
@@ -247,8 +283,12 @@ class UsageRecorder:
         self._host.advance(now_s, host.cpu_ns)
         tasks, self._finished = [*self._finished, *self._tasks.values()], []
         totals = [task.meter.take() for task in tasks]
+        host_totals = self._host.take()
+        self._step_ms += host_totals.task_ms
+        self._step_host_cpu += host_totals.cpu
+        self._step_tasks_cpu += sum(task_totals.cpu for task_totals in totals)
         points: list[tuple[Source, Totals]] = [
-            (NODE, node_totals(self._host.take(), totals)),
+            (NODE, node_totals(host_totals, totals)),
             *((task.source, task_totals) for task, task_totals in zip(tasks, totals, strict=True)),
             *self.traffic.take(),
         ]
@@ -258,7 +298,7 @@ class UsageRecorder:
 
     async def _write(self) -> None:
         samples, self._unwritten = self._unwritten, []
-        if not samples:
+        if not samples or self._store is None:
             return
         try:
             await self._run_blocking(self._store.append, samples, self._clock.now_ns() // 10**9)

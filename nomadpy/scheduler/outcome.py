@@ -13,6 +13,7 @@ from nomadpy.models.scheduling.plan_annotations import DesiredUpdates
 from nomadpy.scheduler.capacity.fit import allocs_fit
 from nomadpy.scheduler.placement.cluster import Cluster
 from nomadpy.scheduler.placement.feasibility import Feasibility
+from nomadpy.scheduler.placement.outside_load import with_warning
 from nomadpy.scheduler.waiting_groups import Holds
 
 
@@ -84,6 +85,15 @@ class Outcome(msgspec.Struct):
             self.stops.pop(alloc.id, None)
         self.evicted = []
         self.preemptions = {}
+
+
+def warn_of_overloads(cluster: Cluster, outcome: Outcome) -> None:
+    """Add the warning to each new allocation that overloads its node."""
+    if not cluster.may_overload:
+        return
+    for position, alloc in enumerate(outcome.placements):
+        if not alloc.create_index:
+            outcome.placements[position] = with_warning(alloc, cluster.snapshot)
 
 
 def spare_needless(cluster: Cluster, outcome: Outcome) -> None:

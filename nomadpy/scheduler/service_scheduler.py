@@ -30,7 +30,7 @@ from nomadpy.scheduler.decision import Decision
 from nomadpy.scheduler.distinct_updates import DistinctStays
 from nomadpy.scheduler.job_nodes import in_datacenters, in_pool, with_location_constraints
 from nomadpy.scheduler.offers.job_share import FAIR_SHARE, Contention, allowance
-from nomadpy.scheduler.outcome import Outcome, spare_needless
+from nomadpy.scheduler.outcome import Outcome, spare_needless, warn_of_overloads
 from nomadpy.scheduler.placement import volumes
 from nomadpy.scheduler.placement.cluster import Cluster
 from nomadpy.scheduler.placement.feasibility import Feasibility, requirements
@@ -250,6 +250,7 @@ class _GroupPass:
                 self._place(cluster, self._version_for(placement), placement)
         if self._outcome.evicted:
             spare_needless(cluster, self._outcome)
+        warn_of_overloads(cluster, self._outcome)
         for (name, *_), placer in self._placers.items():
             if name in self._outcome.no_node:
                 self._outcome.feasibilities.append(placer.feasibility)
@@ -557,8 +558,11 @@ def _new_in_group(placement: Placement) -> str:
 
 
 def _preferred_node(placement: Placement) -> str:
-    """Return the previous allocation's node if the ephemeral disk is sticky."""
+    """Return the target of a rebalancing move, or the previous allocation's node if the ephemeral disk is sticky."""
     previous, disk = placement.previous, placement.group.ephemeral_disk
+    transition = previous.desired_transition if previous is not None else None
+    if transition is not None and transition.target_node_id:
+        return transition.target_node_id
     if previous is None or disk is None or not disk.sticky:
         return ""
     # After a failure, another node is the better choice, but only if the data can follow.

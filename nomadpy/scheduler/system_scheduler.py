@@ -27,7 +27,7 @@ from nomadpy.scheduler.build_decision import conclude
 from nomadpy.scheduler.decision import DELAYED_RESCHEDULING, Decision, follow_up
 from nomadpy.scheduler.distinct_updates import DistinctStays
 from nomadpy.scheduler.job_nodes import in_datacenters
-from nomadpy.scheduler.outcome import Outcome, spare_needless
+from nomadpy.scheduler.outcome import Outcome, spare_needless, warn_of_overloads
 from nomadpy.scheduler.placement.cluster import Cluster, NodeState
 from nomadpy.scheduler.placement.group_placer import GroupPlacer
 from nomadpy.scheduler.placement.node_table import NodeTable
@@ -171,6 +171,7 @@ class _NodePass:
         placed = self._place_missing(cluster, placers, job, work, canaries)
         if self._outcome.evicted:
             spare_needless(cluster, self._outcome)
+        warn_of_overloads(cluster, self._outcome)
         running_groups = {alloc.task_group for alloc in live if alloc.id not in self._outcome.stops}
         for task_group in job.task_groups or ():
             name = task_group.name

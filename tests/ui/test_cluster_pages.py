@@ -27,6 +27,8 @@ def test_node_eligibility_is_toggled(stage: Stage, page: Page) -> None:
     page.goto(stage.at("/clients"))
     page.get_by_role("main").get_by_role("link", name="stage").click()
     page.get_by_text("Allocated", exact=True).wait_for()
+    page.get_by_role("columnheader", name="Outside load").wait_for()
+    expect(page.get_by_role("row", name=re.compile("^Memory"))).not_to_contain_text("unknown")
     page.get_by_role("button", name="Make ineligible").click()
     _confirm(page, "Make ineligible")
     page.get_by_role("button", name="Make eligible").click()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
 from nomadpy.cli.core.hints import format_command
-from nomadpy.cli.core.output import say, section, short, table
+from nomadpy.cli.core.output import say, section, short, table, warn
 
 
 @command(
@@ -17,7 +17,8 @@ from nomadpy.cli.core.output import say, section, short, table
         Flag("run", "Apply the moves. Without this flag, the command is a dry run."),
         text(
             "goal",
-            "The goal: pack (use fewer nodes) or spread. Defaults to the scheduler's algorithm.",
+            "The goal: pack (use fewer nodes), spread, or relieve (take work off nodes under pressure). "
+            "Defaults to relieve if a node needs it, and otherwise to the scheduler's algorithm.",
             "goal",
         ),
         number("max-moves", "The maximum number of moves. Defaults to 10.", "num"),
@@ -32,8 +33,8 @@ def rebalance(call: Call) -> int:
     """Rebalance allocations across nodes."""
     options = call.options
     goal = options.text("goal")
-    if goal not in ("", "pack", "spread"):
-        raise UsageError(f'invalid value "{goal}" for flag -goal: use pack or spread')
+    if goal not in ("", "pack", "spread", "relieve"):
+        raise UsageError(f'invalid value "{goal}" for flag -goal: use pack, spread or relieve')
     body = {
         "Goal": goal,
         "MaxMoves": options.number("max-moves") or 10,
@@ -45,6 +46,8 @@ def rebalance(call: Call) -> int:
     result = call.client.put("/v1/rebalance", body, doing="rebalancing")
     if call.formatted(result):
         return 0
+    if warning := result.get("Warning"):
+        warn(f"Warning: {warning}")
     moves = result["Moves"] or []
     if not moves:
         say(f"No moves would improve the cluster's balance (goal: {result['Goal']}).")

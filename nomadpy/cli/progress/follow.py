@@ -9,7 +9,7 @@ from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.monitoring.placement import advice, failures, waits
+from nomadpy.api_client.monitoring.placement import advice, failures, load_warnings, waits
 from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.monitoring.task_failure import health_notes, task_failures
 from nomadpy.cli.core.command import Call
@@ -369,10 +369,19 @@ class Follower:
             self._printed.add(line)
             self._event(line, keep=True)
 
-    def _allocations(self, identity: str, evaluation: dict[str, Any]) -> None:
-        rows = self._reader.get(
+    def _read_allocations(self, identity: str, evaluation: dict[str, Any]) -> list[dict[str, Any]]:
+        """Return an evaluation's allocations, and print the warnings of the new ones."""
+        rows: list[dict[str, Any]] = self._reader.get(
             f"/v1/evaluation/{identity}/allocations", doing="reading allocations"
         )
+        for warning in load_warnings(
+            row for row in rows if row["CreateIndex"] > evaluation["CreateIndex"]
+        ):
+            self._report_once(warning)
+        return rows
+
+    def _allocations(self, identity: str, evaluation: dict[str, Any]) -> None:
+        rows = self._read_allocations(identity, evaluation)
         if self._view is not None:
             self._view.evaluation(evaluation, rows)
             return

@@ -150,7 +150,7 @@ class QuietFollower(Follower):
         pass
 
     def _allocations(self, identity: str, evaluation: dict[str, Any]) -> None:
-        pass
+        self._read_allocations(identity, evaluation)
 
     def _event(self, text: str, *, keep: bool = False) -> None:
         if keep and not _STILL_STARTING.search(text):

@@ -217,7 +217,7 @@ class ClientParts:
             config, self._calls, self._clock, state_dir=settings.data_dir, core_mhz=speed
         )
         memory = memory_guard(config, self._clock)
-        observers: list[TaskObserver] = [memory] if usage is None else [memory, usage]
+        observers: list[TaskObserver] = [memory, usage]
         if self._spans is not None:
             observers.append(TaskSpans(self._spans.emit, self._clock))
         self.policy: PolicyEnforcer = PolicyEnforcer(
@@ -259,6 +259,7 @@ class ClientParts:
                 local_addresses=host_ip_addresses,
                 observers=observers,
                 memory=memory,
+                next_use=usage.next_use,
                 vault_listeners=self._vault_listeners,
                 before_removal=self.task_logs.retain,
                 retained_logs=self.task_logs.read_retained,
@@ -360,8 +361,8 @@ class ClientParts:
             ),
             ingress=controller,
             end_with_agent=settings.destroy_on_exit,
-            on_stats=(lambda _: None) if usage is None else usage.traffic.update,
-            on_ingress_counts=(lambda _: None) if usage is None else usage.traffic.add_ingress,
+            on_stats=usage.traffic.update,
+            on_ingress_counts=usage.traffic.add_ingress,
             deny_local=deny_local,
             firewall=self.firewall,
             task_interfaces=InterfaceScan(self._task_interfaces).current,

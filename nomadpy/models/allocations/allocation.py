@@ -37,7 +37,10 @@ class AllocationMetric(Wire, frozen=True, kw_only=True):
 
 
 class DesiredTransition(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    """`fence` is an extension: the allocation needs a lease, because its volume can fail over."""
+    """`fence` is an extension: the allocation needs a lease, because its volume can fail over.
+
+    `target_node_id` is another: the node on which to place its replacement, if that fits there.
+    """
 
     migrate: bool | None = always(lambda: None)
     reschedule: bool | None = always(lambda: None)
@@ -45,6 +48,7 @@ class DesiredTransition(Wire, frozen=True, kw_only=True, omit_defaults=True):
     no_shutdown_delay: bool | None = always(lambda: None)
     migrate_disable_placement: bool | None = always(lambda: None)
     fence: bool | None = None
+    target_node_id: str | None = None
 
 
 class TaskEvent(Wire, frozen=True, kw_only=True, omit_defaults=True):

@@ -23,15 +23,18 @@ class PreemptionConfig(Wire, frozen=True, kw_only=True):
     service_scheduler_enabled: bool = False
 
 
-class SchedulerConfiguration(Wire, frozen=True, kw_only=True):
-    scheduler_algorithm: str = ""
+class SchedulerConfiguration(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """`ignore_outside_load` is an extension: rank nodes by their reservations alone."""
+
+    scheduler_algorithm: str = always(lambda: "")
     preemption_config: PreemptionConfig = msgspec.field(default_factory=PreemptionConfig)
-    memory_oversubscription_enabled: bool = False
-    reject_job_registration: bool = False
-    pause_eval_broker: bool = False
-    node_limit_for_feasibility_checks: int = 0
-    create_index: int = 0
-    modify_index: int = 0
+    memory_oversubscription_enabled: bool = always(lambda: False)
+    reject_job_registration: bool = always(lambda: False)
+    pause_eval_broker: bool = always(lambda: False)
+    node_limit_for_feasibility_checks: int = always(lambda: 0)
+    create_index: int = always(lambda: 0)
+    modify_index: int = always(lambda: 0)
+    ignore_outside_load: bool = False
 
 
 class SchedulerConfigurationResponse(Wire, frozen=True, kw_only=True):

@@ -369,6 +369,8 @@ def has_left(node: Node) -> bool:
 
 
 class NodeListStub(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """`pressure` is an extension that says why the node is under pressure, if it is."""
+
     address: str = always(lambda: "")
     id: str = always(lambda: "")
     attributes: dict[str, str] | None = None
@@ -388,6 +390,7 @@ class NodeListStub(Wire, frozen=True, kw_only=True, omit_defaults=True):
     create_index: int = always(lambda: 0)
     modify_index: int = always(lambda: 0)
     host_volumes: dict[str, HostVolumeInfo] | None = always(lambda: None)
+    pressure: str = ""
 
 
 class NodePoolSchedulerConfiguration(Wire, frozen=True, kw_only=True):

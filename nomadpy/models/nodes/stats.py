@@ -62,15 +62,26 @@ class DeviceGroupStats(Wire, frozen=True, kw_only=True):
     instance_stats: dict[str, DeviceStats] | None = None
 
 
-class HostStats(Wire, frozen=True, kw_only=True):
-    memory: HostMemoryStats | None = None
-    cpu: list[HostCPUStats] | None = None
-    disk_stats: list[HostDiskStats] | None = None
-    alloc_dir_stats: HostDiskStats | None = None
-    device_stats: list[DeviceGroupStats] | None = None
-    uptime: int = 0
-    cpu_ticks_consumed: float = 0.0
-    timestamp: int = 0
+class TasksUse(Wire, frozen=True, kw_only=True):
+    """What all tasks on a node use. `cpu` is in the MHz that the node advertises."""
+
+    cpu: int = 0
+    memory_mb: int = 0
+    disk_mb: int = 0
+
+
+class HostStats(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """`tasks` is an extension."""
+
+    memory: HostMemoryStats | None = always(lambda: None)
+    cpu: list[HostCPUStats] | None = always(lambda: None)
+    disk_stats: list[HostDiskStats] | None = always(lambda: None)
+    alloc_dir_stats: HostDiskStats | None = always(lambda: None)
+    device_stats: list[DeviceGroupStats] | None = always(lambda: None)
+    uptime: int = always(lambda: 0)
+    cpu_ticks_consumed: float = always(lambda: 0.0)
+    timestamp: int = always(lambda: 0)
+    tasks: TasksUse | None = None
 
 
 class TaskUse(Wire, frozen=True, kw_only=True):

@@ -16,7 +16,10 @@ class Obstacle(Wire, frozen=True, kw_only=True):
 
 
 class NodeVerdict(Wire, frozen=True, kw_only=True):
-    """One node's fit for one group. `obstacles` is empty if the group fits, and `scores` is then set."""
+    """One node's fit for one group. `obstacles` is empty if the group fits, and `scores` is then set.
+
+    `overloads` names the resource, if any, that it fits in only by reservations, because of outside load.
+    """
 
     node_id: str = ""
     node_name: str = ""
@@ -26,10 +29,31 @@ class NodeVerdict(Wire, frozen=True, kw_only=True):
     obstacles: list[Obstacle] | None = None
     score: float = 0.0
     scores: dict[str, float] | None = None
+    overloads: str = ""
+
+
+class ResourceLoad(Wire, frozen=True, kw_only=True):
+    """A node's cpu in MHz, or its memory or disk in MiB: what it offers, what allocations reserve, and its outside load."""
+
+    resource: str = ""
+    capacity: int = 0
+    reserved: int = 0
+    outside: int = 0
+
+
+class NodeLoads(Wire, frozen=True, kw_only=True):
+    """The load of a ready node."""
+
+    node_id: str = ""
+    node_name: str = ""
+    resources: list[ResourceLoad] | None = None
 
 
 class PlacedAlloc(Wire, frozen=True, kw_only=True):
-    """A running allocation, with its node's score at placement and that of the runner-up."""
+    """A running allocation, with its node's score at placement and that of the runner-up.
+
+    `warning` is set if it was placed despite outside load.
+    """
 
     alloc_id: str = ""
     name: str = ""
@@ -40,6 +64,7 @@ class PlacedAlloc(Wire, frozen=True, kw_only=True):
     scores: dict[str, float] | None = None
     runner_up: str = ""
     runner_up_score: float = 0.0
+    warning: str = ""
 
 
 class GroupExplanation(Wire, frozen=True, kw_only=True):
@@ -67,7 +92,8 @@ class GroupExplanation(Wire, frozen=True, kw_only=True):
 class JobExplanation(Wire, frozen=True, kw_only=True):
     """The explanation for a job. `eval_*` describe the requested evaluation, if any, and `waiting` is the blocked one.
 
-    `waits_for` lists unmet dependencies, and `failure` says why some can never be met.
+    `waits_for` lists unmet dependencies, and `failure` says why some can never be met. `loads` covers the nodes that
+    run the job, and then the closest matches.
     """
 
     job_id: str = ""
@@ -82,3 +108,4 @@ class JobExplanation(Wire, frozen=True, kw_only=True):
     groups: list[GroupExplanation] | None = None
     waits_for: list[Wait] | None = None
     failure: str = ""
+    loads: list[NodeLoads] | None = None

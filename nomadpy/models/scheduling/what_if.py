@@ -31,7 +31,7 @@ class WhatIfRequest(Wire, frozen=True, kw_only=True):
 
 
 class Move(Wire, frozen=True, kw_only=True):
-    """An allocation's move between nodes. For rebalancing, `gain` is the improvement in score."""
+    """An allocation's move between nodes. For rebalancing, `gain` is the improvement in score, and `to_node_id` is set."""
 
     alloc_id: str = ""
     namespace: str = ""
@@ -41,6 +41,7 @@ class Move(Wire, frozen=True, kw_only=True):
     from_node: str = ""
     to_node: str = ""
     gain: float = 0.0
+    to_node_id: str = ""
 
 
 class Unplaced(Wire, frozen=True, kw_only=True):
@@ -84,7 +85,9 @@ class WhatIfResponse(Wire, frozen=True, kw_only=True):
 
 
 class RebalanceRequest(Wire, frozen=True, kw_only=True):
-    """A rebalancing request. `goal` is pack or spread, and defaults to the cluster's algorithm.
+    """A rebalancing request. `goal` is pack, spread or relieve.
+
+    It defaults to relieve if that finds a move, and otherwise to the cluster's algorithm.
 
     `max_moves` and `max_per_job` limit the moves, `job_id` restricts them to one job, and `dry_run` only reports them.
     """
@@ -100,7 +103,7 @@ class RebalanceRequest(Wire, frozen=True, kw_only=True):
 class RebalanceResponse(Wire, frozen=True, kw_only=True):
     """The moves in order, with the goal's score (0 to 1) and the nodes in use before and after.
 
-    `eval_ids` are the evaluations that perform them, and are empty for a dry run.
+    `eval_ids` are the evaluations that perform them, and are empty for a dry run. `warning` says what limited the search.
     """
 
     goal: str = ""
@@ -111,6 +114,7 @@ class RebalanceResponse(Wire, frozen=True, kw_only=True):
     nodes_used_after: int = 0
     eval_ids: list[str] | None = None
     index: int = 0
+    warning: str = ""
 
 
 def move_of(alloc: Allocation, from_node: str, to_node: str, gain: float = 0.0) -> Move:

@@ -14,6 +14,7 @@ from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.jobs.lifecycle import TaskLifecycle
 from nomadpy.models.jobs.resources import AllocatedResources
 from nomadpy.models.nodes.node import Node
+from nomadpy.models.nodes.outside_load import Load, outside_load_of
 from nomadpy.scheduler.capacity.cores import numa_nodes
 from nomadpy.scheduler.capacity.devices import (
     WHOLE,
@@ -64,7 +65,8 @@ class Amount(msgspec.Struct, frozen=True):
 class Capacity(msgspec.Struct, frozen=True):
     """A node's allocatable resources: its total minus what it reserves for itself.
 
-    `numa` gives each core's NUMA node.
+    `numa` gives each core's NUMA node. `outside` is the outside load, which affects only ranking, and `offered_share`
+    is the share of CPU and memory that it leaves.
     """
 
     cpu: int
@@ -75,6 +77,8 @@ class Capacity(msgspec.Struct, frozen=True):
     mhz_per_core: int
     devices: tuple[DeviceGroup, ...] = ()
     numa: dict[int, int] = {}
+    outside: Load | None = None
+    offered_share: float = 1.0
 
 
 class FitResult(msgspec.Struct, frozen=True):
@@ -147,7 +151,7 @@ def capacity(node: Node) -> Capacity:
         memory -= reserved.memory.memory_mb
         disk -= reserved.disk.disk_mb
         cores -= frozenset(reserved.cpu.reserved_cpu_cores or ())
-    numa = numa_nodes(node)
+    numa, outside = numa_nodes(node), outside_load_of(node)
     return Capacity(
         cpu,
         memory,
@@ -157,7 +161,14 @@ def capacity(node: Node) -> Capacity:
         per_core,
         device_groups(total.devices, bus_nodes(node, numa)) if total.devices else (),
         numa,
+        outside,
+        1.0 if outside is None else _offered_share(outside, cpu, memory),
     )
+
+
+def _offered_share(outside: Load, cpu: int, memory_mb: int) -> float:
+    taken = min(1.0, outside.cpu / max(cpu, 1)) + min(1.0, outside.memory / max(memory_mb, 1))
+    return 1 - taken / 2
 
 
 def allocs_fit(node: Node, allocs: Iterable[Allocation]) -> FitResult:

@@ -17,15 +17,18 @@ from nomadpy.models.allocations.exclusive_resources import ports_of
 from nomadpy.models.allocations.terminal_status import stopping, terminal
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.nodes.host_volume import index_of
-from nomadpy.models.nodes.node import DEFAULT_POOL, Node, is_rebooting
+from nomadpy.models.nodes.node import DEFAULT_POOL, Node, is_rebooting, is_suspect
+from nomadpy.models.nodes.outside_load import PLACED_DESPITE, Load
 from nomadpy.models.nodes.volume_names import find_volume
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.explanation import (
     GroupExplanation,
     JobExplanation,
+    NodeLoads,
     NodeVerdict,
     Obstacle,
     PlacedAlloc,
+    ResourceLoad,
 )
 from nomadpy.models.statuses import REBOOTING
 from nomadpy.runtime.entropy import Entropy
@@ -36,6 +39,7 @@ from nomadpy.scheduler.capacity.numa import APART
 from nomadpy.scheduler.capacity.readiness import not_ready
 from nomadpy.scheduler.capacity.reservations import RESERVED
 from nomadpy.scheduler.explain import suggestions
+from nomadpy.scheduler.explain.trials import Trials
 from nomadpy.scheduler.job_nodes import in_datacenters, in_pool
 from nomadpy.scheduler.offers import job_share
 from nomadpy.scheduler.operators import holds
@@ -50,6 +54,7 @@ from nomadpy.scheduler.placement.feasibility import (
 )
 from nomadpy.scheduler.placement.group_placer import GroupPlacer
 from nomadpy.scheduler.placement.node_table import NodeRow, NodeTable
+from nomadpy.scheduler.placement.outside_load import overloaded_resource
 from nomadpy.scheduler.placement.preemption import Preemptor
 from nomadpy.scheduler.placement.ranking import combine
 from nomadpy.scheduler.placement.remaining_quota import quota_room
@@ -57,8 +62,8 @@ from nomadpy.scheduler.placement.volumes import per_alloc
 from nomadpy.scheduler.reconcile.reschedule import next_reschedule, policy_of
 from nomadpy.scheduler.reconcile.updates import needs_replacement, same_version
 from nomadpy.scheduler.settings import effective_config, may_preempt
-from nomadpy.scheduler.snapshot import Snapshot
 from nomadpy.scheduler.waiting_groups import holds as held_back
+from nomadpy.state.engine.snapshot import Snapshot
 
 NODES_SHOWN = 20
 
@@ -70,11 +75,12 @@ def explain_job(
     *,
     nodes_shown: int = NODES_SHOWN,
     trial: bool = False,
+    now_ns: int = 0,
 ) -> JobExplanation:
     """Explain a job, which must be in the snapshot.
 
     nodes_shown: how many verdicts each group lists. trial: the job is not registered yet, so allocations that it would
-    replace must be placed again.
+    replace must be placed again. now_ns: the time at which suggestions are tried.
     """
     table = NodeTable()
     table.catch_up(snapshot)
@@ -84,26 +90,46 @@ def explain_job(
     oversubscribe = effective_config(snapshot, job).memory_oversubscription_enabled
     quota = quota_room(job, snapshot, table, oversubscribe=oversubscribe)
     cluster = Cluster(snapshot, table, table.view(job), allocs, quota)
-    inspector = _Inspector(job, snapshot, cluster, table, entropy, trial=trial)
+    trials = Trials(job, snapshot, entropy, now_ns)
+    inspector = _Inspector(job, snapshot, cluster, table, entropy, trials, trial=trial)
     held = held_back(job, snapshot.allocs_by_job(job.namespace, job.id), snapshot)
+    groups = [
+        inspector.group(group, [a for a in allocs if a.task_group == group.name], nodes_shown)
+        for group in job.task_groups or ()
+    ]
     return JobExplanation(
         job_id=job.id,
         namespace=job.namespace,
         job_type=job.type,
         job_version=job.version,
         stopped=job.stop,
-        groups=[
-            _held(group, held.groups)
-            for group in (
-                inspector.group(
-                    group, [a for a in allocs if a.task_group == group.name], nodes_shown
-                )
-                for group in job.task_groups or ()
-            )
-        ],
+        groups=[_held(group, held.groups) for group in groups],
         waits_for=held.waits or None,
         failure=held.failure,
+        loads=_loads(groups, table, nodes_shown),
     )
+
+
+def _loads(groups: list[GroupExplanation], table: NodeTable, shown: int) -> list[NodeLoads]:
+    """Return the load of the first few ready nodes that the groups mention, those with a warning first."""
+    placed = [alloc for group in groups for alloc in group.allocs or ()]
+    placed.sort(key=lambda alloc: not alloc.warning)
+    closest = [verdict for group in groups for verdict in group.nodes or ()]
+    node_ids = [*(alloc.node_id for alloc in placed), *(verdict.node_id for verdict in closest)]
+    rows = filter(None, map(table.row, dict.fromkeys(node_ids)))
+    reachable = [row for row in rows if row.node.status == "ready" and not is_suspect(row.node)]
+    return [_loads_of(row) for row in reachable[:shown]]
+
+
+def _loads_of(row: NodeRow) -> NodeLoads:
+    capacity = Load(row.have.cpu, row.have.memory_mb, row.have.disk_mb)
+    reserved = Load(row.cpu, row.memory_mb, row.disk_mb)
+    outside = row.have.outside or Load()
+    resources = [
+        ResourceLoad(resource=name, capacity=capacity[i], reserved=reserved[i], outside=outside[i])
+        for i, name in enumerate(Load._fields)
+    ]
+    return NodeLoads(node_id=row.node.id, node_name=row.node.name, resources=resources)
 
 
 def _held(explanation: GroupExplanation, groups: frozenset[str]) -> GroupExplanation:
@@ -128,9 +154,11 @@ class _Inspector:
         cluster: Cluster,
         table: NodeTable,
         entropy: Entropy,
+        trials: Trials,
         *,
         trial: bool,
     ) -> None:
+        self._trials = trials
         self._trial = trial
         self._replaced: dict[tuple[int, int, str], bool] = {}
         self._released: dict[str, list[Allocation]] = {}
@@ -199,6 +227,8 @@ class _Inspector:
             held=self._held(group, placer) if missing else [],
             halted=self._halted(group) if missing else "",
             over_quota=self._cluster.quota.lacks(group) if missing and self._cluster.quota else [],
+            missing=missing,
+            trials=self._trials,
         )
         return GroupExplanation(
             name=group.name,
@@ -341,6 +371,7 @@ class _Inspector:
             obstacles=obstacles,
             score=score,
             scores=scores,
+            overloads=overloaded_resource(scores),
         )
 
     def _eligibility_obstacles(self, node: Node) -> list[Obstacle]:
@@ -420,6 +451,7 @@ class _Inspector:
         chosen = next((score for score in reported if score.node_id == alloc.node_id), None)
         other = next((score for score in reported if score.node_id != alloc.node_id), None)
         other_node = self._snapshot.node(other.node_id) if other else None
+        description = alloc.desired_description
         return PlacedAlloc(
             alloc_id=alloc.id,
             name=alloc.name,
@@ -432,6 +464,7 @@ class _Inspector:
             else None,
             runner_up=other_node.name if other_node else "",
             runner_up_score=other.norm_score if other else 0.0,
+            warning=description if description.startswith(PLACED_DESPITE) else "",
         )
 
 

@@ -1,74 +1,133 @@
 """Propose allocation moves that rebalance the cluster, within a budget.
 
-Each move removes a running allocation from its node and lets the scheduler place it again, taking earlier moves
-into account. A move is proposed only if it improves the goal, so applying the proposal as migrations gives the
-predicted result if nothing else changes.
+Each move removes a running allocation from its node and lets the scheduler rank the nodes for it by the goal, taking
+earlier moves into account. A move is kept only if it raises the goal's score (balance.py) and overloads no node. The
+whole proposal then runs through the scheduler on a copy of the state, so applying it gives the predicted result if
+nothing else changes.
 
-The `pack` goal favors fewer, fuller nodes by increasing the sum of squared node utilization. The `spread` goal
-favors even utilization by decreasing that sum.
+The `pack` goal favors fewer, fuller nodes, and `spread` even utilization. `relieve` takes work off nodes under pressure.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 
-from nomadpy.models.allocations.allocation import Allocation, alloc_index
+import msgspec
+
+from nomadpy.models.allocations.allocation import Allocation, DesiredTransition, alloc_index
 from nomadpy.models.allocations.terminal_status import terminal
-from nomadpy.models.cluster.operator import SPREAD
+from nomadpy.models.cluster.operator import BINPACK, SPREAD
 from nomadpy.models.jobs.job import Job, find_group
+from nomadpy.models.nodes.node import Node
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.plan import AllocStop, Plan
 from nomadpy.models.scheduling.what_if import Move, RebalanceRequest, RebalanceResponse, move_of
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.availability import Budget, budget_of, is_moving
-from nomadpy.scheduler.capacity.fit import usage
-from nomadpy.scheduler.capacity.readiness import ready_for_placements
+from nomadpy.scheduler.capacity.fit import Amount, usage
+from nomadpy.scheduler.capacity.readiness import draining, ready_for_placements
+from nomadpy.scheduler.explain.balance import Balance, Relief, Utilization
+from nomadpy.scheduler.explain.what_if import World
 from nomadpy.scheduler.placement.cluster import Cluster
-from nomadpy.scheduler.placement.group_placer import GroupPlacer
+from nomadpy.scheduler.placement.group_placer import Choice, GroupPlacer
 from nomadpy.scheduler.placement.node_table import NodeRow, NodeTable
+from nomadpy.scheduler.placement.outside_load import overloaded_resource
 from nomadpy.scheduler.placement.survivors import Survivors
 from nomadpy.scheduler.placement.volumes import keeps_data
 from nomadpy.scheduler.planned_allocs import new_allocation
 from nomadpy.scheduler.reconcile.updates import same_version
 from nomadpy.scheduler.settings import effective_config
 from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.tables import allocs as alloc_writes
 
 PACK = "pack"
 SPREAD_OUT = "spread"
+RELIEVE = "relieve"
+GOALS = (PACK, SPREAD_OUT, RELIEVE)
 MIN_GAIN = 0.001
+"""The least gain that is worth a restart, for a cluster of one node. One node's part in the score shrinks as a cluster grows."""
 LOOKED_AT = 5_000
-"""The maximum number of allocations to try, starting with the emptiest nodes (pack) or the fullest (spread)."""
+"""The maximum number of allocations to try, starting with the emptiest nodes (pack) or the fullest (the others)."""
+_ATTEMPTS = 4
+"""How often to search, each time without the jobs that the scheduler did not move as proposed."""
+
+_JobKey = tuple[str, str]
 
 
 def rebalance(
-    snapshot: Snapshot, request: RebalanceRequest, *, entropy: Entropy, now_ns: int
+    snapshot: Snapshot,
+    request: RebalanceRequest,
+    *,
+    entropy: Entropy,
+    now_ns: int,
+    sets_targets: bool = True,
 ) -> RebalanceResponse:
     """Return the proposed moves without changing anything; dry_run is ignored.
 
-    All moves happen concurrently, so together they must respect every group's availability block.
+    All moves happen concurrently, so together they must respect every group's availability block. Without a goal,
+    relief comes first. sets_targets: whether the log format can store a move's target. If not, the scheduler's own
+    algorithm chooses it.
     """
     table = NodeTable()
     table.catch_up(snapshot)
-    goal = request.goal or _goal_of(snapshot)
-    rows = [
-        row
-        for node in snapshot.nodes()
-        if ready_for_placements(node) and (row := table.row(node.id)) is not None
-    ]
-    before = _score(rows, goal), _used(rows)
-    moves = _Search(snapshot, table, request, goal, entropy, now_ns).moves(rows) if rows else []
-    after = _score(rows, goal), _used(rows)
-    table.forget_assumed()
-    return RebalanceResponse(
-        goal=goal,
-        moves=moves,
-        score_before=before[0],
-        score_after=after[0],
-        nodes_used_before=before[1],
-        nodes_used_after=after[1],
-        eval_ids=[],
-    )
+
+    def propose(goal: str) -> RebalanceResponse:
+        skipped: set[_JobKey] = set()
+        for _ in range(_ATTEMPTS):
+            search = _Search(snapshot, table, request, goal, entropy, now_ns, sets_targets)
+            proposal = search.proposal(skipped)
+            transitions = transitions_of(proposal.moves or (), sets_targets=sets_targets)
+            strays = _strays(snapshot, proposal.moves or [], transitions, entropy, now_ns)
+            if not strays:
+                return proposal
+            skipped |= strays
+        return msgspec.structs.replace(
+            proposal,
+            moves=[],
+            score_after=proposal.score_before,
+            nodes_used_after=proposal.nodes_used_before,
+        )
+
+    if not request.goal and (relief := propose(RELIEVE)).moves:
+        return relief
+    return propose(request.goal or _goal_of(snapshot))
+
+
+def transitions_of(moves: Iterable[Move], *, sets_targets: bool) -> dict[str, DesiredTransition]:
+    """Return the transitions that start the moves, by allocation ID."""
+    return {
+        move.alloc_id: DesiredTransition(
+            migrate=True, reschedule=False, target_node_id=move.to_node_id if sets_targets else None
+        )
+        for move in moves
+    }
+
+
+def _strays(
+    snapshot: Snapshot,
+    moves: list[Move],
+    transitions: dict[str, DesiredTransition],
+    entropy: Entropy,
+    now_ns: int,
+) -> set[_JobKey]:
+    """Apply the moves to a copy of the state, and return the jobs that the scheduler places in any other way."""
+    if not moves:
+        return set()
+    world = World(snapshot, now_ns, entropy)
+    with world.entry() as tx:
+        alloc_writes.transition(tx, transitions)
+    targets: dict[_JobKey, dict[str, str]] = {}
+    for move in moves:
+        targets.setdefault((move.namespace, move.job_id), {})[move.alloc_id] = move.to_node_id
+    strays = set()
+    for key, expected in targets.items():
+        decision = world.schedule_job(key)
+        placements = decision.plan.placements if decision and decision.plan else []
+        placed = {a.previous_allocation: a.node_id for a in placements if not a.create_index}
+        if placed != expected:
+            strays.add(key)
+    return strays
 
 
 def still_allowed(snapshot: Snapshot, moves: Iterable[Move], *, now_ns: int) -> list[Move]:
@@ -110,6 +169,7 @@ class _Search:
         goal: str,
         entropy: Entropy,
         now_ns: int,
+        sets_targets: bool,
     ) -> None:
         self._snapshot = snapshot
         self._table = table
@@ -120,20 +180,53 @@ class _Search:
         self._budgets: dict[tuple[str, str, str], Budget | None] = {}
         self._live: dict[tuple[str, str], list[Allocation]] = {}
         self._survivors = Survivors(snapshot)
-        self._spent: dict[tuple[str, str], int] = {}
+        self._spent: dict[_JobKey, int] = {}
+        self._sets_targets = sets_targets
+        # The jobs are evaluated in any order, so no move may depend on the capacity that another frees.
+        self._sources: set[str] = set()
+        self._rows = [
+            row
+            for node in snapshot.nodes()
+            if _takes_part(node, goal) and (row := table.row(node.id)) is not None
+        ]
+        counts_outside = not snapshot.scheduler_config().ignore_outside_load
+        self._balance: Balance = (
+            Relief(self._rows, counts_outside=counts_outside)
+            if goal == RELIEVE
+            else Utilization(
+                self._rows, is_packing=goal == PACK, counts_outside=counts_outside and goal != PACK
+            )
+        )
 
-    def moves(self, rows: list[NodeRow]) -> list[Move]:
-        """Return the moves. Each is applied to the table before the search for the next."""
+    def proposal(self, skipped: Container[_JobKey]) -> RebalanceResponse:
+        """Return the moves and their effect. skipped: the jobs to leave alone."""
+        score_before, used_before = self._balance.score(), _used(self._rows)
+        moves = self._moves(skipped)
+        proposal = RebalanceResponse(
+            goal=self._goal,
+            moves=moves,
+            score_before=score_before,
+            score_after=score_before + sum(move.gain for move in moves),
+            nodes_used_before=used_before,
+            nodes_used_after=_used(self._rows),
+            eval_ids=[],
+        )
+        self._table.forget_assumed()
+        return proposal
+
+    def _moves(self, skipped: Container[_JobKey]) -> list[Move]:
+        """Each move is applied to the table before the search for the next."""
         moves: list[Move] = []
-        sign = 1 if self._goal == PACK else -1
-        ordered = sorted(rows, key=lambda row: (sign * _load(row), row.node.id))
+        ordered = sorted(self._rows, key=lambda row: (-self._balance.urgency(row), row.node.id))
         examined = 0
         for row in ordered:
+            if self._goal == RELIEVE and not self._balance.urgency(row):
+                break
             for alloc in self._movable(row):
                 if len(moves) >= self._request.max_moves or examined >= LOOKED_AT:
                     return moves
                 key = (alloc.namespace, alloc.job_id)
-                if self._spent.get(key, 0) >= self._request.max_per_job:
+                if key in skipped or self._spent.get(key, 0) >= self._request.max_per_job:
                     continue
                 budget = self._budget(alloc)
                 if budget is not None and not budget.allows(alloc):
@@ -155,7 +248,10 @@ class _Search:
         return self._budgets[key]
 
     def _movable(self, row: NodeRow) -> Iterable[Allocation]:
-        """Return a node's running allocations whose jobs are in a steady state, oldest first."""
+        """Return a node's running allocations whose jobs are in a steady state, oldest first.
+
+        For relief, the largest come first, so that fewer have to move.
+        """
         request = self._request
         chosen = [
             alloc
@@ -167,7 +263,10 @@ class _Search:
             and self._at_rest(alloc)
             and alloc not in self._survivors
         ]
-        return sorted(chosen, key=lambda alloc: (alloc.create_index, alloc.id))
+        chosen.sort(key=lambda alloc: (alloc.create_index, alloc.id))
+        if self._goal == RELIEVE:
+            chosen.sort(key=lambda alloc: -usage(alloc).memory_mb)
+        return chosen
 
     def _at_rest(self, alloc: Allocation) -> bool:
         job = self._snapshot.job(alloc.namespace, alloc.job_id)
@@ -195,43 +294,51 @@ class _Search:
         live = self._job_allocs(job)
         cluster = Cluster(self._snapshot, self._table, self._table.view(job), live)
         config = effective_config(self._snapshot, job)
+        if self._sets_targets:
+            algorithm = _algorithm_for(self._goal, config.scheduler_algorithm)
+            config = msgspec.structs.replace(config, scheduler_algorithm=algorithm)
         placer = GroupPlacer(
             cluster, job, group, config, self._entropy, index=max(0, alloc_index(alloc))
         )
         cluster.remove(alloc)
         choice = placer.select()
-        if choice is None or choice.state.node.id == alloc.node_id:
+        if choice is not None and choice.state.node.id in self._sources - {alloc.node_id}:
+            choice = placer.select(penalties=self._sources - {alloc.node_id})
+        if choice is None or not self._may_receive(choice, alloc):
             return None
         target = self._table.row(choice.state.node.id)
-        if target is None:
+        assert target is not None, "the scheduler chose it"
+        gain = self._shift(row, usage(alloc), target, choice.grant.amount)
+        if gain < MIN_GAIN / len(self._rows):
+            self._shift(target, choice.grant.amount, row, usage(alloc))
             return None
-        before = _squared_load(row) + _squared_load(target)
         new = new_allocation(
             Evaluation(), job, group.name, alloc.name, choice, alloc_id=self._entropy.uuid()
         )
-        plan = Plan(
-            eval_id="",
-            stops=[AllocStop(alloc_id=alloc.id, node_id=alloc.node_id)],
-            placements=[new],
-        )
-        gain = self._gain(row, target, alloc, new, before)
-        if gain < MIN_GAIN:
-            return None
-        self._table.assume(plan)
+        stop = AllocStop(alloc_id=alloc.id, node_id=alloc.node_id)
+        self._table.assume(Plan(eval_id="", stops=[stop], placements=[new]))
+        self._sources.add(alloc.node_id)
         live.remove(alloc)
         live.append(new)
-        return move_of(alloc, row.node.name, target.node.name, gain)
+        move = move_of(alloc, row.node.name, target.node.name, gain)
+        return msgspec.structs.replace(move, to_node_id=target.node.id)
 
-    def _gain(
-        self, row: NodeRow, target: NodeRow, old: Allocation, new: Allocation, before: float
-    ) -> float:
-        """Return how much the move improves the goal."""
-        row.add(usage(old), -1)
-        target.add(usage(new), 1)
-        after = _squared_load(row) + _squared_load(target)
-        row.add(usage(old), 1)
-        target.add(usage(new), -1)
-        return after - before if self._goal == PACK else before - after
+    def _may_receive(self, choice: Choice, alloc: Allocation) -> bool:
+        state, reported = choice.state, choice.metrics.score_meta_data or ()
+        if state.node.id == alloc.node_id or state.node.id in self._sources:
+            return False
+        if self._goal == PACK and not state.count:
+            return False
+        return not any(
+            s.node_id == state.node.id and overloaded_resource(s.scores) for s in reported
+        )
+
+    def _shift(self, source: NodeRow, freed: Amount, target: NodeRow, taken: Amount) -> float:
+        """Count a move in the score, and return the gain."""
+        before = self._balance.score()
+        self._balance.add(source, freed, -1)
+        self._balance.add(target, taken, 1)
+        return self._balance.score() - before
 
     def _job_allocs(self, job: Job) -> list[Allocation]:
         key = (job.namespace, job.id)
@@ -248,28 +355,19 @@ def _goal_of(snapshot: Snapshot) -> str:
     return SPREAD_OUT if snapshot.scheduler_config().scheduler_algorithm == SPREAD else PACK
 
 
-def _load(row: NodeRow) -> float:
-    """Return the node's utilization from 0 to 1, weighting CPU and memory equally."""
-    parts = [
-        used / total
-        for used, total in ((row.cpu, row.have.cpu), (row.memory_mb, row.have.memory_mb))
-        if total > 0
-    ]
-    return sum(parts) / len(parts) if parts else 0.0
+def _algorithm_for(goal: str, configured: str) -> str:
+    """Return the algorithm that ranks the targets. Relief goes to the nodes with the most room."""
+    if goal != PACK:
+        return SPREAD
+    return BINPACK if configured == SPREAD else configured
 
 
-def _squared_load(row: NodeRow) -> float:
-    return _load(row) ** 2
+def _takes_part(node: Node, goal: str) -> bool:
+    """A node that accepts no allocations can still be relieved of some."""
+    if goal == RELIEVE:
+        return node.status == "ready" and not draining(node)
+    return ready_for_placements(node)
 
 
 def _used(rows: Iterable[NodeRow]) -> int:
     return sum(row.count > 0 for row in rows)
-
-
-def _score(rows: list[NodeRow], goal: str) -> float:
-    """Return the utilization of the nodes in use (pack), or the evenness of all nodes (spread), from 0 to 1."""
-    if goal == PACK:
-        used = [row for row in rows if row.count]
-        return sum(map(_load, used)) / len(used) if used else 1.0
-    loads = [_load(row) for row in rows]
-    return 1.0 - (max(loads) - min(loads)) if loads else 1.0

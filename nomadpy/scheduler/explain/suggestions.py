@@ -1,10 +1,17 @@
-"""Suggest how to get a group placed, in terms that require no knowledge of scheduler internals."""
+"""Suggest how to get a group placed, in terms that require no knowledge of scheduler internals.
+
+A fix is suggested only after the scheduler has placed the group with it (trials.py).
+"""
 
 from __future__ import annotations
 
+import bisect
 import difflib
+import functools
+import math
 import shlex
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
 
 import msgspec
 
@@ -12,6 +19,7 @@ from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.nodes.node import ALL_POOL, Node
 from nomadpy.models.scheduling.explanation import NodeVerdict
 from nomadpy.models.statuses import REBOOTING
+from nomadpy.scheduler.explain.trials import Placed, Trials
 from nomadpy.scheduler.operators import holds
 from nomadpy.scheduler.placement.feasibility import Requirements, has_driver, resolve
 from nomadpy.scheduler.placement.node_table import NodeRow
@@ -30,6 +38,30 @@ _SWITCH = {
     "system": "-preempt-system-scheduler",
     "sysbatch": "-preempt-sysbatch-scheduler",
 }
+_CAVEATS = {
+    Placed.ALL: "",
+    Placed.SOME: "That would place only some of the missing allocations",
+    Placed.NONE: "That alone would not place the group",
+    Placed.UNKNOWN: "That may not be enough to place the group",
+}
+
+
+class _Dimension(NamedTuple):
+    """A resource's obstacle kind, field in Amount, name in a job file, and unit."""
+
+    kind: str
+    field: str
+    setting: str
+    unit: str
+
+
+_DIMENSIONS = (
+    _Dimension("cpu", "cpu", "cpu", "MHz"),
+    _Dimension("memory", "memory_mb", "memory", "MiB"),
+    _Dimension("disk", "disk_mb", "ephemeral_disk size", "MiB"),
+)
+_SIZE_KINDS = tuple(dimension.kind for dimension in _DIMENSIONS)
+_Sizes = dict[_Dimension, int]
 
 
 class Facts(msgspec.Struct, frozen=True):
@@ -37,7 +69,7 @@ class Facts(msgspec.Struct, frozen=True):
 
     held: messages about sticky volumes that pin the group to a node. halted: why nothing is being placed even
     though nodes may have capacity, or "". over_quota: the namespace quota limits that one more allocation would
-    exceed, each prefixed with the quota name.
+    exceed, each prefixed with the quota name. missing: how many allocations are not placed. trials: checks the fixes.
     """
 
     job: Job
@@ -52,6 +84,8 @@ class Facts(msgspec.Struct, frozen=True):
     held: Sequence[str] = ()
     halted: str = ""
     over_quota: Sequence[str] = ()
+    missing: int = 1
+    trials: Trials | None = None
 
 
 def summary(facts: Facts, count: int, placed: int, missing: int, fitting: int) -> str:
@@ -136,6 +170,30 @@ def near(word: str, known: Iterable[str]) -> str:
     return f' Did you mean "{close[0]}"?' if close else ""
 
 
+def _tried(facts: Facts, fix: Callable[[Trials], Placed]) -> Placed:
+    return Placed.UNKNOWN if facts.trials is None else fix(facts.trials)
+
+
+def _with_caveat(text: str, placed: Placed) -> str:
+    return text if placed is Placed.ALL else f"{text}. {_CAVEATS[placed]}"
+
+
+def _if_helpful(facts: Facts, text: str, fix: Callable[[Trials], Placed]) -> list[str]:
+    """Return the suggestion, unless its fix would place nothing."""
+    placed = _tried(facts, fix)
+    return [] if placed is Placed.NONE else [_with_caveat(text, placed)]
+
+
+def _respelling(facts: Facts, field: str, typo: str, known: Iterable[str], form: str = "{}") -> str:
+    """Like `near`, and say so if the correction is not enough. form: how the job's field spells a word."""
+    close = difflib.get_close_matches(typo, list(known), 1, 0.6)
+    if not close:
+        return ""
+    old, new = form.format(typo), form.format(close[0])
+    placed = _tried(facts, lambda trials: trials.respelling(facts.group, field, old, new))
+    return f"{near(typo, close)} {_CAVEATS[placed]}".rstrip()
+
+
 def _capacity_text(fitting: int, total: int) -> str:
     if total == 1:
         return f"the only node has {'capacity for at least one more' if fitting else 'no capacity for another'}"
@@ -154,9 +212,8 @@ def _pools(facts: Facts) -> list[str]:
     available = sorted({node.node_pool or "default" for node in facts.nodes})
     if pool in ("", ALL_POOL) or pool in available:
         return []
-    return [
-        f'no node is in node pool "{pool}"; available: {_listed(available)}.{near(pool, available)}'
-    ]
+    hint = _respelling(facts, "node_pool", pool, available)
+    return [f'no node is in node pool "{pool}"; available: {_listed(available)}.{hint}']
 
 
 def _datacenters(facts: Facts) -> list[str]:
@@ -165,7 +222,7 @@ def _datacenters(facts: Facts) -> list[str]:
         return []
     requested = facts.job.datacenters or []
     available = sorted({node.datacenter for node in facts.nodes})
-    hint = near(requested[0], available) if requested else ""
+    hint = _respelling(facts, "datacenters", requested[0], available) if requested else ""
     return [
         f"no node is in datacenter {_listed(requested)}; available: {_listed(available)}.{hint}"
     ]
@@ -197,7 +254,7 @@ def _drivers(facts: Facts) -> list[str]:
             )
         else:
             available = _listed(healthy_drivers) or "none"
-            hint = near(driver, healthy_drivers)
+            hint = _respelling(facts, "driver", driver, healthy_drivers)
             if (
                 not hint
                 and driver not in _KNOWN_DRIVERS
@@ -226,7 +283,7 @@ def _constraints(facts: Facts) -> list[str]:
         expression = f"{constraint.l_target} {operator} {constraint.r_target}".strip()
         if unset == len(facts.nodes):
             name = constraint.l_target.removeprefix("${").removesuffix("}")
-            hint = near(name, _targets(facts.nodes))
+            hint = _respelling(facts, "l_target", name, _targets(facts.nodes), "${{{}}}")
             suggestions.append(
                 f"no node has {constraint.l_target}, which is used in constraint {expression}.{hint}"
             )
@@ -235,7 +292,8 @@ def _constraints(facts: Facts) -> list[str]:
             f'"{value}" ({number} {"node" if number == 1 else "nodes"})'
             for value, number in sorted(values.items(), key=lambda pair: (-pair[1], pair[0]))
         )
-        hint = near(constraint.r_target, values) if operator in ("=", "==", "is") else ""
+        is_equality = operator in ("=", "==", "is")
+        hint = _respelling(facts, "r_target", constraint.r_target, values) if is_equality else ""
         suggestions.append(f"no node meets constraint {expression}; nodes have: {available}.{hint}")
     return suggestions
 
@@ -258,7 +316,8 @@ def _volumes(facts: Facts) -> list[str]:
             available.setdefault(name, []).append(node.name)
     listing = _listed(f"{name} ({_listed(sorted(available[name]))})" for name in sorted(available))
     suggestions = [
-        f'no node has host volume "{source}"; available: {listing or "none"}.{near(source, sorted(available))}'
+        f'no node has host volume "{source}"; available: {listing or "none"}.'
+        + _respelling(facts, "source", source, sorted(available))
         for source, _ in facts.wanted.host_volumes
         if source not in available
     ]
@@ -288,51 +347,110 @@ def _sizes(facts: Facts) -> list[str]:
     usable = {
         verdict.node_id
         for verdict in facts.verdicts
-        if all(o.kind in ("cpu", "memory", "disk", "network") for o in verdict.obstacles or ())
+        if all(o.kind in (*_SIZE_KINDS, "network") for o in verdict.obstacles or ())
     }
     rows = [row for row in facts.rows if row.node.id in usable] or list(facts.rows)
     if not rows or any(verdict.fits for verdict in facts.verdicts):
         return []
     suggestions: list[str] = []
-    for name, setting, unit in (
-        ("cpu", "cpu", "MHz"),
-        ("memory_mb", "memory", "MiB"),
-        ("disk_mb", "ephemeral_disk size", "MiB"),
-    ):
-        free = {row.node.name: getattr(row.have, name) - getattr(row, name) for row in rows}
-        requested = min(getattr(facts.ask.amount(row.have), name) for row in rows)
-        max_free = max(free.values())
-        if requested <= max_free:
-            continue
-        largest = max(rows, key=lambda row: getattr(row.have, name))
-        total = getattr(largest.have, name)
-        if requested > total:
-            text = (
-                f"{setting} {requested:,} {unit} exceeds the capacity of every "
-                f"node: the largest, {largest.node.name}, has {total:,}"
-            )
-        elif not usable:
-            # Something else rules out every node, so free capacity is irrelevant.
-            continue
-        else:
-            emptiest = max(free, key=lambda node: (free[node], node))
-            text = f"no node has {requested:,} {unit} of {setting} free: {emptiest} has the most, with {max(max_free, 0):,}"
-        suggestions.append(
-            f"{text}. It would fit with {setting} <= {max(max_free, 0):,}" if max_free > 0 else text
-        )
+    has_promised = False
+    for dimension in _DIMENSIONS:
+        if text := _shortage(facts, dimension, rows, is_usable=bool(usable)):
+            promise = _promise(facts, _smaller(facts, dimension))
+            has_promised = has_promised or bool(promise)
+            suggestions.append(text + promise)
     if (
         not suggestions
         and usable
         and all(
-            any(o.kind in ("cpu", "memory", "disk") for o in v.obstacles or ())
+            any(o.kind in _SIZE_KINDS for o in v.obstacles or ())
             for v in facts.verdicts
             if v.node_id in usable
         )
     ):
-        suggestions.append(
-            "no single node has enough of every resource; add a node or request less (see the closest nodes)"
-        )
+        text = "no single node has enough of every resource; add a node or request less (see the closest nodes)"
+        promise = _promise(facts, (s for d in _DIMENSIONS for s in _smaller(facts, d)))
+        has_promised = bool(promise)
+        suggestions.append(text + promise)
+    if suggestions and usable and not has_promised:
+        suggestions[-1] += _promise(facts, _smaller_together(facts, rows))
     return suggestions
+
+
+def _shortage(
+    facts: Facts, dimension: _Dimension, rows: Sequence[NodeRow], *, is_usable: bool
+) -> str:
+    """Describe a request that none of the nodes has room for, or return "". is_usable: only their size is in the way."""
+    _, name, setting, unit = dimension
+    free = {row.node.name: getattr(row.have, name) - getattr(row, name) for row in rows}
+    requested = min(getattr(facts.ask.amount(row.have), name) for row in rows)
+    max_free = max(free.values())
+    if requested <= max_free:
+        return ""
+    largest = max(rows, key=lambda row: getattr(row.have, name))
+    total = getattr(largest.have, name)
+    if requested > total:
+        return (
+            f"{setting} {requested:,} {unit} exceeds the capacity of every "
+            f"node: the largest, {largest.node.name}, has {total:,}"
+        )
+    if not is_usable:
+        return ""
+    emptiest = max(free, key=lambda node: (free[node], node))
+    return f"no node has {requested:,} {unit} of {setting} free: {emptiest} has the most, with {max(max_free, 0):,}"
+
+
+def _smaller(facts: Facts, dimension: _Dimension) -> list[_Sizes]:
+    """Return the sizes to try for one resource, from the nodes that lack nothing else, largest first."""
+    free = sorted(
+        int(verdict.obstacles[0].has)
+        for verdict in facts.verdicts
+        if verdict.obstacles and [o.kind for o in verdict.obstacles] == [dimension.kind]
+    )
+    if not free:
+        return []
+    # The largest size at which the nodes have room for all missing allocations, and then for one each.
+    shared = bisect.bisect_left(
+        range(1, free[-1] + 1),
+        True,
+        key=lambda size: sum(room // size for room in free) < facts.missing,
+    )
+    one_each = free[-min(facts.missing, len(free))]
+    sizes = (shared, min(shared, one_each))
+    return [{dimension: size} for size in dict.fromkeys(sizes) if size > 0]
+
+
+def _smaller_together(facts: Facts, rows: Sequence[NodeRow]) -> list[_Sizes]:
+    """Return the sizes at which all missing allocations fit on the one node that needs the smallest cuts."""
+
+    def cuts(row: NodeRow) -> dict[_Dimension, tuple[int, int]]:
+        amount, shrunk = facts.ask.amount(row.have), {}
+        for dimension in _DIMENSIONS:
+            room = getattr(row.have, dimension.field) - getattr(row, dimension.field)
+            size, requested = max(0, room) // facts.missing, getattr(amount, dimension.field)
+            if size < requested:
+                shrunk[dimension] = (size, requested)
+        return shrunk
+
+    best = max(map(cuts, rows), key=lambda cut: math.prod(a / b for a, b in cut.values()))
+    sizes = {dimension: size for dimension, (size, _) in best.items()}
+    return [sizes] if sizes and all(sizes.values()) else []
+
+
+def _promise(facts: Facts, candidates: Iterable[_Sizes]) -> str:
+    """Return a sentence with the first sizes at which the scheduler places the whole group, or ""."""
+    if facts.trials is None:
+        return ""
+    requested = facts.ask.amount(facts.rows[0].have)
+    for sizes in candidates:
+        if facts.ask.cores and any(dimension.kind == "cpu" for dimension in sizes):
+            continue
+        fields = {dimension.field: size for dimension, size in sizes.items()}
+        if facts.trials.resizing(facts.group, requested, fields) is Placed.ALL:
+            limits = " and ".join(f"{d.setting} <= {size:,}" for d, size in sizes.items())
+            is_total = len(facts.group.tasks or ()) > 1 and set(fields) != {"disk_mb"}
+            return f". It would fit with {limits}{' for all of its tasks together' if is_total else ''}"
+    return ""
 
 
 def in_namespace(name: str) -> str:
@@ -359,9 +477,14 @@ def _quota(facts: Facts) -> list[str]:
     if not facts.over_quota:
         return []
     quota = facts.over_quota[0].partition(":")[0]
-    return [
+    placed = _tried(facts, lambda trials: trials.without_quota(facts.group))
+    outlook = "; the group will then be placed automatically" if placed is Placed.ALL else ""
+    stop = (
         f"stop unneeded jobs in the namespaces that share quota {quota}, or request "
-        "fewer resources; the group will then be placed automatically",
+        f"fewer resources{outlook}"
+    )
+    return [
+        _with_caveat(stop, placed),
         "or raise the limit, if you have permission: check usage with nomadpy quota "
         f"status {quota}, and update the limit with nomadpy quota apply",
     ]
@@ -376,11 +499,12 @@ def _exits(facts: Facts) -> list[str]:
         for verdict in facts.verdicts
         if verdict.obstacles and all(obstacle.has == STOPPING for obstacle in verdict.obstacles)
     ]
-    return (
-        [f"no action needed; the group will be placed shortly. {_listed(messages)}"]
-        if messages
-        else []
-    )
+    if not messages:
+        return []
+    placed = _tried(facts, lambda trials: trials.waiting(facts.group))
+    if placed is Placed.ALL:
+        return [f"no action needed; the group will be placed shortly. {_listed(messages)}"]
+    return [_with_caveat(f"wait for allocations to exit. {_listed(messages)}", placed)]
 
 
 def _ports(facts: Facts) -> list[str]:
@@ -394,10 +518,11 @@ def _ports(facts: Facts) -> list[str]:
     )
     if not in_use or any(verdict.fits for verdict in facts.verdicts):
         return []
-    return [
+    text = (
         f"{_listed(in_use)} on every node that could otherwise run the group; "
         "use a dynamic port so that the scheduler can pick a free one"
-    ]
+    )
+    return _if_helpful(facts, text, lambda trials: trials.with_dynamic_ports(facts.group))
 
 
 def _eligibility(facts: Facts) -> list[str]:
@@ -407,19 +532,21 @@ def _eligibility(facts: Facts) -> list[str]:
         for verdict in facts.verdicts
         if verdict.obstacles and all(o.kind == "not ready" for o in verdict.obstacles)
     ]
-    by_state: dict[str, list[str]] = {}
+    by_state: dict[str, list[NodeVerdict]] = {}
     for verdict in ineligible:
-        by_state.setdefault((verdict.obstacles or [])[0].has, []).append(verdict.node_name)
+        by_state.setdefault((verdict.obstacles or [])[0].has, []).append(verdict)
     suggestions: list[str] = []
-    for state, names in sorted(by_state.items()):
+    for state, verdicts in sorted(by_state.items()):
+        names = [verdict.node_name for verdict in verdicts]
         help_ = {
             "not eligible": "; to enable scheduling: nomadpy node eligibility -enable NODE",
             "draining": "; to cancel the drain: nomadpy node drain -disable NODE",
             REBOOTING: "; wait for `nomadpy cluster reboot` to finish",
         }.get(state, "")
-        suggestions.append(
-            f"{_listed(names)} could run the group but {_is_or_are(names)} {state}{help_}"
-        )
+        text = f"{_listed(names)} could run the group but {_is_or_are(names)} {state}{help_}"
+        node_ids = [verdict.node_id for verdict in verdicts]
+        fix = functools.partial(Trials.restoring, group=facts.group, node_ids=node_ids)
+        suggestions += _if_helpful(facts, text, fix)
     return suggestions
 
 
@@ -433,8 +560,9 @@ def _preemption(facts: Facts) -> list[str]:
     if facts.preemption_allowed:
         return []
     switch = _SWITCH.get(facts.job.type, "")
-    return [
+    text = (
         "preempting lower-priority allocations would free enough capacity, "
         f"but preemption is disabled for {facts.job.type} jobs; to enable "
         f"it: nomadpy operator scheduler set-config {switch}=true"
-    ]
+    )
+    return _if_helpful(facts, text, lambda trials: trials.preempting(facts.group))

@@ -25,7 +25,8 @@ from nomadpy.models.allocations.terminal_status import (
 )
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.resources import AllocatedResources
-from nomadpy.models.nodes.node import Node
+from nomadpy.models.nodes.node import PRESSURE_ATTRIBUTE, Node
+from nomadpy.models.nodes.outside_load import LOAD_ATTRIBUTES
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.what_if import (
     AddedNodes,
@@ -173,6 +174,16 @@ class World:
             schedule_again([key])
         return converged
 
+    def converge(self, key: _Key) -> Decision | None:
+        """Evaluate one job until nothing changes, and return its last decision, or None if it does not converge."""
+        for _ in range(_ROUNDS):
+            decision = self.schedule_job(key)
+            if decision is None or decision.plan is None:
+                return decision
+            self._simulate_exits([stop.alloc_id for stop in decision.plan.stops])
+            self._all_healthy(key)
+        return None
+
     def outcome(self, *, settled: bool) -> WhatIfResponse:
         """Compare the final state with the original."""
         after = self._store.snapshot()
@@ -270,6 +281,8 @@ class World:
                 model_resources.disk, disk_mb=added.disk_mb or model_resources.disk.disk_mb
             ),
         )
+        measured = (PRESSURE_ATTRIBUTE, *LOAD_ATTRIBUTES)
+        attributes = {k: v for k, v in (model.attributes or {}).items() if k not in measured}
         for number in range(1, added.count + 1):
             nodes.register(
                 tx,
@@ -280,6 +293,7 @@ class World:
                     name=f"{model.name}-added-{number}",
                     datacenter=added.datacenter or model.datacenter,
                     node_pool=added.node_pool or model.node_pool,
+                    attributes=attributes,
                     node_resources=model_resources,
                     status="ready",
                     scheduling_eligibility="eligible",

@@ -12,6 +12,7 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import client_terminal, terminal
 from nomadpy.models.jobs.job import Job, find_group
 from nomadpy.models.nodes.node import ALL_POOL, DEPENDENCIES_ATTRIBUTE, PRESSURE_ATTRIBUTE, Node
+from nomadpy.models.nodes.outside_load import LOAD_ATTRIBUTES
 from nomadpy.models.scheduling.what_if import WhatIfRequest
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.capacity.readiness import ready_for_placements
@@ -91,7 +92,7 @@ def _new_node(model: Node, node_id: str) -> Node:
         return {
             key: node_id if key.startswith("unique.") else value
             for key, value in (facts or {}).items()
-            if key not in (PRESSURE_ATTRIBUTE, DEPENDENCIES_ATTRIBUTE)
+            if key not in (PRESSURE_ATTRIBUTE, DEPENDENCIES_ATTRIBUTE, *LOAD_ATTRIBUTES)
         }
 
     return replace(

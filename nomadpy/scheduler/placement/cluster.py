@@ -194,6 +194,8 @@ class Cluster:
         self._table = table
         self.view = view
         self.log: list[Change] = []
+        self.may_overload = False
+        """Whether any node got the penalty for outside load in this pass."""
         self._states: dict[int, NodeState] = {}
         self._removed: set[str] = set()
         self._yielding: list[tuple[NodeState, Allocation]] = []

@@ -26,12 +26,14 @@ from nomadpy.scheduler.placement.distinct import DistinctRules, SpreadScore
 from nomadpy.scheduler.placement.feasibility import nodes_under_pressure, requirements
 from nomadpy.scheduler.placement.node_partition import Lane
 from nomadpy.scheduler.placement.node_ranking import Wanted, node_ranking
+from nomadpy.scheduler.placement.outside_load import weigh
 from nomadpy.scheduler.placement.ranking import (
     ALLOCATION_SPREAD,
     BINPACK,
     DEVICES,
     JOB_ANTI_AFFINITY,
     NODE_AFFINITY,
+    OUTSIDE_LOAD,
     RESCHEDULE_PENALTY,
     anti_affinity,
     combine,
@@ -95,6 +97,7 @@ class GroupPlacer:
         affinities = [*(job.affinities or ()), *(group.affinities or ())]
         for task in group.tasks or ():
             affinities.extend(task.affinities or ())
+        self._weighs_load = cluster.view.has_outside_load and not config.ignore_outside_load
         request = Wanted(
             requirements(job, group, index),
             tuple(affinities),
@@ -103,6 +106,7 @@ class GroupPlacer:
             cluster.view.per_device() if config.scheduler_algorithm == GPU_AWARE else None,
             # A lane must not outweigh the job's own preferences, nor fragment devices.
             None if affinities or self.ask.devices else lane,
+            self._weighs_load,
         )
         known = node_ranking(cluster.view, request)
         if request.lane and job.type == "service" and not known.lane_has(group.count):
@@ -128,7 +132,7 @@ class GroupPlacer:
         # Each node's metrics and score components, cached until it is rescored.
         self._reported_scores: dict[int, NodeScoreMeta] = {}
         self._scored: dict[int, dict[str, float]] = {}
-        self._by_use: dict[tuple[int, ...], tuple[float, dict[str, float]]] = {}
+        self._by_use: dict[tuple[object, ...], tuple[float, dict[str, float]]] = {}
         # The metrics other than scores, and the rejection change count when they were computed.
         self._metric: tuple[tuple[int, int, int], AllocationMetric] | None = None
         self._passed = 0  # how many of the ranking's leading keys have moved
@@ -470,8 +474,10 @@ class GroupPlacer:
         if self._spreads:
             parts = self._parts(state)
             del parts[ALLOCATION_SPREAD]
+            penalty = parts.pop(OUTSIDE_LOAD, 0.0)
             counted = 1 + sum(1 for name, value in parts.items() if value and name != BINPACK)
-            self._ranked.put(index, sum(parts.values()), counted, self._spread.values(state.node))
+            values = self._spread.values(state.node)
+            self._ranked.put(index, sum(parts.values()), counted, values, penalty)
         else:
             self._rescored.put(index, self._score(state))
 
@@ -493,6 +499,8 @@ class GroupPlacer:
                     state.cpu,
                     state.memory_mb,
                     colocated,
+                    allocatable.outside
+                    and (allocatable.outside, allocatable.disk_mb - state.disk_mb),
                 )
                 known = self._by_use.get(use)
                 if known is None:
@@ -515,6 +523,11 @@ class GroupPlacer:
             NODE_AFFINITY: self._affinity.get(index, 0.0),
             RESCHEDULE_PENALTY: -1.0 if index in self._penalized else 0.0,
         }
+        if self._weighs_load:
+            parts[BINPACK], penalty = weigh(parts[BINPACK], state, self.ask.amount(state.have))
+            if penalty:
+                parts[OUTSIDE_LOAD] = penalty
+                self._cluster.may_overload = True
         if self.ask.prefers_devices:
             parts[DEVICES] = self.ask.device_affinity(state)
         if self._spreads:

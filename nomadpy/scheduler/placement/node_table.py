@@ -23,6 +23,7 @@ from nomadpy.models.allocations.terminal_status import client_terminal, server_t
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.resources import AllocatedResources
 from nomadpy.models.nodes.node import Node
+from nomadpy.models.nodes.outside_load import LOAD_ATTRIBUTES
 from nomadpy.models.scheduling.plan import Plan
 from nomadpy.models.statuses import CLIENT_TERMINAL, DESIRED_TERMINAL
 from nomadpy.scheduler.capacity.cores import count as count_cores
@@ -104,7 +105,7 @@ class NodeView:
 
     rankings: cached rankings for these nodes, keyed by their inputs. log: the places whose rows changed, in order;
     each consumer tracks how far it has read. under_pressure: the nodes that pressure keeps out of the view, counted
-    when a placement first fails.
+    when a placement first fails. has_outside_load: whether any of the nodes has had some.
     """
 
     def __init__(self, rows: list[NodeRow], in_pool: int, by_datacenter: dict[str, int]) -> None:
@@ -112,6 +113,7 @@ class NodeView:
         self.in_pool = in_pool
         self.by_datacenter = by_datacenter
         self.under_pressure: dict[str, int] | None = None
+        self.has_outside_load = any(row.have.outside for row in rows)
         self.place = {row.node.id: place for place, row in enumerate(rows)}
         self.log: list[int] = []
         self._held = _summed(row.beside for row in rows)
@@ -351,11 +353,22 @@ class NodeTable:
         for change in changes:
             if change.table == "allocs":
                 self._count(change.before, change.after)
+            elif change.key in self._rows and _differ_only_in_load(change.before, change.after):
+                self._update_load(change.after)
             else:
                 self._rows.pop(change.key, None)
                 self._views.clear()
                 nodes.append(change.key)
         return nodes
+
+    def _update_load(self, node: Node) -> None:
+        """Rerank one node. In a large cluster, reports are too frequent to rebuild every view for each."""
+        row = self._rows[node.id]
+        row.node, row.have = node, capacity(node)
+        for view in self._views.values():
+            if node.id in view.place:
+                view.has_outside_load = view.has_outside_load or row.have.outside is not None
+                view.changed(node.id, Amount(), 0, live=False)
 
     def _count(self, before: Allocation | None, after: Allocation | None) -> None:
         """Update the totals for a change to an allocation."""
@@ -408,6 +421,22 @@ class NodeTable:
         if row is None:
             row = self._rows[node.id] = NodeRow(node, self.allocs(node.id))
         return row
+
+
+def _differ_only_in_load(before: Node | None, after: Node | None) -> bool:
+    if before is None or after is None or before.attributes == after.attributes:
+        return False
+    return _without_load(before) == _without_load(after)
+
+
+def _without_load(node: Node) -> Node:
+    attributes = {k: v for k, v in (node.attributes or {}).items() if k not in LOAD_ATTRIBUTES}
+    # Each fingerprint renews the drivers' timestamps.
+    drivers = {
+        name: msgspec.structs.replace(info, update_time="")
+        for name, info in (node.drivers or {}).items()
+    }
+    return msgspec.structs.replace(node, attributes=attributes, drivers=drivers, modify_index=0)
 
 
 def _add_amount(totals: Beside, amount: Amount, delta: int) -> Beside:

@@ -1,7 +1,7 @@
 """Score how well a node suits a task group; higher is better.
 
 The score is an average. Bin packing always counts; anti-affinity, the reschedule penalty, affinity, and spread
-count only when nonzero. See feasibility.py and capacity/fit.py for whether the node can run the group.
+count only when nonzero. The penalty for overloading a node is added to it (outside_load.py). See feasibility.py and capacity/fit.py for whether the node can run the group.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ RESCHEDULE_PENALTY = "node-reschedule-penalty"
 ALLOCATION_SPREAD = "allocation-spread"
 DEVICES = "devices"
 PREEMPTION = "preemption"
+OUTSIDE_LOAD = "outside-load"
 
 _MAX_FIT = 18.0
 _IMBALANCE = 6.0
@@ -88,10 +89,10 @@ def anti_affinity(same_group: int, desired: int) -> float:
 
 
 def combine(scores: dict[str, float]) -> float:
-    """Return the average of the score components."""
+    """Return the average of the score components, plus the penalty for overloading the node."""
     total, parts = scores[BINPACK], 1
     for name, value in scores.items():
-        if name != BINPACK and value != 0.0:
+        if value != 0.0 and name not in (BINPACK, OUTSIDE_LOAD):
             total += value
             parts += 1
-    return total / parts
+    return total / parts + scores.get(OUTSIDE_LOAD, 0.0)

@@ -49,15 +49,21 @@ class SpreadOrder:
     """
 
     def __init__(self) -> None:
-        self._kinds: dict[tuple[int, Values], Order] = {}
+        self._kinds: dict[tuple[int, Values, float], Order] = {}
         self._order_of: dict[int, Order] = {}
 
-    def put(self, place: int, total: float, parts: int, values: Values) -> None:
-        """Insert or update a node. total, parts: the sum and count of its other score components."""
+    def put(
+        self, place: int, total: float, parts: int, values: Values, penalty: float = 0.0
+    ) -> None:
+        """Insert or update a node. total, parts: the sum and count of its other score components.
+
+        penalty: added to their average.
+        """
         self.discard(place)
-        if (parts, values) not in self._kinds:
-            self._kinds[parts, values] = Order()
-        order = self._order_of[place] = self._kinds[parts, values]
+        kind = (parts, values, penalty)
+        if kind not in self._kinds:
+            self._kinds[kind] = Order()
+        order = self._order_of[place] = self._kinds[kind]
         order.put(place, total)
 
     def discard(self, place: int) -> None:
@@ -68,8 +74,8 @@ class SpreadOrder:
     def best(self, count: int, boost_of: Callable[[Values], float]) -> Order:
         """Return an order that starts with the best `count` nodes."""
         scores: list[tuple[int, float]] = []
-        for (parts, values), order in self._kinds.items():
+        for (parts, values, penalty), order in self._kinds.items():
             boost = boost_of(values) if order.keys else 0.0
             for negative, position in order.keys[:count]:
-                scores.append((position, (boost - negative) / (parts + bool(boost))))
+                scores.append((position, (boost - negative) / (parts + bool(boost)) + penalty))
         return Order(scores)

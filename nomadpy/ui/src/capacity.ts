@@ -39,6 +39,13 @@ export function held(allocs: readonly PlacedAllocation[]): Amount {
   return total;
 }
 
+/** Parse the node attribute `unique.outside_load`, such as "cpu=0,memory=6144,disk=0". */
+export function outsideLoad(text: string | undefined): Amount {
+  const amounts = new URLSearchParams(text?.replaceAll(",", "&"));
+  const amount = (name: keyof Amount) => Number(amounts.get(name)) || 0;
+  return { cpu: amount("cpu"), memory: amount("memory"), disk: amount("disk") };
+}
+
 /** A node's capacity for allocations. */
 export function room(has: NodeResources | undefined, keeps: ReservedResources | undefined): Amount {
   return {

@@ -15,11 +15,12 @@ export const hasLeft = (node: Contact): boolean => node.StatusDescription === LE
 export const isLost = (node: Contact): boolean =>
   (node.Status === "down" && !hasLeft(node)) || node.Status === "disconnected" || node.StatusDescription === NOT_RESPONDING;
 
-export function nodeState(node: Contact & Pick<NodeRow, "Drain" | "SchedulingEligibility">): { word: string; tone: Tone } {
+export function nodeState(node: Contact & Pick<NodeRow, "Drain" | "SchedulingEligibility" | "Pressure">): { word: string; tone: Tone } {
   if (hasLeft(node)) return { word: "left", tone: "ended" };
   if (node.Status !== "ready") return { word: node.Status, tone: toneOf(node.Status) };
   if (isLost(node)) return { word: NOT_RESPONDING, tone: "bad" };
   if (node.Drain) return { word: "draining", tone: "warning" };
   if (node.SchedulingEligibility !== "eligible") return { word: "ineligible", tone: "warning" };
+  if (node.Pressure) return { word: "under pressure", tone: "warning" };
   return { word: "ready", tone: "good" };
 }

@@ -109,6 +109,7 @@ def explained(world: World, job: Job) -> GroupExplanation:
 def test_missing_volume_suggests_similar_names() -> None:
     world = World()
     world.add_nodes(holder("n1", "data1"), holder("n2", "data1", "logs"))
+    world.add_volumes(volume("n1", "data1"))
     job = world.register(user())
     assert waits(world, job) == {"missing compatible host volumes": 2}
     (suggestion,) = explained(world, job).suggestions or []

@@ -9,11 +9,13 @@ from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError
 from nomadpy.api_client.monitoring.placement import waits
 from nomadpy.api_client.monitoring.task_failure import troubles
+from nomadpy.cli.commands.node.load import LOAD_HEADER, load_rows, tasks_use
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import number
 from nomadpy.cli.core.id_lookup import find_eval, find_job, in_namespace
-from nomadpy.cli.core.output import each_line, say, short, table, warn
+from nomadpy.cli.core.output import each_line, say, section, short, table, warn
 from nomadpy.cli.files import job_file
+from nomadpy.models.nodes.outside_load import Load
 
 Row = dict[str, Any]
 
@@ -107,7 +109,21 @@ def _show(call: Call, explanation: Row) -> int:
     missing = any(group["Missing"] for group in explanation["Groups"] or [])
     if not call.formatted(explanation):
         say(each_line(lines(explanation, call.id_length, _node_limit(call))))
+        _show_loads(call, (explanation.get("Loads") or [])[: _node_limit(call)])
     return UNPLACED if missing else 0
+
+
+def _show_loads(call: Call, nodes: list[Row]) -> None:
+    rows = []
+    for node in nodes:
+        capacity, reserved, outside = (
+            Load(*(resource[column] for resource in node["Resources"]))
+            for column in ("Capacity", "Reserved", "Outside")
+        )
+        used = tasks_use(call.client, node["NodeID"])
+        rows += [[node["NodeName"], *row] for row in load_rows(capacity, reserved, used, outside)]
+    if rows:
+        section("Node Load", table(f"Node|{LOAD_HEADER}", rows))
 
 
 def lines(found: Row, length: int, shown: int) -> list[str]:
@@ -164,6 +180,8 @@ def _group(group: Row, length: int, node_limit: int) -> list[str]:
         ]
         header = "Alloc|Name|Node|Status|Score|Breakdown|Next best"
         out += ["", *("  " + line for line in table(header, rows).splitlines())]
+        warned = [alloc for alloc in group["Allocs"] if alloc.get("Warning")][:node_limit]
+        out += [f"  Warning: {alloc['Name']} was {alloc['Warning']}." for alloc in warned]
     return out
 
 
@@ -175,7 +193,9 @@ def _verdicts(group: Row, length: int, node_limit: int) -> list[str]:
     for verdict in listed:
         node_label = f"{verdict['NodeName']} ({short(verdict['NodeID'], length)})"
         if verdict["Fits"]:
-            out.append(f"    {node_label} fits, score {verdict['Score']:.3f}")
+            resource = verdict.get("Overloads")
+            caveat = f" (last resort: outside load takes the {resource})" if resource else ""
+            out.append(f"    {node_label} fits, score {verdict['Score']:.3f}{caveat}")
             continue
         count = len(verdict["Obstacles"])
         noun = "1 blocker" if count == 1 else f"{count} blockers"

@@ -8,6 +8,7 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.commands import devices
 from nomadpy.cli.commands.job.status import allocs_table
+from nomadpy.cli.commands.node.load import LOAD_HEADER, load_rows, tasks_use
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, number, text
 from nomadpy.cli.core.id_lookup import find_node
@@ -15,7 +16,13 @@ from nomadpy.cli.core.open_ui import UI, open_page
 from nomadpy.cli.core.output import pairs, say, section, short, size, stamp_text, table
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.nodes.dependencies import parse_failures
-from nomadpy.models.nodes.node import DEPENDENCIES_ATTRIBUTE, PRESSURE_ATTRIBUTE
+from nomadpy.models.nodes.node import DEPENDENCIES_ATTRIBUTE, NOT_RESPONDING, PRESSURE_ATTRIBUTE
+from nomadpy.models.nodes.outside_load import (
+    OUTSIDE_LOAD_ATTRIBUTE,
+    OVERLOADED_ATTRIBUTE,
+    Load,
+    parse_load,
+)
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.printable import one_line
 
@@ -154,6 +161,7 @@ def _show(call: Call, identity: str) -> int:
         section("Node Events", table("Time|Subsystem|Message", rows))
     allocs = call.client.get(f"/v1/node/{node['ID']}/allocations", doing="querying allocations")
     section("Allocated Resources", _allocated(node, allocs) + _memory_split(node))
+    section("Load", _load(call.client, node, allocs))
     if call.options.on("stats"):
         host_stats = call.client.get(
             "/v1/client/stats", {"node_id": node["ID"]}, doing="querying host stats"
@@ -185,8 +193,14 @@ def _devices(node: Row) -> None:
 
 
 def _pressure(node: Row) -> list[tuple[str, object]]:
-    text = (node.get("Attributes") or {}).get(PRESSURE_ATTRIBUTE)
-    return [("Pressure", f"not accepting new allocations: {text}")] if text else []
+    attributes = node.get("Attributes") or {}
+    rows: list[tuple[str, object]] = []
+    if text := attributes.get(PRESSURE_ATTRIBUTE):
+        rows.append(("Pressure", f"not accepting new allocations: {text}"))
+    if resources := attributes.get(OVERLOADED_ATTRIBUTE):
+        text = f"allocations and outside load exceed its {resources}; to move some, run `nomadpy rebalance`"
+        rows.append(("Overloaded", text))
+    return rows
 
 
 def _failing_dependencies(node: Row) -> list[tuple[str, object]]:
@@ -238,7 +252,14 @@ def _draining(client: Client, node: Row, id_length: int) -> None:
         say(f"{hidden} more in namespaces that your token cannot read")
 
 
-def _allocated(node: Row, allocs: list[Row]) -> str:
+def _load(client: Client, node: Row, allocs: list[Row]) -> str:
+    is_reachable = node["Status"] == "ready" and node.get("StatusDescription") != NOT_RESPONDING
+    used = tasks_use(client, node["ID"]) if is_reachable else None
+    outside = parse_load((node.get("Attributes") or {}).get(OUTSIDE_LOAD_ATTRIBUTE, ""))
+    return table(LOAD_HEADER, load_rows(_capacity(node), _reserved(allocs), used, outside))
+
+
+def _reserved(allocs: list[Row]) -> Load:
     cpu = memory = disk = 0
     for alloc in allocs:
         granted = alloc.get("AllocatedResources")
@@ -248,6 +269,10 @@ def _allocated(node: Row, allocs: list[Row]) -> str:
         for task in (granted["Tasks"] or {}).values():
             cpu += task["Cpu"]["CpuShares"]
             memory += task["Memory"]["MemoryMB"]
+    return Load(cpu, memory, disk)
+
+
+def _capacity(node: Row) -> Load:
     total, reserved = node.get("NodeResources") or {}, node.get("ReservedResources") or {}
 
     def usable(part: str, field: str) -> int:
@@ -255,14 +280,18 @@ def _allocated(node: Row, allocs: list[Row]) -> str:
             (reserved.get(part) or {}).get(field) or 0
         )
 
-    mebibyte = 1024 * 1024
+    return Load(usable("Cpu", "CpuShares"), usable("Memory", "MemoryMB"), usable("Disk", "DiskMB"))
+
+
+def _allocated(node: Row, allocs: list[Row]) -> str:
+    reserved, capacity = _reserved(allocs), _capacity(node)
     return table(
         "CPU|Memory|Disk",
         [
             [
-                f"{cpu}/{usable('Cpu', 'CpuShares')} MHz",
-                f"{size(memory * mebibyte)}/{size(usable('Memory', 'MemoryMB') * mebibyte)}",
-                f"{size(disk * mebibyte)}/{size(usable('Disk', 'DiskMB') * mebibyte)}",
+                f"{reserved.cpu}/{capacity.cpu} MHz",
+                f"{size(reserved.memory << 20)}/{size(capacity.memory << 20)}",
+                f"{size(reserved.disk << 20)}/{size(capacity.disk << 20)}",
             ]
         ],
     )
@@ -293,4 +322,6 @@ def _host(stats: Row) -> str:
 
 def _status(node: dict[str, Any]) -> str:
     description = node.get("StatusDescription")
+    if not description and node["Status"] == "ready" and node.get("Pressure"):
+        description = f"under pressure: {node['Pressure']}"
     return f"{node['Status']} ({description})" if description else str(node["Status"])

@@ -13,6 +13,7 @@ _SWITCHES = {
     "memory-oversubscription": "MemoryOversubscriptionEnabled",
     "reject-job-registration": "RejectJobRegistration",
     "pause-eval-broker": "PauseEvalBroker",
+    "ignore-outside-load": "IgnoreOutsideLoad",
 }
 _PREEMPTION = {
     "preempt-batch-scheduler": "BatchSchedulerEnabled",
@@ -168,6 +169,7 @@ def scheduler(call: Call) -> int:
                 ("Memory Oversubscription", config["MemoryOversubscriptionEnabled"]),
                 ("Reject Job Registration", config["RejectJobRegistration"]),
                 ("Pause Eval Broker", config["PauseEvalBroker"]),
+                ("Ignore Outside Load", config.get("IgnoreOutsideLoad", False)),
                 *((f"Preemption: {k}", v) for k, v in sorted(config["PreemptionConfig"].items())),
                 ("Modify Index", config["ModifyIndex"]),
             ]
@@ -204,6 +206,11 @@ def scheduler(call: Call) -> int:
         ),
         text(
             "pause-eval-broker", "Pause the eval broker, which stops all scheduling.", "true|false"
+        ),
+        text(
+            "ignore-outside-load",
+            "Place allocations by reservations alone, regardless of other processes on the hosts.",
+            "true|false",
         ),
         *(
             text(

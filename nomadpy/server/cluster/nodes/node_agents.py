@@ -14,6 +14,7 @@ from nomadpy.models.cluster.machines import are_different, machine_of
 from nomadpy.models.csi.plugin import plugin_health
 from nomadpy.models.nodes.dependencies import current_failures
 from nomadpy.models.nodes.node import PRESSURE_ATTRIBUTE, Node, is_leaving, pressure_of
+from nomadpy.models.nodes.outside_load import LOAD_ATTRIBUTES
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import allocs, nodes
@@ -48,6 +49,7 @@ from nomadpy.state.tables.services import mark_of
 
 AGENT_STATUSES = ("initializing", "ready", "down")
 _MAX_EVENT_LENGTH = 1024
+_MEASURED = (PRESSURE_ATTRIBUTE, *LOAD_ATTRIBUTES)
 NODE_WRITES_AT_ONCE = 32
 """The concurrency limit for registrations and status changes, which leaves room in the log for user
 writes.
@@ -125,7 +127,7 @@ class NodeAgents:
                 # These are not part of the node class, and a system job may be waiting for them.
                 or known.host_volumes != now.host_volumes
                 or known.meta != now.meta
-                or not set(now.attributes or ()) <= {*(known.attributes or ()), PRESSURE_ATTRIBUTE}
+                or not set(now.attributes or ()) <= {*(known.attributes or ()), *_MEASURED}
                 or plugin_health(known) != plugin_health(now)
                 or (pressure_of(known) and not pressure_of(now))
                 or current_failures(known) != current_failures(now)

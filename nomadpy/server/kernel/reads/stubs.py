@@ -9,6 +9,7 @@ from nomadpy.models.allocations.allocation import Allocation, AllocationListStub
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import Job, JobListStub, JobSummary
 from nomadpy.models.nodes.node import Node, NodeListStub
+from nomadpy.models.nodes.outside_load import pressure_summary
 from nomadpy.server.kernel.reads.response_cache import EncodedRows
 
 
@@ -108,5 +109,6 @@ def node_stub(node: Node, *, resources: bool = False, os_name: bool = False) -> 
         create_index=node.create_index,
         modify_index=node.modify_index,
         host_volumes=node.host_volumes,
+        pressure=pressure_summary(node),
         **optional_fields,
     )

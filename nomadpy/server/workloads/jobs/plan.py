@@ -18,6 +18,7 @@ from nomadpy.models.replies import JobPlanResponse
 from nomadpy.models.scheduling.plan_annotations import PlanAnnotations
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import jobs
+from nomadpy.scheduler.placement.outside_load import warnings_of
 from nomadpy.scheduler.schedule import schedule
 from nomadpy.server.kernel.endpoint_base import Services, written
 from nomadpy.server.workloads.evaluations import new_evaluations
@@ -96,6 +97,7 @@ class JobPlan:
             fields["failed_tg_allocs"] = decision.failed_tg_allocs or None
             fields["created_evals"] = decision.created or None
             fields["waits_for"] = decision.waits or None
+            notes = [*notes, *warnings_of(decision.plan.placements if decision.plan else ())]
             finished = decision.evaluations[0]
             fields["will_fail"] = finished.status_description if finished.status == "failed" else ""
         next_ns = launch_after(job, now_ns) if is_launched(job) else None

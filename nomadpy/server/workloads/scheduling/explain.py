@@ -10,6 +10,7 @@ import msgspec
 
 from nomadpy.models.calls import JobWrite, Read
 from nomadpy.models.envelope import Answer
+from nomadpy.models.jobs.job import Job
 from nomadpy.models.scheduling.explanation import JobExplanation
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import evals, jobs
@@ -45,7 +46,7 @@ class Explain:
             if job is None:
                 return Found(index=snapshot.table_index("jobs"), missing="job not found")
             index = snapshot.table_index(*_NAMES)
-            explanation = explain_job(job, snapshot, self._core.entropy, nodes_shown=limit)
+            explanation = self._explain(job, snapshot, limit)
             return Found(index=index, value=_with_waiting(snapshot, explanation))
 
         return await self._respond(request, explained)
@@ -63,7 +64,7 @@ class Explain:
             if job is None:
                 return Found(index=snapshot.table_index("jobs"), missing="job not found")
             index = snapshot.table_index(*_NAMES)
-            explanation = explain_job(job, snapshot, self._core.entropy, nodes_shown=limit)
+            explanation = self._explain(job, snapshot, limit)
             explanation = msgspec.structs.replace(
                 explanation,
                 eval_id=evaluation.id,
@@ -90,7 +91,13 @@ class Explain:
         ).job
         trial = with_job(snapshot, job, now_ns=core.clock.now_ns())
         present = trial.job(job.namespace, job.id) or job
-        return written(explain_job(present, trial, core.entropy, trial=True), snapshot.index)
+        return written(self._explain(present, trial, NODES_SHOWN, trial=True), snapshot.index)
+
+    def _explain(
+        self, job: Job, snapshot: Snapshot, limit: int, *, trial: bool = False
+    ) -> JobExplanation:
+        entropy, now_ns = self._core.entropy, self._core.clock.now_ns()
+        return explain_job(job, snapshot, entropy, nodes_shown=limit, trial=trial, now_ns=now_ns)
 
     async def _respond(self, request: Read, explained: Callable[[Snapshot], Found]) -> Answer:
         """Block like a read, then explain the resulting state off the event loop."""

@@ -7,15 +7,16 @@ import asyncio
 import msgspec
 
 from nomadpy.fsm import commands
+from nomadpy.fsm.formats import needs_finalization
 from nomadpy.models import calls
-from nomadpy.models.allocations.allocation import DesiredTransition
 from nomadpy.models.envelope import Answer
+from nomadpy.models.nodes.outside_load import LOAD_FORMAT
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.what_if import RebalanceRequest, RebalanceResponse
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import scheduler
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
-from nomadpy.scheduler.explain.rebalance import PACK, SPREAD_OUT, rebalance, still_allowed
+from nomadpy.scheduler.explain.rebalance import GOALS, rebalance, still_allowed, transitions_of
 from nomadpy.scheduler.explain.what_if import what_if
 from nomadpy.server.kernel.endpoint_base import Services, evaluations_of, written
 from nomadpy.server.workloads.evaluations import new_evaluations
@@ -70,15 +71,25 @@ class WhatIf:
         if request.job_id and snapshot.job(request.namespace or "default", request.job_id) is None:
             raise NotFoundError("job not found")
         now_ns = core.clock.now_ns()
+        log_format = core.log_format()
+        sets_targets = log_format >= LOAD_FORMAT
         result = await self._long_work.do(
-            lambda: rebalance(snapshot, request, entropy=core.entropy, now_ns=now_ns)
+            lambda: rebalance(
+                snapshot, request, entropy=core.entropy, now_ns=now_ns, sets_targets=sets_targets
+            )
         )
+        if not sets_targets and request.goal:
+            feature = "a move to a node that the scheduler's algorithm would not choose"
+            warning = needs_finalization(feature, LOAD_FORMAT, log_format)
+            result = msgspec.structs.replace(result, warning=warning)
         if request.dry_run or not result.moves:
             return written(result, snapshot.index)
         async with self._moving:
-            return await self._move(result, call)
+            return await self._move(result, call, sets_targets=sets_targets)
 
-    async def _move(self, result: RebalanceResponse, call: calls.Rebalance) -> Answer:
+    async def _move(
+        self, result: RebalanceResponse, call: calls.Rebalance, *, sets_targets: bool
+    ) -> Answer:
         core, snapshot = self._core, self._core.snapshot()
         moves = still_allowed(snapshot, result.moves or (), now_ns=core.clock.now_ns())
         result = msgspec.structs.replace(result, moves=moves)
@@ -93,9 +104,7 @@ class WhatIf:
                     job, "alloc-stop", entropy=core.entropy, now_ns=core.clock.now_ns()
                 )
             )
-        transitions = {
-            move.alloc_id: DesiredTransition(migrate=True, reschedule=False) for move in moves
-        }
+        transitions = transitions_of(moves, sets_targets=sets_targets)
         applied = await core.propose(
             commands.AllocTransition(transitions=transitions, evaluations=evaluations),
             request_id=call.options.request_id,
@@ -107,8 +116,8 @@ class WhatIf:
 
 
 def _check(request: RebalanceRequest) -> None:
-    if request.goal not in ("", PACK, SPREAD_OUT):
-        raise InvalidRequestError(f"goal must be pack or spread, not {request.goal!r}")
+    if request.goal not in ("", *GOALS):
+        raise InvalidRequestError(f"goal must be pack, spread or relieve, not {request.goal!r}")
     if not 0 < request.max_moves <= _MAX_MOVES:
         raise InvalidRequestError(f"MaxMoves must be from 1 to {_MAX_MOVES}")
     if request.max_per_job < 1:

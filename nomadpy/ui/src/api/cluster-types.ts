@@ -44,6 +44,8 @@ export interface NodeRow {
   Drivers: Record<string, DriverInfo> | null;
   NodeResources?: NodeResources;
   ReservedResources?: ReservedResources;
+  /** Why the node is under pressure. Only the list has it. */
+  Pressure?: string;
 }
 
 export interface Node extends Omit<NodeRow, "Address"> {

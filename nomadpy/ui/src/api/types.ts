@@ -185,6 +185,8 @@ export interface ExplainedNode {
   NodeID: string;
   NodeName: string;
   Fits: boolean;
+  /** The resource in which it fits only by reservations, because of outside load. */
+  Overloads?: string;
   Score: number;
   Obstacles: { Kind: string; Text: string }[] | null;
 }

@@ -40,8 +40,8 @@ export function Explained({ explanation }: { explanation: Explanation }) {
                   cell: (node) =>
                     node.Fits ? (
                       <span class="status">
-                        <Mark tone="good" />
-                        fits
+                        <Mark tone={node.Overloads ? "warning" : "good"} />
+                        {node.Overloads ? `last resort: outside load takes the ${node.Overloads}` : "fits"}
                       </span>
                     ) : (
                       <ul>

@@ -50,7 +50,7 @@ async def test_moves_are_previewed_and_then_applied() -> None:
         assert len(applied["EvalIDs"]) == 2
         await world.sync_until([first, second], lambda: len(second.wanted()) == 2)
         assert len(first.wanted()) == 2
-        with pytest.raises(NomadError, match="goal must be pack or spread"):
+        with pytest.raises(NomadError, match="goal must be pack, spread or relieve"):
             await world.call(scheduler.REBALANCE, Rebalance(request=RebalanceRequest(goal="best")))
 
 

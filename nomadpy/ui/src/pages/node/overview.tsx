@@ -1,7 +1,8 @@
 /** A node's allocated and used resources, drain status, drivers, devices and events. */
 import type { DeviceGroup, DriverInfo, Node } from "../../api/cluster-types.ts";
-import { held, holds, room } from "../../capacity.ts";
+import { held, holds, outsideLoad, room } from "../../capacity.ts";
 import { Expiry, Meter, Time } from "../../components/figures.tsx";
+import { NodeLoad } from "../../components/node-load.tsx";
 import { Box, Facts } from "../../components/page.tsx";
 import { Status } from "../../components/status.tsx";
 import { UsageCharts } from "../../components/usage-history.tsx";
@@ -13,12 +14,21 @@ import type { NodePartProps } from "./props.ts";
 export function Overview({ node }: NodePartProps) {
   const events = [...(node.Events ?? [])].reverse();
   const full = node.Attributes?.["unique.pressure"];
+  const overloaded = node.Attributes?.["unique.overloaded"];
   return (
     <>
       {node.StatusDescription && <p class="notice">{node.StatusDescription}</p>}
       {full && (
         <p class="notice" data-tone="warning">
           <Status status="full" tone="warning" /> {full}
+        </p>
+      )}
+      {overloaded && (
+        <p class="notice" data-tone="warning">
+          <Status status="overloaded" tone="warning" />
+          <span>
+            Allocations and outside load exceed this node's {overloaded}. To move some allocations, run <code>nomadpy rebalance</code>.
+          </span>
         </p>
       )}
       {node.Drain && <DrainState node={node} />}
@@ -59,6 +69,7 @@ function Held({ node }: { node: Node }) {
       <Meter label="CPU" used={taken.cpu} total={has.cpu} show={megahertz} />
       <Meter label="Memory" used={taken.memory} total={has.memory} show={mebibytes} />
       <Meter label="Disk" used={taken.disk} total={has.disk} show={mebibytes} />
+      <NodeLoad nodeID={node.ID} capacity={has} reserved={taken} outside={outsideLoad(node.Attributes?.["unique.outside_load"])} />
     </Box>
   );
 }

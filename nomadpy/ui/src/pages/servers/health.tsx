@@ -35,7 +35,13 @@ interface Autopilot {
 }
 
 interface Scheduler {
-  SchedulerConfig: { SchedulerAlgorithm: string; MemoryOversubscriptionEnabled: boolean; RejectJobRegistration: boolean; PauseEvalBroker: boolean };
+  SchedulerConfig: {
+    SchedulerAlgorithm: string;
+    MemoryOversubscriptionEnabled: boolean;
+    RejectJobRegistration: boolean;
+    PauseEvalBroker: boolean;
+    IgnoreOutsideLoad?: boolean;
+  };
 }
 
 const EVERY_MS = 5000;
@@ -70,6 +76,7 @@ export function Health() {
               facts={[
                 ["Algorithm", rules.SchedulerAlgorithm],
                 ["Memory oversubscription", rules.MemoryOversubscriptionEnabled ? "on" : "off"],
+                ["Outside load", rules.IgnoreOutsideLoad ? "ignored" : "avoided"],
                 ["Job submission", rules.RejectJobRegistration ? "management tokens only" : "open"],
                 ["Scheduling", rules.PauseEvalBroker ? "paused" : "active"],
               ]}
