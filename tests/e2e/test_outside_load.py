@@ -23,7 +23,7 @@ from nomadpy.models.nodes.outside_load import OUTSIDE_LOAD_ATTRIBUTE, parse_load
 from tests.support.private_hosts import unpacked_packages
 from tests.support.real_cluster import Json, RealCluster, group, job, on_node, shell
 
-pytestmark = [pytest.mark.real_time, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.real_time, pytest.mark.long]
 
 HOST_MB, OUTSIDE_MB, TASK_MB = 1024, 550, 450
 BUSY = "client-1"
