@@ -24,3 +24,6 @@ NOT_PLACED = 2
 
 REBOOTING = "rebooting"
 """The state that a placement's explanation reports for a node that `cluster reboot` has taken out of service."""
+
+PLACED_DESPITE = "placed despite outside load"
+"""The start of the desired description of an allocation for which no node had real capacity."""

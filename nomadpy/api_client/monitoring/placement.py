@@ -8,7 +8,7 @@ from typing import Any
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import format_command
-from nomadpy.models.nodes.outside_load import PLACED_DESPITE
+from nomadpy.models.statuses import PLACED_DESPITE
 
 
 def failure_lines(client: Client, metrics: dict[str, Any], indent: str = "  ") -> list[str]:

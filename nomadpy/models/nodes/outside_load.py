@@ -19,8 +19,6 @@ OVERLOADED_ATTRIBUTE = "unique.overloaded"
 LOAD_ATTRIBUTES = (OUTSIDE_LOAD_ATTRIBUTE, OVERLOADED_ATTRIBUTE)
 
 UNITS = {"cpu": "MHz", "memory": "MiB", "disk": "MiB"}
-PLACED_DESPITE = "placed despite outside load"
-"""The start of the desired description of an allocation for which no node had real capacity."""
 _MAX_DIGITS = 15
 
 

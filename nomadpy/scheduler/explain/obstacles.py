@@ -18,7 +18,7 @@ from nomadpy.models.allocations.terminal_status import stopping, terminal
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.nodes.host_volume import index_of
 from nomadpy.models.nodes.node import DEFAULT_POOL, Node, is_rebooting, is_suspect
-from nomadpy.models.nodes.outside_load import PLACED_DESPITE, Load
+from nomadpy.models.nodes.outside_load import Load
 from nomadpy.models.nodes.volume_names import find_volume
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.explanation import (
@@ -30,7 +30,7 @@ from nomadpy.models.scheduling.explanation import (
     PlacedAlloc,
     ResourceLoad,
 )
-from nomadpy.models.statuses import REBOOTING
+from nomadpy.models.statuses import PLACED_DESPITE, REBOOTING
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.capacity import devices as node_devices
 from nomadpy.scheduler.capacity.errors import GrantError

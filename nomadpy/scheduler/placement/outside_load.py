@@ -12,7 +12,8 @@ from collections.abc import Iterable
 import msgspec
 
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.nodes.outside_load import PLACED_DESPITE, UNITS, outside_load_of
+from nomadpy.models.nodes.outside_load import UNITS, outside_load_of
+from nomadpy.models.statuses import PLACED_DESPITE
 from nomadpy.scheduler.capacity.fit import Amount
 from nomadpy.scheduler.placement.ranking import OUTSIDE_LOAD
 from nomadpy.scheduler.placement.resource_request import NodeUse
