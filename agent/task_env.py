@@ -16,6 +16,7 @@ from nomadpy.jobspec.children import protected_meta
 from nomadpy.jobspec.config_expressions import evaluated, is_expression
 from nomadpy.jobspec.interpolate import interpolate, interpolate_value, lookup, references
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.sizes import requested_sizes
 from nomadpy.models.jobs.job import TaskGroup, find_group
 from nomadpy.models.jobs.resources import AllocatedTaskResources, PortMapping
 from nomadpy.models.jobs.task import Task
@@ -153,9 +154,8 @@ def group_of(alloc: Allocation) -> TaskGroup:
 
 
 def task_resources(alloc: Allocation, task: str) -> AllocatedTaskResources | None:
-    """Return the resources that the scheduler allocated to the task."""
-    allocated = alloc.allocated_resources
-    return (allocated.tasks or {}).get(task) if allocated is not None else None
+    """Return the resources that the scheduler allocated to the task. During a resize, that is its new size."""
+    return requested_sizes(alloc).get(task)
 
 
 def ports_of(alloc: Allocation, task: str) -> list[PortMapping]:

@@ -465,6 +465,18 @@ class UsesCgroups(Protocol):
 
 
 @runtime_checkable
+class ResizesTasks(Protocol):
+    """A driver that can change the CPU and memory of a running task."""
+
+    async def resize(self, task: TaskConfig) -> bool:
+        """Apply this config's size, and return whether the memory limit changed. Idempotent.
+
+        Raises DriverError, and changes nothing if the task uses too much memory for its new limit.
+        """
+        ...
+
+
+@runtime_checkable
 class MeasuresProcesses(Protocol):
     """A driver that can report stats for each process in a task."""
 

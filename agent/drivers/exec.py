@@ -33,7 +33,13 @@ from nomadpy.agent.drivers.base import (
 from nomadpy.agent.drivers.config_schema import decode, problems
 from nomadpy.agent.drivers.exec_config import ExecTaskConfig
 from nomadpy.agent.drivers.exec_plugin_settings import ExecModes, ExecPolicy
-from nomadpy.agent.drivers.isolation import cgroups, container_spec, dynamic_users, oci_runtime
+from nomadpy.agent.drivers.isolation import (
+    cgroups,
+    container_spec,
+    dynamic_users,
+    memory_limits,
+    oci_runtime,
+)
 from nomadpy.agent.drivers.isolation.capabilities import Granted, grant, last_known
 from nomadpy.agent.drivers.isolation.exec_root import ExecRoot
 from nomadpy.agent.drivers.isolation.host_sources import volume_source
@@ -190,15 +196,28 @@ class ExecDriver(SupervisedDriver):
         await super().recover(handle, task)
         await asyncio.to_thread(MountStage(task.paths.task).try_release)
 
+    async def resize(self, task: TaskConfig) -> bool:
+        """See ResizesTasks."""
+        running, limits = self._find(task.id), _limits(task, 0)
+        has_new_limit = await asyncio.to_thread(
+            memory_limits.set_limits,
+            running.cgroups,
+            limit_mb=limits.memory_mb,
+            reserved_mb=limits.reserved_mb,
+        )
+        running.config = msgspec.structs.replace(running.config, resources=task.resources)
+        await self._cpu.add(running.config, running.cgroups)
+        return has_new_limit
+
     async def notices(self, task_id: str) -> AsyncIterator[str]:
         """See GivesNotice: reports the limit counters of the task's cgroups."""
-        task = self._find(task_id).config
-        cgroup_dirs = cgroups.container_folders(self._hierarchies, self._cgroup(task))
+        task = self._find(task_id)
+        cgroup_dirs = cgroups.container_folders(self._hierarchies, self._cgroup(task.config))
         messages: list[str] = []
         while True:
             await asyncio.sleep(_POLL_INTERVAL_S)
             facts = await asyncio.to_thread(process.limit_facts, cgroup_dirs)
-            for kind, message in self._limits_reached(task, facts).items():
+            for kind, message in self._limits_reached(task.config, facts).items():
                 if kind not in messages:
                     messages.append(kind)
                     yield message

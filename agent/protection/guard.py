@@ -30,6 +30,8 @@ from nomadpy.agent.runner.task_machine import LIVE
 from nomadpy.agent.runner.task_messages import Launched
 from nomadpy.models.allocations.task_failure import HOST_SHORTAGE, RAISE_MEM_LIMIT, RAISE_MEMORY
 from nomadpy.models.cluster.alerts import MemoryFinding
+from nomadpy.models.jobs.resizing import HARD_LIMIT, wants_resizing
+from nomadpy.models.jobs.resources import AllocatedMemoryResources
 from nomadpy.models.jobs.stack_meta import is_converted
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
@@ -89,6 +91,8 @@ class MemoryGuard:
             self._tasks[key] = task
             if isinstance(change.event, Launched):
                 task.trend.add(self._clock.monotonic(), 0)
+        elif key in self._tasks and wants_resizing(change.task):
+            self._tasks[key].reserved_mb, self._tasks[key].limit_mb = _size_mb(change)
 
     async def run(self, reserved_mb: Callable[[], int], changed: Callable[[], None]) -> None:
         """Check until canceled. changed: called when `platform_mb` changes."""
@@ -147,12 +151,12 @@ class MemoryGuard:
         groups = [group for group in alloc.job.task_groups or () if group.name == alloc.task_group]
         score, is_compose = config.get("oom_score_adj"), is_converted(alloc.job.meta)
         has_default_score = score is None and spec.driver not in self._scored_drivers
-        limits = config.get("memory_hard_limit"), resources.memory.memory_max_mb
+        reserved_mb, limit_mb = _size_mb(change)
         return _Task(
             namespace=alloc.namespace,
             job_id=alloc.job.parent_id or alloc.job_id,
-            reserved_mb=resources.memory.memory_mb,
-            limit_mb=max((mb for mb in limits if isinstance(mb, int) and mb > 0), default=math.inf),
+            reserved_mb=reserved_mb,
+            limit_mb=limit_mb,
             writes_volume=any(not mount.read_only for mount in spec.volume_mounts or ()),
             is_replicated=any(group.count > 1 for group in groups),
             is_compose=is_compose,
@@ -245,6 +249,15 @@ class MemoryGuard:
         self._incidents[key] = self._clock.monotonic(), finding
         if len(self._incidents) > _MAX_FINDINGS:
             del self._incidents[next(iter(self._incidents))]
+
+
+def _size_mb(change: TaskChange) -> tuple[int, float]:
+    """Return the task's reservation, and its limit if that is set separately."""
+    resources = task_env.task_resources(change.alloc, change.task.name)
+    memory = resources.memory if resources else AllocatedMemoryResources()
+    limits = (change.task.config or {}).get(HARD_LIMIT), memory.memory_max_mb
+    limit_mb = max((mb for mb in limits if isinstance(mb, int) and mb > 0), default=math.inf)
+    return memory.memory_mb, limit_mb
 
 
 def _finding(kind: str, task: ranking.Consumer, message: str, fix: str) -> MemoryFinding:

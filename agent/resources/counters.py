@@ -88,6 +88,18 @@ def memory_bytes(directory: str) -> int:
     return swap + sum(int(stat.get(name, 0)) for name in _V2_MEMORY)
 
 
+def unreclaimable_bytes(directory: str) -> int:
+    """Return the memory that the kernel cannot take from a cgroup to meet a limit. Raises OSError and ValueError."""
+    stat = _memory_stat(directory)
+    if b"anon" not in stat:
+        # cgroup v1 does not itemize kernel memory, but rejects a limit that it cannot meet.
+        return memory_bytes(directory)
+    caches = (b"active_file", b"inactive_file", b"slab_reclaimable")
+    return int(_read(f"{directory}/memory.current")) - sum(
+        int(stat.get(name, 0)) for name in caches
+    )
+
+
 def page_cache_bytes(directories: Sequence[str]) -> int:
     """Return the page cache that is charged to a task, or 0 if none of its cgroups reports it."""
     for directory in directories:

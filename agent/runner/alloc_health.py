@@ -88,7 +88,7 @@ class AllocHealth:
             finding = watch.observe(
                 states,
                 clock.monotonic(),
-                check=check,
+                check=check or self._unfinished_resize(),
                 fetching=fetching
                 or self._runner.handover.in_progress
                 or fetch_began(states)[0] > 0,
@@ -106,6 +106,12 @@ class AllocHealth:
         for runner in self._runner.tasks.values():
             if reason := runner.failing_check:
                 return f'Health check of task "{runner.name}" ({reason})'
+        return ""
+
+    def _unfinished_resize(self) -> str:
+        for runner in self._runner.tasks.values():
+            if reason := runner.unfinished_resize:
+                return f'Resize of task "{runner.name}" ({reason})'
         return ""
 
     def _exhausted_check(self) -> str:

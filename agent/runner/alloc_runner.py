@@ -31,6 +31,7 @@ from nomadpy.models.allocations.allocation import (
     TaskState,
     is_of_run,
 )
+from nomadpy.models.allocations.sizes import is_shrinking
 from nomadpy.models.jobs.job import TaskGroup
 from nomadpy.models.jobs.request_grace import request_grace_ns
 from nomadpy.models.jobs.task import Task
@@ -200,6 +201,13 @@ class AllocRunner:
             result=self._outcome.result if self._outcome else None,
             deployment_status=self._health.status or self.alloc.deployment_status,
             network_status=network.status if network else unknown,
+            alloc_modify_index=self.alloc.alloc_modify_index if self._has_shrunk() else 0,
+        )
+
+    def _has_shrunk(self) -> bool:
+        """Whether the servers can release what the allocation keeps from its earlier size."""
+        return is_shrinking(self.alloc) and not any(
+            runner.unfinished_resize for runner in self.tasks.values()
         )
 
     def hook_state(self, name: str) -> HookState:

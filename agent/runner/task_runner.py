@@ -35,6 +35,7 @@ from nomadpy.agent.runner import events, restarts
 from nomadpy.agent.runner import task_messages as messages
 from nomadpy.agent.runner.context import RunnerContext
 from nomadpy.agent.runner.observers import ExplainsExits, TaskChange
+from nomadpy.agent.runner.resize import TaskResize
 from nomadpy.agent.runner.task_machine import LIVE, Phase, TaskMachine, TaskRecord, TaskSpec
 from nomadpy.agent.runner.task_removal import abort_start, purge_task, remove_task
 from nomadpy.agent.runner.task_setup import TaskSetup
@@ -57,6 +58,7 @@ _RECOVER_AGAIN = 5
 _FIRST_CONTACT_S = 30.0
 """How long a recovered task that exited waits to learn whether it was replaced. Without servers, it then restarts anyway."""
 _END_WAIT_S = 10.0
+_WITHOUT_LIMITS = (Phase.WAITING, Phase.BACKOFF, Phase.DEAD)
 
 
 class TaskNotRunningError(DefiniteError):
@@ -89,6 +91,7 @@ class TaskRunner:
         self._context = context
         self._setup = TaskSetup(context, alloc, task, shared, hook_states, self.post)
         self._changed = changed
+        self._resize = TaskResize(context, self._setup, changed)
         self._lease = lease
         self._inbox: asyncio.Queue[messages.Event] = asyncio.Queue()
         self._children: dict[str, asyncio.Task[None]] = {}
@@ -152,6 +155,13 @@ class TaskRunner:
         """Whether that check has used up its retries."""
         health = self._setup.built_in_health if self.is_running else None
         return health is not None and health.status == "unhealthy"
+
+    @property
+    def unfinished_resize(self) -> str:
+        """Why the task does not have its allocation's size yet, or "" if it does or will start with it."""
+        if not self._resize.is_pending or self.machine.phase in _WITHOUT_LIMITS:
+            return ""
+        return self._resize.problem or "in progress"
 
     def post(self, event: messages.Event) -> None:
         """Queue an event for the state machine."""
@@ -278,6 +288,7 @@ class TaskRunner:
             self._cancel("stop")
             self._cancel("watch")
             self._cancel("notices")
+            self._cancel("resize")
             self._cancel("before-stop")
         if isinstance(event, messages.Exited | messages.Kill):
             # Before a kill, the allocation waits for the requests once for all tasks.
@@ -355,6 +366,8 @@ class TaskRunner:
                     self._spawn("watch", self._watch, self._on_watch_error)
                     self._spawn("notices", self._forward_notices, _ignore_error)
                     self._spawn("hooks", self._setup.hooks.run, _ignore_error)
+                    follow = partial(self._resize.follow, self.machine.record.attempt)
+                    self._spawn("resize", follow, _ignore_error)
                 case messages.BeforeStop():
                     self._spawn("before-stop", self._before_stop, self._on_before_stop_error)
                 case messages.SendSignal(signal=signal):
@@ -427,6 +440,7 @@ class TaskRunner:
                 await self._lease.wait()
             await self._remove_previous_attempts()
             config = await self._setup.prepare(self.machine.record.attempt + 1)
+            self._resize.starting()
             self._config = await self._prepare_driver(config)
             await self._guard_volumes(config)
         except DriverError as cause:

@@ -261,6 +261,10 @@ class TaskSetup:
     async def present_config(self, attempt: int) -> TaskConfig:
         """Reconstruct, as far as possible, the config of a task that an earlier agent process started."""
         await self.hooks.restore()
+        return await self.current_config(attempt)
+
+    async def current_config(self, attempt: int) -> TaskConfig:
+        """Return the config of a running task, including its in-place updates."""
         return self._config(await self.environment(), attempt)
 
     def _with_user(self, task: Task) -> Task:

@@ -87,6 +87,10 @@ class Meter:
         self.memory_kib = 0
         self.totals = Totals()
 
+    def reserve(self, reserved_mhz: int, reserved_mb: int) -> None:
+        """Change the reservation, starting with the current interval."""
+        self._reserved_mhz, self._reserved_kib = reserved_mhz, reserved_mb * KIB
+
     def reset(self, cpu_ns: int | None) -> None:
         """Follow a new CPU counter from this value. With None, its first reading is the baseline."""
         self._cpu_ns, self.cpu_mhz, self.memory_kib = cpu_ns, 0.0, 0

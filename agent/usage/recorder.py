@@ -22,6 +22,7 @@ from nomadpy.agent.runner.task_machine import LIVE, Phase
 from nomadpy.agent.runner.task_messages import Exited, Launched
 from nomadpy.agent.usage.meters import KIB, NODE, Meter, Source, Totals, TrafficMeter, node_totals
 from nomadpy.agent.usage.store import Sample, UsageStore
+from nomadpy.models.jobs.resizing import wants_resizing
 from nomadpy.models.nodes.stats import TaskResourceUsage
 from nomadpy.models.usage import FINE_STEP_S, NodeUsageReply, NodeUsageRequest
 from nomadpy.runtime import logs
@@ -154,6 +155,8 @@ class UsageRecorder:
             if not is_live and not restarts:
                 return
             task = self._tasks[key] = self._new_task(change)
+        elif wants_resizing(change.task):
+            task.meter.reserve(*_reserved(change))
         task.meter.totals.restarts += restarts
         if is_live and not was_live:
             self._started(task, change)
@@ -171,9 +174,7 @@ class UsageRecorder:
         source = Source(
             "task", alloc.namespace, alloc.job_id, parent_id, alloc.task_group, name, alloc.id
         )
-        resources = task_env.task_resources(alloc, name)
-        reserved = (resources.cpu.cpu_shares, resources.memory.memory_mb) if resources else (0, 0)
-        return _Task(source, Meter(self._clock.monotonic(), self._core_mhz, *reserved))
+        return _Task(source, Meter(self._clock.monotonic(), self._core_mhz, *_reserved(change)))
 
     def _started(self, task: _Task, change: TaskChange) -> None:
         task.meter.advance(self._clock.monotonic())
@@ -308,3 +309,9 @@ class UsageRecorder:
             self._write_failed = True
         else:
             self._write_failed = False
+
+
+def _reserved(change: TaskChange) -> tuple[int, int]:
+    """Return the task's MHz and MiB."""
+    resources = task_env.task_resources(change.alloc, change.task.name)
+    return (resources.cpu.cpu_shares, resources.memory.memory_mb) if resources else (0, 0)

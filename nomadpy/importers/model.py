@@ -186,6 +186,7 @@ class Container:
     memory_limit_mb: float = 0
     borrows: bool = False
     """Whether the limit is also its `memory_max`, which quotas count under oversubscription."""
+    resize: str = field(default="", kw_only=True)
     gpus: int = 0
     shares_gpus: bool = field(default=False, kw_only=True)
     files: list[File] = field(default_factory=list)

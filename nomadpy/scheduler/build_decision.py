@@ -101,6 +101,7 @@ def conclude(
         failed_tg_allocs=outcome.failed,
         queued=outcome.queued,
         waits=outcome.waits,
+        resizes=outcome.resizes,
     )
 
 

@@ -21,6 +21,13 @@ DELAYED_RESCHEDULING = "created for delayed rescheduling"
 DISCONNECT_TIMEOUT = "created for delayed disconnect timeout"
 
 
+class ResizeReport(msgspec.Struct, frozen=True):
+    """groups: those with an allocation that is resized in place. warnings: for the plan, such as why others are not."""
+
+    groups: frozenset[str] = frozenset()
+    warnings: tuple[str, ...] = ()
+
+
 class Decision(msgspec.Struct):
     """The result of one evaluation.
 
@@ -35,6 +42,7 @@ class Decision(msgspec.Struct):
     failed_tg_allocs: dict[str, AllocationMetric]
     queued: dict[str, int]
     waits: list[Wait] = []
+    resizes: ResizeReport = ResizeReport()
 
     @property
     def created(self) -> list[Evaluation]:

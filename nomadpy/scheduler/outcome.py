@@ -11,6 +11,7 @@ from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.plan import AllocStop, DeploymentStatusUpdate
 from nomadpy.models.scheduling.plan_annotations import DesiredUpdates
 from nomadpy.scheduler.capacity.fit import allocs_fit
+from nomadpy.scheduler.decision import ResizeReport
 from nomadpy.scheduler.placement.cluster import Cluster
 from nomadpy.scheduler.placement.feasibility import Feasibility
 from nomadpy.scheduler.placement.outside_load import with_warning
@@ -43,6 +44,7 @@ class Outcome(msgspec.Struct):
     waits: list[Wait] = []
     refusal: str = ""
     awaits_runs: bool = False
+    resizes: ResizeReport = ResizeReport()
 
     def hold(self, held: Holds, missing: dict[str, int]) -> None:
         """Record the slots that stay empty because their groups are on hold, and the reason."""

@@ -7,7 +7,8 @@ from collections.abc import Iterable
 import msgspec
 
 from nomadpy.models.allocations.allocation import Allocation, RescheduleTracker
-from nomadpy.models.jobs.job import Job
+from nomadpy.models.allocations.sizes import keeping_larger
+from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.scheduler.placement.group_placer import Choice
@@ -53,6 +54,21 @@ def new_allocation(
     )
 
 
+def regranted(alloc: Allocation, group: TaskGroup, ask: GroupAsk) -> Allocation:
+    """Return a running allocation with the resources that it holds after an in-place update to `group`."""
+    if alloc.allocated_resources is None:
+        return alloc
+    grant = ask.regrant(alloc.allocated_resources)
+    granted = msgspec.structs.replace(
+        alloc,
+        resources=grant.total,
+        task_resources=grant.tasks,
+        allocated_resources=grant.allocated,
+        shared_resources=grant.shared,
+    )
+    return keeping_larger(alloc, granted, group)
+
+
 def updated_in_place(
     evaluation: Evaluation,
     job: Job,
@@ -76,14 +92,7 @@ def updated_in_place(
         if alloc.allocated_resources is not None:
             if name not in asks:
                 asks[name] = GroupAsk(groups[name], oversubscribe=oversubscribe)
-            grant = asks[name].regrant(alloc.allocated_resources)
-            granted = msgspec.structs.replace(
-                changed,
-                resources=grant.total,
-                task_resources=grant.tasks,
-                allocated_resources=grant.allocated,
-                shared_resources=grant.shared,
-            )
+            granted = regranted(changed, groups[name], asks[name])
             if quota is None or quota.change(alloc, granted):
                 changed = granted
         if deployment_id := active_for(deployment, name):

@@ -47,6 +47,7 @@ from nomadpy.scheduler.reconcile.new_deployment import active_for
 from nomadpy.scheduler.reconcile.reconciled import Placement, Reconciled
 from nomadpy.scheduler.reconcile.reschedule import extended_tracker, penalty_nodes
 from nomadpy.scheduler.reconcile.unreplaced import keep_unreplaced
+from nomadpy.scheduler.resizes import Resizes
 from nomadpy.scheduler.settings import effective_config, may_preempt
 from nomadpy.scheduler.snapshot import Snapshot
 from nomadpy.scheduler.waiting_groups import holds, withhold
@@ -68,6 +69,7 @@ def schedule_groups(
     job = snapshot.job(evaluation.namespace, evaluation.job_id)
     allocs = list(snapshot.allocs_by_job(evaluation.namespace, evaluation.job_id))
     feasible, distinct = _StayCheck(job, snapshot), DistinctStays(job, allocs, snapshot)
+    resizes = Resizes(job, snapshot, table)
     reconciler = GroupReconciler(
         job,
         evaluation,
@@ -75,6 +77,7 @@ def schedule_groups(
         lambda alloc, group: feasible(alloc, group) and distinct.admit(alloc),
         now_ns=now_ns,
         entropy=entropy,
+        can_resize=resizes.admit,
     )
     desired = reconciler.reconcile(allocs)
     if launched_by(job):
@@ -93,6 +96,7 @@ def schedule_groups(
         new_deployment=desired.new_deployment,
         deployment_updates=desired.deployment_updates,
         follow_ups=desired.follow_ups,
+        resizes=resizes.report,
         queued={group.name: 0 for group in (job.task_groups or () if job and not job.stop else ())},
     )
     if missing:
@@ -110,7 +114,7 @@ def schedule_groups(
             table,
             contention,
             lane,
-        ).run()
+        ).run(resizes)
         keep_unreplaced(outcome.stops, wanted, outcome.placements, snapshot)
         if outcome.failed and _holds_up_stack(job):
             outcome.awaits_runs = awaits_only_runs(evaluation, outcome, snapshot, table, now_ns)
@@ -213,7 +217,7 @@ class _GroupPass:
             (old.node_pool, old.datacenters) != (job.node_pool, job.datacenters) for old in earlier
         )
 
-    def run(self) -> None:
+    def run(self, resizes: Resizes) -> None:
         """Update in place, then replace, then fill empty slots."""
         self._outcome.placements += updated_in_place(
             self._evaluation,
@@ -224,18 +228,19 @@ class _GroupPass:
             quota=self._quota,
         )
         if self._desired.destructive or self._desired.placements:
-            self._place_all()
+            self._place_all(resizes)
             if self._job.all_at_once and self._outcome.failed:
                 self._withhold()
         self._start_progress_deadlines()
 
-    def _place_all(self) -> None:
+    def _place_all(self, resizes: Resizes) -> None:
         live = [alloc for alloc in self._allocs if not terminal(alloc)]
         scope = self._job
         if self._spans_locations:
             scope = msgspec.structs.replace(scope, node_pool=ALL_POOL, datacenters=None)
         view = self._table.view(scope)
         cluster = Cluster(self._snapshot, self._table, view, live, self._quota)
+        resizes.count_in(cluster)
         by_id = {alloc.id: alloc for alloc in live}
         for stop in self._desired.stops:
             if stop.desired_status != "run" and stop.alloc_id in by_id:

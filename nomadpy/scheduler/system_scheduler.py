@@ -40,6 +40,7 @@ from nomadpy.scheduler.reconcile.reschedule import delay, extended_tracker, next
 from nomadpy.scheduler.reconcile.system_rollout import Rollout
 from nomadpy.scheduler.reconcile.unreplaced import keep_with_volumes
 from nomadpy.scheduler.reconcile.updates import same_version
+from nomadpy.scheduler.resizes import Resizes
 from nomadpy.scheduler.settings import effective_config, may_preempt
 from nomadpy.scheduler.snapshot import Snapshot
 from nomadpy.scheduler.waiting_groups import holds, withhold_nodes
@@ -139,7 +140,12 @@ class _NodePass:
             ].feasibility.problem(node)
 
         targets = {row.node.id: row.node for row in view.rows}
-        work = reconcile_nodes(job, targets, self._allocs, self._snapshot, feasible, self._next_try)
+        resizes = Resizes(job, self._snapshot, self._table)
+        work = reconcile_nodes(
+            job, targets, self._allocs, self._snapshot, feasible, self._next_try, resizes.admit
+        )
+        resizes.count_in(cluster)
+        self._outcome.resizes = resizes.report
         stop_surplus(work, DistinctStays(job, live, self._snapshot).admit)
         held = holds(job, self._allocs, self._snapshot)
         missing = withhold_nodes(work, held.groups) if held.groups else {}

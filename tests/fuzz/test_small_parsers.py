@@ -122,6 +122,7 @@ COMPOSE_FIELDS = [
     "pull_policy: every_1d12h",
     "x-nomadpy-dispatch: {parameters: {a: 1}, callers: [b], max_cpus: 1.5, max_memory: 2g, time_limit: 9s}",
     "x-nomadpy-update-group: brokers",
+    "x-nomadpy-resize: in-place",
     "x-nomadpy-exclusive-gpus: true\n  gpus: all",
     "volumes: [m:/m]\nvolumes: {m: {x-nomadpy-shared: false}}",
 ]

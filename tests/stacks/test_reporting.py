@@ -5,12 +5,14 @@ import sys
 
 import pytest
 
+from nomadpy.jobspec.annotate import annotate
 from nomadpy.jobspec.diff import diff_jobs
 from nomadpy.jobspec.validation.error_list import format_warnings
 from nomadpy.models.allocations.allocation import AllocationListStub, TaskEvent, TaskState
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.stacks.verdict import HealthWatch
 from nomadpy.runtime.units import SECOND
+from nomadpy.scheduler.reconcile.updates import only_resizes
 from nomadpy.stacks.reporting.diff_summary import summarize
 from nomadpy.stacks.reporting.job_warnings import combined_warnings
 from tests.support.cli.screen import TerminalProcess
@@ -40,6 +42,15 @@ def test_a_plan_names_the_compose_setting_that_changed(fields, line):
     assert line in lines
     assert len(lines) <= 3
     assert "hunter2" not in str(lines)
+
+
+def test_a_plan_says_that_a_service_is_resized_in_place():
+    fields = {"mem_reservation": "64m", "x-nomadpy-resize": "in-place"}
+    before, after = job(mem_limit="256m", **fields), job(mem_limit="512m", cpus=2, **fields)
+    assert only_resizes(before, after, "a")
+    lines = summarize(annotate(diff_jobs(before, after), None, {"a"}), is_compose=True)
+    assert "mem_limit (MiB): 256 -> 512" in lines
+    assert lines[-1] == "resized in place, without a restart"
 
 
 def test_a_warning_appears_once_with_its_jobs_and_without_the_flags_of_job_run():

@@ -42,6 +42,7 @@ from nomadpy.agent.drivers.docker.attachment import Attachment
 from nomadpy.agent.drivers.docker.container_config.bind_sources import BindSources, release_sources
 from nomadpy.agent.drivers.docker.container_config.group_dns import with_group_names
 from nomadpy.agent.drivers.docker.container_config.labels import container_name, is_ours
+from nomadpy.agent.drivers.docker.container_config.limits import resource_limits
 from nomadpy.agent.drivers.docker.container_config.mounts import HOST_KEYS, SEEN, writable_sources
 from nomadpy.agent.drivers.docker.container_config.request import (
     ContainerSpec,
@@ -49,6 +50,7 @@ from nomadpy.agent.drivers.docker.container_config.request import (
     joins_network,
 )
 from nomadpy.agent.drivers.docker.container_config.seccomp import with_profiles
+from nomadpy.agent.drivers.docker.container_config.update import update_size
 from nomadpy.agent.drivers.docker.container_config.validation import config_errors
 from nomadpy.agent.drivers.docker.dangling import DanglingContainers
 from nomadpy.agent.drivers.docker.engine import (
@@ -565,6 +567,15 @@ class DockerDriver:
         task.signalled = task.signalled or is_stop_signal(signal)
         if not await self._kill(task, signal):
             raise DriverError(f"task {task_id} has exited")
+
+    async def resize(self, task: TaskConfig) -> bool:
+        """See ResizesTasks."""
+        running, config = self._find(task.id), decode(task.config, DockerTaskConfig)
+        limits = resource_limits(config, task, self._policy, self._core_mhz)
+        has_new_limit = await update_size(self._engine, running.container, running.cgroups, limits)
+        running.config = msgspec.structs.replace(running.config, resources=task.resources)
+        await self._cpu.add(running.config, running.cgroups, parse_ids(config.cpuset_cpus))
+        return has_new_limit
 
     async def destroy(self, task_id: str) -> None:
         """Remove the container and its log position file."""

@@ -181,6 +181,10 @@ class DockerEngine:
         """Start a container, unless it is already running."""
         await self._json("POST", f"/containers/{container}/start")
 
+    async def update(self, container: str, limits: dict[str, Any]) -> None:
+        """Change a container's resource limits."""
+        await self._json("POST", f"/containers/{container}/update", None, limits)
+
     async def kill(self, container: str, signal: str) -> None:
         """Signal a container's init process. Raises EngineError 409 if it is not running."""
         await self._json("POST", f"/containers/{container}/kill", {"signal": signal})

@@ -19,6 +19,7 @@ from nomadpy.importers.model import (
     slug,
 )
 from nomadpy.importers.source import Field
+from nomadpy.models.jobs.resizing import IN_PLACE, REPLACE
 from nomadpy.models.jobs.stack_meta import UPDATE_GROUP_KEY
 
 MODES: dict[str, JobType] = {
@@ -126,6 +127,7 @@ def _resources(service: Field, container: Container, *, swarm: bool) -> None:
         service,
         report=swarm,
     )
+    container.resize = service["x-nomadpy-resize"].choice({IN_PLACE: IN_PLACE, REPLACE: ""}, "")
     pids = limits["pids"] or service["pids_limit"]
     container.options["pids_limit"] = max(0, pids.integer(least=-1))
     if pids.integer(least=-1) < 0:

@@ -15,6 +15,7 @@ _KEYS = {
         "dispatch",
         "exclusive-gpus",
         "expose",
+        "resize",
         "schedule",
         "secret-env",
         "update-group",

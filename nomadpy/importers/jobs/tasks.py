@@ -283,6 +283,7 @@ def _resources(container: Container) -> Block:
         cpu=max(1, round(container.cores * MHZ_PER_CORE)) if container.cores else None,
         memory=_memory_mb(container) or None,
         memory_max=limit_mb if above or limit_mb < 0 else None,
+        resize=container.resize or None,
     )
     if container.gpus:
         share = NOMINAL_SHARE if container.shares_gpus else None

@@ -52,6 +52,7 @@ BLOCKS = {
         numa NUMA NUMAResource
         secrets SecretsMB int?
         iops IOPS int?
+        resize Resize string? omitted
     """,
     "LogConfig": """
         max_files MaxFiles int?

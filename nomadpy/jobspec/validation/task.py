@@ -11,6 +11,7 @@ from nomadpy.jobspec.validation.service import task_service_errors
 from nomadpy.models.allocations.reserved_directories import AGENT_FOLDERS
 from nomadpy.models.csi.plugin import PLUGIN_TYPES
 from nomadpy.models.jobs.job import TaskGroup
+from nomadpy.models.jobs.resizing import IN_PLACE, REPLACE
 from nomadpy.models.jobs.resources import Resources
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.jobs.task_blocks import (
@@ -111,6 +112,10 @@ def _resource_errors(resources: Resources) -> list[str]:
     if resources.disk_mb > 0:
         problems.append(
             "Task can't ask for disk resources, they have to be specified at the task group level."
+        )
+    if resources.resize not in (None, "", IN_PLACE, REPLACE):
+        problems.append(
+            f'resize must be "{IN_PLACE}" or "{REPLACE}", not {go_quote(resources.resize or "")}'
         )
     for number, device in enumerate(resources.devices or [], 1):
         inner: list[str] = []

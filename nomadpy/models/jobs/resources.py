@@ -60,17 +60,20 @@ class NUMAResource(Wire, frozen=True, kw_only=True):
     devices: list[str] | None = None
 
 
-class Resources(Wire, frozen=True, kw_only=True):
-    cpu: int = 0
-    cores: int = 0
-    memory_mb: int = 0
-    memory_max_mb: int = 0
-    disk_mb: int = 0
-    networks: list[NetworkResource] | None = None
-    devices: list[RequestedDevice] | None = None
-    numa: NUMAResource | None = None
-    secrets_mb: int = 0
-    iops: int = 0
+class Resources(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """A task's resources. `resize` is an extension; see resizing.py."""
+
+    cpu: int = always(lambda: 0)
+    cores: int = always(lambda: 0)
+    memory_mb: int = always(lambda: 0)
+    memory_max_mb: int = always(lambda: 0)
+    disk_mb: int = always(lambda: 0)
+    networks: list[NetworkResource] | None = always(lambda: None)
+    devices: list[RequestedDevice] | None = always(lambda: None)
+    numa: NUMAResource | None = always(lambda: None)
+    secrets_mb: int = always(lambda: 0)
+    iops: int = always(lambda: 0)
+    resize: str | None = None
 
 
 class Attribute(Wire, frozen=True, kw_only=True, omit_defaults=True):

@@ -240,6 +240,13 @@ class Cluster:
         if self._yielding:
             self._hold_again(state, dict(amount.devices))
 
+    def grow(self, node_id: str, growth: Size) -> None:
+        """Count what allocations on a node gain by being resized in place."""
+        if state := self.get(node_id):
+            state.cpu += growth.cpu
+            state.memory_mb += growth.memory_mb
+            self._changed(state)
+
     def remove(self, alloc: Allocation) -> None:
         """Stop one of the job's allocations. It is ignored if it was not counted."""
         if self.quota is not None:

@@ -15,7 +15,7 @@ from nomadpy.models.allocations.allocation import Allocation, alloc_index
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.scheduling.deployment import Deployment, DeploymentState
 from nomadpy.scheduler.reconcile.alloc_sets import AllocSets
-from nomadpy.scheduler.reconcile.updates import needs_replacement
+from nomadpy.scheduler.reconcile.updates import needs_replacement, only_resizes
 
 NEEDS_PROMOTION = "Deployment is running but requires manual promotion"
 AUTO_PROMOTION = "Deployment is running pending automatic promotion"
@@ -104,7 +104,9 @@ def await_promotion(
     outdated = [
         alloc
         for alloc in by_version.values()
-        if alloc.job is not None and needs_replacement(alloc.job, job, group.name)
+        if alloc.job is not None
+        and needs_replacement(alloc.job, job, group.name)
+        and not only_resizes(alloc.job, job, group.name)
     ]
     return missing(job, group, None, CanarySet(), outdated) > 0
 

@@ -63,12 +63,17 @@ class GroupReconciler:
         *,
         now_ns: int,
         entropy: Entropy,
+        can_resize: Callable[[Allocation], bool] = lambda _: False,
     ) -> None:
-        """can_stay: whether an allocation's node is still feasible for the group's current version."""
+        """can_stay: whether an allocation's node is still feasible for the group's current version.
+
+        can_resize: whether a resize in place can spare an allocation its replacement.
+        """
         self._job = job
         self._evaluation = evaluation
         self._snapshot = snapshot
         self._can_stay = can_stay
+        self._can_resize = can_resize
         self._now_ns = now_ns
         self._entropy = entropy
         self._result = Reconciled()
@@ -405,7 +410,7 @@ class GroupReconciler:
             replace = verdicts.get(key)
             if replace is None:
                 replace = verdicts[key] = needs_replacement(old, job, group.name)
-            if replace or not self._can_stay(alloc, group):
+            if (replace and not self._can_resize(alloc)) or not self._can_stay(alloc, group):
                 destructive.append(alloc)
             elif client_terminal(alloc):
                 unchanged.append(alloc)

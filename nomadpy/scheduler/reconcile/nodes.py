@@ -64,11 +64,13 @@ def reconcile_nodes(
     snapshot: Snapshot,
     feasible: Callable[[Node, str], bool],
     next_try: Callable[[Allocation, TaskGroup], int | None],
+    can_resize: Callable[[Allocation], bool] = lambda _: False,
 ) -> NodeWork:
     """Return the work to do on each node.
 
     targets: the job's ready nodes. feasible: whether a node can run a group, ignoring capacity. next_try: when to
-    replace a failed allocation: 0 for now, None for never, or a time in nanoseconds.
+    replace a failed allocation: 0 for now, None for never, or a time in nanoseconds. can_resize: whether a resize in
+    place can spare an allocation its replacement.
     """
     allocs = list(allocs)
     work = NodeWork(stops=lost_while_stopping(allocs, snapshot))
@@ -84,7 +86,9 @@ def reconcile_nodes(
         # Duplicates are left over from a failure; keep the newest.
         for extra in present[:-1]:
             _stop(work, extra, NOT_NEEDED)
-        _reconcile_alloc(work, job, snapshot.node(node_id), group, present[-1], feasible)
+        _reconcile_alloc(
+            work, job, snapshot.node(node_id), group, present[-1], feasible, can_resize
+        )
     if job is None or job.stop:
         return work
     for node_id, node in targets.items():
@@ -124,6 +128,7 @@ def _reconcile_alloc(
     group: str,
     alloc: Allocation,
     feasible: Callable[[Node, str], bool],
+    can_resize: Callable[[Allocation], bool],
 ) -> None:
     """Decide what to do with one live allocation."""
     job_group = find_group(job, group) if job is not None and not job.stop else None
@@ -149,7 +154,7 @@ def _reconcile_alloc(
     elif node.scheduling_eligibility == "ineligible" or pressure_of(node):
         # The node accepts no new allocations, so the update has to wait.
         _add(work.ignored, group)
-    elif needs_replacement(alloc.job, job, group):
+    elif needs_replacement(alloc.job, job, group) and not can_resize(alloc):
         work.destructive.append(alloc)
     else:
         work.in_place.append(alloc)

@@ -8,7 +8,8 @@
 
 Meta counts as the task sees it: job, group and task meta merged. A change of restart.render_templates replaces.
 So does a `strict` check that probes something new: in place, a mistake in it would take every instance out of service.
-An image pin replaces only if it names another image than the one that runs.
+An image pin replaces only if it names another image than the one that runs. Adding `resize = "in-place"` does not replace,
+but removing it does. A new size alone counts as a replacement here, which scheduler/resizes.py avoids where it can.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ import msgspec
 from nomadpy.jobspec.connect_variables import connect_services
 from nomadpy.models.image_pins import PIN_KEY, changes_image, pin_of
 from nomadpy.models.jobs.job import Job, TaskGroup, all_services, find_group
+from nomadpy.models.jobs.resizing import is_resizable, wants_resizing, with_size_of
 from nomadpy.models.jobs.service import Service, ServiceCheck
 from nomadpy.models.jobs.shared_mounts import WRITER_KEYS
 from nomadpy.models.jobs.task import Task
@@ -49,8 +51,24 @@ def needs_replacement(old: Job, new: Job, group_name: str) -> bool:
     return any(
         _task_view(old, before, task) != _task_view(new, after, new_tasks[name])
         or changes_image(pin_of(task), pin_of(new_tasks[name]))
+        # A resize may be unfinished, and the client follows only those of tasks that have the setting.
+        or (wants_resizing(task) and not wants_resizing(new_tasks[name]))
         for name, task in old_tasks.items()
     )
+
+
+def only_resizes(old: Job, new: Job, group_name: str) -> bool:
+    """Whether an update that `needs_replacement` would not, but for the sizes of tasks that can be resized."""
+    before, after = find_group(old, group_name), find_group(new, group_name)
+    if before is None or after is None:
+        return False
+    resizable = {task.name: task for task in after.tasks or () if is_resizable(task)}
+    if not resizable:
+        return False
+    tasks = [with_size_of(task, resizable.get(task.name, task)) for task in before.tasks or ()]
+    resized = msgspec.structs.replace(before, tasks=tasks)
+    groups = [resized if group is before else group for group in old.task_groups or ()]
+    return not needs_replacement(msgspec.structs.replace(old, task_groups=groups), new, group_name)
 
 
 def _connect_view(job: Job, group_name: str) -> list[Service]:
@@ -142,6 +160,7 @@ def _task_view(job: Job, group: TaskGroup, task: Task) -> Task:
         services=_services_view(task.services),
         restart_policy=_restart_view(task.restart_policy),
         meta=meta or None,
+        resources=task.resources and msgspec.structs.replace(task.resources, resize=None),
         kill_timeout=0,
         log_config=LogConfig(disabled=task.log_config.disabled if task.log_config else False),
         shutdown_delay=0,

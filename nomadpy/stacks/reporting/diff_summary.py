@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator
 
 from nomadpy.hcl.durations import format_duration
+from nomadpy.jobspec.annotate import REPLACE, RESIZE
 from nomadpy.models.images import PREFIX
 from nomadpy.models.jobs.diff import FieldDiff, JobDiff, ObjectDiff, TaskDiff, TaskGroupDiff
 from nomadpy.models.jobs.stack_meta import RECREATED_KEY
@@ -26,6 +27,7 @@ _WITH_VALUES = {
     r"KillTimeout": "stop_grace_period",
     r"KillSignal": "stop_signal",
     r"Resources\.MemoryMB": "reserved memory (MiB)",
+    r"Resources\.Resize": "x-nomadpy-resize",
     r"Config\.memory_hard_limit": "mem_limit (MiB)",
     r"Service\.Proxy\.Port": "ports",
     r"Service\.Ingress\.HostNames.*": "host names",
@@ -69,7 +71,17 @@ def summarize(diff: JobDiff, *, is_compose: bool) -> list[str]:
     ]
     if len(lines) > _MAX_LINES:
         lines[_MAX_LINES - 1 :] = [f"and {len(lines) - _MAX_LINES + 1} more; -verbose shows them"]
-    return lines
+    return lines + _resizes(diff)
+
+
+def _resizes(diff: JobDiff) -> list[str]:
+    tasks = (task for group in diff.task_groups or () for task in group.tasks or ())
+    notes = {note for task in tasks for note in task.annotations or ()}
+    if RESIZE not in notes:
+        return []
+    if REPLACE in notes:
+        return ["some instances are resized in place, and the others are replaced"]
+    return ["resized in place, without a restart"]
 
 
 def _changed_fields(diff: JobDiff) -> Iterator[tuple[str, str, FieldDiff]]:

@@ -16,6 +16,7 @@ from nomadpy.models.allocations.allocation import (
     AllocDeploymentStatus,
     DesiredTransition,
 )
+from nomadpy.models.allocations.sizes import is_shrinking, shrunk
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.state import schema
@@ -30,7 +31,7 @@ def update_from_clients(tx: Transaction, reports: Iterable[Allocation]) -> None:
     """Apply the client-owned fields: status, description, task states, network and deployment health.
 
     Unknown allocations have been garbage collected, and are skipped. A terminal client status is final. Server-owned fields,
-    including AllocModifyIndex, do not change.
+    including AllocModifyIndex, do not change, unless the report completes a resize.
     """
     node_ids: dict[str, None] = {}
     for report in reports:
@@ -40,6 +41,9 @@ def update_from_clients(tx: Transaction, reports: Iterable[Allocation]) -> None:
         node_ids[existing.node_id] = None
         if report.client_status in CLIENT_TERMINAL:
             run_files.report(tx, existing, report)
+        # A client repeats this index once its tasks have the limits of that version of the allocation.
+        if report.alloc_modify_index == existing.alloc_modify_index and is_shrinking(existing):
+            existing = msgspec.structs.replace(shrunk(existing), alloc_modify_index=tx.index)
         tx.put(schema.ALLOCS, existing.id, _reported(tx, existing, report))
     nodes.note_alloc_updates(tx, node_ids)
 

@@ -13,6 +13,7 @@ import msgspec
 from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation, AllocationMetric
 from nomadpy.models.allocations.download_status import IMAGE, fetch_of
+from nomadpy.models.allocations.sizes import has_pending_resize
 from nomadpy.models.allocations.terminal_status import server_terminal, stopping, terminal
 from nomadpy.models.jobs.job import Job, find_group
 from nomadpy.models.scheduling.deployment import Deployment, DeploymentState
@@ -218,6 +219,11 @@ def _describe_allocs(
         )
     deadline = open_deadline(state, list(allocs), 0)
     limit = f" (deadline {clock_text(deadline)})" if deadline else ""
+    if resizing := [alloc for alloc in running if has_pending_resize(alloc)]:
+        phrase = _alloc_phrase(resizing, "cannot be resized yet", "cannot be resized yet")
+        return (
+            f"{phrase}{limit}; for the reason, run `nomadpy alloc status {resizing[0].id[:SHORT]}`"
+        )
     if running:
         return _alloc_phrase(running, f"is not healthy yet{limit}", f"are not healthy yet{limit}")
     before = snapshot.alloc(live[0].previous_allocation)

@@ -12,6 +12,7 @@ from collections.abc import Iterable
 
 from nomadpy.fsm.commands import EvalUpsert
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.sizes import is_shrinking
 from nomadpy.models.csi.plugin import plugin_blocks, plugin_health
 from nomadpy.models.nodes.host_volume import READY
 from nomadpy.models.nodes.node import Node, pressure_of
@@ -199,6 +200,9 @@ class EvalQueue(Duty):
             or (
                 after.client_status in CLIENT_TERMINAL
                 and before.client_status not in CLIENT_TERMINAL
+            )
+            or (
+                after.allocated_resources is not before.allocated_resources and is_shrinking(before)
             )
         )
         if freed and before is not None:

@@ -32,6 +32,7 @@ from nomadpy.models.csi.plugin import plugin_blocks
 from nomadpy.models.csi.volume import SINCE_FORMAT as CSI_FORMAT
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.jobs.job import Job, Multiregion, proxied_services_of
+from nomadpy.models.jobs.resizing import RESIZE_FORMAT
 from nomadpy.models.jobs.resources import SEVERAL_SHARES_FORMAT
 from nomadpy.models.jobs.run import RUNS_FORMAT
 from nomadpy.models.network.ingress import BACKEND_CA_FORMAT, INGRESS_FORMAT
@@ -47,6 +48,7 @@ from nomadpy.server.workloads.job_admission.exposed_ports import undeclared_port
 from nomadpy.server.workloads.job_admission.namespace_rules import rule_errors, with_default_pool
 from nomadpy.server.workloads.job_admission.newer_settings import (
     has_newer_routes,
+    sets_resize,
     shares_several_devices,
     verifies_backends,
     without_interruption_policy,
@@ -54,7 +56,10 @@ from nomadpy.server.workloads.job_admission.newer_settings import (
     without_newer_settings,
 )
 from nomadpy.server.workloads.job_admission.parents import with_stored_run, with_verified_parent
-from nomadpy.server.workloads.job_admission.resource_settings import ignored_memory_max
+from nomadpy.server.workloads.job_admission.resource_settings import (
+    ignored_memory_max,
+    ignored_resizing,
+)
 from nomadpy.server.workloads.job_admission.scaling_policies import policy_notes
 from nomadpy.server.workloads.job_admission.similar_jobs import SimilarJobs
 from nomadpy.server.workloads.job_admission.task_networks import isolation_warnings, network_escapes
@@ -194,6 +199,7 @@ def admit(
         *team_warnings,
         *warnings(job),
         *ignored_memory_max(job, snapshot),
+        *ignored_resizing(job),
         *without_effect(job, federated=federated),
         *undefined_claims(job, namespace_row),
         *datacenter_warnings,
@@ -268,6 +274,7 @@ def _too_new(job: Job, snapshot: Snapshot, *, federated: bool) -> list[str]:
         "a device count above 1 with a share": (
             SEVERAL_SHARES_FORMAT if shares_several_devices(job) else 0
         ),
+        "the resources setting resize": RESIZE_FORMAT if sets_resize(job) else 0,
         "the csi_plugin block": CSI_FORMAT if next(plugin_blocks(job), None) else 0,
         "the service proxy block": proxies.SINCE_FORMAT if proxied_services_of(job) else 0,
     }

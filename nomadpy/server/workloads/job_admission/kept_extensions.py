@@ -21,7 +21,7 @@ _SERVICE: _Fields = {
 _TASK: _Fields = {
     "Services": _SERVICE,
     "Secrets": {"ChangeMode": None},
-    "Resources": {"Devices": {"Share": None}},
+    "Resources": {"Devices": {"Share": None}, "Resize": None},
 }
 _JOB: _Fields = {
     "NetworkPolicy": None,

@@ -48,6 +48,15 @@ def shares_several_devices(job: Job) -> bool:
     )
 
 
+def sets_resize(job: Job) -> bool:
+    """Whether a `resources` block has `resize`."""
+    return any(
+        task.resources is not None and task.resources.resize is not None
+        for group in job.task_groups or ()
+        for task in group.tasks or ()
+    )
+
+
 def without_newer_routes(job: Job, log_format: int) -> tuple[Job, list[str]]:
     """Block a Compose service's routes, with a warning, if its labels need a newer log format.
 

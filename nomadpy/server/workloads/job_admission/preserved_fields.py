@@ -11,6 +11,8 @@ import msgspec
 from nomadpy.jobspec.multiregion import given_back
 from nomadpy.models.calls import JobWrite
 from nomadpy.models.jobs.job import DATABASE_META, Job
+from nomadpy.models.jobs.resources import Resources
+from nomadpy.models.jobs.task import Task
 from nomadpy.scheduler.scaling.registered_counts import Counted, Wishes, settle
 from nomadpy.server.workloads.job_admission.database_edits import undone_changes
 from nomadpy.state.engine.snapshot import Snapshot
@@ -63,7 +65,7 @@ def _with_count(raw: dict[str, Any]) -> set[str]:
 
 
 def _with_resources(job: Job, present: Job) -> Job:
-    """Return the job with each task's current resources, matched by name."""
+    """Return the job with each task's current resources, matched by name. `resize` is not a resource, so it can change."""
     resources = {
         (group.name, task.name): task.resources
         for group in present.task_groups or []
@@ -73,12 +75,17 @@ def _with_resources(job: Job, present: Job) -> Job:
         msgspec.structs.replace(
             group,
             tasks=[
-                msgspec.structs.replace(
-                    task, resources=resources.get((group.name, task.name), task.resources)
-                )
+                _resourced(task, resources.get((group.name, task.name)))
                 for task in group.tasks or []
             ],
         )
         for group in job.task_groups or []
     ]
     return msgspec.structs.replace(job, task_groups=groups)
+
+
+def _resourced(task: Task, current: Resources | None) -> Task:
+    if current is None or task.resources is None:
+        return task
+    kept = msgspec.structs.replace(current, resize=task.resources.resize)
+    return msgspec.structs.replace(task, resources=kept)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.resizing import HARD_LIMIT, resize_obstacle, wants_resizing
 from nomadpy.models.jobs.task import Task
 from nomadpy.scheduler.settings import effective_config
 from nomadpy.state.engine.snapshot import Snapshot
@@ -28,9 +29,19 @@ def ignored_memory_max(job: Job, snapshot: Snapshot) -> list[str]:
     ]
 
 
+def ignored_resizing(job: Job) -> list[str]:
+    """Return a warning for each task that asks to be resized in place, but cannot be."""
+    return [
+        f'Task "{group.name}.{task.name}": resize has no effect, and a new size replaces the task: {obstacle}'
+        for group in job.task_groups or ()
+        for task in group.tasks or ()
+        if wants_resizing(task) and (obstacle := resize_obstacle(task))
+    ]
+
+
 def _needs_oversubscription(task: Task) -> bool:
     """Docker's `memory_hard_limit` always applies, and importers set both."""
     if task.resources is None:
         return False
-    hard_limit_mb = (task.config or {}).get("memory_hard_limit")
+    hard_limit_mb = (task.config or {}).get(HARD_LIMIT)
     return task.resources.memory_max_mb not in (0, task.resources.memory_mb, hard_limit_mb)

@@ -18,6 +18,7 @@ from nomadpy.models.replies import JobPlanResponse
 from nomadpy.models.scheduling.plan_annotations import PlanAnnotations
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import jobs
+from nomadpy.scheduler.decision import ResizeReport
 from nomadpy.scheduler.placement.outside_load import warnings_of
 from nomadpy.scheduler.schedule import schedule
 from nomadpy.server.kernel.endpoint_base import Services, written
@@ -81,6 +82,7 @@ class JobPlan:
         present = snapshot.job(job.namespace, job.id)
         now_ns = core.clock.now_ns()
         fields: dict[str, Any] = {}
+        resizes = ResizeReport()
         if new_evaluations.is_schedulable(job):
             evaluation = msgspec.structs.replace(
                 new_evaluations.for_job(job, "job-register", entropy=core.entropy, now_ns=now_ns),
@@ -93,6 +95,7 @@ class JobPlan:
                 entropy=core.entropy,
                 dry_run=True,
             )
+            resizes = decision.resizes
             fields["annotations"] = _visible_annotations(decision.annotations, context)
             fields["failed_tg_allocs"] = decision.failed_tg_allocs or None
             fields["created_evals"] = decision.created or None
@@ -104,13 +107,17 @@ class JobPlan:
         if next_ns is not None:
             fields["next_periodic_launch"] = from_ns(next_ns)
         if diff:
-            fields["diff"] = annotate(diff_jobs(present, job), fields.get("annotations"))
+            fields["diff"] = annotate(
+                diff_jobs(present, job), fields.get("annotations"), resizes.groups
+            )
         # The job's index, or 0 for a new job. An enforced registration must pass this value.
         index = present.job_modify_index if present is not None else 0
         return written(
             JobPlanResponse(
                 job_modify_index=index,
-                warnings=format_warnings([*notes, *detach_warnings(present, job)]),
+                warnings=format_warnings(
+                    [*notes, *resizes.warnings, *detach_warnings(present, job)]
+                ),
                 index=index,
                 **fields,
             ),

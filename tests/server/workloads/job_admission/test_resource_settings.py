@@ -4,6 +4,7 @@ import pytest
 
 from nomadpy.fsm import commands
 from nomadpy.models.cluster.operator import SchedulerConfiguration
+from nomadpy.runtime.errors import ValidationError
 from tests.server.workloads.job_admission.test_parents import submit
 from tests.support.server.server_world import job, running
 
@@ -33,3 +34,33 @@ async def test_a_memory_max_that_docker_enforces_anyway_gets_no_warning():
     )
     async with running() as world:
         assert "memory_max" not in await submit(world, spec)
+
+
+@pytest.mark.parametrize(
+    ("fields", "reason"),
+    [
+        ({}, "only the docker and exec drivers"),
+        ({"Driver": "exec", "Config": {"command": "${NOMAD_CPU_LIMIT}"}}, "uses NOMAD_CPU_LIMIT"),
+    ],
+)
+async def test_a_task_that_cannot_be_resized_gets_a_warning(fields, reason):
+    async with running() as world:
+        assert reason in await submit(world, with_task(Resources={"Resize": "in-place"}, **fields))
+
+
+async def test_resize_needs_a_known_value_and_a_finalized_upgrade():
+    async with running() as world:
+        with pytest.raises(ValidationError, match='resize must be "in-place" or "replace"'):
+            await submit(world, with_task(Resources={"Resize": "yes"}))
+    async with running(log_formats=(1, 14)) as world:
+        with pytest.raises(ValidationError, match="resize requires log format 15"):
+            await submit(world, with_task(Resources={"Resize": "in-place"}))
+
+
+async def test_preserving_resources_still_takes_the_new_resize_setting():
+    async with running() as world:
+        await world.register(with_task(Resources={"MemoryMB": 32}))
+        spec = with_task(Resources={"MemoryMB": 64, "Resize": "in-place"})
+        await world.register(spec, preserve_resources=True)
+        resources = world.state.job("default", "web").task_groups[0].tasks[0].resources
+        assert (resources.memory_mb, resources.resize) == (32, "in-place")
