@@ -285,7 +285,7 @@ class ProxyProcess:
         elif key == VIRTUAL:
             self._accept_virtual(client, caller)
         elif listener.inside and not may_find(self._table, caller, self._services[key].spec):
-            self._services[key].deny(client)
+            self._services[key].deny(client, caller, "the service is in another namespace")
         else:
             self._services[key].accept(client, caller)
 

@@ -15,6 +15,7 @@ from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.agent.proxy import peers
 from nomadpy.agent.proxy.balance import choose, steady
 from nomadpy.agent.proxy.cooldowns import Cooldowns
+from nomadpy.agent.proxy.denials import DenialLog
 from nomadpy.agent.proxy.relay import End, Relay, prepare, reset
 from nomadpy.agent.proxy.secure import SecureEnd
 from nomadpy.agent.proxy.sockets.namespace_sockets import can_preserve, dial_as
@@ -51,6 +52,7 @@ class Surroundings:
         self.tasks = tasks
         self.alarm = alarm
         self.certificates = peers.Certificates()
+        self.denials = DenialLog()
         self.residents: Mapping[str, Resident] = {}
         self.identities: Mapping[str, str] = {}
         self.preserving: Mapping[str, LocalInstance] = {}
@@ -83,10 +85,11 @@ class Service:
         if may_connect(self.spec, caller.identity if caller is not None else ""):
             Opening(self, client, caller).go()
         else:
-            self.deny(client)
+            self.deny(client, caller, "not in the service's allow list")
 
-    def deny(self, client: socket.socket) -> None:
+    def deny(self, client: socket.socket, caller: Resident | None = None, reason: str = "") -> None:
         """Reset the connection of a caller that may not reach the service."""
+        self.around.denials.add(self.spec, caller, reason)
         self.stats.denied += 1
         reset(client)
         client.close()
@@ -255,7 +258,7 @@ class Opening:
                 if any(policy_admits(other, self._caller) for other in spec.instances):
                     continue
                 self._stop()
-                self._service.deny(self._client)
+                self._service.deny(self._client, self._caller, "network policy")
                 return
             local_target = port_here(around.residents, spec, instance) if spec.meshed else None
             if spec.meshed and local_target is None and self._caller is not None:

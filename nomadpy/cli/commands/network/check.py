@@ -10,7 +10,7 @@ BLOCKED = 2
 
 @command(
     "network check [options] <from> <to>",
-    "Check whether a task can open a connection through the cluster network, and show the rule or hop that blocks it.\n\n"
+    "Check whether a task can open a connection through the cluster network or the service proxy, and show the rule or hop that blocks it.\n\n"
     "<from> is a job or an allocation ID. <to> is a service, a job, an allocation ID or an IPv4 address, with an optional "
     ":PORT. Write NAMESPACE/NAME for another namespace. The check uses the servers' state and sends no packets.\n\n"
     "Exits with 0 if every path is allowed, 2 if one is blocked, and 1 on an error.",

@@ -12,19 +12,26 @@ from ipaddress import IPv4Address
 from typing import NamedTuple
 
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.jobs.job import find_group
+from nomadpy.models.jobs.job import find_group, proxied_services_of
 from nomadpy.models.network import policy
 from nomadpy.models.network.overlay import PROBLEM_ATTRIBUTE, gateway_of
 from nomadpy.models.network.policy import AllocEndpoint, CheckedPath, CheckStep, NetworkCheck
+from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, PermissionDeniedError
+from nomadpy.server.networking.network.proxy_paths import (
+    blocked,
+    passed,
+    proxy_steps,
+    upstream_ports,
+)
 from nomadpy.server.networking.network.proxy_policy import ProxyPolicy
 from nomadpy.state.engine.table import prefixed, select
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import ALLOC_ENDPOINTS, ALLOCS, SERVICES, VIRTUAL_ADDRESSES
 from nomadpy.state.tables.alloc_endpoints import endpoint_of
 from nomadpy.state.tables.node_subnets import cluster_network, contains, node_subnet
-from nomadpy.state.tables.proxies import table_of
+from nomadpy.state.tables.proxies import table_entries, table_of, table_row
 from nomadpy.state.tables.virtual_addresses import virtual_address
 
 MAX_ALLOCATIONS = 10
@@ -62,8 +69,13 @@ def check(
         raise InvalidRequestError(f"from and to are required, with at most {_MAX_TEXT} characters")
     name, port = _split_port(to)
     tracer = _Tracer(reads, namespace, may_read, port, closed, strict=strict)
-    sources, targets = tracer.allocations(source), tracer.targets(name)
-    paths = [tracer.path(alloc, target) for alloc in sources for target in targets]
+    sources, proxied = tracer.allocations(source), tracer.proxied_service(name)
+    paths = []
+    for alloc in sources:
+        if proxied is not None and tracer.needs_proxy(alloc, proxied):
+            paths += tracer.proxy_paths(alloc, proxied)
+        else:
+            paths += [tracer.path(alloc, target) for target in tracer.targets(name)]
     return NetworkCheck(allowed=all(path.allowed for path in paths), paths=paths)
 
 
@@ -125,6 +137,31 @@ class _Tracer:
         allocs = self.allocations(text, "service, job or allocation")
         return [_Target(self._label(alloc), alloc) for alloc in allocs]
 
+    def proxied_service(self, text: str) -> ProxiedService | None:
+        """Return the service in the proxies' table with this name, or else the only one of the job with this name."""
+        if _is_address(text) or text.endswith(_VIRTUAL_ZONE):
+            return None
+        key = namespace, name = self._qualified(text)
+        job = self._reads.job(namespace, name)
+        names = {service.name for service in proxied_services_of(job)} if job else set()
+        entries = table_entries(self._reads)
+        if key not in entries and len(names) == 1 and not virtual_address(self._reads, *key):
+            key = (namespace, names.pop())
+        if key not in entries:
+            return None
+        service = table_row(self._reads, entries[key])
+        return ProxyPolicy(self._reads, [service]).restricted()[0] if self._strict else service
+
+    def needs_proxy(self, source: Allocation, service: ProxiedService) -> bool:
+        """Whether the connection goes through the proxy, because the cluster network does not offer it."""
+        ports = [*upstream_ports(source, service), *filter(None, [service.port])]
+        is_direct = endpoint_of(self._reads, source.id) is not None and any(
+            endpoint_of(self._reads, instance.alloc_id) for instance in service.instances
+        )
+        if self._port:
+            return self._port in ports and not is_direct
+        return service.allow is not None or (bool(ports) and not is_direct)
+
     def _qualified(self, text: str) -> tuple[str, str]:
         namespace, slash, name = text.partition("/")
         if not slash or self._reads.job(self._namespace, text) is not None:
@@ -151,8 +188,8 @@ class _Tracer:
                 f"{address} has no healthy instance in the cluster network; allocations that started "
                 "before their node joined must be replaced"
             )
-            return [_Target(f"{namespace}/{name}", steps=(_blocked("service", detail),))]
-        step = _passed("service", f"{name} is {address}; healthy instances: {len(serving)}")
+            return [_Target(f"{namespace}/{name}", steps=(blocked("service", detail),))]
+        step = passed("service", f"{name} is {address}; healthy instances: {len(serving)}")
         allocs = (self._reads.alloc(endpoint.alloc_id) for endpoint in serving[:MAX_ALLOCATIONS])
         return [
             _Target(self._label(alloc), alloc, (step,)) for alloc in allocs if alloc is not None
@@ -164,17 +201,28 @@ class _Tracer:
     # -- following a path -------------------------------------------------------------------------
 
     def path(self, source: Allocation, target: _Target) -> CheckedPath:
-        """Return the steps up to the first that blocks the connection."""
+        """Return the path through the cluster network."""
+        return self._traced(source, target.label, self._steps(source, target))
+
+    def proxy_paths(self, source: Allocation, service: ProxiedService) -> list[CheckedPath]:
+        """Return the path through the proxy to each instance."""
+        paths = []
+        for instance in tuple(service.instances[:MAX_ALLOCATIONS]) or (None,):
+            alloc = self._reads.alloc(instance.alloc_id) if instance else None
+            label = self._label(alloc) if alloc else f"{service.namespace}/{service.name}"
+            steps = proxy_steps(self._reads, source, service, instance)
+            paths.append(self._traced(source, label, steps))
+        return paths
+
+    def _traced(self, source: Allocation, label: str, route: Iterator[CheckStep]) -> CheckedPath:
+        """Keep the steps up to the first that blocks the connection."""
         steps = []
-        for step in self._steps(source, target):
+        for step in route:
             steps.append(step)
             if not step.passed:
                 break
         return CheckedPath(
-            source=self._label(source),
-            destination=target.label,
-            allowed=steps[-1].passed,
-            steps=steps,
+            source=self._label(source), destination=label, allowed=steps[-1].passed, steps=steps
         )
 
     def _steps(self, source: Allocation, target: _Target) -> Iterator[CheckStep]:
@@ -196,9 +244,9 @@ class _Tracer:
     def _attachment(self, step: str, alloc: Allocation) -> CheckStep:
         endpoint, node = endpoint_of(self._reads, alloc.id), self._reads.node(alloc.node_id)
         if node is None or node.status in ("down", "disconnected"):
-            return _blocked(step, f"node {alloc.node_name} is {node.status if node else 'gone'}")
+            return blocked(step, f"node {alloc.node_name} is {node.status if node else 'gone'}")
         if endpoint is not None:
-            return _passed(step, f"{endpoint.address} on node {node.name}")
+            return passed(step, f"{endpoint.address} on node {node.name}")
         group = find_group(alloc.job, alloc.task_group)
         if not self._config.enabled:
             reason = "the cluster network is disabled; run `nomadpy network enable`"
@@ -210,49 +258,47 @@ class _Tracer:
             reason = "it has not started yet"
         else:
             reason = "it started before its node joined; replace it with `nomadpy alloc stop`"
-        return _blocked(step, f"not in the cluster network: {reason}")
+        return blocked(step, f"not in the cluster network: {reason}")
 
     def _policy(self, source: policy.Profile, destination: policy.Profile) -> CheckStep:
         if not policy.may_connect(source, destination, isolated=self._config.isolate_namespaces):
             if source.is_sandboxed and not policy.matching_entry(destination, source):
-                return _blocked(
+                return blocked(
                     "policy", "a chaos preview reaches other jobs only with -allow-outside"
                 )
             caller = (
                 f'job "{source.job}"' if destination.isolate else f'namespace "{source.namespace}"'
             )
-            return _blocked(
+            return blocked(
                 "policy",
                 f'job "{destination.job}" does not accept connections from {caller}: '
                 f'add "{source.names[0]}" to allow_from in its network_policy',
             )
         if destination.implied_entry in source.names:
-            return _passed("policy", "same job" if destination.isolate else "same namespace")
+            return passed("policy", "same job" if destination.isolate else "same namespace")
         entry = policy.matching_entry(source, destination)
-        return _passed(
-            "policy", f'allow_from "{entry}"' if entry else "namespaces are not isolated"
-        )
+        return passed("policy", f'allow_from "{entry}"' if entry else "namespaces are not isolated")
 
     def _tunnel(self, source_id: str, destination_id: str) -> CheckStep:
         if source_id == destination_id:
-            return _passed("route", "same node")
+            return passed("route", "same node")
         subnets = [node_subnet(self._reads, node_id) for node_id in (source_id, destination_id)]
         known = [subnet for subnet in subnets if subnet is not None]
         if len(known) < len(subnets):
-            return _blocked("route", "a node has no subnet: see `nomadpy network status`")
+            return blocked("route", "a node has no subnet: see `nomadpy network status`")
         for subnet in known:
             if contains("127.0.0.0/8", subnet.endpoint.address):
-                return _blocked(
+                return blocked(
                     "route",
                     f"node {subnet.node_name} announces the loopback address {subnet.endpoint.address}: "
                     "set client { cluster_network { address } }",
                 )
         between = f"between {known[0].node_name} and {known[1].node_name}"
         if all(subnet.endpoint.public_key for subnet in known):
-            return _passed("route", f"WireGuard {between}")
+            return passed("route", f"WireGuard {between}")
         if self._config.allow_unencrypted and all(subnet.endpoint.vxlan for subnet in known):
-            return _passed("route", f"VXLAN {between}")
-        return _blocked("route", f"no tunnel {between}: see `nomadpy network status`")
+            return passed("route", f"VXLAN {between}")
+        return blocked("route", f"no tunnel {between}: see `nomadpy network status`")
 
     def _guards(self, alloc: Allocation) -> Iterator[CheckStep]:
         group, resources = find_group(alloc.job, alloc.task_group), alloc.allocated_resources
@@ -269,7 +315,7 @@ class _Tracer:
                     and service.proxy.allow is not None
                     and service.port_label in labels
                 ):
-                    yield _blocked(
+                    yield blocked(
                         "port",
                         f'service "{service.name}" has proxy {{ allow }}, so port {self._port} '
                         "accepts only the node's proxy",
@@ -277,7 +323,7 @@ class _Tracer:
 
     def _gateway(self, source: policy.Profile) -> CheckStep:
         if source.is_sandboxed and self._port != 53:
-            return _blocked("policy", "a chaos preview reaches only DNS at the node's gateway")
+            return blocked("policy", "a chaos preview reaches only DNS at the node's gateway")
         services = table_of(self._reads) if self._strict and self._port else []
         listening = [service for service in services if service.port == self._port]
         instances = [
@@ -289,11 +335,11 @@ class _Tracer:
             instance.callers and set(instance.callers).isdisjoint(source.names)
             for instance in instances
         ):
-            return _blocked(
+            return blocked(
                 "policy",
                 f'the job behind proxy port {self._port} needs "{source.names[0]}" in its allow_from',
             )
-        return _passed("policy", "the node's gateway address is reachable")
+        return passed("policy", "the node's gateway address is reachable")
 
     def _address(self, source: AllocEndpoint, address: str) -> CheckStep:
         """Judge an address that has no owner that the caller may see."""
@@ -312,26 +358,18 @@ class _Tracer:
                 owner and policy.may_connect(source.profile, owner.profile, isolated=isolated)
                 for owner in owners
             ):
-                return _passed("policy", "allowed")
-            return _blocked("policy", f"nothing at {address} accepts connections from this job")
+                return passed("policy", "allowed")
+            return blocked("policy", f"nothing at {address} accepts connections from this job")
         if any(row.blocks(source.profile, address, self._port) for row in self._closed):
-            return _blocked(
+            return blocked(
                 "policy", f"nothing at {address}:{self._port} accepts connections from this job"
             )
         egress = source.profile.egress
         if egress is None:
-            return _passed("egress", "not restricted")
+            return passed("egress", "not restricted")
         if block := next((cidr for cidr in egress if contains(cidr, address)), ""):
-            return _passed("egress", f"allow {block}")
-        return _blocked("egress", f"{address} is not in the job's egress {{ allow }} list")
-
-
-def _passed(name: str, detail: str) -> CheckStep:
-    return CheckStep(name=name, passed=True, detail=detail)
-
-
-def _blocked(name: str, detail: str) -> CheckStep:
-    return CheckStep(name=name, passed=False, detail=detail)
+            return passed("egress", f"allow {block}")
+        return blocked("egress", f"{address} is not in the job's egress {{ allow }} list")
 
 
 def _is_address(text: str) -> bool:

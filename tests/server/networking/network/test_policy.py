@@ -10,6 +10,7 @@ from nomadpy.agent.policy.holds import to_hold
 from nomadpy.models import calls
 from nomadpy.models.jobs.resources import DNSConfig
 from nomadpy.models.network.overlay import Endpoint
+from nomadpy.models.nodes.proxy import PEER_ATTRIBUTE
 from nomadpy.rpc.methods import jobs, overlay
 from nomadpy.rpc.methods.nodes import DECLARE_LOST
 from nomadpy.runtime.errors import (
@@ -160,6 +161,39 @@ async def test_check_names_the_step_that_blocks_a_path():
         endpoint = Endpoint(address="127.0.0.1", vxlan=True)
         await world.call(overlay.CLAIM, calls.SubnetClaimRequest(endpoint=endpoint, **second.proof))
         assert last_step("db:5432") == ("route", False)
+
+
+@pytest.mark.parametrize("has_cluster_network", [True, False])
+async def test_check_follows_the_proxy_to_a_service_with_an_allow_list(has_cluster_network):
+    async with two_clients() as (world, first, second):
+        for client in (first, second):
+            peer = {PEER_ATTRIBUTE: "192.0.2.1:4649"}
+            await client.node.register(attributes=client.node.node.attributes | peer)
+
+        async def start(client, name, address, service):
+            if has_cluster_network:
+                return await client.start(name, address, services=[service])
+            await client.submit(name, services=[service])
+            [alloc] = await world.until(lambda: world.state.allocs_by_job("default", name))
+            await client.node.report(alloc)
+            return alloc
+
+        def last_step(source, destination="api"):
+            [path] = check(world.state, "default", source, destination, lambda _: True).paths
+            return path.steps[-1].name, path.allowed
+
+        proxied = {"Name": "api", "PortLabel": "80", "Proxy": {"Port": 8080, "Allow": ["shop"]}}
+        api = await start(second, "backend", "10.160.1.2", proxied)
+        upstreams = {"Upstreams": [{"DestinationName": "api", "LocalBindPort": 9000}]}
+        for number, name in enumerate(("shop", "other"), 2):
+            caller = {"Name": name, "PortLabel": "80"}
+            caller["Connect"] = {"SidecarService": {"Proxy": upstreams}}
+            await start(first, name, f"10.160.0.{number}", caller)
+        assert last_step("shop") == ("service", False)
+        address = "10.160.1.2" if has_cluster_network else "172.26.64.2"
+        await second.serve(api, "api", address=address, port=80)
+        assert last_step("shop") == last_step("shop", "backend") == ("route", True)
+        assert last_step("other") == last_step("other", "backend") == ("allow", False)
 
 
 async def test_check_reports_a_caller_nothing_about_a_namespace_that_it_cannot_read():
