@@ -1,6 +1,8 @@
 # One of three servers. The other two differ in name and advertise only.
 #
 #   nomadpy agent -config /etc/nomadpy/server.hcl
+#
+# To create its certificates and bootstrap ACLs, see ../docs/reference/installation.md#certificates-by-hand.
 
 name       = "server-1"
 region     = "global"
@@ -25,6 +27,17 @@ server {
   # When finished jobs and down nodes are garbage collected.
   job_gc_threshold  = "4h"
   node_gc_threshold = "24h"
+
+  # These keep namespaces apart. See ../docs/concepts/security.md.
+  restrict_privileged_ports = true
+  require_declared_ports    = true
+  isolate_namespace_history = true
+  strict_network_policy     = true
+}
+
+acl {
+  enabled                  = true
+  restrict_service_lookups = true
 }
 
 # Created with: nomadpy tls ca create
@@ -48,7 +61,8 @@ snapshot_agent {
   }
 }
 
+# Prometheus needs a token with agent { policy = "read" }.
 telemetry {
-  prometheus_metrics   = true
-  publish_node_metrics = true
+  prometheus_metrics = true
+  require_token      = true
 }

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from nomadpy.config.load import DEV, check_tls, load, load_text, network_interfaces, unused_settings
 from nomadpy.config.model import Config, Settings
+from nomadpy.doctor.settings import check_security
 from nomadpy.runtime.errors import ConfigError
 
 SAMPLES = pathlib.Path(__file__).parents[2] / "config"
@@ -29,6 +30,13 @@ def test_every_sample_loads_and_is_protected(name: str) -> None:
     assert unused_settings(config) == []
     assert config.server.enabled == name.startswith("server")
     assert config.client.enabled == (name == "client.hcl")
+
+
+@pytest.mark.parametrize("name", ["server.hcl", "client.hcl"])
+def test_the_production_samples_are_secure_and_serve_metrics(name: str) -> None:
+    config = load([str(SAMPLES / name)], {})
+    assert [finding.message for finding in check_security(config) if finding.is_problem] == []
+    assert config.telemetry.prometheus_metrics
 
 
 def test_the_dev_sample_overrides_the_dev_profile() -> None:

@@ -118,6 +118,11 @@ def _findings(call: Call) -> Iterator[Finding]:
             with contextlib.suppress(ConfigError):  # The address check already reported this.
                 settings = _local_agent(settings, host, paths)
         yield from _connectivity(settings, host)
+        if not remote and _lacks_certificate(settings, host.config):
+            message = "tls.verify_https_client requires a client certificate, and the agent's key is not readable"
+            fix = "Run this as root, or set NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY."
+            yield Finding("api", "skip", message, fix)
+            return
     yield from _cluster(settings, "Check `systemctl status nomadpy` and `journalctl -u nomadpy`.")
 
 
@@ -156,11 +161,17 @@ def _local_agent(settings: Settings, host: HostNetwork, paths: Sequence[str]) ->
             match = re.search(r"NOMAD_TOKEN=(\S+)", Path(path, ADMIN).read_text())
             token = token or (match[1] if match else "")
     tls = host.config.tls
+    if _lacks_certificate(settings, host.config) and os.access(tls.key_file, os.R_OK):
+        settings = settings._replace(client_cert=tls.cert_file, client_key=tls.key_file)
     return settings._replace(
         address=f"{'https' if tls.http else 'http'}://{host.advertise('http')}",
         ca_cert=settings.ca_cert or tls.ca_file,
         token=token,
     )
+
+
+def _lacks_certificate(settings: Settings, config: Config) -> bool:
+    return config.tls.http and config.tls.verify_https_client and not settings.client_cert
 
 
 def _cluster(settings: Settings, fix: str) -> Iterator[Finding]:
@@ -184,6 +195,8 @@ def _cluster(settings: Settings, fix: str) -> Iterator[Finding]:
         yield from _check_alerts(get, is_limited=403 in statuses)
     except CliError as error:
         message, _, advice = str(error).partition("\n")
+        if settings.address.startswith("https:") and not settings.client_cert:
+            fix += " If the agent sets tls.verify_https_client, set NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY."
         yield Finding(
             "api", "fail", message.rstrip("."), fix if error.unreachable else advice or fix
         )
