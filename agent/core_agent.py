@@ -67,6 +67,7 @@ from nomadpy.models.calls import NodeReply
 from nomadpy.models.cluster.machines import MACHINE_ATTRIBUTE
 from nomadpy.models.jobs.job import find_group
 from nomadpy.models.nodes.node import (
+    DISPOSABLE_ATTRIBUTE,
     FEATURES,
     FEATURES_ATTRIBUTE,
     KILL_TIMEOUT_ATTRIBUTE,
@@ -155,6 +156,8 @@ class CoreAgent:
         self._attributes_by_source: dict[str, dict[str, str]] = {}
         if config.machine:
             self._attributes_by_source["machine"] = {MACHINE_ATTRIBUTE: config.machine}
+        if config.is_disposable:
+            self._attributes_by_source["leaving"] = {DISPOSABLE_ATTRIBUTE: "true"}
         # A development agent's state is thrown away with it.
         self.state = overrides.state or SQLiteState(
             Path(config.data_dir) / "client.db", fsync=not config.destroy_on_exit

@@ -45,6 +45,7 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True):
     http_addr: str = ""
     machine: str = ""
     """See nomadpy/models/cluster/machines.py."""
+    is_disposable: bool = False
     tls_enabled: bool = False
     reserved: NodeReservedResources = NodeReservedResources()
     host_volumes: dict[str, HostVolumeInfo] = {}

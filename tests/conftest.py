@@ -23,6 +23,10 @@ from nomadpy.runtime.event_loop.timeouts import repair_timeouts
 from nomadpy.runtime.gc_tuning import without_collections
 from tests.support import retries, selection
 
+# No test, and no process that it starts, may fall back to AWS's own endpoints. Nothing listens on port 1.
+os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+os.environ["AWS_ENDPOINT_URL_EC2"] = "http://127.0.0.1:1"
+
 repair_timeouts()
 # With Python's default threshold of 700, garbage collection takes a fifth of test collection time.
 gc.set_threshold(20_000)

@@ -63,7 +63,7 @@ async def drain_before_exit(agent: Client, spec: DrainSpec, *, stops_host: bool)
         log.warning("cannot drain before exiting", error=error.message)
         return False
     if reply.holds_data:
-        log.warning("this node is leaving with data in its host volumes; do not delete its disk")
+        log.warning("this node is leaving with the only copy of some data; keep its disk")
     return True
 
 

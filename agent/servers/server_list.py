@@ -36,6 +36,7 @@ class ServerList:
         """addresses: host:port from the configuration; shuffled, so that agents spread over servers."""
         self._entropy = entropy
         self._configured = list(dict.fromkeys(addresses))
+        self._discovered: list[str] = []
         self._order = list(self._configured)
         entropy.shuffle(self._order)
         self._listeners: list[Callable[[list[str]], None]] = []
@@ -50,6 +51,15 @@ class ServerList:
             if address not in self._configured:
                 self._configured.append(address)
                 self._order.append(address)
+
+    def set_discovered(self, addresses: Iterable[str]) -> None:
+        """Replace the servers that `retry_join` queries found, and try them first."""
+        former, self._discovered = self._discovered, list(dict.fromkeys(addresses))
+        self._entropy.shuffle(self._discovered)
+        kept = [a for a in self._order if a not in former or a in self._configured]
+        self._order = list(dict.fromkeys([*self._discovered, *kept]))
+        for listener in self._listeners:
+            listener(self.ordered())
 
     def prefer(self, address: str) -> None:
         """Try this server first, until a server reports the current list."""

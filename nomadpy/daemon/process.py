@@ -55,6 +55,7 @@ from nomadpy.daemon.port_reports import PortReports
 from nomadpy.daemon.setup.audit import audit_log
 from nomadpy.daemon.setup.observability import span_exporter
 from nomadpy.daemon.setup.serf_port import open_serf_port
+from nomadpy.daemon.setup.server_search import ServerSearch
 from nomadpy.daemon.setup.transit_keys import renew_token
 from nomadpy.faults.control.handlers import SelfFaults
 from nomadpy.faults.control.service_handlers import ServiceFaults
@@ -144,6 +145,7 @@ class Node:
         self._attachments = client.attachments if client else None
         self._host = client.host if client else None
         self._usage = client.usage if client else None
+        self._search = ServerSearch(config, self.server, self.agent, self.servers, self._entropy)
         self.local = LocalNode(
             config,
             self.metrics,
@@ -439,6 +441,7 @@ class Node:
                     tasks.create_task(self._attachments.run(), name="attachments")
                 if self._usage is not None:
                     tasks.create_task(self._usage.run(), name="usage-history")
+                tasks.create_task(self._search.run(), name="server-search")
                 if self._spans is not None:
                     tasks.create_task(self._spans.run(), name="trace-export")
                 tasks.create_task(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from nomadpy import NOMAD_COMPATIBLE
+from nomadpy.agent.servers.discovery import is_query
 from nomadpy.config.addresses import join_host_port, split_host_port
 from nomadpy.config.autoscaler import ScaledPool, driver_of, headers_of
 from nomadpy.config.blocks import Ports
@@ -68,7 +69,9 @@ def server_settings(
         rpc_address=rpc,
         http_address=http,
         bootstrap_expect=server.bootstrap_expect,
-        retry_join=[rpc_address(address, config.ports) for address in join],
+        retry_join=[
+            rpc_address(address, config.ports) for address in join if not is_query(address)
+        ],
         schedulers=1,
         scheduler_types=tuple(server.enabled_schedulers) or SCHEDULER_TYPES,
         heartbeat_grace_s=server.heartbeat_grace / 1e9,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from nomadpy.agent.servers import discovery
 from nomadpy.config.client_options import check_options
 from nomadpy.config.keyring import keyring_settings
 from nomadpy.config.model import Config
@@ -27,7 +28,7 @@ def check_startup(config: Config) -> list[str]:
         config.server.enabled or client.servers or client.server_join.retry_join
     ):
         warnings.append("client.servers is empty, so the agent starts only with the -servers flag.")
-    return warnings
+    return warnings + discovery.problems(config)
 
 
 def _build_parts(config: Config) -> None:

@@ -7,6 +7,7 @@ import socket
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from nomadpy.agent.servers import discovery
 from nomadpy.agent.servers.known_servers import saved_servers
 from nomadpy.config.addresses import Service, is_ip, is_loopback, join_host_port, split_host_port
 from nomadpy.config.identity.machine import IdentityFiles, quarantine_notice
@@ -90,7 +91,7 @@ def server_addresses(config: Config) -> list[tuple[str, int]]:
         # A server that has joined finds the others through Raft, so a retired address does no harm.
         listed = [(name, port) for name, port in listed if name in peers or not is_ip(name)]
     elif (
-        listed
+        _listed_servers(config)
         and not config.server.enabled
         and (saved := saved_servers(Path(config.client.state_dir)))
     ):
@@ -110,11 +111,10 @@ def _peer_hosts(config: Config) -> set[str]:
 
 
 def check_servers(config: Config) -> list[Finding]:
-    """Open a TCP connection to each server that the configuration lists."""
-    if any("=" in address for address in _listed_servers(config)):
-        # Not quoted, because such an entry can include cloud credentials.
-        message = "A server address uses cloud auto-join (provider=...), which is not supported"
-        return [Finding("servers", "warn", message, "Replace it with an IP address or a DNS name.")]
+    """Open a TCP connection to each server that the configuration lists. This runs no `retry_join` query."""
+    if problems := discovery.problems(config):
+        fix = "Correct it, or replace it with an IP address or a DNS name."
+        return [Finding("servers", "warn", problem, fix) for problem in problems]
     targets = server_addresses(config)
     if not targets:
         return []

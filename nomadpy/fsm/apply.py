@@ -50,6 +50,7 @@ from nomadpy.state.persistence.format_9 import held_indexes
 from nomadpy.state.persistence.packed_rows import PACKED_SINCE, PackedRows
 from nomadpy.state.schema import (
     CLUSTER,
+    JOIN_HISTORY,
     JOIN_TOKENS,
     NODE_AUTHORITY,
     ONLY,
@@ -256,7 +257,7 @@ def _restored_tables(before: Snapshot, restored: Snapshot) -> dict[str, Table[An
     """
     kept = {
         spec.name: before.tables[spec.name]
-        for spec in (NODE_AUTHORITY, JOIN_TOKENS, REGION_SERVERS)
+        for spec in (NODE_AUTHORITY, JOIN_TOKENS, JOIN_HISTORY, REGION_SERVERS)
     }
     kept |= node_subnets.restored_tables(before, restored)
     kept |= unchecked_plugins.restored_tables(before, restored)

@@ -32,7 +32,7 @@ from nomadpy.pki.certificate_authority import (
 )
 from nomadpy.pki.certificate_authority import create_ca as create_ca
 from nomadpy.pki.pem import plain_pem
-from nomadpy.pki.roles import DOMAIN, common_name
+from nomadpy.pki.roles import DOMAIN, POOL_URI, common_name
 from nomadpy.pki.workload import create_workload_ca as create_workload_ca
 from nomadpy.pki.workload import sign_task_certificate as sign_task_certificate
 from nomadpy.pki.workload import spiffe_id as spiffe_id
@@ -90,17 +90,19 @@ def certify(
     ips: Sequence[str] = (),
     days: float = CERTIFICATE_DAYS,
     now_ns: int,
+    node_pool: str = "",
 ) -> bytes:
     """Return a PEM certificate for an agent that generated its own key. See `issue_certificate` for
     the arguments.
 
-    It never outlives the CA.
+    It never outlives the CA. node_pool: the only pool in which its holder can register.
     """
     name = common_name(role, region)
     ca, signer = load_ca(ca_cert, ca_key)
     lifetime = min(timedelta(days=min(days, MAX_DAYS)), ca.not_valid_after_utc - moment(now_ns))
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-    alternatives = x509.SubjectAlternativeName(_alternative_names(name, names, ips))
+    pools = [x509.UniformResourceIdentifier(POOL_URI + node_pool)] if node_pool else []
+    alternatives = x509.SubjectAlternativeName([*_alternative_names(name, names, ips), *pools])
     usage = key_usage(authority=False, encipher=isinstance(public, rsa.RSAPublicKey))
     builder = (
         certificate_builder(subject, ca.subject, public, now_ns, lifetime)

@@ -24,7 +24,7 @@ class JoinText(msgspec.Struct, frozen=True, array_like=True):
     """A decoded join token.
 
     `authority` is the SHA-256 of the cluster's CA certificate. `servers` holds the host:port of
-    each server's HTTP API.
+    each server's HTTP API. `node_pool` is the only pool that the token admits to, if any.
     """
 
     id: str
@@ -33,6 +33,7 @@ class JoinText(msgspec.Struct, frozen=True, array_like=True):
     region: str
     authority: bytes
     servers: list[str]
+    node_pool: str = ""
 
     def __repr__(self) -> str:
         """Omit the secret, so that the result is safe to log."""
@@ -58,7 +59,9 @@ def decode(text: str) -> JoinText:
             raise ValueError("too long")
         packed = text[len(PREFIX) :].encode("ascii")
         data = base64.b64decode(packed + b"=" * (-len(packed) % 4), altchars=b"-_", validate=True)
-        if _sum(data[_SUM_BYTES:]) != data[:_SUM_BYTES]:
+        # The last character can have bits that decoding ignores.
+        is_canonical = base64.urlsafe_b64encode(data).rstrip(b"=") == packed.rstrip(b"=")
+        if not is_canonical or _sum(data[_SUM_BYTES:]) != data[:_SUM_BYTES]:
             raise ValueError("checksum")
         return msgspec.msgpack.decode(data[_SUM_BYTES:], type=JoinText)
     except (ValueError, msgspec.DecodeError) as cause:

@@ -17,6 +17,8 @@ ROLES = ("server", "client", "cli")
 DOMAIN = "nomad"
 FEDERATED = "federated server"
 """The local role of a server from a federated region. No certificate can claim it."""
+POOL_URI = "urn:nomadpy:node-pool:"
+"""The prefix of the alternative name that confines a client to a node pool."""
 
 # An X.509 common name has at most 64 characters: role, region and domain with their dots must fit.
 _REGION = re.compile(r"[A-Za-z0-9]([A-Za-z0-9_-]{0,49}[A-Za-z0-9])?")
@@ -29,7 +31,8 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
 
     `role` is server, client or cli. `name` is the common name, such as server.global.nomad.
     `fingerprint` is the certificate's SHA-256 in hex. See pki/certificate_ids.py for `key`,
-    `serial` and `not_after_ns`. The last four are empty without TLS.
+    `serial` and `not_after_ns`. The last four are empty without TLS. A client that joined
+    with a pool token can register only in its `node_pool`.
     """
 
     role: str
@@ -39,6 +42,7 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     key: str = ""
     serial: str = ""
     not_after_ns: int = 0
+    node_pool: str = ""
 
 
 def common_name(role: str, region: str) -> str:

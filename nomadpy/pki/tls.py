@@ -22,7 +22,7 @@ from nomadpy.pki.certificate_authority import UNREADABLE, certificate_pem, momen
 from nomadpy.pki.certificate_ids import ids_of
 from nomadpy.pki.issuing import read_pem
 from nomadpy.pki.pem import load_certificate
-from nomadpy.pki.roles import Identity, parse_common_name
+from nomadpy.pki.roles import POOL_URI, Identity, parse_common_name
 from nomadpy.pki.rotation import CaChanges, issued_by
 from nomadpy.runtime.errors import ConfigError, PermissionDeniedError
 
@@ -197,10 +197,20 @@ def peer_identity(connection: ssl.SSLObject | ssl.SSLSocket) -> Identity:
 def _identify(certificate: x509.Certificate) -> Identity:
     try:
         name, ids = _only_common_name(certificate), ids_of(certificate)
+        node_pool = _node_pool(certificate)
     except UNREADABLE as cause:
         raise PermissionDeniedError(f"unreadable certificate: {cause}") from cause
     identity = parse_common_name(name, fingerprint=_fingerprint(certificate))
-    return msgspec.structs.replace(identity, **ids._asdict())
+    return msgspec.structs.replace(identity, node_pool=node_pool, **ids._asdict())
+
+
+def _node_pool(certificate: x509.Certificate) -> str:
+    try:
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except x509.ExtensionNotFound:
+        return ""
+    uris = names.get_values_for_type(x509.UniformResourceIdentifier)
+    return next((uri.removeprefix(POOL_URI) for uri in uris if uri.startswith(POOL_URI)), "")
 
 
 def minimum_version(name: str) -> ssl.TLSVersion:

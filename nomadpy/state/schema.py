@@ -34,7 +34,7 @@ from nomadpy.models.cluster.alerts import (
     StoredChannel,
 )
 from nomadpy.models.cluster.backups import BackupRecord, ItemKey
-from nomadpy.models.cluster.joining import JoinToken
+from nomadpy.models.cluster.joining import JoinRecord, JoinToken
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.cluster.regions import RegionServer, RowKey
 from nomadpy.models.cluster.settings import StoredSetting
@@ -803,6 +803,10 @@ NODE_AUTHORITY: TableSpec[str, RootKey] = TableSpec(
 JOIN_TOKENS: TableSpec[str, JoinToken] = TableSpec(
     "join_tokens", key_type=str, row_type=JoinToken, first_index=1
 )
+JOIN_HISTORY: TableSpec[int, JoinRecord] = TableSpec(
+    "join_history", key_type=int, row_type=JoinRecord, first_index=1
+)
+"""By the index of the join."""
 AGENT_CERTIFICATES: TableSpec[str, AgentCertificate] = TableSpec(
     "agent_certificates", key_type=str, row_type=AgentCertificate
 )

@@ -5,6 +5,7 @@ import signal
 
 import pytest
 
+from nomadpy.demo.leftovers import remove_folder
 from tests.support.agent_process import AgentProcess
 from tests.support.server.server_world import job
 
@@ -34,6 +35,8 @@ def test_sigterm_moves_the_work_to_another_node_and_sigint_does_not(tmp_path):
         return {n["Name"]: (n["Status"], n["StatusDescription"]) for n in server.get("/v1/nodes")}
 
     with contextlib.ExitStack() as agents:
+        # As root, a client mounts its tasks' secrets.
+        agents.callback(remove_folder, tmp_path)
         server = start("server", "server {\nenabled = true\nbootstrap_expect = 1\n}")
         first = start("first", CLIENT.format(rpc=server.rpc))
         server.until_ready()

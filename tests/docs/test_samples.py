@@ -94,6 +94,8 @@ def test_every_configuration_loads_without_ignored_settings(block: Block) -> Non
     [
         b
         for b in BLOCKS
+        # tests/drill/test_autoscaling_group.py gives this one to cloud-init.
+        if not b.text.startswith("#cloud-config")
         # tests/e2e/test_bucket_failures.py applies the bucket's policy to MinIO.
         if (b.language in ("json", "yaml") and not file_name(b) and '"Statement"' not in b.text)
         or (b.language == "hcl" and is_job_file(b.text))

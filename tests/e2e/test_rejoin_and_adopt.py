@@ -26,7 +26,7 @@ server {
   node_certificate_ttl = "40s"
 
   server_join {
-    retry_join = ["10.88.0.77", "provider=aws tag_key=nomad tag_value=server"]
+    retry_join = ["10.88.0.77", "provider=gce tag_value=server"]
   }
 
   client_introduction {

@@ -33,7 +33,8 @@ async def create_token(api: Api, request: Request) -> Reply:
 async def join(api: Api, request: Request) -> Reply:
     """PUT /v1/cluster/join: the join token in the body is all that the caller needs."""
     body = await body_of(api, request, models.JoinRequest)
-    call = models.Join(request=body, options=write_options(api, request))
+    address = getattr(request, "remote", None) or ""
+    call = models.Join(request=body, options=write_options(api, request), address=address)
     return await write_response(request, await api.caller.call(joining.JOIN, call))
 
 
@@ -41,6 +42,7 @@ ROUTES = [
     Route("GET", "/v1/cluster/authority", read_authority),
     Route("PUT POST", "/v1/cluster/authority", set_authority),
     Route("GET", "/v1/cluster/join-tokens", reader(joining.LIST_TOKENS)),
+    Route("GET", "/v1/cluster/join-history", reader(joining.JOIN_HISTORY)),
     Route("PUT POST", "/v1/cluster/join-token", create_token),
     Route("DELETE", "/v1/cluster/join-token/{id}", writer(joining.DELETE_TOKEN)),
     Route("PUT POST", "/v1/cluster/join", join),

@@ -1,4 +1,4 @@
-"""`node revoke`, `cluster revoke`, `cluster revocations`, `cluster rotate-ca` and `cluster ca`."""
+"""`node revoke`, `cluster revoke`, `cluster revocations`, `cluster rotate-ca`, `cluster import-ca` and `cluster ca`."""
 
 from __future__ import annotations
 
@@ -213,3 +213,20 @@ def _certificates(path: Path) -> list[bytes]:
         return ca_rotation.CERTIFICATE.findall(plain_pem(path.read_bytes()))
     except OSError as cause:
         raise CliError(f"Error reading {path}: {cause.strerror}") from cause
+
+
+@command(
+    "cluster import-ca [options] <certificate> <key>",
+    "Give a cluster that was installed by hand the CA that signed its certificates, so that hosts can use join tokens.\n\n"
+    "The servers store the key encrypted, and it cannot be removed. It is sent only to an agent that has a certificate from that CA.",
+    examples=("nomadpy cluster import-ca nomad-agent-ca.pem nomad-agent-ca-key.pem",),
+    operands=(2, 2),
+)
+def import_ca(call: Call) -> int:
+    """Store the cluster's CA."""
+    from nomadpy.provisioning import ca_import
+
+    certificate, key = map(Path, call.operands)
+    ca_import.import_ca(call.client.settings, certificate, key)
+    say("The cluster can now issue certificates. To add a host, run: nomadpy cluster token create")
+    return 0

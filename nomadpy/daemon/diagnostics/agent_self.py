@@ -151,7 +151,7 @@ def without_secrets(value: Any, name: str = "") -> Any:
         return [without_secrets(inner, name) for inner in value]
     if isinstance(value, str) and value:
         # A cloud auto-join address has credentials among its arguments.
-        secret = _SECRET_NAME.search(name) or "provider=" in value
+        secret = _SECRET_NAME.search(name) or "provider=" in value or value.startswith("exec=")
         return REDACTED if secret else _URL_USER.sub(REDACTED + "@", value)
     return value
 
@@ -226,14 +226,14 @@ def _server(config: Config) -> dict[str, Any]:
         "PlanRejectionTracker": _pick(tracker, "Enabled NodeThreshold NodeWindow"),
         "Search": _pick(server.search, "FuzzyEnabled LimitQuery LimitResults MinTermLength"),
         "ServerJoin": _join(server.server_join),
-        "RetryJoin": server.retry_join,
-        "StartJoin": server.start_join,
+        "RetryJoin": without_secrets(server.retry_join),
+        "StartJoin": without_secrets(server.start_join),
     }
 
 
 def _join(join: Any) -> dict[str, Any]:
     return {
-        **_pick(join, "StartJoin RetryJoin RetryInterval"),
+        **without_secrets(_pick(join, "StartJoin RetryJoin RetryInterval")),
         "RetryMaxAttempts": join.retry_max,
     }
 

@@ -43,6 +43,7 @@ def agent_config(config: Config, http: str, servers: list[str], machine: str = "
     return AgentConfig(
         name=config.name,
         machine=machine,
+        is_disposable=config.leave_on_terminate and client.drain_on_shutdown is not None,
         region=config.region,
         datacenter=config.datacenter,
         data_dir=client.state_dir,

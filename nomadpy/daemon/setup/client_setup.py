@@ -50,6 +50,7 @@ from nomadpy.agent.proxy.listen_addresses import (
 from nomadpy.agent.resources.stats import HostSampler
 from nomadpy.agent.runner.observers import TaskObserver
 from nomadpy.agent.runner.task_spans import TaskSpans
+from nomadpy.agent.servers.discovery import is_query
 from nomadpy.agent.servers.known_servers import remember_servers
 from nomadpy.agent.servers.link import Attachments, caller_of_servers
 from nomadpy.agent.servers.server_list import ServerList
@@ -145,8 +146,8 @@ class ClientParts:
             return self._server.server, []
         config = self._config
         configured = [*config.client.servers, *config.client.server_join.retry_join]
-        addresses = [rpc_address(a, config.ports) for a in configured]
-        if not addresses:
+        addresses = [rpc_address(a, config.ports) for a in configured if not is_query(a)]
+        if not configured:
             raise ConfigError(
                 "the client has no server addresses: set at least one in client { servers = [...] }"
             )

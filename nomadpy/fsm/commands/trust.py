@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.models.access.root_key import RootKey
-from nomadpy.models.cluster.joining import JoinRole, JoinToken
+from nomadpy.models.cluster.joining import JoinRecord, JoinRole, JoinToken
 from nomadpy.models.cluster.trust import AgentCertificate, Phase, Revocation
 
 
@@ -28,11 +28,12 @@ class JoinTokenDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
 
 
 class JoinTokenUse(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=66):
-    """Record a join. `machine` is the digest of the host's key."""
+    """Record a join. `machine` is the digest of the host's key. `record` is added to the history of joins."""
 
     id: str
     role: JoinRole
     machine: str
+    record: JoinRecord | None = None
 
 
 class AgentCertificatesUpsert(

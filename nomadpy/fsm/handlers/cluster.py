@@ -60,6 +60,8 @@ def apply_join_token_use(tx: Transaction, c: commands.JoinTokenUse) -> None:
     joining.use_join_token(tx, c.id, c.role, c.machine)
     if tx.log_format() >= trust.SINCE_FORMAT:
         trust.record_join(tx, c.machine, c.role)
+    if c.record is not None:
+        joining.add_to_history(tx, c.record)
 
 
 def apply_agent_certificates_upsert(tx: Transaction, c: commands.AgentCertificatesUpsert) -> None:

@@ -9,11 +9,16 @@ from typing import Any, Literal
 
 import msgspec
 
-from nomadpy.models.base import Duration, Time, Wire
+from nomadpy.models.base import ZERO_TIME, Duration, Time, Wire
 from nomadpy.models.envelope import Shown, WriteOptions
 
 JoinRole = Literal["server", "client"]
 """The roles that a host can join as. Permission to join as a server also covers joining as a client."""
+
+POOL_TOKENS_FORMAT = 15
+"""The first log format with pool tokens and the history of joins."""
+POOL_TOKEN_TTL_NS = 3650 * 24 * 3600 * 10**9
+"""The default and longest lifetime of a pool token. It is meant to end by being deleted."""
 
 INTRO_TOKEN_FILE = "intro_token.jwt"  # noqa: S105 - a file name
 """In a client's state directory, where Nomad also looks for it."""
@@ -26,6 +31,7 @@ class JoinToken(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     `secret_hash` is the secret's SHA-256 in hexadecimal. `uses` limits the number of hosts, with 0 for unlimited. If it is
     limited, `machines` holds their key digests, so that a retry does not count twice. `joined` counts successful joins.
+    A token with a `node_pool` admits only clients of that pool.
     """
 
     id: str
@@ -37,21 +43,39 @@ class JoinToken(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     joined: int = 0
     create_index: int = 0
     modify_index: int = 0
+    node_pool: str = ""
 
     def __repr__(self) -> str:
         """Return a representation that is safe to log."""
         return f"JoinToken(id={self.id!r}, role={self.role!r})"
 
 
+class JoinRecord(Wire, frozen=True, kw_only=True):
+    """One use of a join token, which outlives the token.
+
+    The host chose `node_name`. `address` is where its request came from, and `key` is the digest of its public key.
+    """
+
+    time: Time = ZERO_TIME
+    token_id: str = ""
+    role: str = ""
+    node_name: str = ""
+    node_pool: str = ""
+    address: str = ""
+    key: str = ""
+    create_index: int = 0
+
+
 # -- what the API takes and shows -----------------------------------------------------------------------
 
 
 class JoinTokenRequest(Wire, frozen=True, kw_only=True):
-    """Requests a join token. `ttl` is in nanoseconds, and 0 means an hour."""
+    """Requests a join token. `ttl` is in nanoseconds, and 0 means an hour, or ten years with a `node_pool`."""
 
     role: str = "client"
     ttl: Duration = 0
     uses: int = 0
+    node_pool: str = ""
 
 
 class JoinTokenStub(Wire, frozen=True, kw_only=True):
@@ -64,12 +88,14 @@ class JoinTokenStub(Wire, frozen=True, kw_only=True):
     joined: int
     create_index: int
     modify_index: int
+    node_pool: str = ""
 
 
 class MadeJoinToken(JoinTokenStub, frozen=True, kw_only=True):
     """A new join token. `token` is the argument for `nomadpy cluster join` (pki/join_token.py)."""
 
     token: str
+    warnings: str = ""
 
     def __repr__(self) -> str:
         """Omit the secret from logs."""
@@ -160,10 +186,11 @@ class JoinTokenWrite(Shown, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Join(Shown, frozen=True, kw_only=True, omit_defaults=True):
-    """Cluster.Join."""
+    """Cluster.Join. `address` is the source of the HTTP request."""
 
     request: JoinRequest
     options: WriteOptions = WriteOptions()
+    address: str = ""
 
 
 class Renewal(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -352,10 +352,17 @@ def is_rebooting(node: Node) -> bool:
     return drain is not None and REBOOT_DRAIN_KEY in (drain.meta or ()) and is_drained(node)
 
 
+DISPOSABLE_ATTRIBUTE = "nomadpy.disposable"
+"""Present if the client drains itself and leaves the cluster on SIGTERM."""
 LEAVE_DRAIN_KEY = "nomadpy.leave"
 """The metadata of a drain that a client started as it shut down. Its value is the node's former eligibility."""
 LEFT = "left the cluster"
 """The status description of a node that went down after it started such a drain."""
+
+
+def is_disposable(node: Node) -> bool:
+    """Whether a node is expected to go away with its disks."""
+    return DISPOSABLE_ATTRIBUTE in (node.attributes or ())
 
 
 def is_leaving(node: Node) -> bool:

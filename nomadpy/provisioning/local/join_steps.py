@@ -6,14 +6,20 @@ keeps its configuration, its node ID and its tasks.
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 
+from nomadpy.agent.servers import discovery
 from nomadpy.agent.servers.home_cluster import stored_cluster_id
 from nomadpy.api_client.errors import CliError
+from nomadpy.config.addresses import join_host_port, split_host_port
+from nomadpy.config.blocks import Ports
 from nomadpy.config.cluster_defaults import INHERITED
 from nomadpy.config.identity.machine import quarantine_notice
 from nomadpy.daemon.certificates import trust_file
@@ -113,6 +119,28 @@ def join_cluster(
             "It becomes a voter once it has been in sync for 10 seconds:  nomadpy operator raft "
             "list-peers"
         )
+
+
+def with_servers(join_token: JoinText, entries: Sequence[str], progress: Progress) -> JoinText:
+    """Return the token with more servers ahead of its own. entries: as in `retry_join`, with the token's port by default."""
+    ports = (split_host_port(address)[1] for address in join_token.servers)
+    default_port = next(ports, Ports().http)
+    addresses: list[str] = []
+    for entry in entries:
+        if not discovery.is_query(entry):
+            host, port = split_host_port(entry)
+            addresses.append(join_host_port(host, port or default_port))
+            continue
+        try:
+            found = asyncio.run(discovery.look_up(entry))
+        except discovery.DiscoveryError as error:
+            progress.warn(f"Warning: {error}. Trying the servers in the token.")
+            continue
+        # A query returns RPC ports, if any.
+        addresses += [join_host_port(split_host_port(a)[0], default_port) for a in found]
+    return msgspec.structs.replace(
+        join_token, servers=list(dict.fromkeys([*addresses, *join_token.servers]))
+    )
 
 
 def _resume(node: Member, progress: Progress, *, requested: Machine, as_service: bool) -> bool:

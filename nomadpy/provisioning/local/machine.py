@@ -22,6 +22,8 @@ CA = "nomad-agent-ca.pem"
 SERVERS = "nomadpy-servers.hcl"
 ADOPTED_CONFIG = "zz-nomadpy.hcl"
 """Sorts last, so that it overrides the files of an adopted directory."""
+DISPOSABLE_DEADLINE = "1m"
+"""Cloud providers cut the power of a machine that takes more than a few minutes to shut down."""
 GENERATED = "# Written by `nomadpy cluster`."
 """How every generated configuration file begins."""
 
@@ -31,6 +33,7 @@ class Machine(NamedTuple):
 
     adopted: `config_dir` was written for Nomad, so our files have names that its owner is unlikely to use.
     address_kind: the client option `network.advertised`, or "" to leave it out.
+    disposable: a client that drains itself and leaves the cluster when it is stopped.
     """
 
     config_dir: Path
@@ -46,6 +49,8 @@ class Machine(NamedTuple):
     adopted: bool = False
     address_kind: str = ""
     public_address: str = ""
+    node_pool: str = ""
+    disposable: bool = False
 
     @property
     def role(self) -> str:
@@ -133,6 +138,8 @@ def configuration(machine: Machine, servers: Sequence[str] = ()) -> str:
         *(f"{name.ljust(width)} = {quoted(value)}" for name, value in settings.items()),
         "",
     ]
+    if machine.disposable:
+        lines += ["leave_on_terminate = true", ""]
     if machine.advertise:
         address = quoted(machine.advertise)
         lines += ["advertise {", f"  http = {address}", f"  rpc  = {address}", "}", ""]
@@ -145,6 +152,10 @@ def configuration(machine: Machine, servers: Sequence[str] = ()) -> str:
         lines += ["client {", "  enabled = true"]
         if servers and not machine.server:
             lines += [f"  servers = [{known}]"]
+        if machine.node_pool:
+            lines += ["", f"  node_pool = {quoted(machine.node_pool)}"]
+        if machine.disposable:
+            lines += ["", "  drain_on_shutdown {", f'    deadline = "{DISPOSABLE_DEADLINE}"', "  }"]
         options = {ADVERTISED: machine.address_kind, PUBLIC_ADDRESS: machine.public_address}
         if entries := [
             f'    "{key.name}" = {quoted(text)}' for key, text in options.items() if text

@@ -24,7 +24,16 @@ from nomadpy.provisioning.local.machine import Machine, configuration, defaults_
 from nomadpy.provisioning.progress import LOGGED, Progress
 from nomadpy.runtime.errors import ConfigError
 
-_CHANGEABLE = ("node", "dc", "bind", "advertise", "raw_exec", "public_address")
+_CHANGEABLE = (
+    "node",
+    "dc",
+    "bind",
+    "advertise",
+    "raw_exec",
+    "public_address",
+    "node_pool",
+    "disposable",
+)
 
 
 class Plan:
@@ -76,6 +85,11 @@ class Plan:
                 self.addresses = Addresses(unified, configuration(unified, self._servers))
         self.config = self.addresses.config
         self.machine = as_configured(self.machine, self.config)
+        if self.machine.server and self.machine.disposable:
+            raise CliError(
+                "A server cannot be disposable. Nothing was changed. "
+                "Add this host as a client, or as a new server without -disposable."
+            )
         if adds_server and (self.is_edited or not self.machine.server):
             raise CliError(
                 f"Cannot add the server role, because {requested.config_file} was edited or another file overrides it. "
@@ -158,6 +172,11 @@ def warn_of_ignored_flags(requested: Machine, config: Config, progress: Progress
             config.client.enabled and requested.public_address,
             config.client.options.get(PUBLIC_ADDRESS.name),
         ),
+        "-disposable": (
+            requested.disposable,
+            config.leave_on_terminate and config.client.drain_on_shutdown is not None,
+        ),
+        "the token's node pool": (requested.node_pool, config.client.node_pool),
         "-server": (requested.server, config.server.enabled),
         "-raw-exec": (
             requested.raw_exec and config.client.enabled,
@@ -199,6 +218,8 @@ def _generated_from(machine: Machine, text: str) -> tuple[Machine, list[str]] | 
         raw_exec="raw_exec" in config.plugins,
         address_kind=config.client.options.get(ADVERTISED.name, ""),
         public_address=config.client.options.get(PUBLIC_ADDRESS.name, ""),
+        node_pool=config.client.node_pool if "client.node_pool" in config.origins else "",
+        disposable=config.leave_on_terminate,
     )
     servers = config.server.server_join.retry_join or config.client.servers
     # The header's wording differs between releases.

@@ -11,6 +11,7 @@ AUTHORITY = read("Cluster.Authority", authorize=open_to_all)
 SET_AUTHORITY = write("Cluster.SetAuthority", joining.AuthorityWrite, "management")
 
 LIST_TOKENS = read("Cluster.ListJoinTokens", "management")
+JOIN_HISTORY = read("Cluster.JoinHistory", "management")
 CREATE_TOKEN = write("Cluster.CreateJoinToken", joining.JoinTokenWrite, "management")
 DELETE_TOKEN = write("Cluster.DeleteJoinToken", calls.Write, "management")
 

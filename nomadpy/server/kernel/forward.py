@@ -120,6 +120,7 @@ class Router:
         self._other_servers = other_servers
         self._wrappers: dict[Method[Any, Any], Callable[..., Awaitable[Any]]] = {}
         self._handlers: dict[Method[Any, Any], Handler[Any, Any]] = {}
+        self._screens: dict[Method[Any, Any], Callable[[Identity, Any], None]] = {}
         self._local_context = CallContext(
             peer=Identity(role="server", region=core.settings.region, name="local"),
             address="local",
@@ -141,6 +142,10 @@ class Router:
         if method in self._handlers:
             self._dispatcher.unregister(method)
             self.register(method, self._handlers[method])
+
+    def screen(self, method: Method[Q, R], check: Callable[[Identity, Q], None]) -> None:
+        """Have `check` raise for a call to the leader before it is forwarded, after which its certificate is unknown."""
+        self._screens[method] = check
 
     def register(self, method: Method[Q, R], handler: Handler[Q, R]) -> None:
         """Serve a method that runs on servers."""
@@ -259,6 +264,8 @@ class Router:
         )
 
         async def routed(context: CallContext, request: Q) -> R:
+            if method in self._screens:
+                self._screens[method](context.peer, request)
             request = self._with_request_id(request)
             loop = asyncio.get_running_loop()
             deadline = loop.time() + self._core.settings.leader_wait_s

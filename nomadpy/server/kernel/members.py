@@ -96,6 +96,9 @@ class Members:
         """Servers that were already logged for an acl.enabled mismatch."""
         self._silent: dict[str, bool] = {}  # address: whether it can never be used
         self.foreign: set[str] = set()  # addresses in other regions, set by regions/peers.py
+        self.discovered: list[str] | None = []
+        """What the queries in retry_join have found, or None until they find something. The daemon sets it."""
+        self._greeted_discovered: list[str] | None = []
         self.checked: StateSums | None = None  # sent with each hello, set by state_check.py
         self.found: Callable[[str, str], None] = lambda _id, _address: None
         """Told at which address a server has answered."""
@@ -206,6 +209,14 @@ class Members:
         local_address = self._settings.rpc_address
         return [server.rpc for server in self.addresses() if server.rpc != local_address]
 
+    def is_alone(self) -> bool:
+        """Whether this server has yet to join a cluster, or reaches none of its servers."""
+        return not self._core.raft.initialized or not self.other_addresses()
+
+    def join_addresses(self) -> set[str]:
+        """The RPC addresses that retry_join lists or has found."""
+        return {*self._settings.retry_join, *(self.discovered or ())}
+
     async def run(self) -> None:
         """Send hellos to all servers until canceled."""
         async with asyncio.TaskGroup() as group:
@@ -216,6 +227,7 @@ class Members:
                     await next_tick(HELLO_INTERVAL_S)
                 else:
                     # Hear from every server first, so that an existing cluster is not overlooked.
+                    self._greeted_discovered = self.discovered
                     await self.greet_all()
                     await self._maybe_bootstrap()
                     await asyncio.sleep(0.25)
@@ -228,9 +240,9 @@ class Members:
     def _targets(self) -> list[str]:
         known = {m.hello.rpc for m in self._members.values() if m.status != GOODBYE}
         known.update(server.rpc for server in self.configuration)
-        if not self._core.raft.initialized or not self.other_addresses():
+        if self.is_alone():
             # Every address may have changed since the last start, and these names resolve to the new ones.
-            known.update(set(self._settings.retry_join) - self.foreign)
+            known.update(self.join_addresses() - self.foreign)
         known.discard(self._settings.rpc_address)
         return sorted(known)
 
@@ -371,6 +383,10 @@ class Members:
             if m.hello.rpc == hello.rpc and m.hello.id != hello.id and m.status != GOODBYE
         ]
 
+    def _has_ungreeted(self) -> bool:
+        """Whether the queries in retry_join may yet lead to an existing cluster."""
+        return self.discovered is None or self.discovered != self._greeted_discovered
+
     async def _maybe_bootstrap(self) -> None:
         if self._core.raft.initialized:
             return
@@ -380,7 +396,7 @@ class Members:
         expect = self._settings.bootstrap_expect
         if expect == 0:
             return
-        if expect == 1 and any(self._silent.values()):
+        if expect == 1 and (any(self._silent.values()) or self._has_ungreeted()):
             # It may be trying to join a cluster at a mistyped address, and could never join after
             # bootstrapping its own.
             return

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from nomadpy.models import gotime
 from nomadpy.models.autoscaling.pool_scaling import PoolScaling
 from nomadpy.models.cluster.alerts import FAULT, MAX_GRACE_S, RESTART, SETTLE_S, AlertSilence
+from nomadpy.models.cluster.joining import POOL_TOKEN_TTL_NS, JoinToken
 from nomadpy.models.network.certificates import StoredCertificate
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.scheduling.deployment import DeploymentState
@@ -103,6 +104,10 @@ def _each(rule: Rule) -> Rule:
     return apply
 
 
+def _join_token(token: JoinToken, now_ns: int) -> Any:
+    return _at_most("expires_ns", POOL_TOKEN_TTL_NS if token.node_pool else _WEEK)(token, now_ns)
+
+
 def _node_status(node: Node, now_ns: int) -> Node:
     now_s = now_ns // SECOND
     return replace(node, status_updated_at=now_s) if node.status_updated_at > now_s else node
@@ -161,7 +166,7 @@ RULES: dict[TableSpec[Any, Any], Rule] = {
     ),
     schema.IMAGES: _events("push_time", "unused_since", "backup_time"),
     schema.JOB_HEALTH: _all(_events("modify_time"), _in("health", _events("since"))),
-    schema.JOIN_TOKENS: _at_most("expires_ns", _WEEK),
+    schema.JOIN_TOKENS: _join_token,
     schema.NODES: _all(
         _node_status, _in("drain_strategy", _period("started_at", "force_deadline"))
     ),

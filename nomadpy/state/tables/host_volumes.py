@@ -34,6 +34,7 @@ from nomadpy.models.quotas.usage import HOST_VOLUMES
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.state import schema
+from nomadpy.state.engine.table import values
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
 from nomadpy.state.tables import quotas, volume_replicas
@@ -92,8 +93,11 @@ def upsert(tx: Transaction, volumes: Iterable[HostVolume]) -> list[str]:
 
 
 def holds_data(state: Reads, node: Node) -> bool:
-    """Whether a node has a dynamic host volume, or a static one that was written to."""
-    return bool(state.host_volumes_by_node(node.id) or written_static_volumes(state, node))
+    """Whether a node has a dynamic host volume, a static one that was written to, or the only copy of a pushed image."""
+    if state.host_volumes_by_node(node.id) or written_static_volumes(state, node):
+        return True
+    images = values(state.rows(schema.IMAGES))
+    return any(list(image.nodes) == [node.id] and not image.origin for image in images)
 
 
 def written_static_volumes(state: Reads, node: Node) -> list[str]:

@@ -1,16 +1,17 @@
-"""Writes of the cluster's CA and of join tokens."""
+"""Writes of the cluster's CA, and of join tokens and their history."""
 
 from __future__ import annotations
 
 import msgspec
 
 from nomadpy.models.access.root_key import RootKey
-from nomadpy.models.cluster.joining import JoinRole, JoinToken
+from nomadpy.models.cluster.joining import JoinRecord, JoinRole, JoinToken
 from nomadpy.runtime.errors import ConflictError, NotFoundError, PermissionDeniedError
 from nomadpy.state import schema
 from nomadpy.state.engine.transaction import Transaction
 
 MAX_TOKENS = 1000
+MAX_HISTORY = 10_000
 
 
 def set_node_authority(tx: Transaction, authority: RootKey) -> None:
@@ -68,3 +69,11 @@ def use_join_token(tx: Transaction, token_id: str, role: JoinRole, machine: str)
         token, machines=machines, joined=token.joined + 1, modify_index=tx.index
     )
     tx.put(schema.JOIN_TOKENS, token.id, token)
+
+
+def add_to_history(tx: Transaction, record: JoinRecord) -> None:
+    """Store a use of a join token, and delete the oldest beyond MAX_HISTORY."""
+    history = tx.rows(schema.JOIN_HISTORY)
+    if len(history) >= MAX_HISTORY:
+        tx.delete(schema.JOIN_HISTORY, min(history.keys()))
+    tx.put(schema.JOIN_HISTORY, tx.index, msgspec.structs.replace(record, create_index=tx.index))

@@ -35,6 +35,7 @@ from nomadpy.fsm.commands import (
     JobRegister,
     JobScale,
     JoinTokenUpsert,
+    JoinTokenUse,
     KVApply,
     LeaseSet,
     LogFormatSet,
@@ -73,7 +74,7 @@ from nomadpy.models.allocations.allocation import AllocationMetric, NodeScoreMet
 from nomadpy.models.autoscaling.pool_scaling import PoolScaling
 from nomadpy.models.autoscaling.recommendation import Recommendation, Usage
 from nomadpy.models.autoscaling.scaling import ScalingEvent, ScalingPolicy
-from nomadpy.models.cluster.joining import JoinToken
+from nomadpy.models.cluster.joining import JoinRecord, JoinToken
 from nomadpy.models.cluster.operator import SchedulerConfiguration
 from nomadpy.models.cluster.regions import RegionServer, SharedRows
 from nomadpy.models.cluster.settings import StoredSetting
@@ -151,7 +152,8 @@ def full() -> Snapshot:
     m.run(CertificatesRevoke(revocations=[Revocation(id="1f", kind="certificate", serial="1f")]))
     health = HealthChange(record=HealthRecord(job_id="web"), event_id="e1")
     m.run(JobHealthUpdate(changes=[health], max_backlog=1))
-    m.run(JoinTokenUpsert(token=JoinToken(id="j", role="client", secret_hash="", expires_ns=1)))
+    m.run(JoinTokenUpsert(token=JoinToken(id="j", role="client", secret_hash="", expires_ns=2**62)))
+    m.run(JoinTokenUse(id="j", role="client", machine="key", record=JoinRecord(token_id="j")))
     _add_framework(m)
     far = RegionServer(id="s", name="s", datacenter="dc1", rpc="s:4647", version="1")
     m.run(RegionServersSet(region="west", servers=[far]))

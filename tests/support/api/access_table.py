@@ -456,6 +456,7 @@ ROWS = [
     Row("GET", "/v1/cluster/ca-rotation", "management", 404),
     Row("PUT POST", "/v1/cluster/ca-rotation", "management", 404),
     Row("GET", "/v1/cluster/join-tokens", "management"),
+    Row("GET", "/v1/cluster/join-history", "management"),
     Row("PUT POST", "/v1/cluster/join-token", "management", 404, body={}),
     Row("DELETE", "/v1/cluster/join-token/none", "management", 404),
     Row("GET", "/v1/operator/scheduler/configuration", "operator:read"),

@@ -17,7 +17,7 @@ from nomadpy.cli.commands.cluster.remote.commands import (
     VERBOSE_INSTALL,
 )
 from nomadpy.cli.core.command import Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, text
+from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.cli.core.output import now_ns, say, show_event, warn
 from nomadpy.cli.core.unsupported import require_linux
 from nomadpy.provisioning.local.machine import ADOPTED_CONFIG, Machine, configuration, defaults_text
@@ -196,10 +196,21 @@ It is safe to rerun. A member that is cut off, for example by an expired certifi
 node ID and tasks. A working member is left as it is, except that -server gives a client the server role too.""",
     examples=(
         "nomadpy cluster join $JOIN_TOKEN",
+        "nomadpy cluster join -disposable -install-packages $POOL_TOKEN",
         "nomadpy cluster join -adopt /etc/nomad.d $JOIN_TOKEN",
     ),
     flags=(
         Flag("client", "Run a client, which runs jobs."),
+        Flag(
+            "disposable",
+            "Drain this client and leave the cluster when its agent is stopped or the host shuts down, as in an autoscaling group.",
+        ),
+        many(
+            "server-address",
+            "A server to try before those in the token, which may have been replaced. "
+            "Accepts a host, exec=COMMAND or provider=aws, like retry_join. Can be repeated.",
+            "address",
+        ),
         Flag("server", "Run a server. Requires a server token. Add -client to run both."),
         *_SHARED,
     ),
@@ -210,7 +221,7 @@ def join(call: Call) -> int:
     """Join or rejoin a cluster."""
     require_linux()
     from nomadpy.pki.join_token import decode
-    from nomadpy.provisioning.local.join_steps import join_cluster
+    from nomadpy.provisioning.local.join_steps import join_cluster, with_servers
 
     with _explained("joining the cluster"):
         token = decode(call.operand())
@@ -223,12 +234,17 @@ def join(call: Call) -> int:
                 "Error joining the cluster: this token is for clients, not for servers.\n"
                 "Create a server token with: nomadpy cluster token create -server"
             )
+        machine = machine._replace(
+            node_pool=token.node_pool, disposable=call.options.on("disposable")
+        )
+        if machine.server and machine.disposable:
+            raise UsageError("A server cannot be disposable. Use a client token, or add -client.")
         _install_packages(call, machine)
         if call.options.on("dry-run"):
             return _show(machine, [f"RPC ADDRESS OF {server}" for server in token.servers])
         join_cluster(
             machine,
-            token,
+            with_servers(token, call.options.many("server-address"), _PRINTED),
             _PRINTED,
             now=now_ns() / 1e9,
             as_service=_as_service(call),

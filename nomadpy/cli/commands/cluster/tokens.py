@@ -1,4 +1,4 @@
-"""`cluster token`: create, list and delete join tokens. A secret is shown only once, when its token is created."""
+"""`cluster token`: manage join tokens, and list their uses. A secret is shown only once, when its token is created."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
-from nomadpy.cli.core.output import parse_duration, say, stamp_text, table
+from nomadpy.cli.core.output import parse_duration, say, stamp_text, table, warn
 
 
 @command(
@@ -15,11 +15,19 @@ from nomadpy.cli.core.output import parse_duration, say, stamp_text, table
     examples=(
         "nomadpy cluster token create",
         "nomadpy cluster token create -server -uses 2 -ttl 30m",
+        "nomadpy cluster token create -pool workers",
     ),
     flags=(
         Flag("server", "Allow hosts to join as servers as well as clients."),
         text(
-            "ttl", "How long the token is valid. Defaults to 1h; the maximum is 168h.", "duration"
+            "pool",
+            "Only add clients to this node pool. Such a token can last long enough for a launch template.",
+            "name",
+        ),
+        text(
+            "ttl",
+            "How long the token is valid. Defaults to 1h, and the maximum is 168h. With -pool, both are ten years.",
+            "duration",
         ),
         number("uses", "How many hosts can use the token. Defaults to unlimited.", "num"),
         JSON,
@@ -27,17 +35,31 @@ from nomadpy.cli.core.output import parse_duration, say, stamp_text, table
 )
 def create(call: Call) -> int:
     """Create a join token."""
-    ttl = parse_duration(call.options.text("ttl") or "1h")
+    pool = call.options.text("pool")
+    if "pool" in call.options.given and not pool:
+        raise UsageError("-pool requires the name of a node pool")
+    ttl = parse_duration(call.options.text("ttl") or "0s")
     if ttl is None:
         raise UsageError("-ttl must be a duration such as 30m or 24h")
     body = {
         "Role": "server" if call.options.on("server") else "client",
         "TTL": ttl,
         "Uses": call.options.number("uses") or 0,
+        **({"NodePool": pool} if pool else {}),
     }
     created = call.client.put("/v1/cluster/join-token", body, doing="creating a join token")
+    if pool and not created.get("NodePool"):
+        # Older servers ignore the field, and their token would admit a client to any pool.
+        call.client.delete(
+            f"/v1/cluster/join-token/{created['ID']}", doing="deleting the join token"
+        )
+        raise CliError("-pool is not supported by the cluster's agents. Upgrade them first.")
+    if warning := created.get("Warnings"):
+        warn(f"Warning: {warning}")
     if not call.formatted(created):
         role_label = "a server" if created["Role"] == "server" else "a client"
+        if pool:
+            role_label += f' to node pool "{pool}"'
         say(
             f"To add {role_label}, run this on it before {stamp_text(created['ExpirationTime'])}:\n\n"
             f"    nomadpy cluster join {created['Token']}"
@@ -61,7 +83,7 @@ def list_(call: Call) -> int:
         return 0
     say(
         table(
-            "ID|Role|Expires|Max Uses|Joined",
+            "ID|Role|Expires|Max Uses|Joined|Node Pool",
             [
                 [
                     token["ID"],
@@ -69,11 +91,32 @@ def list_(call: Call) -> int:
                     stamp_text(token["ExpirationTime"]),
                     token["Uses"] or "unlimited",
                     token["Joined"],
+                    token.get("NodePool") or "any",
                 ]
                 for token in tokens
             ],
         )
     )
+    return 0
+
+
+@command(
+    "cluster token history [options] [<id>]",
+    "List the hosts that have used join tokens, or one token, even if it was deleted. The last 10,000 uses are kept.",
+    examples=("nomadpy cluster token history", "nomadpy cluster token history 3f9a1c07"),
+    flags=(JSON,),
+    operands=(0, 1),
+)
+def history(call: Call) -> int:
+    """List the uses of join tokens."""
+    uses = call.client.get("/v1/cluster/join-history", doing="listing the uses of join tokens")
+    if call.operands:
+        uses = [use for use in uses if use["TokenID"] == call.operand()]
+    if call.formatted(uses):
+        return 0
+    fields = ("TokenID", "Role", "NodeName", "NodePool", "Address")
+    rows = [[stamp_text(use["Time"]), *(use[field] for field in fields)] for use in uses]
+    say(table("Time|Token|Role|Name|Node Pool|Address", rows) if rows else "No recorded joins")
     return 0
 
 

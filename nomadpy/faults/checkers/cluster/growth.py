@@ -28,6 +28,7 @@ LASTING_TABLES = frozenset(
         "autopilot",
         "cluster",
         "cluster_network",
+        "join_history",
         # Each namespace keeps a bounded number, for blocking queries.
         "kv_tombstones",
         "namespaces",

@@ -24,6 +24,8 @@ from nomadpy.state.engine.snapshot import Snapshot
 log = logs.get(__name__)
 
 GATHER_S = 0.25
+_HOLD_POLL_NS = 10**9
+"""A hold can end early, through a table that this duty does not follow."""
 
 
 class Drainer(Duty):
@@ -102,7 +104,7 @@ class Drainer(Duty):
             # The operator may power the host off as soon as the drain is complete.
             holds_ns = [hold(snapshot, node) for hold in core.extensions.drain_holds]
             if (held_until_ns := max(holds_ns, default=0)) > now_ns:
-                return held_until_ns
+                return min(held_until_ns, now_ns + _HOLD_POLL_NS)
             overruled = self._overridden.get(node_id)
             await core.propose(
                 NodeDrain(

@@ -231,7 +231,7 @@ class NodeAgents:
             )
         event = None
         if request.status == "down" and is_leaving(node):
-            suffix = " with data in its host volumes" if holds_data(core.snapshot(), node) else ""
+            suffix = " with the only copy of some data" if holds_data(core.snapshot(), node) else ""
             event = node_event(f"Node left the cluster{suffix}", "Cluster", now_ns)
         elif node.status in ("down", "disconnected"):
             event = node_event("Node reregistered by heartbeat", "Cluster", now_ns)

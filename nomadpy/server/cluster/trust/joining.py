@@ -1,7 +1,7 @@
 """Cluster.*: admit hosts that have a join token, and renew agent certificates.
 
 Any server can sign, because the CA key is in the replicated state, wrapped like a root key (pki/keyring.py). A new host
-gets a certificate for the role that its token allows. A renewal keeps the agent's role and key.
+gets a certificate for the role that its token allows. A renewal keeps the agent's role, key and node pool.
 """
 
 from __future__ import annotations
@@ -11,20 +11,23 @@ import hmac
 import msgspec
 
 from nomadpy.fsm import commands
+from nomadpy.fsm.formats import require_format
 from nomadpy.models import calls
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.cluster import joining
 from nomadpy.models.envelope import Answer
 from nomadpy.models.gotime import from_ns
-from nomadpy.models.nodes.node import DEFAULT_POOL
+from nomadpy.models.nodes.node import ALL_POOL, DEFAULT_POOL
 from nomadpy.pki import requests
 from nomadpy.pki.certificate_authority import load_ca
 from nomadpy.pki.identity import sign_introduction
 from nomadpy.pki.issuing import certify
 from nomadpy.pki.join_token import SECRET_BYTES, JoinText, encode, secret_hash
+from nomadpy.pki.roles import Identity
 from nomadpy.pki.rotation import unexpired
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import joining as methods
+from nomadpy.rpc.methods import nodes
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import (
     ConfigError,
@@ -32,11 +35,14 @@ from nomadpy.runtime.errors import (
     NotFoundError,
     PermissionDeniedError,
 )
+from nomadpy.runtime.printable import one_line
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.kernel.endpoint_base import Services, done, written
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.tables.trust import is_key_revoked, trust_state, trusted_cas
+from nomadpy.state.engine.table import values
+from nomadpy.state.schema import JOIN_HISTORY
+from nomadpy.state.tables.trust import agent_certificates, is_key_revoked, trust_state, trusted_cas
 
 log = logs.get(__name__)
 
@@ -45,6 +51,7 @@ MIN_TTL_NS, MAX_TTL_NS = SECOND, 7 * 24 * 3600 * SECOND
 MAX_USES = 1000
 ADVERTISED_SERVERS = 3
 """The maximum number of addresses in a token, to keep it short."""
+_MAX_NAME_LENGTH = 255
 _DAY_S = 86_400
 
 
@@ -60,10 +67,12 @@ class Joining:
         register(methods.AUTHORITY, self.authority)
         register(methods.SET_AUTHORITY, self.set_authority)
         register(methods.LIST_TOKENS, self.list)
+        register(methods.JOIN_HISTORY, self.history)
         register(methods.CREATE_TOKEN, self.create)
         register(methods.DELETE_TOKEN, self.delete)
         register(methods.JOIN, self.join)
         register(methods.RENEW, self.renew)
+        services.router.screen(nodes.REGISTER, _check_registration)
 
     # -- the CA -----------------------------------------------------------------------------------------
 
@@ -130,23 +139,38 @@ class Joining:
 
         return await self._queries.answer(request.options, [("table", "join_tokens")], read)
 
+    async def history(self, _: CallContext, request: calls.Read) -> Answer:
+        """The latest uses of all tokens, oldest first."""
+
+        def read(snapshot: Snapshot) -> Found:
+            rows = sorted(values(snapshot.rows(JOIN_HISTORY)), key=lambda row: row.create_index)
+            return Found(index=snapshot.table_index(JOIN_HISTORY.name), value=rows)
+
+        return await self._queries.answer(request.options, [("table", JOIN_HISTORY.name)], read)
+
     async def create(self, _: CallContext, request: joining.JoinTokenWrite) -> Answer:
         """Create a join token. Its secret appears only in this response."""
         core, body = self._core, request.request
         if body.role not in ("server", "client"):
             raise InvalidRequestError(f"Role must be server or client, not {body.role[:40]!r}")
-        if body.ttl and not MIN_TTL_NS <= body.ttl <= MAX_TTL_NS:
-            raise InvalidRequestError("TTL must be between 1 second and 7 days")
+        if body.node_pool:
+            _check_pool_token(core.snapshot(), body)
+        elif body.ttl and not MIN_TTL_NS <= body.ttl <= MAX_TTL_NS:
+            raise InvalidRequestError(
+                "TTL must be between 1 second and 7 days. A token for one node pool can last longer"
+            )
         if not 0 <= body.uses <= MAX_USES:
             raise InvalidRequestError(f"Uses must be between 0 (unlimited) and {MAX_USES}")
         ca = self._signer()
         secret = core.entropy.token_bytes(SECRET_BYTES)
+        default_ttl_ns = joining.POOL_TOKEN_TTL_NS if body.node_pool else TTL_NS
         token = joining.JoinToken(
             id=core.entropy.uuid()[:8],
             role="server" if body.role == "server" else "client",
             secret_hash=secret_hash(secret.hex()),
-            expires_ns=core.clock.now_ns() + (body.ttl or TTL_NS),
+            expires_ns=core.clock.now_ns() + (body.ttl or default_ttl_ns),
             uses=body.uses,
+            node_pool=body.node_pool,
         )
         # No request ID, because a retry would return the secret of a token that was never stored.
         applied = await core.propose(commands.JoinTokenUpsert(token=token))
@@ -157,9 +181,14 @@ class Joining:
             region=core.settings.region,
             authority=requests.fingerprint(ca.ca_certificate_pem),
             servers=[*self._http_addresses()[:ADVERTISED_SERVERS]],
+            node_pool=token.node_pool,
         )
         stub = _stub(msgspec.structs.replace(token, create_index=applied.index))
-        created = joining.MadeJoinToken(**msgspec.structs.asdict(stub), token=encode(contents))
+        created = joining.MadeJoinToken(
+            **msgspec.structs.asdict(stub),
+            token=encode(contents),
+            warnings=_join_warning(core.snapshot()),
+        )
         return written(created, applied.index)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
@@ -187,18 +216,26 @@ class Joining:
         # A new leader may not have applied everything that the previous one acknowledged.
         await core.raft.wait_applied(await core.raft.read_index(), timeout_s=5)
         token = core.snapshot().join_token(body.id)
-        digest = "" if token is None else token.secret_hash
-        if not hmac.compare_digest(digest, secret_hash(body.secret)):
+        if token is None or not hmac.compare_digest(token.secret_hash, secret_hash(body.secret)):
             raise PermissionDeniedError(
                 "unknown join token: it was deleted, has expired, predates a CA rotation, or "
                 "belongs to another cluster"
             )
         role: joining.JoinRole = "server" if body.role == "server" else "client"
         signing_request = body.signing_request.encode()
-        machine = requests.key_digest(signing_request)
-        certificate = self._signed(signing_request, role)
-        await core.propose(commands.JoinTokenUse(id=body.id, role=role, machine=machine))
-        log.info("host joined", role=role, token=body.id, key=machine, via=context.peer.name)
+        record = joining.JoinRecord(
+            time=from_ns(core.clock.now_ns()),
+            token_id=token.id,
+            role=role,
+            node_name=_recorded(body.node_name),
+            node_pool=_recorded(
+                body.node_pool or (DEFAULT_POOL if body.node_name else token.node_pool)
+            ),
+            address=_recorded(request.address),
+            key=requests.key_digest(signing_request),
+        )
+        certificate = self._signed(signing_request, role, token.node_pool)
+        await self._use(token, role, record, via=context.peer.name)
         cluster = core.snapshot().cluster_metadata()
         admission = joining.Admission(
             certificate=certificate.decode(),
@@ -211,6 +248,40 @@ class Joining:
             introduction=self._introduction(body),
         )
         return written(admission)
+
+    async def _use(
+        self,
+        token: joining.JoinToken,
+        role: joining.JoinRole,
+        record: joining.JoinRecord,
+        *,
+        via: str,
+    ) -> None:
+        """Store and log a use of a token, whose secret is correct. Raises PermissionDeniedError."""
+        fields = {
+            "role": role,
+            "token": token.id,
+            "name": record.node_name,
+            "pool": record.node_pool,
+            "address": record.address,
+            "key": record.key,
+            "via": via,
+        }
+        has_history = self._core.log_format() >= joining.POOL_TOKENS_FORMAT
+        use = commands.JoinTokenUse(
+            id=token.id, role=role, machine=record.key, record=record if has_history else None
+        )
+        try:
+            if token.node_pool and record.node_pool != token.node_pool:
+                raise PermissionDeniedError(
+                    f'the join token is for node pool "{token.node_pool}", but this host is configured for '
+                    f'"{record.node_pool}". Change its client.node_pool, or use another token'
+                )
+            await self._core.propose(use)
+        except PermissionDeniedError as error:
+            log.warning("rejected a join", reason=error.message, **fields)
+            raise
+        log.info("host joined", **fields)
 
     def _introduction(self, body: joining.JoinRequest) -> str:
         """Return an introduction token for a joining client: its join token is an administrator's permission to register."""
@@ -240,9 +311,10 @@ class Joining:
                 "a renewal must use the key of the current certificate. To get a certificate for a new key, run "
                 "`nomadpy cluster join`"
             )
-        return joining.Renewed(certificate=self._signed(request.signing_request, role))
+        certificate = self._signed(request.signing_request, role, context.peer.node_pool)
+        return joining.Renewed(certificate=certificate)
 
-    def _signed(self, signing_request: bytes, role: joining.JoinRole) -> bytes:
+    def _signed(self, signing_request: bytes, role: joining.JoinRole, node_pool: str) -> bytes:
         core, ca = self._core, self._signer()
         requested = requests.names_of_request(signing_request)
         # Users trust a server by its address, so an agent must not get a certificate for that.
@@ -258,6 +330,7 @@ class Joining:
             ips=names.ips,
             days=core.settings.node_certificate_ttl_s / _DAY_S,
             now_ns=core.clock.now_ns(),
+            node_pool=node_pool,
         )
         snapshot = core.snapshot()
         if trusted_cas(snapshot)[:1] != (ca.ca_certificate_pem,):
@@ -276,8 +349,45 @@ class Joining:
 
 _NONE = (
     "this cluster has no built-in CA; its certificates are issued manually with `nomadpy tls "
-    "cert create`"
+    "cert create`. To use join tokens, give it the CA with `nomadpy cluster import-ca`"
 )
+
+
+def _check_pool_token(snapshot: Snapshot, body: joining.JoinTokenRequest) -> None:
+    require_format("a token for a node pool", joining.POOL_TOKENS_FORMAT, snapshot.log_format())
+    if body.role != "client":
+        raise InvalidRequestError("a token for a node pool cannot add servers")
+    if body.node_pool == ALL_POOL:
+        raise InvalidRequestError(f'nodes cannot join the built-in node pool "{ALL_POOL}"')
+    if snapshot.node_pool(body.node_pool) is None:
+        raise InvalidRequestError(
+            f'node pool "{_recorded(body.node_pool)}" does not exist. Create it with `nomadpy node pool apply`'
+        )
+    if body.ttl and not MIN_TTL_NS <= body.ttl <= joining.POOL_TOKEN_TTL_NS:
+        raise InvalidRequestError("TTL must be between 1 second and 10 years")
+
+
+def _check_registration(peer: Identity, request: calls.NodeRegister) -> None:
+    if peer.node_pool and peer.node_pool != (request.node.node_pool or DEFAULT_POOL):
+        raise PermissionDeniedError(
+            f'this host joined with a token for node pool "{peer.node_pool}", so it cannot register in another. '
+            "Set client.node_pool back, or run `nomadpy cluster join` with another token"
+        )
+
+
+def _join_warning(snapshot: Snapshot) -> str:
+    reports = [row.report for row in agent_certificates(snapshot) if row.role == "server"]
+    if reports and all(report and report.verifies_users for report in reports):
+        return (
+            "Hosts cannot use this token while the servers set tls.verify_https_client, because they have no "
+            "certificate yet. Enable ACLs, and then turn that setting off on the servers."
+        )
+    return ""
+
+
+def _recorded(text: str) -> str:
+    """Make a caller's text safe to store, log and print."""
+    return one_line(text[:_MAX_NAME_LENGTH])
 
 
 def _host(address: str) -> str:
@@ -294,4 +404,5 @@ def _stub(token: joining.JoinToken) -> joining.JoinTokenStub:
         joined=token.joined,
         create_index=token.create_index,
         modify_index=token.modify_index,
+        node_pool=token.node_pool,
     )

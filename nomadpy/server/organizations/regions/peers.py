@@ -213,7 +213,7 @@ class Peers:
         missing = [name for name in settings.federated_regions if not self._alive(name)]
         if missing and self._core.raft.initialized:
             local_addresses = {member.hello.rpc for member in self._members.all()}
-            targets.update(set(settings.retry_join) - local_addresses)
+            targets.update(self._members.join_addresses() - local_addresses)
             targets.update(self._hints[name] for name in missing if name in self._hints)
         return sorted(targets)
 

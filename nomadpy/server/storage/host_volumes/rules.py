@@ -13,7 +13,13 @@ from nomadpy.models.nodes.host_volume import (
     PLUGIN_ATTRIBUTE,
     HostVolume,
 )
-from nomadpy.models.nodes.node import ALL_POOL, FEATURES_ATTRIBUTE, SHARED_VOLUME_NAMES, Node
+from nomadpy.models.nodes.node import (
+    ALL_POOL,
+    FEATURES_ATTRIBUTE,
+    SHARED_VOLUME_NAMES,
+    Node,
+    is_disposable,
+)
 from nomadpy.models.nodes.volume_backup import BACKUP_FORMAT, MAX_KEEP, RESTIC_ATTRIBUTE
 from nomadpy.models.nodes.volume_names import SHARED_NAMES_FORMAT, can_share_name, find_volume
 from nomadpy.models.nodes.volume_replica import REPLICA_FORMAT, RSYNC_ATTRIBUTE, ReplicationPolicy
@@ -204,7 +210,7 @@ def place(
     snapshot: Snapshot, volume: HostVolume, *, needs_plugin: bool = True, moving_from: str = ""
 ) -> Node:
     """Return the node for a new volume: the requested one, or else the suitable node with the
-    fewest volumes.
+    fewest volumes. Disposable nodes come last.
 
     Raises InvalidRequestError explaining why no node fits.
     """
@@ -227,20 +233,21 @@ def place(
             )
         return node
     reasons: dict[str, list[str]] = {}
-    chosen: list[tuple[int, str, Node]] = []
+    chosen: list[tuple[bool, int, str, Node]] = []
     for node in snapshot.nodes():
         reason = why_not(snapshot, volume, node, needs_plugin=needs_plugin, moving_from=moving_from)
         if reason:
             reasons.setdefault(reason, []).append(node.name)
         else:
-            chosen.append((len(snapshot.host_volumes_by_node(node.id)), node.id, node))
+            volumes = len(snapshot.host_volumes_by_node(node.id))
+            chosen.append((is_disposable(node), volumes, node.id, node))
     if not chosen:
         raise InvalidRequestError(
             f'no node is available for volume "{volume.name}": '
             f"{_describe_reasons(reasons, snapshot.nodes(), volume)}",
             subcode="no-node",
         )
-    return min(chosen, key=lambda candidate: candidate[:2])[2]
+    return min(chosen, key=lambda candidate: candidate[:3])[3]
 
 
 def why_not(

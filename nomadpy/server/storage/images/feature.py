@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from nomadpy.server.core_server import CoreServer
+from nomadpy.server.storage.blob_store import last_copy_deadline_ns
 from nomadpy.server.storage.images.admission import ImageRule
 from nomadpy.server.storage.images.copier import ImageCopier
 from nomadpy.server.storage.images.endpoints import Images
@@ -19,3 +20,4 @@ def register(server: CoreServer) -> None:
     server.duties.add(ImageKeeper(server.core, server.router, copier.wanted))
     server.duties.add(copier)
     server.extensions.admission_rules.append(ImageRule())
+    server.extensions.drain_holds.append(last_copy_deadline_ns)

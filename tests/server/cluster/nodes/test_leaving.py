@@ -15,16 +15,17 @@ from tests.support.server.volume_storage import storage
 
 SETTINGS = {"gc_interval_s": 300}
 FORGOTTEN_S = 610
+FORCED = DrainSpec(deadline=-1)
 
 
-async def request_leave(world, node, **fields):
+async def request_leave(world, node, spec=FORCED, **fields):
     proof = {"node_id": node.id, "secret_id": node.node.secret_id}
-    request = calls.NodeLeave(**proof, spec=DrainSpec(deadline=-1), **fields)
+    request = calls.NodeLeave(**proof, spec=spec, **fields)
     return await world.call(nodes.LEAVE, request)
 
 
-async def leave(world, node):
-    while not (reply := await request_leave(world, node)).is_drained:
+async def leave(world, node, spec=FORCED):
+    while not (reply := await request_leave(world, node, spec)).is_drained:
         await node.obey()
         await asyncio.sleep(1)
     await node.heartbeat("down")
@@ -69,7 +70,7 @@ async def test_a_node_that_left_with_the_only_copy_of_a_volume_is_reported_and_k
         (alert,) = alerts(world)
         assert (alert.kind, alert.subject) == ("volume-missing", "volume/data")
         assert alert.cause.endswith("left the cluster with the only copy of the volume")
-        assert "with data" in world.state.node(owner.id).events[-1].message
+        assert "only copy" in world.state.node(owner.id).events[-1].message
 
 
 async def test_a_node_that_left_with_a_written_static_volume_is_reported():

@@ -243,6 +243,14 @@ async def test_creation_survives_leader_loss(power: bool) -> None:
         assert created.state == "ready"
 
 
+async def test_a_new_volume_avoids_disposable_nodes() -> None:
+    async with running() as world, volume_node(world) as lasting, volume_node(world) as other:
+        node = other.node
+        await node.register(attributes={**node.node.attributes, "nomadpy.disposable": "true"})
+        created = [await create(world, volume_request(f"v{number}")) for number in range(2)]
+        assert {volume.node_id for volume in created} == {lasting.node.id}
+
+
 async def test_feasible_node_with_the_fewest_volumes_is_chosen() -> None:
     async with (
         running() as world,

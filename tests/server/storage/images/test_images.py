@@ -24,7 +24,7 @@ from nomadpy.models.access.namespace import Namespace, Places
 from nomadpy.models.calls.images import ImageChunk, ImageLookupRequest, ImagePushRequest
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.models.images import MAX_UPLOADS, PREFIX, Blob, ImageManifest, LoadPlan
-from nomadpy.models.nodes.node import NodePool
+from nomadpy.models.nodes.node import DISPOSABLE_ATTRIBUTE, DrainSpec, NodePool
 from nomadpy.models.nodes.volume_backup import RESTIC_ATTRIBUTE, VolumeBackup
 from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.methods import images, jobs, namespaces, node_pools
@@ -36,6 +36,7 @@ from nomadpy.runtime.errors import (
 )
 from nomadpy.server.storage.blob_store import VERIFY_S
 from nomadpy.server.storage.images import decide
+from tests.server.cluster.nodes.test_leaving import leave
 from tests.support.server.server_world import body, job, running
 
 BASE = b"base" * 200_000
@@ -256,6 +257,25 @@ async def test_a_new_leader_replaces_the_copy_of_a_lost_node(tmp_path):
             b"one",
             BASE,
         ]
+
+
+async def test_an_image_moves_off_a_disposable_node(tmp_path):
+    async with cluster_of(tmp_path) as cluster:
+        await cluster.push(image := FakeImage(BASE))
+        node = cluster.nodes[(await cluster.copies(image))[0]]
+        await node.register(attributes={**node.node.attributes, DISPOSABLE_ATTRIBUTE: "true"})
+        await cluster.copies(image, exclude=node.id)
+
+
+async def test_nodes_that_leave_together_wait_until_their_image_is_elsewhere(tmp_path):
+    async with cluster_of(tmp_path) as cluster:
+        await cluster.push(image := FakeImage(BASE))
+        holders = await cluster.copies(image)
+        await asyncio.sleep(3)  # The keeper is now between two rounds.
+        deadline = DrainSpec(deadline=60 * 10**9)
+        await asyncio.gather(*(leave(cluster.world, cluster.nodes[n], deadline) for n in holders))
+        (survivor,) = cluster.nodes.keys() - holders
+        assert cluster.files(survivor) == set(image.data.values())
 
 
 async def test_an_upload_moves_on_when_its_node_disconnects(tmp_path):
