@@ -65,8 +65,8 @@ class Amount(msgspec.Struct, frozen=True):
 class Capacity(msgspec.Struct, frozen=True):
     """A node's allocatable resources: its total minus what it reserves for itself.
 
-    `numa` gives each core's NUMA node. `outside` is the outside load, which affects only ranking, and `offered_share`
-    is the share of CPU and memory that it leaves.
+    `numa` gives each core's NUMA node. `outside` is the outside load, which affects only ranking, and the `offered`
+    fields are what it leaves. `offered_share` covers CPU and memory.
     """
 
     cpu: int
@@ -79,6 +79,9 @@ class Capacity(msgspec.Struct, frozen=True):
     numa: dict[int, int] = {}
     outside: Load | None = None
     offered_share: float = 1.0
+    offered_cpu: int = 0
+    offered_memory_mb: int = 0
+    offered_disk_mb: int = 0
 
 
 class FitResult(msgspec.Struct, frozen=True):
@@ -163,12 +166,16 @@ def capacity(node: Node) -> Capacity:
         numa,
         outside,
         1.0 if outside is None else _offered_share(outside, cpu, memory),
+        cpu if outside is None else cpu - outside.cpu,
+        memory if outside is None else memory - outside.memory,
+        disk if outside is None else disk - outside.disk,
     )
 
 
 def _offered_share(outside: Load, cpu: int, memory_mb: int) -> float:
     taken = min(1.0, outside.cpu / max(cpu, 1)) + min(1.0, outside.memory / max(memory_mb, 1))
-    return 1 - taken / 2
+    # Rounding lets similar nodes share their cached scores.
+    return round(1 - taken / 2, 2)
 
 
 def allocs_fit(node: Node, allocs: Iterable[Allocation]) -> FitResult:

@@ -132,7 +132,7 @@ class GroupPlacer:
         # Each node's metrics and score components, cached until it is rescored.
         self._reported_scores: dict[int, NodeScoreMeta] = {}
         self._scored: dict[int, dict[str, float]] = {}
-        self._by_use: dict[tuple[object, ...], tuple[float, dict[str, float]]] = {}
+        self._by_use: dict[tuple[float, ...], tuple[float, dict[str, float]]] = {}
         # The metrics other than scores, and the rejection change count when they were computed.
         self._metric: tuple[tuple[int, int, int], AllocationMetric] | None = None
         self._passed = 0  # how many of the ranking's leading keys have moved
@@ -490,7 +490,15 @@ class GroupPlacer:
         """Return the average of the score components from `_parts`, which are cached for `_metrics`."""
         if self._packing_only and not self._penalized:
             allocatable, colocated = state.have, state.groups.get(self._group.name, 0)
-            if not allocatable.devices and self._requirements.lane is None:
+            # This repeats part of `weigh`, because calling it for each allocation slows a large job by 6%.
+            amount = self.ask.fixed_amount
+            may_overload = self._weighs_load and (
+                amount is None
+                or state.cpu + amount.cpu > allocatable.offered_cpu
+                or state.memory_mb + amount.memory_mb > allocatable.offered_memory_mb
+                or state.disk_mb + amount.disk_mb > allocatable.offered_disk_mb
+            )
+            if not (allocatable.devices or may_overload) and self._requirements.lane is None:
                 # The common case. Nodes with the same size and usage share a score and its components.
                 use = (
                     allocatable.cpu,
@@ -499,8 +507,7 @@ class GroupPlacer:
                     state.cpu,
                     state.memory_mb,
                     colocated,
-                    allocatable.outside
-                    and (allocatable.outside, allocatable.disk_mb - state.disk_mb),
+                    allocatable.offered_share,
                 )
                 known = self._by_use.get(use)
                 if known is None:

@@ -36,13 +36,13 @@ def weigh(packing: float, use: NodeUse, amount: Amount) -> tuple[float, float]:
     have, outside = use.have, use.have.outside
     if outside is None:
         return packing, 0.0
-    excess = use.memory_mb + amount.memory_mb + outside.memory - have.memory_mb
+    excess = use.memory_mb + amount.memory_mb - have.offered_memory_mb
     if excess > 0 and outside.memory and amount.memory_mb:
         return have.memory_mb / (have.memory_mb + excess), PENALTIES["memory"]
-    excess = use.disk_mb + amount.disk_mb + outside.disk - have.disk_mb
+    excess = use.disk_mb + amount.disk_mb - have.offered_disk_mb
     if excess > 0 and outside.disk and amount.disk_mb:
         return have.disk_mb / (have.disk_mb + excess), PENALTIES["disk"]
-    excess = use.cpu + amount.cpu + outside.cpu - have.cpu
+    excess = use.cpu + amount.cpu - have.offered_cpu
     if excess > 0 and outside.cpu and amount.cpu:
         return have.cpu / (have.cpu + excess), PENALTIES["cpu"]
     return packing * have.offered_share, 0.0

@@ -94,7 +94,7 @@ class GroupAsk:
         self._numa_linked = any(request.beside for request in self.devices)
         self.prefers_devices = any(request.affinities for request in self.devices)
         # Without reserved cores, the request is the same on every node.
-        self._fixed_amount = None if self.cores else self._amount(0)
+        self.fixed_amount = None if self.cores else self._amount(0)
         # Requests with equal signatures use the same resources on every node.
         amount = self._amount(1)
         self.signature = (
@@ -115,7 +115,7 @@ class GroupAsk:
 
     def amount(self, have: Capacity) -> Amount:
         """Return the group's usage on a node. A reserved core counts as the node's MHz per core."""
-        return self._fixed_amount or self._amount(have.mhz_per_core)
+        return self.fixed_amount or self._amount(have.mhz_per_core)
 
     def shortage(self, use: NodeUse) -> str:
         """Return the first exhausted dimension, or "". Ports are not checked."""
