@@ -19,7 +19,7 @@ OMITTED = {
     "It is set once for the whole cluster, with `cluster set` or `network`": "cluster/setting network/configuration network/release",
     "It is for debugging nomadpy itself": "agent/host agent/pprof agent/scheduler agent/self",
     "Garbage collection and reconciliation run automatically": "client/gc system",
-    "Pages get the same facts from usage history, capacity or a job's plan": "client/stat operator/utilization validate",
+    "Pages get the same facts from usage history, capacity or a job's plan": "operator/utilization validate",
     "It opens a host to a stack, so it is one reviewed command that `up` prints": "grant",
     "An application's page gets its releases from the stack routes": "release",
     "Only `up` needs it, before it creates a volume": "client/compose-project",

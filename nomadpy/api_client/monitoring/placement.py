@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import format_command
-from nomadpy.models.statuses import PLACED_DESPITE
 
 
 def failure_lines(client: Client, metrics: dict[str, Any], indent: str = "  ") -> list[str]:
@@ -91,13 +89,3 @@ def failures(client: Client, groups: dict[str, Any] | None, indent: str = "") ->
         lines.append(f'{indent}Task Group "{name}" (failed to place {count} {noun}):')
         lines += failure_lines(client, metrics, indent + "  ")
     return lines
-
-
-def load_warnings(allocs: Iterable[dict[str, Any]]) -> list[str]:
-    """Return one warning for each group and node on which allocations were placed despite outside load."""
-    warnings = dict.fromkeys(
-        f'Warning: group "{alloc["TaskGroup"]}" of job "{alloc["JobID"]}" was {description}'
-        for alloc in allocs
-        if (description := alloc.get("DesiredDescription") or "").startswith(PLACED_DESPITE)
-    )
-    return list(warnings)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.monitoring.placement import advice, failures, load_warnings, waits
+from nomadpy.api_client.monitoring.placement import advice, failures, waits
 from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.monitoring.task_failure import health_notes, task_failures
 from nomadpy.cli.core.command import Call
@@ -19,7 +19,7 @@ from nomadpy.cli.core.terminal import is_terminal, wants_color
 from nomadpy.cli.progress.deployment_rows import deployed_table
 from nomadpy.cli.progress.live_view import LiveView
 from nomadpy.cli.progress.stderr_tail import stderr_tail
-from nomadpy.models.statuses import AUTO_REVERTED, EVAL_TERMINAL
+from nomadpy.models.statuses import AUTO_REVERTED, EVAL_TERMINAL, PLACED_DESPITE
 from nomadpy.models.statuses import NOT_PLACED as NOT_PLACED
 from nomadpy.runtime.printable import one_line
 
@@ -374,7 +374,7 @@ class Follower:
         rows: list[dict[str, Any]] = self._reader.get(
             f"/v1/evaluation/{identity}/allocations", doing="reading allocations"
         )
-        for warning in load_warnings(
+        for warning in _load_warnings(
             row for row in rows if row["CreateIndex"] > evaluation["CreateIndex"]
         ):
             self._report_once(warning)
@@ -419,6 +419,16 @@ class Follower:
             say(one_line(f"    {stamp()}: {text}"))
         elif keep:
             self._view.say(one_line(text))
+
+
+def _load_warnings(allocs: Iterable[dict[str, Any]]) -> list[str]:
+    """Return one warning for each group and node on which allocations were placed despite outside load."""
+    warnings = dict.fromkeys(
+        f'Warning: group "{alloc["TaskGroup"]}" of job "{alloc["JobID"]}" was {description}'
+        for alloc in allocs
+        if (description := alloc.get("DesiredDescription") or "").startswith(PLACED_DESPITE)
+    )
+    return list(warnings)
 
 
 def _has_recovered(alloc: dict[str, Any]) -> bool:

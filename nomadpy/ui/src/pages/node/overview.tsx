@@ -64,13 +64,17 @@ function Held({ node }: { node: Node }) {
   if (!allocs) return error ? <p class="hint">Allocated resources are unavailable: {error.message}.</p> : null;
   const taken = held(allocs);
   return (
-    <Box title="Allocated">
-      <p class="facts">{plural(allocs.filter(holds).length, "allocation")}</p>
-      <Meter label="CPU" used={taken.cpu} total={has.cpu} show={megahertz} />
-      <Meter label="Memory" used={taken.memory} total={has.memory} show={mebibytes} />
-      <Meter label="Disk" used={taken.disk} total={has.disk} show={mebibytes} />
-      <NodeLoad nodeID={node.ID} capacity={has} reserved={taken} outside={outsideLoad(node.Attributes?.["unique.outside_load"])} />
-    </Box>
+    <>
+      <Box title="Allocated">
+        <p class="facts">{plural(allocs.filter(holds).length, "allocation")}</p>
+        <Meter label="CPU" used={taken.cpu} total={has.cpu} show={megahertz} />
+        <Meter label="Memory" used={taken.memory} total={has.memory} show={mebibytes} />
+        <Meter label="Disk" used={taken.disk} total={has.disk} show={mebibytes} />
+      </Box>
+      <Box title="Load">
+        <NodeLoad nodeID={node.ID} capacity={has} reserved={taken} outside={outsideLoad(node.Attributes?.["unique.outside_load"])} />
+      </Box>
+    </>
   );
 }
 
