@@ -21,6 +21,7 @@ from nomadpy.agent.artifact.http_download import check_host, route_to
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
 from nomadpy.agent.artifact.source import Source
 from nomadpy.runtime import programs
+from nomadpy.runtime.network.http_proxy import ProxyRule, through
 
 _MAX_STDERR = 500
 _ALL_BRANCHES = "+refs/heads/*:refs/remotes/origin/*"
@@ -36,13 +37,14 @@ async def fetch(
     """Check out the commit, including `.git`, in the new directory `into`. Raises ArtifactError."""
     host = urlsplit(source.url).hostname or ""
     check_host(host, settings)
-    addresses = await _checked_addresses(host, settings)
+    url = urlsplit(source.url)
+    namespace, proxy = route_to(url.scheme, host, settings, url.port)
+    addresses = await _checked_addresses(host, settings, has_proxy=bool(proxy))
     ref, depth = source.options.get("ref", ""), source.options.get("depth", "")
     if ref.startswith("-") or (depth and not depth.isdigit()):
         raise ArtifactError(
             f"invalid ref = {ref!r} or depth = {depth!r}: expected a git reference and a number"
         )
-    namespace, proxy = route_to(urlsplit(source.url).scheme, host, settings)
     if namespace:
         # ssh tries only the first address, and a group network may have no IPv6.
         addresses.sort(key=lambda address: ":" in address)
@@ -56,7 +58,7 @@ async def fetch(
         only=addresses if settings.isolate_git or settings.network else [],
         isolated=settings.isolate_git,
         namespace=namespace,
-        proxy=proxy if settings.network else None,
+        proxy=proxy,
     )
     try:
         async with asyncio.timeout(settings.git_timeout_s):
@@ -118,10 +120,14 @@ def _key(source: Source, into: Path) -> Path | None:
     return file
 
 
-async def _checked_addresses(host: str, settings: ArtifactSettings) -> list[str]:
+async def _checked_addresses(
+    host: str, settings: ArtifactSettings, *, has_proxy: bool
+) -> list[str]:
     try:
         resolved = await asyncio.get_running_loop().getaddrinfo(host, None)
     except OSError as cause:
+        if has_proxy:
+            return []  # On a host without outside DNS, the proxy resolves the name and decides what can be reached.
         raise ArtifactError(f"cannot resolve {host}: {cause.strerror}", recoverable=True) from cause
     except UnicodeError as cause:
         raise ArtifactError(f"{host!r} is not a valid hostname") from cause
@@ -165,7 +171,9 @@ class _Git:
         }
         if only:
             ssh += f" {_pinned_ssh(url, only[0])}"
-        if namespace or proxy:
+        self._route = through(proxy)
+        # git's own reading of the variables applies only to an ALL_PROXY that is set on its own.
+        if namespace or ProxyRule.from_environment().variables():
             inherited = {k: v for k, v in inherited.items() if not k.upper().endswith("_PROXY")}
             inherited["all_proxy"] = proxy or ""
         if isolated:
@@ -198,7 +206,8 @@ class _Git:
             umask=0o022,
         )
         if done.returncode:
-            raise ArtifactError(_reason(done.stderr), recoverable=True)
+            route = self._route and f" (sent{self._route})"
+            raise ArtifactError(_reason(done.stderr) + route, recoverable=True)
 
 
 def _reason(stderr_bytes: str) -> str:

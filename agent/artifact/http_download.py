@@ -13,7 +13,6 @@ import errno
 import hashlib
 import socket
 import ssl
-import urllib.request
 import zlib
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -26,8 +25,9 @@ from yarl import URL
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
 from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.agent.urls import request_url
-from nomadpy.config.addresses import is_ip
+from nomadpy.config.addresses import is_ip, join_host_port
 from nomadpy.pki.pem import system_context
+from nomadpy.runtime.network.http_proxy import proxy_for, through, without_logins
 
 MAX_REDIRECTS = 10
 _CHUNK = 1 << 20
@@ -37,6 +37,8 @@ _CONFINED_CONNECT_S = 15.0
 """Network policy drops packets, so a blocked connection can only time out."""
 _NAMESPACE = contextvars.ContextVar("namespace", default="")
 """The current request's network namespace. The HTTP client gives its socket factory nothing but the address."""
+_PROXY = contextvars.ContextVar[str | None]("proxy", default=None)
+"""The current request's proxy, which may differ after a redirect."""
 _POLICY_HINT = ". Downloads use the group's network, so network policy must allow the connection: check this job's `egress { allow }` and the server's `allow_from`"
 _MOVED = (301, 302, 303, 307, 308)
 _RETRYABLE_STATUSES = (408, 425, 429)
@@ -119,7 +121,9 @@ async def download(
                 await _write(response, target, settings, counted, decode=decode)
     except aiohttp.ConnectionTimeoutError as cause:
         hint = _POLICY_HINT if _NAMESPACE.get() else ""
-        raise ArtifactError(f"the connection timed out{hint}", recoverable=True) from cause
+        raise ArtifactError(
+            f"the connection{through(_PROXY.get())} timed out{hint}", recoverable=True
+        ) from cause
     except TimeoutError as cause:
         raise ArtifactError(
             f"the server stopped responding, or the download took more than {settings.web_timeout_s:g} s",
@@ -128,7 +132,9 @@ async def download(
     except aiohttp.ClientError as cause:
         is_refused = getattr(cause, "errno", None) == errno.ECONNREFUSED
         hint = _POLICY_HINT if is_refused and _NAMESPACE.get() else ""
-        raise ArtifactError(_reason(cause) + hint, recoverable=True) from cause
+        if proxy := _PROXY.get():
+            hint = f" (sent{through(proxy)})"
+        raise ArtifactError(without_logins(_reason(cause)) + hint, recoverable=True) from None
     except ValueError as cause:
         # The error message may contain a secret.
         raise ArtifactError(
@@ -149,8 +155,9 @@ async def _response(
     options: dict[str, Any] = {"ssl": _insecure_tls_context() if insecure else system_context()}
     for _ in range(MAX_REDIRECTS + 1):
         check_host(where.host or "", settings)
-        namespace, proxy = route_to(where.scheme, where.host or "", settings)
+        namespace, proxy = route_to(where.scheme, where.host or "", settings, where.port)
         _NAMESPACE.set(namespace)
+        _PROXY.set(proxy)
         async with session.get(
             where, headers=headers, allow_redirects=False, proxy=proxy, **options
         ) as response:
@@ -236,12 +243,18 @@ def _insecure_tls_context() -> ssl.SSLContext:
     return context
 
 
-def route_to(scheme: str, host: str, settings: ArtifactSettings) -> tuple[str, str | None]:
+def route_to(
+    scheme: str, host: str, settings: ArtifactSettings, port: int | None = None
+) -> tuple[str, str | None]:
     """Return the network namespace to connect from ("" for the host's), and the proxy to use.
 
     The proxy is never dialed from a group network, where a task could listen at its address and read its credentials.
     """
-    network, proxy = settings.network, _proxy_for(scheme, host)
+    authority = join_host_port(host, port or (443 if scheme == "https" else 80))
+    try:
+        network, proxy = settings.network, proxy_for(f"{scheme}://{authority}")
+    except ValueError as error:
+        raise ArtifactError(f"the node's {error}") from None
     if network is None or (proxy and network.may_use_proxy):
         return "", proxy
     return network.path, None
@@ -249,13 +262,6 @@ def route_to(scheme: str, host: str, settings: ArtifactSettings) -> tuple[str, s
 
 def _socket(info: aiohttp.AddrInfoType) -> socket.socket:
     return socket_in(_NAMESPACE.get(), *info[:3])
-
-
-def _proxy_for(scheme: str, host: str) -> str | None:
-    """Return the proxy for this URL from the agent's environment."""
-    if urllib.request.proxy_bypass(host):
-        return None
-    return urllib.request.getproxies().get(scheme)
 
 
 def _reason(cause: aiohttp.ClientError) -> str:

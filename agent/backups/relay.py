@@ -27,6 +27,7 @@ from nomadpy.models.cluster.backups import Storage
 from nomadpy.pki.pem import verifying_context
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.network.http_proxy import proxy_for, route
 
 log = logs.get(__name__)
 
@@ -94,7 +95,7 @@ class Relay:
                     await response.write(chunk)
         except DeniedError:
             return _error(403, "NotThisDatabasesBackups")
-        except (aiohttp.ClientError, NomadError, OSError) as error:
+        except (aiohttp.ClientError, NomadError, OSError, ValueError) as error:
             if not response.prepared:
                 return _error(502, f"StorageUnreachable.{type(error).__name__}")
             # Ending the response normally would pass off a truncated object as complete.
@@ -139,9 +140,9 @@ async def check_upstream(storage: Storage) -> None:
             await _send(session, storage, "GET", url, headers, None) as response,
         ):
             if response.status >= 300:
-                raise StorageError(f"HTTP {response.status}")
-    except aiohttp.ClientError as error:
-        raise StorageError(type(error).__name__) from None
+                raise StorageError(f"HTTP {response.status}{route(url)}")
+    except (aiohttp.ClientError, ValueError) as error:
+        raise StorageError(type(error).__name__ + route(url)) from None
 
 
 def _url(storage: Storage, key: str, query: Mapping[str, str]) -> str:
@@ -164,6 +165,7 @@ async def _send(
         data=body,
         ssl=_client_context(storage.ca_pem),
         allow_redirects=False,
+        proxy=proxy_for(url),
     )
 
 

@@ -21,6 +21,7 @@ from nomadpy.runtime.errors import (
     InvalidRequestError,
     PermissionDeniedError,
 )
+from nomadpy.runtime.network.http_proxy import find_proxy_unless_private, through, without_logins
 
 MAX_RESPONSE = 16 << 20
 _MAX_MESSAGE = 300
@@ -70,13 +71,17 @@ class ConsulClient:
         InvalidRequestError, none of which contain a token.
         """
         token = "" if token is None else token or self._settings.token
+        address, proxy = self._settings.address, None
         try:
             async with asyncio.timeout(wait_s + self._settings.timeout / 1e9):
-                status, index, data = await self._send(method, path, query or {}, body, token)
+                proxy = await find_proxy_unless_private(address)
+                status, index, data = await self._send(
+                    method, path, query or {}, body, token, proxy
+                )
         except (TimeoutError, aiohttp.ClientError, OSError, ValueError) as cause:
             self._tls = None
             raise ConsulUnavailableError(
-                f"cannot reach Consul at {self._settings.address}: {_describe(cause)}"
+                f"cannot reach Consul at {address}{through(proxy)}: {without_logins(_describe(cause))}"
             ) from None
         if status == 200 or (status == 404 and method == "GET"):
             return Response(_decoded(data) if status == 200 else None, index)
@@ -97,7 +102,13 @@ class ConsulClient:
             self._session = None
 
     async def _send(
-        self, method: str, path: str, query: Mapping[str, str], body: Any, token: str
+        self,
+        method: str,
+        path: str,
+        query: Mapping[str, str],
+        body: Any,
+        token: str,
+        proxy: str | None,
     ) -> tuple[int, int, bytes]:
         settings = self._settings
         is_unix = settings.address.startswith(_UNIX)
@@ -128,6 +139,7 @@ class ConsulClient:
             headers=headers,
             ssl=self._tls or True,
             allow_redirects=False,
+            proxy=proxy,
         ) as response:
             data = bytearray()
             async for chunk in response.content.iter_any():

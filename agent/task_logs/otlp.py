@@ -23,6 +23,7 @@ from nomadpy.agent.task_logs.receiver import (
 )
 from nomadpy.agent.task_logs.sources import Stream
 from nomadpy.config.task_logs import Otlp
+from nomadpy.runtime.network.http_proxy import find_proxy_unless_private, through, without_logins
 
 PATH = "/v1/logs"
 RETRYABLE = (429, 502, 503, 504)
@@ -53,17 +54,26 @@ class OtlpReceiver:
 
     async def send(self, messages: list[bytes], lines: int) -> Rejected:
         """See Receiver."""
+        proxy = None
         try:
+            proxy = await find_proxy_unless_private(self._url)
             session = self._session or await self._connect()
             # A redirect could send the headers' credentials to another host.
             async with session.post(
-                self._url, data=messages[0], headers=self._headers, allow_redirects=False
+                self._url,
+                data=messages[0],
+                headers=self._headers,
+                allow_redirects=False,
+                proxy=proxy,
             ) as response:
                 body = await response.content.read(_MAX_RESPONSE_BYTES)
-        except (aiohttp.ClientError, OSError) as error:
+        except (aiohttp.ClientError, OSError, ValueError) as error:
             # The next session loads the TLS files again, in case they were renewed.
             await self.close()
-            raise UnavailableError(str(error) or type(error).__name__) from error
+            reason = without_logins(str(error)) or type(error).__name__
+            raise UnavailableError(
+                f"{reason} (sent{through(proxy)})" if proxy else reason
+            ) from None
         if response.status in RETRYABLE:
             wait = response.headers.get("Retry-After", "")
             wait_s = min(int(wait), MAX_RETRY_AFTER_S) if wait.isdecimal() and len(wait) < 9 else 0

@@ -18,6 +18,7 @@ from nomadpy.agent.connection_errors import describe_failure
 from nomadpy.config.integrations.vault import VaultCluster, is_valid_address
 from nomadpy.pki.pem import load_certificate, plain_path
 from nomadpy.runtime.errors import IndefiniteError, InvalidRequestError
+from nomadpy.runtime.network.http_proxy import find_proxy_unless_private, through, without_logins
 
 TIMEOUT_S = 30.0
 MAX_RESPONSE = 2 << 20
@@ -175,16 +176,18 @@ class HttpTransport:
         if not (request.token + request.namespace).isprintable():
             raise VaultRejectedError("the Vault token or namespace contains control characters")
         query = f"?{quote(request.query, safe='=&%+')}" if request.query else ""
+        proxy = None
         try:
             url = URL(f"{URL(address)}/v1/{quote(request.path)}{query}", encoded=True)
             async with asyncio.timeout(TIMEOUT_S):
-                return await self._send(request, url, may_redirect=True)
+                proxy = await find_proxy_unless_private(address)
+                return await self._send(request, url, proxy, may_redirect=True)
         except TimeoutError:
             reason = f"no response within {TIMEOUT_S:g}s"
         except (aiohttp.ClientError, OSError, ValueError) as cause:
-            reason = _describe(cause)
+            reason = without_logins(_describe(cause))
         self._tls = None
-        raise VaultUnavailableError(f"cannot reach Vault at {address}: {reason}")
+        raise VaultUnavailableError(f"cannot reach Vault at {address}{through(proxy)}: {reason}")
 
     async def close(self) -> None:
         """See Transport."""
@@ -192,7 +195,9 @@ class HttpTransport:
             await self._session.close()
             self._session = None
 
-    async def _send(self, request: Request, url: URL, *, may_redirect: bool) -> tuple[int, bytes]:
+    async def _send(
+        self, request: Request, url: URL, proxy: str | None, *, may_redirect: bool
+    ) -> tuple[int, bytes]:
         if self._session is None:
             self._session = aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(limit=MAX_CONNECTIONS),
@@ -215,6 +220,7 @@ class HttpTransport:
             ssl=self._tls or True,
             server_hostname=self._cluster.tls_server_name or None if is_tls else None,
             allow_redirects=False,
+            proxy=proxy,
         ) as response:
             location = response.headers.get("Location", "")
             if not (response.status == 307 and location and may_redirect):
@@ -225,7 +231,8 @@ class HttpTransport:
             raise VaultUnavailableError(
                 "Vault redirected to an address without TLS; check its api_addr"
             )
-        return await self._send(request, target, may_redirect=False)
+        proxy = await find_proxy_unless_private(str(target))
+        return await self._send(request, target, proxy, may_redirect=False)
 
 
 async def _body(response: aiohttp.ClientResponse) -> bytes:

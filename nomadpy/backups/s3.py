@@ -24,6 +24,7 @@ from nomadpy.config.blocks import AwsStorage
 from nomadpy.pki.pem import plain_path
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.clock_jumps import is_future
+from nomadpy.runtime.network.http_proxy import proxy_for, route
 
 CONNECT_TIMEOUT_S = 10.0
 READ_TIMEOUT_S = 60.0
@@ -221,21 +222,27 @@ class Bucket:
         from botocore import exceptions, parsers
 
         expected = (exceptions.BotoCoreError, exceptions.ClientError, parsers.ResponseParserError)
+        target = self.url(key)
         try:
-            with (
-                as_file(self._ca_pem) as ca_file,
-                contextlib.closing(self._connect(ca_file)) as client,
-            ):
+            with as_file(self._ca_pem) as ca_file, contextlib.ExitStack() as clients:
+                client = clients.enter_context(contextlib.closing(self._connect(ca_file)))
+                # Only botocore knows the endpoint, which can also come from its variables and files.
+                endpoint = client.meta.endpoint_url
+                target += route(endpoint)
+                if proxy := proxy_for(endpoint):
+                    client = clients.enter_context(
+                        contextlib.closing(self._connect(ca_file, proxy))
+                    )
                 yield client
         except (*expected, ValueError) as error:
-            failure = StorageError(f"failed to {action} {self.url(key)}: {_reason(error)}")
+            failure = StorageError(f"failed to {action} {target}: {_reason(error)}")
             failure.is_denied = (
                 isinstance(error, exceptions.ClientError) and _status(error) in _DENIED
             )
             # Not chained: the original can quote credentials.
             raise failure from None
 
-    def _connect(self, ca_file: str = "") -> Any:
+    def _connect(self, ca_file: str = "", proxy: str = "") -> Any:
         import botocore.config
         import botocore.session
 
@@ -246,6 +253,7 @@ class Bucket:
         config = botocore.config.Config(
             connect_timeout=CONNECT_TIMEOUT_S,
             read_timeout=READ_TIMEOUT_S,
+            proxies={"http": proxy, "https": proxy} if proxy else {},
             retries={"mode": "standard", "total_max_attempts": ATTEMPTS},
             s3={"addressing_style": "path" if settings.s3_force_path_style else "auto"},
             # The "auto" mode, which ~/.aws/config can select, queries the instance metadata service.
@@ -324,6 +332,7 @@ def _reason(error: Exception) -> str:
         exceptions.SSLError: "TLS failed; check the endpoint, and set ca_file if it uses a private CA",
         (exceptions.ConnectTimeoutError, exceptions.ReadTimeoutError): "the request timed out",
         exceptions.EndpointConnectionError: "cannot connect; check the endpoint",
+        exceptions.ProxyConnectionError: "the proxy refused the connection or its login",
         exceptions.ParamValidationError: "invalid bucket name or key",
     }
     return next(

@@ -21,6 +21,8 @@ from nomadpy.models.registries import (
     is_loopback,
     token_url,
 )
+from nomadpy.runtime.network.http_proxy import route
+from nomadpy.runtime.network.urllib_proxy import ProxyHandler
 
 TIMEOUT_S = 5.0
 DENIED = (401, 403)
@@ -29,10 +31,14 @@ _MAX_TOKEN_BYTES = 1 << 20
 
 
 class Manifest(NamedTuple):
-    """status: the HTTP status, or UNREACHABLE. digest: "" unless the registry has the image."""
+    """status: the HTTP status, or UNREACHABLE. digest: "" unless the registry has the image.
+
+    route: names the proxy, if the request used one.
+    """
 
     status: int
     digest: str = ""
+    route: str = ""
 
     @property
     def problem(self) -> str:
@@ -40,7 +46,7 @@ class Manifest(NamedTuple):
         if self.status in DENIED:
             return "the registry rejected your login; run `docker login` again"
         if self.status == UNREACHABLE:
-            return "this machine cannot reach the registry"
+            return f"this machine cannot reach the registry{self.route}"
         return f"the registry returned status {self.status} and no digest"
 
 
@@ -69,14 +75,19 @@ class _Response(NamedTuple):
 def _manifest(image: ImageName, login: DockerLogin) -> Manifest:
     path = f"{image.repository}/manifests/{image.version}"
     response = _query("HEAD", image.registry, path, login, image.repository)
-    return Manifest(response.status, response.digest if DIGEST.fullmatch(response.digest) else "")
+    digest = response.digest if DIGEST.fullmatch(response.digest) else ""
+    return Manifest(response.status, digest, route(_base_url(image.registry)))
+
+
+def _base_url(registry: str) -> str:
+    host = HUB_HOST if registry == DOCKER_HUB else registry
+    return f"{'http' if is_loopback(host) else 'https'}://{host}/v2/"
 
 
 def _query(
     method: str, registry: str, path: str, login: DockerLogin, repository: str = ""
 ) -> _Response:
-    host = HUB_HOST if registry == DOCKER_HUB else registry
-    url = f"{'http' if is_loopback(host) else 'https'}://{host}/v2/{path}"
+    url = _base_url(registry) + path
     authorization = login.basic and f"Basic {login.basic}"
     try:
         response = _request(method, url, "")
@@ -84,7 +95,9 @@ def _query(
             return response
         if (location := token_url(list(response.challenges), repository)) is not None:
             realm = urlsplit(location)
-            is_local = realm.scheme == "http" and is_loopback(host) and is_loopback(realm.netloc)
+            is_local = (
+                realm.scheme == "http" and is_loopback(registry) and is_loopback(realm.netloc)
+            )
             if realm.scheme != "https" and not is_local:
                 return _Response(UNREACHABLE)
             if login.identity_token:
@@ -126,8 +139,7 @@ def _request(method: str, url: str, authorization: str, form: bytes | None = Non
     request = urllib.request.Request(url, form, headers=headers, method=method)  # noqa: S310 - the caller checks the scheme
     if authorization:
         request.add_unredirected_header("Authorization", authorization)
-    proxies = urllib.request.ProxyHandler({} if is_loopback(request.host) else None)
-    opener = urllib.request.build_opener(proxies, _Redirects)
+    opener = urllib.request.build_opener(ProxyHandler(), _Redirects)
     try:
         with opener.open(request, timeout=TIMEOUT_S) as response:
             digest = response.headers.get("Docker-Content-Digest", "")

@@ -18,6 +18,8 @@ from opentelemetry.sdk.trace.id_generator import IdGenerator
 from opentelemetry.sdk.trace.sampling import ALWAYS_ON
 
 from nomadpy.pki.pem import plain_path
+from nomadpy.runtime.network.http_proxy import proxy_unless_private, through, without_logins
+from nomadpy.runtime.network.requests_proxy import follow_proxy_rule
 from nomadpy.tracing.spans import Attributes, Span
 
 TIMEOUT_S = 10
@@ -52,7 +54,8 @@ class OtlpSender:
             shutdown_on_exit=False,
         )
         self._tracer = provider.get_tracer("nomadpy")
-        session = requests.Session()
+        self._endpoint = endpoint
+        session = follow_proxy_rule(requests.Session(), proxy_unless_private)
         # Otherwise REQUESTS_CA_BUNDLE overrides `ca_file`, and ~/.netrc the Authorization header.
         session.trust_env = False
         self._exporter = OTLPSpanExporter(
@@ -84,7 +87,14 @@ class OtlpSender:
             result = self._exporter.export(recorded)
         finally:
             logger.removeFilter(capture)
-        return "" if result is SpanExportResult.SUCCESS else next(iter(errors), "request failed")
+        if result is SpanExportResult.SUCCESS:
+            return ""
+        reason = without_logins(next(iter(errors), "request failed"))
+        try:
+            proxy = proxy_unless_private(self._endpoint)
+        except ValueError as error:
+            return str(error)
+        return f"{reason} (sent{through(proxy)})" if proxy else reason
 
     def _record(self, span: Span) -> trace.Span:
         context = Context()

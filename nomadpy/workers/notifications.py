@@ -18,6 +18,8 @@ import requests
 
 from nomadpy.models.cluster.alerts import Delivery, Reach
 from nomadpy.models.network.addresses import destination_of
+from nomadpy.runtime.network.http_proxy import proxy_for, through
+from nomadpy.runtime.network.requests_proxy import ProxyAdapter
 from nomadpy.workers.serving import serve
 
 TIMEOUT_S = 10
@@ -70,6 +72,7 @@ class _Worker:
     def __init__(self) -> None:
         self._reach: Reach | None = None
         self._was_blocked = False
+        self._proxy: str | None = None
         self._environment = {**os.environ, "NETRC": os.devnull}
         if bundle := ssl.get_default_verify_paths().cafile:
             self._environment["REQUESTS_CA_BUNDLE"] = bundle
@@ -84,16 +87,24 @@ class _Worker:
                 self._was_blocked = True
                 raise PermissionError(BLOCKED)
 
+    def choose_proxy(self, url: str) -> str | None:
+        """Apply the rule, and remember its result for an error message. Only Apprise knows a service's URL."""
+        self._proxy = proxy_for(url)
+        return self._proxy
+
     def deliver(self, delivery: Delivery) -> str:
         """Return an error or ""."""
         self._reach, self._was_blocked = delivery.reach, False
+        self._proxy = None
         os.environ.clear()
         os.environ.update(self._environment | delivery.environment)
         try:
             error = _request(delivery) if delivery.action in ("get", "post") else _notify(delivery)
         except Exception as cause:  # noqa: BLE001 - plugins can raise anything
             error = _reason(repr(cause)) or f"the request failed with {type(cause).__name__}"
-        return BLOCKED if error and self._was_blocked else error
+        if error and self._was_blocked:
+            return BLOCKED
+        return f"{error} (sent{through(self._proxy)})" if error and self._proxy else error
 
 
 def _is_own(host: str) -> bool:
@@ -172,4 +183,6 @@ def _reason(details: str) -> str:
 if __name__ == "__main__":
     _worker = _Worker()
     sys.addaudithook(_worker.audit)
+    # Apprise's plugins create their own sessions.
+    vars(requests.sessions)["HTTPAdapter"] = lambda: ProxyAdapter(_worker.choose_proxy)
     serve(Delivery, _worker.deliver, max_memory=1 << 30, no_memory="the response is too large")

@@ -40,6 +40,7 @@ from nomadpy.models.nodes.volume_backup import VolumeBackup
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.event_loop.clock_jumps import is_future
+from nomadpy.runtime.network.http_proxy import ProxyRule
 from nomadpy.runtime.units import SECOND
 
 if TYPE_CHECKING:
@@ -132,6 +133,7 @@ class Repository:
         self._environment = {
             **go_environment(),
             **{name: os.environ[name] for name in _INHERITED if name in os.environ},
+            **_proxy_variables(block),
             **block.environment,
             "RESTIC_REPOSITORY": f"{_location(block).rstrip('/')}/{namespace}",
             "RESTIC_PASSWORD_FILE": block.password_file,
@@ -400,9 +402,11 @@ class Repository:
         if program is None:
             raise BackupError("restic is not installed on the volume's node")
         deadline_s = asyncio.get_running_loop().time() + wait_s
+        endpoint = _endpoint(self._environment)
+        proxies = ProxyRule.from_environment(self._environment)
         while True:
             try:
-                async with outages.watched(_endpoint(self._environment), self.outage_wait_s):
+                async with outages.watched(endpoint, self.outage_wait_s, proxies):
                     output, warnings = await _run(
                         [program, "--quiet", *words], self._environment, confine
                     )
@@ -412,7 +416,9 @@ class Repository:
             except BackupError as error:
                 is_locked = "already locked" in error.message
                 if not is_locked or asyncio.get_running_loop().time() >= deadline_s:
-                    raise BackupError(self._redacted(error.message)) from None
+                    route = proxies.route(endpoint)
+                    message = self._redacted(error.message) + (route and f" (sent{route})")
+                    raise BackupError(message) from None
                 with contextlib.suppress(BackupError):
                     await self._remove_stale_locks(program, error.message)
             await asyncio.sleep(_LOCK_RETRY_S)
@@ -468,10 +474,16 @@ class Repository:
         return re.sub(r"//[^/@\s]+@", "//<redacted>@", text)
 
 
+def _proxy_variables(block: VolumeBackupsBlock) -> dict[str, str]:
+    """Return the agent's proxy settings, unless the block has its own."""
+    has_own = any(name.upper().endswith("_PROXY") for name in block.environment)
+    return {} if has_own else ProxyRule.from_environment().variables()
+
+
 def _endpoint(environment: dict[str, str]) -> str:
-    """Return the URL of the S3 service that restic connects to directly, or ""."""
+    """Return the URL of the S3 service that restic connects to, or ""."""
     match = re.match(r"s3:(?:(https?:)?//)?([\w.:\[\]-]+)/\w", environment["RESTIC_REPOSITORY"])
-    if not match or any(name.upper().endswith("_PROXY") for name in environment):
+    if not match:
         return ""
     return f"{match[1] or 'https:'}//{match[2]}"
 

@@ -15,6 +15,7 @@ from nomadpy.models.cluster.alerts import Delivery, HostCheckRequest, HostFindin
 from nomadpy.models.network.overlay import gateway_of
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.network.http_proxy import ProxyRule
 from nomadpy.workers.pool import WorkerEndedError, WorkerPool, WorkerStartError
 
 if TYPE_CHECKING:
@@ -186,7 +187,8 @@ class WorkerSender:
             if delivery.reach is not None:
                 # A proxy would hide the real destination from the address check.
                 return await self._restricted.request(delivery)
-            return await self._trusted.request(replace(delivery, environment=_proxy_environment()))
+            proxies = ProxyRule.from_environment().variables()
+            return await self._trusted.request(replace(delivery, environment=proxies))
         except TimeoutError:
             return "timed out"
         except (WorkerEndedError, WorkerStartError):
@@ -196,10 +198,3 @@ class WorkerSender:
         """Stop the idle workers."""
         await self._trusted.close()
         await self._restricted.close()
-
-
-def _proxy_environment() -> dict[str, str]:
-    names = ("http_proxy", "https_proxy", "no_proxy")
-    environment = {name: os.environ.get(name) or os.environ.get(name.upper(), "") for name in names}
-    environment["no_proxy"] += ",localhost,127.0.0.0/8,::1"
-    return environment

@@ -2,25 +2,26 @@
 and the configured CAs.
 
 A GET follows a few same-scheme redirects; a request that carries a secret follows none.
-Identity provider and webhook requests use HTTPS_PROXY or HTTP_PROXY, unless the host is in NO_PROXY or is a
-loopback address.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import functools
-import ipaddress
 import ssl
-import urllib.request
+from collections.abc import Awaitable, Callable
 from urllib.parse import urljoin, urlsplit
 
 import aiohttp
 
-from nomadpy.config.urls import is_web_url
 from nomadpy.pki.pem import plain_pem, verifying_context
 from nomadpy.runtime.errors import ProviderError
+from nomadpy.runtime.network.http_proxy import (
+    find_proxy_unless_private,
+    proxy_for,
+    through,
+    without_logins,
+)
 from nomadpy.server.kernel.web import IDENTITY_PROVIDER, WebReply, host_of
 
 ANSWER_S = 10.0
@@ -42,6 +43,9 @@ async def provider_web(
     host = peer + host_of(url)
     try:
         async with asyncio.timeout(ANSWER_S):
+            is_metrics_source = peer != IDENTITY_PROVIDER and json is None
+            choose = find_proxy_unless_private if is_metrics_source else _find_proxy
+            host += through(await choose(url))
             # Loading the system's hundred or so CAs takes a while.
             context = await asyncio.to_thread(_tls_context, ca_pem) if _is_tls(url) else None
             timeout = aiohttp.ClientTimeout(total=ANSWER_S)
@@ -50,17 +54,17 @@ async def provider_web(
                 if json is not None:
                     headers = {**(headers or {}), "Content-Type": "application/json"}
                 return await _send_request(
-                    session, url, context, json or form, headers, redirects, peer
+                    session, url, context, json or form, headers, redirects, peer, choose
                 )
     except TimeoutError as cause:
         raise ProviderError(f"{host} did not respond within {ANSWER_S:g} seconds") from cause
     except aiohttp.ClientHttpProxyError as cause:
         # Omit the cause's text, because the proxy URL in it may contain a password.
         raise ProviderError(
-            f"cannot reach {host}: the proxy in HTTPS_PROXY returned status {cause.status}"
+            f"cannot reach {host}: the proxy returned status {cause.status}"
         ) from None
     except (aiohttp.ClientError, OSError, ValueError) as cause:
-        raise ProviderError(f"cannot reach {host}: {cause}") from cause
+        raise ProviderError(f"cannot reach {host}: {without_logins(str(cause))}") from None
 
 
 async def _send_request(
@@ -71,6 +75,7 @@ async def _send_request(
     headers: dict[str, str] | None,
     redirects: int,
     peer: str,
+    choose_proxy: Callable[[str], Awaitable[str | None]],
 ) -> WebReply:
     host = peer + host_of(url)
     while True:
@@ -81,7 +86,7 @@ async def _send_request(
             headers={"Accept": "application/json", **(headers or {})},
             ssl=context if context is not None else True,
             allow_redirects=False,
-            proxy=proxy_for(url) if peer == IDENTITY_PROVIDER or isinstance(data, bytes) else None,
+            proxy=await choose_proxy(url),
         ) as response:
             if response.status in _REDIRECTS and redirects:
                 to = urljoin(url, response.headers.get("Location", ""))
@@ -99,33 +104,8 @@ async def _send_request(
             return WebReply(response.status, bytes(body))
 
 
-def proxy_for(url: str) -> str | None:
-    """Return the proxy that the environment names for a URL, or None. Raises ValueError for one that cannot be used."""
-    parts, proxies = urlsplit(url), urllib.request.getproxies_environment()
-    proxy = proxies.get(parts.scheme)
-    if not proxy or _is_direct(parts.hostname or "", proxies.get("no", "")):
-        return None
-    if urllib.request.proxy_bypass(host_of(url)):
-        return None
-    proxy = proxy if "://" in proxy else f"http://{proxy}"
-    if not is_web_url(proxy):
-        raise ValueError(f"{parts.scheme.upper()}_PROXY must be an http:// or https:// URL")
-    return proxy
-
-
-def _is_direct(host: str, no_proxy: str) -> bool:
-    """Apply the rules that Go has and urllib lacks: loopback hosts, `*.domain` and CIDR ranges."""
-    entries = [entry.strip().lower() for entry in no_proxy.split(",")]
-    try:
-        address = ipaddress.ip_address(host)
-    except ValueError:
-        domains = tuple(entry[1:] for entry in entries if entry.startswith("*"))
-        return host == "localhost" or host.endswith(domains)
-    for entry in entries:
-        with contextlib.suppress(ValueError):
-            if address in ipaddress.ip_network(entry, strict=False):
-                return True
-    return address.is_loopback
+async def _find_proxy(url: str) -> str | None:
+    return proxy_for(url)
 
 
 def _is_tls(url: str) -> bool:

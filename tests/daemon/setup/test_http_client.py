@@ -14,7 +14,7 @@ import pytest
 from aiohttp import web
 
 from nomadpy.daemon.setup import http_client as module
-from nomadpy.daemon.setup.http_client import MAX_BYTES, provider_web, proxy_for
+from nomadpy.daemon.setup.http_client import MAX_BYTES, provider_web
 from nomadpy.pki.issuing import write_ca, write_certificate
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import ProviderError
@@ -107,30 +107,6 @@ def environment(monkeypatch):
     for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
         monkeypatch.delenv(name)
     return monkeypatch.setenv
-
-
-@pytest.mark.parametrize(
-    ("url", "no_proxy", "proxied"),
-    [
-        ("https://login.corp.test/keys", "", True),
-        ("http://login.corp.test/keys", "", False),
-        ("https://login.corp.test/keys", "other.test, corp.test", False),
-        ("https://login.corp.test/keys", ".corp.test", False),
-        ("https://login.corp.test/keys", "*.corp.test", False),
-        ("https://login.corp.test/keys", "orp.test", True),
-        ("https://login.corp.test:8443/keys", "login.corp.test:8443", False),
-        ("https://login.corp.test:8443/keys", "login.corp.test:443", True),
-        ("https://login.corp.test/keys", "*", False),
-        ("https://192.0.2.7/keys", "corp.test,192.0.2.0/24", False),
-        ("https://192.0.2.7/keys", "192.0.2.128/25", True),
-        ("https://localhost/keys", "", False),
-        ("https://[::1]:8443/keys", "", False),
-    ],
-)
-async def test_no_proxy_is_read_as_go_reads_it(environment, url, no_proxy, proxied):
-    environment("HTTPS_PROXY", "127.0.0.1:3128")
-    environment("NO_PROXY", no_proxy)
-    assert proxy_for(url) == ("http://127.0.0.1:3128" if proxied else None)
 
 
 async def test_a_provider_is_reached_through_the_proxy_whose_password_stays_secret(

@@ -17,13 +17,13 @@ from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import IO, Any, NamedTuple, TypeVar
 from urllib.parse import urlsplit
-from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined]
 
 import aiohttp
 import msgspec
 
 from nomadpy.agent.drivers.base import DriverError
 from nomadpy.agent.drivers.docker.engine import parse_timestamp
+from nomadpy.agent.drivers.docker.image.daemon_proxy import HIDDEN_LOGIN, daemon_proxies
 from nomadpy.models.image_pins import ImagePin
 from nomadpy.models.images import DIGEST, MAX_CONFIG_BYTES
 from nomadpy.models.registries import (
@@ -34,6 +34,7 @@ from nomadpy.models.registries import (
     is_loopback,
     token_url,
 )
+from nomadpy.runtime.network.http_proxy import ProxyRule
 from nomadpy.runtime.units import SECOND
 
 T = TypeVar("T")
@@ -42,6 +43,7 @@ CERTIFICATES = Path("/etc/docker/certs.d")
 _TIMEOUT = aiohttp.ClientTimeout(total=10, connect=4)
 _DOWNLOAD_TIMEOUT = aiohttp.ClientTimeout(total=3600, connect=10, sock_read=60)
 _MAX_NESTING = 4
+_PROXY_LOGIN_REQUIRED = 407
 _REASONS = {
     401: "the registry requires a valid login (401 Unauthorized)",
     403: "the registry denied access (403 Forbidden)",
@@ -114,25 +116,36 @@ async def download_blob(
 async def _at_registry(
     lookup: Lookup, daemon: Mapping[str, Any], action: Callable[[_Repository], Awaitable[T]]
 ) -> T:
-    problem = ""
+    problem, proxies = "", await asyncio.to_thread(daemon_proxies, daemon)
     # Requoting would invalidate the signature in a blob's URL.
     async with aiohttp.ClientSession(requote_redirect_url=False) as session:
         for endpoint in _endpoints(lookup.name.registry, daemon):
+            target = lookup.name.registry + proxies.route(endpoint.url)
             try:
                 tls = await asyncio.to_thread(_tls_context, endpoint)
-                proxy = _proxy(endpoint.url, daemon)
-                return await action(_Repository(session, endpoint, lookup, tls, proxy))
+                return await action(_Repository(session, endpoint, lookup, tls, proxies))
             except RegistryError:
                 if not endpoint.is_mirror:
                     raise
+            except aiohttp.ClientProxyConnectionError as error:
+                problem = f"cannot connect to {target}: {_cause(error)}"
             except aiohttp.ClientConnectorError as error:
                 problem = f"cannot connect to {error.host}:{error.port}: {_cause(error)}"
+            except aiohttp.ClientHttpProxyError as error:
+                problem = _proxy_problem(error.status, target, proxies)
             except TimeoutError:
-                problem = f"{lookup.name.registry} did not respond in time"
+                problem = f"{target} did not respond in time"
             except (aiohttp.ClientError, OSError, ValueError, RecursionError) as error:
                 # The error's text can quote the response of a server that is not a registry.
-                problem = f"the request to {lookup.name.registry} failed ({type(error).__name__})"
+                problem = f"the request to {target} failed ({type(error).__name__})"
     raise RegistryError(problem, recoverable=True)
+
+
+def _proxy_problem(status: int, target: str, proxies: ProxyRule) -> str:
+    problem = f"cannot connect to {target}: the proxy returned status {status}"
+    if status == _PROXY_LOGIN_REQUIRED and HIDDEN_LOGIN in proxies.http + proxies.https:
+        problem += ". Docker hides its login, so set the same HTTPS_PROXY for the agent"
+    return problem
 
 
 def with_details(pin: ImagePin, created: str, config: Mapping[str, Any]) -> ImagePin:
@@ -155,10 +168,10 @@ class _Repository:
         endpoint: _Endpoint,
         lookup: Lookup,
         tls: ssl.SSLContext | bool,
-        proxy: str | None,
+        proxies: ProxyRule,
     ) -> None:
         self._session, self._endpoint, self._lookup = session, endpoint, lookup
-        self._tls, self._proxy = tls, proxy
+        self._tls, self._proxies = tls, proxies
         self._base, self._authorization = f"{endpoint.url}/v2/{lookup.name.repository}/", ""
 
     async def resolve(self) -> ImagePin:
@@ -251,14 +264,20 @@ class _Repository:
         headers = {"Accept": f"{MANIFEST_TYPES}, */*", "User-Agent": "nomadpy"}
         if authorization:
             headers["Authorization"] = authorization
+        proxy = self._proxies.proxy_for(url)
         return self._session.request(
-            method, url, headers=headers, ssl=self._tls, proxy=self._proxy, timeout=timeout
+            method, url, headers=headers, ssl=self._tls, proxy=proxy, timeout=timeout
         )
 
     async def _request(
         self, method: str, url: str, authorization: str
     ) -> tuple[aiohttp.ClientResponse, bytes]:
         async with self._open(method, url, authorization) as response:
+            if response.status == _PROXY_LOGIN_REQUIRED:
+                # Without TLS, the proxy's rejection arrives as an ordinary response.
+                raise aiohttp.ClientHttpProxyError(
+                    response.request_info, (), status=response.status
+                )
             body = bytearray()
             async for chunk in response.content.iter_any():
                 body += chunk
@@ -333,12 +352,3 @@ def _tls_context(endpoint: _Endpoint) -> ssl.SSLContext | bool:
     for certificate in sorted(directory.glob("*.cert")):
         context.load_cert_chain(certificate, certificate.with_suffix(".key"), password="")
     return context
-
-
-def _proxy(url: str, daemon: Mapping[str, Any]) -> str | None:
-    parts = urlsplit(url)
-    proxy = str(daemon.get("HttpsProxy" if parts.scheme == "https" else "HttpProxy") or "")
-    exceptions = {"no": daemon.get("NoProxy") or ""}
-    if not proxy or is_loopback(parts.netloc) or proxy_bypass_environment(parts.netloc, exceptions):
-        return None
-    return proxy if "://" in proxy else f"http://{proxy}"

@@ -23,6 +23,8 @@ from nomadpy.pki.pem import plain_path
 from nomadpy.pki.web import KeyPair, key_pair, new_key, signing_request
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.runtime.network.http_proxy import route
+from nomadpy.runtime.network.requests_proxy import follow_proxy_rule
 from nomadpy.server.networking.web_certificates.order_error import ChallengeError, OrderError
 from nomadpy.server.networking.web_certificates.renewal_info import certificate_id
 
@@ -52,6 +54,7 @@ class _Network(client.ClientNetwork):
         self.last: requests.Response | None = None
         self._canceled = canceled
         self._polls: Counter[str] = Counter()
+        follow_proxy_rule(self.session)
         self.session.hooks["response"].append(self._remember)
 
     def post(self, *args: Any, **kwargs: Any) -> requests.Response:
@@ -143,7 +146,8 @@ def order_certificate(
     except InvalidRequestError as cause:
         raise OrderError(f"the CA returned an unusable certificate: {cause.message}") from None
     except (errors.Error, JoseError, OSError, ValueError, KeyError) as cause:
-        reason = f"the request to {settings.directory} failed ({type(cause).__name__})"
+        target = settings.directory + route(settings.directory)
+        reason = f"the request to {target} failed ({type(cause).__name__})"
         raise OrderError(reason, wait_s=_retry_after_s(network.last)) from None
 
 

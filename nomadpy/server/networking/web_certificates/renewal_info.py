@@ -14,6 +14,7 @@ from nomadpy import __version__
 from nomadpy.config.integrations.acme import AcmeBlock
 from nomadpy.pki.pem import plain_path
 from nomadpy.runtime import logs
+from nomadpy.runtime.network.http_proxy import route, without_logins
 
 log = logs.get(__name__)
 
@@ -47,20 +48,24 @@ async def fetch(settings: AcmeBlock, chain_pem: str) -> Advice:
     try:
         return await asyncio.to_thread(_query, settings, certificate_id(chain_pem))
     except (OSError, ValueError, KeyError, TypeError, OverflowError) as error:
-        log.warning("failed to fetch ACME renewal information", error=str(error))
+        reason = without_logins(str(error)) + route(settings.directory)
+        log.warning("failed to fetch ACME renewal information", error=reason)
         return Advice(None, _ERROR_RECHECK_S)
 
 
 def _query(settings: AcmeBlock, identifier: str) -> Advice:
     import requests
 
+    from nomadpy.runtime.network.requests_proxy import follow_proxy_rule
+
     def get(url: str) -> requests.Response:
-        response = requests.get(
-            url,
-            headers={"User-Agent": f"nomadpy/{__version__}"},
-            verify=plain_path(settings.ca_file) or True,
-            timeout=_TIMEOUT_S,
-        )
+        with follow_proxy_rule(requests.Session()) as session:
+            response = session.get(
+                url,
+                headers={"User-Agent": f"nomadpy/{__version__}"},
+                verify=plain_path(settings.ca_file) or True,
+                timeout=_TIMEOUT_S,
+            )
         response.raise_for_status()
         return response
 
