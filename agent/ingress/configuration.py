@@ -60,6 +60,8 @@ _LOG_FORMAT = (
     "%{+Q,+E}[var(txn.path),bytes(0,2000)] %HV %Tr %[var(txn.real_ip)] %[var(txn.body)] %[date(0,ms)]"
 )
 """Without the query string, which often has secrets. requests/lines.py parses it."""
+_BODY_FIELD = "%[var(txn.body)]"
+_TIMEOUT_FIELD = "timeout=%[cur_server_timeout],%[fc_err],%[fs.aborted]"
 _FORWARDED = ("forwarded", "real-ip", "real_ip")
 """Parts of header names. Many frameworks treat underscores like hyphens, and a regular expression would be slower."""
 _NOT_HTTPS = "!{ req.hdr(x-forwarded-proto) -m str https }"
@@ -82,6 +84,8 @@ class Host(NamedTuple):
     max_per_address: int = 0
     """Keeps one client from taking all of a small host's connections. 0 is no limit."""
     supports_pool_names: bool = False
+    blames_client_for_timeouts: bool = False
+    """Whether it logs an instance that stalls in its response as a client that left."""
 
 
 class Site(msgspec.Struct, frozen=True, kw_only=True):
@@ -211,6 +215,7 @@ class _Writer:
     def __init__(self, site: Site, settings: IngressSettings, host: Host) -> None:
         self._site = site
         self._settings = settings
+        self._logs_timeout = host.blames_client_for_timeouts
         self._has_detour = not host.supports_pool_names
         self.pool_option = "" if self._has_detour else single_delivery.POOL_OPTION
         self.files: dict[str, str] = {}
@@ -290,6 +295,8 @@ class _Writer:
         """X-Real-IP must be final by now."""
         if self._settings.access_log:
             log_format = _LOG_FORMAT.replace("%HV", version)
+            if self._logs_timeout:
+                log_format = log_format.replace(_BODY_FIELD, f"{_TIMEOUT_FIELD} {_BODY_FIELD}")
             yield from ("log global", "option dontlognull", f"log-format '{log_format}'")
             yield f"http-request set-log-level silent if {{ src {PROBE_SOURCE} }}"
             yield f"http-response set-var(txn.body) str(events) if {_IS_EVENT_STREAM}"

@@ -1,6 +1,7 @@
 """Unpack the current Docker, HAProxy and Podman from Debian unstable, without changing the host's packages.
 
     PATH=$(python -m tests.support.debian_sid):$PATH
+    PATH=$(python -m tests.support.debian_sid trixie haproxy):$PATH   # One package of another suite.
 
 Delete `sid` in the partners directory to get newer versions.
 """
@@ -33,7 +34,7 @@ _PROGRAM_DIRECTORIES = (
 )
 
 
-def sid_programs(directory="sid", packages=PACKAGES, programs=PROGRAMS) -> Path:
+def sid_programs(directory="sid", packages=PACKAGES, programs=PROGRAMS, suite="sid") -> Path:
     """Return a directory with `programs`, which are downloaded on first use."""
     root = HOME / directory
     HOME.mkdir(parents=True, exist_ok=True)
@@ -44,7 +45,7 @@ def sid_programs(directory="sid", packages=PACKAGES, programs=PROGRAMS) -> Path:
             shutil.rmtree(root, ignore_errors=True)
             (root / "programs").mkdir(parents=True)
             with tempfile.TemporaryDirectory(prefix="sid-") as scratch:
-                for package in _download(Path(scratch), packages):
+                for package in _download(Path(scratch), packages, suite):
                     subprocess.run(["dpkg", "-x", package, root], check=True)
             for name in programs:
                 _relocate(root, name)
@@ -79,13 +80,13 @@ def debian_mirror() -> str:
     return mirrors.split()[0]
 
 
-def _download(scratch: Path, packages) -> list[Path]:
+def _download(scratch: Path, packages, suite) -> list[Path]:
     """With an empty package database, apt also downloads every library, including libc."""
     scratch.chmod(0o755)
     for directory in ("lists/partial", "archives/partial", "empty"):
         (scratch / directory).mkdir(parents=True)
     (scratch / "status").touch()
-    (scratch / "sid.list").write_text(f"deb [signed-by={KEYRING}] {debian_mirror()} sid main\n")
+    (scratch / "sid.list").write_text(f"deb [signed-by={KEYRING}] {debian_mirror()} {suite} main\n")
     paths = {
         "Etc::SourceList": "sid.list",
         "Etc::SourceParts": "empty",
@@ -123,4 +124,8 @@ def _relocate(root: Path, name: str) -> None:
 
 
 if __name__ == "__main__":
-    print(sid_programs())
+    if sys.argv[1:]:
+        _suite, _package = sys.argv[1:]
+        print(sid_programs(f"{_suite}-{_package}", [_package], [_package], _suite))
+    else:
+        print(sid_programs())

@@ -15,12 +15,14 @@ SAMPLES_PER_S = 100
 MILLISECOND = 10**6
 SWITCHING_PROTOCOLS = 101
 BAD_GATEWAY = 502
+_ROUNDING_MS = 10
 
 _LINE = re.compile(
     rb"(?P<peer>[\w.:]{1,45}) \S+ route:(?P<namespace>[\w.-]+):(?P<service>[\w.-]+):\d+/"
     rb"(?:(?P<alloc_id>[\w.-]+):)?\S+ (?P<status>-1|\d{1,3}) (?P<bytes>\d{1,18}) "
     rb'(?P<duration>-1|\d{1,12}) (?P<ended_by>\S)(?P<phase>\S)\S* (?P<method>\S+) "(?P<host>[\w.*-]*)" '
     rb'"(?P<path>\S*)" \S+ (?P<latency>-1|\d{1,12}) (?P<client>-|[\w.:]{1,45}) '
+    rb"(?:timeout=(?P<timeout>-|\d{1,12}),(?P<client_errors>\S{1,20}) )?"
     rb"(?:(?P<body>-|events) )?(?P<time>\d{13})"
 )
 _ESCAPE = re.compile(rb'\\(["\\\]])')
@@ -71,7 +73,15 @@ def parse_line(line: bytes) -> LoggedRequest | None:
 
 def _broke_off(fields: re.Match[bytes]) -> bool:
     """Return whether the instance closed or stalled in the middle of its body, which is how event streams normally end."""
-    return fields["ended_by"] in (b"S", b"s") and fields["phase"] == b"D" and fields["body"] == b"-"
+    is_instances_fault = fields["ended_by"] in (b"S", b"s") or _timed_out(fields)
+    return is_instances_fault and fields["phase"] == b"D" and fields["body"] == b"-"
+
+
+def _timed_out(fields: re.Match[bytes]) -> bool:
+    """HAProxy 3.0 blames the client for this. A client that really left has a connection error or a reset stream."""
+    if fields["ended_by"] != b"C" or fields["client_errors"] != b"0,0" or fields["timeout"] == b"-":
+        return False
+    return int(fields["duration"]) - int(fields["latency"]) >= int(fields["timeout"]) - _ROUNDING_MS
 
 
 def time_ns(line: bytes) -> int:

@@ -59,7 +59,7 @@ def _prefilter(query: NodeSearchRequest) -> re.Pattern[bytes]:
     if _has_status(CLIENT_CLOSED, query):
         statuses = r"\S+"
     elif _has_status(BAD_GATEWAY, query):
-        statuses += r"|-1|\d+(?= \d+ \S+ [Ss]D)"
+        statuses += r"|-1|\d+(?= \d+ \S+ [SsC]D)"
     duration = rf"\S{{{len(str(query.min_latency_ms))},}}"
     word = max(query.path.removesuffix("...").split(":id"), key=len)
     path = f".*{re.escape(word)}" if re.fullmatch(r"[\w/.-]+", word) else ""

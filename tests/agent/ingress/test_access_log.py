@@ -167,6 +167,32 @@ async def test_a_response_that_breaks_off_is_an_error_unless_it_is_an_event_stre
     assert summary.total.errors == 3
 
 
+@pytest.mark.parametrize("limits", [{}, {"max_body_mb": 1}])
+async def test_a_client_that_leaves_a_long_download_is_not_an_error(tmp_path, limits):
+    async def trickle(reader, writer):
+        with contextlib.closing(writer), contextlib.suppress(EOFError, ConnectionError):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\n")
+            for _ in range(1000):
+                writer.write(b"x")
+                await writer.drain()
+                await asyncio.sleep(0.05)
+
+    server = await asyncio.start_server(trickle, "127.0.0.1", 0)
+    async with (
+        server,
+        ingress_node(tmp_path) as node,
+        aiohttp.ClientSession(headers={"Host": HOST}) as session,
+    ):
+        instance = instance_at("one", server.sockets[0].getsockname()[1])
+        await node.serve(route("web", instance, timeout_s=2, **limits))
+        async with session.post(f"http://127.0.0.1:{node.http}/", chunked=True) as reply:
+            await reply.content.readexactly(50)
+            reply.close()
+        summary = await summary_of(node, 1)
+    assert summary.total.errors == 0
+
+
 async def test_an_open_websocket_does_not_count_as_latency(tmp_path):
     """Traefik's issue 3620 and APISIX's issue 12661 report this."""
     async with (
