@@ -11,7 +11,12 @@ import psutil
 from nomadpy.agent.fingerprint.parts import FingerprintConfig, Part
 from nomadpy.config.interfaces import FLOATING_LABEL, default_interface, default_interface_ipv6
 from nomadpy.models.jobs.resources import NetworkResource
-from nomadpy.models.network.overlay import FORWARDED_ATTRIBUTE, NAT_ATTRIBUTE, PUBLIC_ATTRIBUTE
+from nomadpy.models.network.overlay import (
+    FORWARDED_ATTRIBUTE,
+    IPV6_ONLY_ATTRIBUTE,
+    NAT_ATTRIBUTE,
+    PUBLIC_ATTRIBUTE,
+)
 from nomadpy.models.nodes.node import NodeNetworkAddress, NodeNetworkResource
 
 if TYPE_CHECKING:
@@ -62,6 +67,8 @@ def fingerprint(config: FingerprintConfig) -> Part:
         attributes["unique.network.ip-address"] = str(device_addresses[0])
         if config.nat_address or config.behind_nat:
             attributes[NAT_ATTRIBUTE] = config.nat_address or str(device_addresses[0])
+    if default_interface_ipv6() and not default_interface():
+        attributes[IPV6_ONLY_ATTRIBUTE] = "true"
     if config.public_address:
         attributes[PUBLIC_ATTRIBUTE] = config.public_address
         if all(

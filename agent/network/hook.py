@@ -51,6 +51,7 @@ from nomadpy.agent.proxy.controller.local_allocations import (
     guarded_ports,
     is_transparent,
     redirects,
+    relayed_ports,
     upstream_variables,
     with_resolved_services,
 )
@@ -139,6 +140,11 @@ class NetworkHook(AllocHook):
                     await asyncio.to_thread(self._networks.divert, record, "virtual", virtual)
                 namespace = self._networks.namespace(subject.alloc.id)
                 gateway = next(iter(gateways(record)), "") if record.bridge else ""
+                if record.bridge:
+                    relayed = relayed_ports(
+                        resolved, addresses(record), any_address=self._settings.any_address
+                    )
+                    self._residents.relay(subject.alloc.id, relayed)
                 await self._residents.join(resolved, namespace, addresses(record), gateway)
                 if record.bridge and not record.name_server and not has_servers(requested):
                     await self._residents.until_names(subject.alloc.id)

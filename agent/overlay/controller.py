@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ipaddress
 import os
 from collections.abc import Callable
 from pathlib import Path
@@ -278,7 +277,7 @@ class Overlay:
             self._check_at_s = self._clock.monotonic() + CHECK_S * 0.9
             self._conflict = host.conflict(config) if self._settings.enabled else _OPTED_OUT
             self._uplink_mtu = host.uplink_mtu(self._node_address())
-        tunnels = self._tunnels(address)
+        tunnels, is_ipv6 = self._tunnels(), ":" in address
         # A single host keeps its network when nodes without tunnels are added, because its jobs depend on it.
         is_alone = len(self._table.subnets) == 1 if own_subnet else self._is_single_node
         can_connect = bool(tunnels) or is_alone
@@ -293,15 +292,17 @@ class Overlay:
             own_subnet.endpoint.public_key if own_subnet else "", tunnels
         )
         self._desired = Endpoint(
-            address=address, public_key=next_key.public if next_key else "", vxlan=VXLAN in tunnels
+            address=address,
+            public_key=next_key.public if next_key else "",
+            vxlan=VXLAN in tunnels and not is_ipv6,
         )
         if own_subnet is None or not can_connect:
             self._configured = ()
             return self._while_unassigned(can_connect=can_connect), problem or self._claim_problem
-        mtu = self._settings.mtu or self._uplink_mtu - max(
-            plan.OVERHEAD[tunnel] for tunnel in tunnels or plan.OVERHEAD
+        mtu = self._settings.mtu or self._uplink_mtu - plan.overhead(tunnels, is_ipv6=is_ipv6)
+        member = Member(
+            config=config, subnet=own_subnet.subnet, tunnels=tunnels, mtu=mtu, is_ipv6=is_ipv6
         )
-        member = Member(config=config, subnet=own_subnet.subnet, tunnels=tunnels, mtu=mtu)
         keepalive = self._settings.behind_nat or len(self._table.subnets) <= KEEPALIVE_NODES
         desired = (member, address, key)
         if desired == self._configured:
@@ -339,21 +340,15 @@ class Overlay:
             return "the node has no IP address: set client { cluster_network { address } }"
         return ""
 
-    def _tunnels(self, address: str) -> tuple[str, ...]:
+    def _tunnels(self) -> tuple[str, ...]:
         now_s = self._clock.monotonic()
         if self._no_wireguard is None or (self._no_wireguard and now_s >= self._probe_at_s):
             self._probe_at_s = now_s + PROBE_S
             self._no_wireguard = host.wireguard_obstacle()
-        can_vxlan = self._table.config.allow_unencrypted
-        usable = {
-            WIREGUARD: not self._no_wireguard,
-            VXLAN: can_vxlan and ipaddress.ip_address(address).version == 4,
-        }
+        usable = {WIREGUARD: not self._no_wireguard, VXLAN: self._table.config.allow_unencrypted}
         return tuple(name for name, is_usable in usable.items() if is_usable)
 
     def _without_tunnels(self) -> str:
-        if self._table.config.allow_unencrypted:
-            return f"{self._no_wireguard}, and VXLAN requires an IPv4 node address"
         return (
             f"{self._no_wireguard}. To use VXLAN without encryption instead, run "
             "`nomadpy network enable -allow-unencrypted`"

@@ -41,7 +41,8 @@ class Kernel:
         self._firewall = firewall
         self._lock: IO[bytes] | None = None
         self._rules = ""
-        self._rules_check = RulesetCheck(lambda: self._rules == _rules())
+        self._families: tuple[str, ...] = ()
+        self._rules_check = RulesetCheck(lambda: self._rules == _rules(self._families))
         self._routed: set[str] = set()
         self._policies = Policies(TUNNEL_PRIORITIES)
         self._vxlan_peers: dict[str, str] = {}
@@ -107,7 +108,8 @@ class Kernel:
             run("wg", "set", WIREGUARD, "listen-port", port, "private-key", "/dev/stdin", stdin=private_key)  # fmt: skip
             wg = _wireguard_lines(member, peers, moved, keepalive=keepalive)
         _execute(plan.Batch(ip=[*stale, *batch.ip], bridge=batch.bridge, wg=wg))
-        self._rules = _rules()
+        self._families = ("ip", "ip6") if plan.has_ipv6_table(member) else ("ip",)
+        self._rules = _rules(self._families)
 
     def update(self, member: Member, changes: list[Change], *, keepalive: bool) -> None:
         """Apply changes to peers, with commands in proportion to their number."""
@@ -128,10 +130,9 @@ class Kernel:
             if new is not None and plan.tunnel_to(member, new) == VXLAN:
                 self._vxlan_peers[new.subnet] = new.endpoint.address
         has_vxlan = VXLAN in member.tunnels
+        policies = plan.vxlan_policies(self._vxlan_peers.values(), is_ipv6=member.is_ipv6)
         try:
-            self._policies.load(
-                plan.vxlan_policies(self._vxlan_peers.values()) if has_vxlan else ()
-            )
+            self._policies.load(policies if has_vxlan else ())
         except OverlayError as error:
             if has_vxlan and not self._has_warned:
                 self._has_warned = True
@@ -194,7 +195,9 @@ def remove(run_dir: str, firewall: Firewall, directory: Path) -> bool:
         return False
     subnet = _label()[1]
     _delete_links(WIREGUARD, VXLAN, BRIDGE)
-    run("nft", "-f", "-", stdin=f"table ip {plan.TABLE}\ndelete table ip {plan.TABLE}\n")
+    for family in ("ip", "ip6"):
+        table = f"table {family} {plan.TABLE}"
+        run("nft", "-f", "-", stdin=f"{table}\ndelete {table}\n")
     with contextlib.suppress(OverlayError):  # The kernel may lack IPsec.
         Policies(TUNNEL_PRIORITIES).load(())
     firewall.close_bridge(BRIDGE)
@@ -224,10 +227,11 @@ def _delete_links(*names: str) -> None:
 
 def _ensure_tunnels(member: Member, address: str) -> None:
     links, lines = _links(), []
-    local = address if host.is_local(address) else None
+    # Without a local address, the interface would use IPv4.
+    local = address if host.is_local(address) or member.is_ipv6 else None
     for name in (WIREGUARD, VXLAN):
         link = links.get(name)
-        moved = link and name == VXLAN and link["linkinfo"]["info_data"].get("local") != local
+        moved = link and name == VXLAN and _local_address(link) != local
         if link and (moved or name not in member.tunnels):
             lines.append(f"link delete {name}")
         if name not in member.tunnels:
@@ -250,6 +254,12 @@ def _ensure_tunnels(member: Member, address: str) -> None:
         switch = Path(f"/proc/sys/net/ipv6/conf/{VXLAN}/disable_ipv6")
         if switch.exists():
             switch.write_text("1")
+
+
+def _local_address(vxlan: dict[str, Any]) -> str | None:
+    settings = vxlan["linkinfo"]["info_data"]
+    address: str | None = settings.get("local") or settings.get("local6")
+    return address
 
 
 def _wireguard_lines(
@@ -279,8 +289,8 @@ def _has_interfaces(member: Member) -> bool:
     return True
 
 
-def _rules() -> str:
-    return run("nft", "--terse", "list", "table", "ip", plan.TABLE)
+def _rules(families: Collection[str]) -> str:
+    return "".join(run("nft", "--terse", "list", "table", name, plan.TABLE) for name in families)
 
 
 def _execute(batch: plan.Batch) -> None:

@@ -19,13 +19,17 @@ STATE_DIR_NAME = "overlay"
 
 
 class Member(msgspec.Struct, frozen=True, kw_only=True):
-    """A node's place in the cluster network. `tunnels` has WIREGUARD, VXLAN, both or, on a single host, neither."""
+    """A node's place in the cluster network. `tunnels` has WIREGUARD, VXLAN, both or, on a single host, neither.
+
+    is_ipv6: whether its tunnels end at an IPv6 address. The addresses inside them are always IPv4.
+    """
 
     config: ClusterNetwork
     subnet: str
     tunnels: tuple[str, ...]
     mtu: int
     bridge: str = BRIDGE
+    is_ipv6: bool = False
 
     @property
     def gateway(self) -> str:

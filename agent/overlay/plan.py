@@ -1,6 +1,7 @@
 """Translate the subnet table into input for `ip`, `bridge`, `nft` and `wg`. Pure.
 
-Each peer has one route. Two nodes use WireGuard if both have it, and otherwise VXLAN if both allow it.
+Each peer has one route. Two nodes use WireGuard if both have it, and otherwise VXLAN if both allow it and their
+addresses are of the same family.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network
 
-from nomadpy.agent.network.xfrm import ANY_IPV4, TUNNEL_PRIORITIES, Policy
+from nomadpy.agent.network.xfrm import ANY_IPV4, ANY_IPV6, TUNNEL_PRIORITIES, Policy
 from nomadpy.agent.overlay.membership import (
     BRIDGE,
     OWN_INTERFACES,
@@ -26,6 +27,7 @@ KEEPALIVE_S = 25
 """Short enough for common NAT timeouts, as WireGuard's documentation recommends."""
 OVERHEAD = {WIREGUARD: 80, VXLAN: 50}
 """Bytes that a tunnel adds to each packet. WireGuard's value allows for an IPv6 endpoint."""
+_VXLAN_OVERHEAD_IPV6 = 70
 # The source address of the inner packet follows the UDP (8), VXLAN (8) and Ethernet (14) headers and 12 bytes of IPv4.
 _INNER_SOURCE = f"@th,{(8 + 8 + 14 + 12) * 8},32"
 
@@ -46,7 +48,14 @@ def tunnel_to(member: Member, peer: NodeSubnet | None) -> str:
         return ""
     if WIREGUARD in member.tunnels and peer.endpoint.public_key:
         return WIREGUARD
-    return VXLAN if VXLAN in member.tunnels and peer.endpoint.vxlan else ""
+    has_vxlan = VXLAN in member.tunnels and peer.endpoint.accepts_vxlan(over_ipv6=member.is_ipv6)
+    return VXLAN if has_vxlan else ""
+
+
+def overhead(tunnels: Iterable[str], *, is_ipv6: bool) -> int:
+    """Return the most bytes that one of these tunnels, or else any tunnel, adds to a packet."""
+    sizes = {**OVERHEAD, VXLAN: _VXLAN_OVERHEAD_IPV6} if is_ipv6 else OVERHEAD
+    return max((sizes[tunnel] for tunnel in tunnels), default=max(sizes.values()))
 
 
 def mac_of(subnet: str) -> str:
@@ -73,7 +82,7 @@ def batch_for(member: Member, changes: Iterable[Change], *, keepalive: bool) -> 
                 batch.ip.append(f"neigh replace {hop} lladdr {mac} dev {VXLAN} nud permanent")
                 batch.ip.append(f"{route} via {hop} onlink")
                 batch.bridge.append(f"fdb replace {mac} dev {VXLAN} dst {new.endpoint.address}")
-                batch.nft.append(f"add element ip {TABLE} senders {{ {_sender(new)} }}")
+                batch.nft.append(f"add element {_sender(new)}")
     return batch
 
 
@@ -84,7 +93,7 @@ def _remove(batch: Batch, tunnel: str, old: NodeSubnet, successor: NodeSubnet | 
         if successor is None or successor.endpoint.public_key != old.endpoint.public_key:
             batch.wg.append(f"peer {old.endpoint.public_key} remove")
         return
-    batch.nft.append(f"delete element ip {TABLE} senders {{ {_sender(old)} }}")
+    batch.nft.append(f"delete element {_sender(old)}")
     if successor is None:
         batch.ip.append(f"neigh del {gateway_of(old.subnet)} dev {VXLAN}")
         batch.bridge.append(f"fdb del {mac_of(old.subnet)} dev {VXLAN} dst {old.endpoint.address}")
@@ -103,16 +112,20 @@ def _wireguard_peer(old: NodeSubnet | None, new: NodeSubnet, *, keepalive: bool)
 
 
 def _sender(peer: NodeSubnet) -> str:
-    return f"{peer.endpoint.address} . {int(IPv4Network(peer.subnet).network_address):#x}"
+    """Return the set that admits a VXLAN peer, followed by the peer's element."""
+    family = "ip6" if peer.endpoint.is_ipv6 else "ip"
+    subnet = int(IPv4Network(peer.subnet).network_address)
+    return f"{family} {TABLE} senders {{ {peer.endpoint.address} . {subnet:#x} }}"
 
 
-def vxlan_policies(peer_addresses: Iterable[str]) -> list[Policy]:
+def vxlan_policies(peer_addresses: Iterable[str], *, is_ipv6: bool = False) -> list[Policy]:
     """Return the IPsec policies that accept VXLAN only from other nodes, even after the ruleset is flushed."""
     allow, block = TUNNEL_PRIORITIES[:2]
-    port = (ANY_IPV4, "udp", VXLAN_PORT)
+    anywhere, prefix = (ANY_IPV6, 128) if is_ipv6 else (ANY_IPV4, 32)
+    port = (anywhere, "udp", VXLAN_PORT)
     return [
-        *(Policy(allow, "allow", "in", f"{address}/32", *port) for address in peer_addresses),
-        Policy(block, "block", "in", ANY_IPV4, *port),
+        *(Policy(allow, "allow", "in", f"{address}/{prefix}", *port) for address in peer_addresses),
+        Policy(block, "block", "in", anywhere, *port),
     ]
 
 
@@ -164,5 +177,40 @@ def ruleset(member: Member) -> list[str]:
                 iifname "{BRIDGE}" oifname != {own_interfaces} ip daddr {cidr} reject
                 udp dport {VXLAN_PORT} ip daddr != {cidr} drop
             }}
-        }}"""
+        }}
+        table ip6 {TABLE}
+        delete table ip6 {TABLE}"""
+    if has_ipv6_table(member):
+        text += _ipv6_table(mask)
     return [line.strip() for line in text.strip().splitlines()]
+
+
+def has_ipv6_table(member: Member) -> bool:
+    """Whether the node needs rules for VXLAN's outer packets over IPv6."""
+    return member.is_ipv6 and VXLAN in member.tunnels
+
+
+def _ipv6_table(mask: int) -> str:
+    return f"""
+        table ip6 {TABLE} {{
+            set senders {{
+                typeof ip6 saddr . {_INNER_SOURCE}
+            }}
+            chain prerouting {{
+                type filter hook prerouting priority raw
+                udp dport {VXLAN_PORT} notrack
+            }}
+            chain output {{
+                type filter hook output priority raw
+                udp dport {VXLAN_PORT} notrack
+            }}
+            chain input {{
+                type filter hook input priority filter - 10
+                udp dport {VXLAN_PORT} ip6 saddr . {_INNER_SOURCE} & {mask:#x} @senders accept
+                udp dport {VXLAN_PORT} drop
+            }}
+            chain forward {{
+                type filter hook forward priority filter - 10
+                udp dport {VXLAN_PORT} drop
+            }}
+        }}"""

@@ -50,6 +50,7 @@ from nomadpy.agent.proxy.table import (
     key_of,
     listeners,
     name_listeners,
+    relays,
     service_named,
     split,
 )
@@ -163,6 +164,7 @@ class ProxyProcess:
                     namespace=key[0], name=key[1], **msgspec.structs.asdict(service.stats)
                 )
                 for key, service in self._services.items()
+                if key[0]  # A relayed port is not a service.
             ],
             problems=[
                 ListenerError(listener=listener, reason=reason)
@@ -248,7 +250,7 @@ class ProxyProcess:
         if table.dns is not None:
             self._names.follow(table, table.dns)
         self._surroundings.certificates.keep(self._surroundings.residents)
-        desired = {key_of(spec): spec for spec in table.services}
+        desired = {key_of(spec): spec for spec in (*table.services, *relays(table).values())}
         for key in listeners(table).values():
             if key not in (WEB, VIRTUAL, EXPOSED):
                 # For an upstream that is not registered yet.
@@ -327,7 +329,7 @@ class ProxyProcess:
                     self._finished.set()
             elif self._listening.problems or self._name_listening.problems or self._peers.problem:
                 await self._follow(self._table)
-            needed = self._table.services or self._table.dns is not None
+            needed = self._table.services or self._table.relayed or self._table.dns is not None
             idle_s = 0.0 if needed or self._busy() else idle_s + LOOK_S
             if idle_s > IDLE_S:
                 self._finished.set()

@@ -68,6 +68,29 @@ class ExposedPath(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     target: int
 
 
+class RelayedPort(msgspec.Struct, frozen=True, kw_only=True):
+    """A mapped port on an IPv6 address of the node. The kernel cannot translate it to a task's IPv4 address."""
+
+    address: str
+    port: int
+    alloc_id: str
+    target_address: str
+    target_port: int
+
+    def service(self, protocol: str) -> ProxiedService:
+        """Return the service that stands in for one protocol of the port. No job can be in its namespace."""
+        instance = ProxiedInstance(
+            id=self.alloc_id, address=self.target_address, port=self.target_port
+        )
+        return ProxiedService(
+            namespace="",
+            name=f"{protocol} [{self.address}]:{self.port}",
+            protocol=protocol,
+            wait_s=0,
+            instances=[instance],
+        )
+
+
 class Resident(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """An allocation on this node that has its own network.
 
@@ -135,7 +158,7 @@ class Table(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     port 53, or None for anywhere.
 
     gateways: the addresses whose listeners accept packets only from the interfaces with the indexes in `interfaces`.
-    subnets: the CIDR blocks behind those interfaces.
+    subnets: the CIDR blocks behind those interfaces. relayed: the mapped ports that are open over IPv6.
     """
 
     services: list[ProxiedService] = []
@@ -160,6 +183,7 @@ class Table(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     gateways: tuple[str, ...] = ()
     interfaces: tuple[int, ...] = ()
     subnets: tuple[str, ...] = ()
+    relayed: list[RelayedPort] = []
 
 
 def completed(table: Table, previous: Table) -> Table:
@@ -173,6 +197,7 @@ def completed(table: Table, previous: Table) -> Table:
         table,
         residents=[*table.residents, *missing],
         preserving=previous.preserving | table.preserving,
+        relayed=list(dict.fromkeys([*table.relayed, *previous.relayed])),
         dns=names.dns,
         names=names.names,
         consul=names.consul,
@@ -205,6 +230,8 @@ def listeners(table: Table) -> dict[Listener, ServiceKey]:
         published = any(service.publish for service in with_hostnames)
         for address in ANYWHERE if published else table.addresses:
             owners.setdefault(Listener("tcp", address, table.web_port), WEB)
+    for listener, service in relays(table).items():
+        owners.setdefault(listener, key_of(service))
     for resident in table.residents:
         for upstream in resident.upstreams:
             listener = Listener(
@@ -217,6 +244,16 @@ def listeners(table: Table) -> dict[Listener, ServiceKey]:
         if resident.transparent:
             owners[Listener("tcp", LOOPBACK[0], transparent.PORT, *netns)] = VIRTUAL
     return owners
+
+
+def relays(table: Table) -> dict[Listener, ProxiedService]:
+    """Return the listeners of the relayed ports, each with the service that stands in for it."""
+    return {
+        Listener(protocol, relayed.address, relayed.port): relayed.service(protocol)
+        # After an agent restart, the current owner of a port comes before a former one.
+        for relayed in reversed(table.relayed)
+        for protocol in ("tcp", "udp")
+    }
 
 
 def split(table: Table) -> tuple[dict[Listener, ServiceKey], list[Listener]]:
@@ -240,6 +277,8 @@ def _own_listeners(table: Table, service: ProxiedService) -> list[Listener]:
         )
     if service.is_ipv4_only:
         addresses = tuple(address for address in addresses if ":" not in address)
+    if service.is_ipv6_only:
+        addresses = tuple(address for address in addresses if ":" in address)
     return [Listener(service.protocol, address, service.port) for address in addresses]
 
 

@@ -24,6 +24,7 @@ from nomadpy.config.addresses import (
     first_private_address,
     is_ip,
     is_loopback,
+    join_host_port,
     listen_addresses,
     split_host_port,
 )
@@ -37,6 +38,7 @@ FLOATING_LABEL = "nomadpy-vip"
 """The label of the ingress's floating IP, which is never the host's own address."""
 SERVICES: tuple[Service, ...] = ("http", "rpc")
 
+_ANY_IPV4 = "0.0.0.0"  # noqa: S104 - compared, not bound
 _ROUTE_UP = 0x1
 _HOST_LOCAL = re.compile(
     r"docker.*|br-[0-9a-f]{12}|veth.*|(vir|lxc|lxd|incus)br\d+|cni.*|podman\d+|flannel.*|cali.*|kube-.*|nomad"
@@ -53,8 +55,23 @@ class HostNetwork(NamedTuple):
     default_route: str
 
     def listen(self, service: Service) -> list[str]:
-        """Return the addresses to listen on. Raises ConfigError."""
-        return listen_addresses(self.config, service, self.interfaces)
+        """Return the addresses to listen on. Raises ConfigError.
+
+        If the agent advertises an IPv6 address, 0.0.0.0 includes IPv6, as it does in Nomad.
+        """
+        addresses = listen_addresses(self.config, service, self.interfaces)
+        port = getattr(self.config.ports, service)
+        any_ipv4, any_ipv6 = join_host_port(_ANY_IPV4, port), join_host_port("::", port)
+        if any_ipv4 not in addresses or any_ipv6 in addresses or not self._advertises_ipv6(service):
+            return addresses
+        # RPC has one socket, which accepts both address families.
+        return [any_ipv6] if service == "rpc" else [*addresses, any_ipv6]
+
+    def _advertises_ipv6(self, service: Service) -> bool:
+        try:
+            return ":" in split_host_port(self.advertise(service))[0]
+        except ConfigError:  # Whoever needs the advertised address reports this.
+            return False
 
     def advertise(self, service: Service) -> str:
         """Return the `host:port` that other agents and users connect to. Raises ConfigError."""

@@ -20,7 +20,7 @@ import psutil
 from nomadpy.agent.host_firewall import access, firewalld
 from nomadpy.agent.host_firewall.ruleset import Ruleset
 from nomadpy.agent.ingress.settings import OFF, ingress_settings
-from nomadpy.agent.overlay.host import OverlayError, run
+from nomadpy.agent.overlay.host import OverlayError, run, wireguard_obstacle
 from nomadpy.agent.overlay.membership import VXLAN, WIREGUARD
 from nomadpy.agent.proxy.listen_addresses import WEB_PORT, port_of
 from nomadpy.config import client_options
@@ -193,14 +193,13 @@ def _other_family(address: str) -> tuple[str, ...]:
 
 
 def _client_ports(config: Config) -> set[access.Port]:
-    """Return the ports that other clients connect to. Until the agent runs, either tunnel may be needed."""
+    """Return the ports that other clients connect to. Until the agent runs, its tunnel is inferred from the kernel."""
     if not config.client.enabled:
         return set()
-    names = (
-        [name for _, name in socket.if_nameindex()]
-        if is_locked(config.data_dir)
-        else list(TUNNEL_PORTS)
-    )
+    if is_locked(config.data_dir):
+        names = [name for _, name in socket.if_nameindex()]
+    else:
+        names = [VXLAN if wireguard_obstacle() else WIREGUARD]
     tunnels = {("udp", port) for name, port in TUNNEL_PORTS.items() if name in names}
     return {("tcp", port_of(config.client.options)), *tunnels}
 

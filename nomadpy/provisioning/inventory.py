@@ -50,7 +50,7 @@ def members(client: Client, *, stale: bool = False) -> list[Member]:
         Member(
             node["ID"],
             node["Name"],
-            node["Address"],
+            node["Address"].strip("[]"),  # Older servers keep the brackets of an IPv6 address.
             versions.get(node["ID"], ""),
             is_server=False,
             is_up=node["Status"] in ("ready", "initializing"),

@@ -7,6 +7,7 @@ import yaml
 
 from nomadpy.agent.proxy.table import Table, listeners
 from nomadpy.importers.export.registry import export
+from nomadpy.models.network.service_tags import IPV6_PORTS_KEY
 from nomadpy.state.tables import proxies
 from tests.support.import_samples import imported
 from tests.support.server.network_world import two_clients
@@ -24,6 +25,7 @@ def project(ports):
     [
         (["8085:80"], {IPV4, IPV6}),
         (["0.0.0.0:8085:80"], {IPV4}),
+        (["[::]:8085:80"], {IPV6}),
         (["0.0.0.0:8085:80/udp"], {IPV4}),
         ([{"host_ip": "0.0.0.0", "published": "8085", "target": 80}], {IPV4}),
         (["0.0.0.0:8085:80", "[::]:8085:80"], {IPV4, IPV6}),
@@ -40,12 +42,23 @@ async def test_a_port_is_open_where_docker_opens_it(ports, expected):
     assert not [row for row in result.report if "also open" in row.reason]
 
 
-def test_a_port_on_the_ipv6_wildcard_is_reported():
-    reasons = [row.reason for row in project(["[::]:8085:80"]).report]
-    assert "the port is also open over IPv4" in reasons
+@pytest.mark.parametrize(
+    ("host_ip", "is_open", "is_reported"),
+    [("", True, False), ("0.0.0.0", False, False), ("::", True, True)],
+)
+def test_a_port_in_host_mode_is_open_over_ipv6_unless_it_is_on_the_ipv4_wildcard(
+    host_ip, is_open, is_reported
+):
+    result = project([{"host_ip": host_ip, "published": "8085", "target": 80, "mode": "host"}])
+    (group,) = result.stack.jobs[0].job["TaskGroups"]
+    assert (IPV6_PORTS_KEY in (group.get("Meta") or {})) == is_open
+    assert any("also open over IPv4" in row.reason for row in result.report) == is_reported
 
 
-@pytest.mark.parametrize(("entry", "host_ip"), [("0.0.0.0:8085:80", "0.0.0.0"), ("8085:80", None)])
+@pytest.mark.parametrize(
+    ("entry", "host_ip"),
+    [("0.0.0.0:8085:80", "0.0.0.0"), ("[::]:8085:80", "::"), ("8085:80", None)],
+)
 def test_an_export_keeps_the_address(entry, host_ip):
     text, _ = export("compose", [project([entry]).stack.jobs[0].job])
     (service,) = yaml.safe_load(text)["services"].values()

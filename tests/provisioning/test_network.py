@@ -24,6 +24,7 @@ from nomadpy.provisioning.network.facts import (
     Path,
     Peer,
     Survey,
+    choose_ip_version,
     needed_ports,
 )
 from nomadpy.provisioning.network.layout import Layout
@@ -297,3 +298,39 @@ def test_the_first_ranges_avoid_the_providers_defaults_and_the_rest_are_valid():
     while pair := free_ranges(taken):
         assert not settings_problem(ClusterNetwork(cidr=pair[0], service_cidr=pair[1]))
         taken += pair
+
+
+def with_addresses(number, *versions, **fields):
+    by_version = {4: f"10.0.0.{number}", 6: f"fd00::{number}"}
+    addresses = [Address(by_version[version], "eth0") for version in versions]
+    survey = Survey(addresses=addresses, uplink="eth0", time_s=1, has_ufw=True)
+    return host(number, survey=survey, **fields)
+
+
+def laid_out_by_version(peers, is_blocked=lambda address, port: False):
+    for peer in peers:
+        peer.ip_version = choose_ip_version(peers)
+    return laid_out(peers, is_blocked)
+
+
+@pytest.mark.parametrize(
+    ("second", "expected"), [((4, 6), {"10.0.0.1", "10.0.0.2"}), ((6,), {"fd00::1", "fd00::2"})]
+)
+def test_a_new_cluster_uses_ipv6_only_if_a_host_has_nothing_else(second, expected):
+    layout = laid_out_by_version([with_addresses(1, 4, 6), with_addresses(2, *second)])
+    assert set(layout.addresses.values()) == expected
+    assert not problems(layout)
+
+
+def test_hosts_without_a_common_ip_version_fail_and_get_no_firewall_rule():
+    peers = [with_addresses(1, 4), with_addresses(2, 6)]
+    layout = laid_out_by_version(peers, lambda *_: True)
+    assert problems(layout) == [("network", "fail")] * 2
+    assert not [command for peer in peers for command in layout.firewall_commands(peer)]
+
+
+def test_a_host_without_ipv4_is_told_how_to_move_the_cluster_to_ipv6():
+    peers = [with_addresses(2, 6, is_server=False), with_addresses(1, 4, 6, current="10.0.0.1")]
+    (problem,) = find_problems(laid_out_by_version(peers))
+    assert problem.status == "fail"
+    assert problem.fix.endswith("nomadpy cluster address -advertise fd00::1 h1")

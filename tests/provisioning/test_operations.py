@@ -277,3 +277,15 @@ def test_init_changes_nothing_if_a_later_host_is_in_another_cluster(hosts, clust
 def test_repair_changes_nothing_if_a_host_has_no_agent(hosts, cluster):
     assert "no agent to repair" in cluster(f"repair root@192.0.2.2 {NEW}", fails=True)
     assert hosts.steps == []
+
+
+@pytest.mark.parametrize("command", ["remove h3", f"replace h3 {NEW}"])
+def test_setups_firewall_rules_for_a_departed_host_are_removed(hosts, cluster, command):
+    def rule(source, first, last):
+        return ["tcp", first, last, source, [f"delete {source} {first}"]]
+
+    kept = [rule("192.0.2.2", 20000, 32000), rule("192.0.2.3", 9100, 9100)]
+    hosts.hosts["h1"].files["rules"] = [rule("192.0.2.3", 20000, 32000), *kept]
+    hosts.hosts["h3"].is_on = command.startswith("remove")
+    assert "Removed the firewall rules for 192.0.2.3" in cluster(command)
+    assert hosts.hosts["h1"].files["rules"] == kept

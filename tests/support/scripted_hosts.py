@@ -45,7 +45,7 @@ RECOVERY = RecoveryFile(
     keys=EncryptionKeys(**dict.fromkeys(("state_key", "password"), "")),
 )
 _READS = frozenset(
-    "inspect check_boot survey has_command credentials restore_status restore_certificate restore_probe check_data_move data_leftovers peers_were_applied".split()
+    "inspect check_boot survey firewall_rules has_command credentials restore_status restore_certificate restore_probe check_data_move data_leftovers peers_were_applied".split()
 )
 
 
@@ -241,6 +241,7 @@ class ScriptedHosts:
             "check_boot": str(host.boots),
             # Without addresses, the network probes are skipped.
             "survey": {"time_s": time.time(), **host.files.get("survey", {})},
+            "firewall_rules": host.files.get("rules", []),
             "has_command": True,
             "check_data_move": {"is_switched": "data" in host.files},
             "data_leftovers": [],
@@ -286,6 +287,9 @@ class ScriptedHosts:
             case "restart_with_peers":
                 assert not self.has_quorum(host), "a working cluster was split"
                 host.files["peers"] = arguments["peers"]
+            case "change_firewall":
+                rules, commands = host.files["rules"], set(arguments["commands"])
+                host.files["rules"] = [rule for rule in rules if commands.isdisjoint(rule[4])]
             case "retire_copy":
                 del host.files["copied_agent"]
             case "uninstall":

@@ -14,12 +14,13 @@ from collections.abc import Collection, Iterator, Mapping
 import msgspec
 
 from nomadpy.agent import task_env
-from nomadpy.agent.proxy.table import ExposedPath, Resident, Upstream
+from nomadpy.agent.proxy.table import ANYWHERE, ExposedPath, RelayedPort, Resident, Upstream
 from nomadpy.jobspec.connect_variables import resolved_service
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.service import Service
 from nomadpy.models.jobs.stack_meta import STACK_KEY, is_converted
 from nomadpy.models.jobs.task import Task
+from nomadpy.models.network.service_tags import IPV6_PORTS_KEY
 from nomadpy.models.nodes.proxy import REDIRECTED_PREFIX
 from nomadpy.pki.workload import job_identity
 from nomadpy.runtime import logs
@@ -45,6 +46,7 @@ class Residents:
         self._alloc_dir = alloc_dir
         self._known: dict[str, Resident] = {}
         self._guarded: dict[str, str] = {}
+        self._relayed: dict[str, list[RelayedPort]] = {}
         self._served: frozenset[str] = frozenset()
         self._dns_addresses: frozenset[str] = frozenset()
         self._dns_namespaces: frozenset[str] = frozenset()
@@ -57,6 +59,16 @@ class Residents:
     def all(self) -> list[Resident]:
         """Return all residents, sorted by ID."""
         return [self._known[alloc_id] for alloc_id in sorted(self._known)]
+
+    def relayed(self) -> list[RelayedPort]:
+        """Return the mapped ports that the proxy serves over IPv6."""
+        return [port for alloc_id in sorted(self._relayed) for port in self._relayed[alloc_id]]
+
+    def relay(self, alloc_id: str, ports: list[RelayedPort]) -> None:
+        """Have the proxy serve an allocation's mapped ports over IPv6 until it leaves."""
+        if ports != self._relayed.get(alloc_id, []):
+            self._relayed[alloc_id] = ports
+            self.changes.beat()
 
     def inside_of(self, address: str) -> str:
         """Return the only network namespace that can reach an address, or "" if it is not restricted to one."""
@@ -121,6 +133,7 @@ class Residents:
 
     def leave(self, alloc_id: str) -> None:
         """Deregister an allocation before its network is removed."""
+        self._relayed.pop(alloc_id, None)
         removed = self._known.pop(alloc_id, None)
         if removed is not None:
             for address in removed.addresses:
@@ -213,6 +226,30 @@ def resident_of(
         stack=meta[STACK_KEY] if is_converted(meta) else "",
         tasks=[task.name for task in task_env.group_of(alloc).tasks or ()],
     )
+
+
+def relayed_ports(
+    alloc: Allocation, addresses: Collection[str], *, any_address: bool
+) -> list[RelayedPort]:
+    """Return the mapped ports that must respond over IPv6 although the allocation has only an IPv4 address.
+
+    Those are the ports that were assigned an IPv6 address, and those that the group lists. The others stay closed,
+    because a host behind NAT usually has a public IPv6 address. any_address: see NetworkSettings.
+    """
+    if not addresses or any(":" in address for address in addresses):
+        return []
+    listed = (task_env.group_of(alloc).meta or {}).get(IPV6_PORTS_KEY, "").split()
+    return [
+        RelayedPort(
+            address=ANYWHERE[1] if any_address else port.host_ip,
+            port=port.value,
+            alloc_id=alloc.id,
+            target_address=next(iter(addresses)),
+            target_port=port.to if port.to > 0 else port.value,
+        )
+        for port in task_env.ports_of(alloc, "")
+        if ":" in port.host_ip or (any_address and port.label in listed)
+    ]
 
 
 def is_transparent(alloc: Allocation) -> bool:

@@ -31,7 +31,7 @@ from nomadpy.agent.proxy.instance_resolver import Names
 from nomadpy.agent.proxy.listen_addresses import dns_port_addresses
 from nomadpy.agent.proxy.messages import ListenerError, Request, Status
 from nomadpy.agent.proxy.stats import RouteCounts, ServiceFigures, _RouteTotals
-from nomadpy.agent.proxy.table import Resident, Table
+from nomadpy.agent.proxy.table import ANYWHERE, Resident, Table
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.calls import ProxyTable
 from nomadpy.models.calls.services import ServiceTraffic
@@ -85,16 +85,18 @@ class NodeProxy:
         deny_local: bool = False,
         firewall: HostFirewall | None = None,
         task_interfaces: Callable[[], Awaitable[TaskInterfaces]] | None = None,
+        node_address: Callable[[], str] = lambda: "",
     ) -> None:
         """registered: set once the node is registered. addresses: where unpublished services listen; may block.
 
         settled: whether all earlier allocations have been restored; until then, a missing allocation may still have
         upstreams. settings: the operator's proxy settings. errors_changed: called with the listeners that failed to
         open. end_with_agent: stop the process when `run` exits. on_stats: called with each report of its counters.
-        deny_local: see local_destinations.py.
+        deny_local: see local_destinations.py. node_address: where other nodes reach this one.
         """
         self._client = client
         self._firewall = firewall
+        self._node_address = node_address
         self._task_interfaces = task_interfaces
         self._caller = caller
         self._proof = proof
@@ -251,7 +253,12 @@ class NodeProxy:
         if self._local is not None:
             services = self._local.removed_from(services)
         table = local_table(services, residents, self._region, settings)
-        table = msgspec.structs.replace(table, addresses=await self._addresses.current())
+        table = msgspec.structs.replace(
+            table, addresses=await self._addresses.current(), relayed=self._residents.relayed()
+        )
+        if table.peers is not None and ":" in self._node_address():
+            peers = msgspec.structs.replace(table.peers, address=ANYWHERE[1])
+            table = msgspec.structs.replace(table, peers=peers)
         table = await self._name_feed.add_to(table)
         location = (self._proof().node_id, self._in_cluster_network())
         table = await self._with_published_ports(reachable_from(table, *location), residents)
@@ -265,9 +272,8 @@ class NodeProxy:
                 self._has_routes.set()
             else:
                 self._has_routes.clear()
-        needed = bool(
-            table.services or table.dns or any(resident.upstreams for resident in residents)
-        )
+        has_upstreams = any(resident.upstreams for resident in residents)
+        needed = bool(table.services or table.dns or table.relayed or has_upstreams)
         self._is_needed = needed
         if not needed and not self._runs and not await self._is_process_running():
             await self._open_firewall(table)

@@ -29,6 +29,7 @@ async def release(api: Api, request: Request) -> Reply:
 
 ROUTES = [
     Route("GET", "/v1/network/status", reader(overlay.STATUS)),
+    Route("GET", "/v1/network/tunnels", reader(overlay.CHECK_TUNNELS)),
     Route("GET", "/v1/network/check", reader(network_policy.CHECK, words=("from", "to"))),
     Route("GET", "/v1/network/exposure", reader(network_policy.EXPOSURE, words=("node",))),
     Route("GET", "/v1/network/configuration", reader(overlay.SETTINGS)),

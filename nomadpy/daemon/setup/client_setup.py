@@ -365,6 +365,7 @@ class ClientParts:
             on_stats=usage.traffic.update,
             on_ingress_counts=usage.traffic.add_ingress,
             deny_local=deny_local,
+            node_address=agent.host_ip,
             firewall=self.firewall,
             task_interfaces=InterfaceScan(self._task_interfaces).current,
         )

@@ -9,7 +9,13 @@ from typing import NamedTuple
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.model import Container, Endpoint, Group, Workload, slug
 from nomadpy.importers.source import Field
-from nomadpy.models.network.service_tags import CLIENT_ADDRESS_TAG, IPV4_ONLY_TAG, MAX_GATED_PORTS
+from nomadpy.models.network.service_tags import (
+    CLIENT_ADDRESS_TAG,
+    IPV4_ONLY_TAG,
+    IPV6_ONLY_TAG,
+    IPV6_PORTS_KEY,
+    MAX_GATED_PORTS,
+)
 
 MAX_RANGE = 512
 """Each published port is a service, and a job can have 1,000."""
@@ -125,7 +131,20 @@ def _limit_ip_versions(mappings: Mapping[_Mapping, Field], group: Group) -> None
         if by_version.keys() == {4}:
             endpoint.tags.append(IPV4_ONLY_TAG)
         elif by_version.keys() == {6}:
-            by_version[6].differs("the port is also open over IPv4")
+            endpoint.tags.append(IPV6_ONLY_TAG)
+    _open_mapped_ports_over_ipv6(mappings, group)
+
+
+def _open_mapped_ports_over_ipv6(mappings: Mapping[_Mapping, Field], group: Group) -> None:
+    mapped = [mapping for mapping in mappings if mapping.on_host and not mapping.address]
+    over_ipv4 = {mapping.inside for mapping in mapped if mapping.ip_version != 6}
+    over_ipv6 = [mapping for mapping in mapped if mapping.ip_version != 4]
+    if over_ipv6 and group.network == "bridge":
+        labels = {group.port(mapping.inside) for mapping in over_ipv6}
+        group.meta[IPV6_PORTS_KEY] = " ".join(sorted(labels))
+    for mapping in over_ipv6:
+        if mapping.inside not in over_ipv4:
+            mappings[mapping].differs("a port with `mode: host` is also open over IPv4")
 
 
 def _names(name: str, service: Field, group: Group, *, routed: bool) -> list[str]:

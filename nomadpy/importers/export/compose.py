@@ -12,7 +12,7 @@ from nomadpy.importers.export.jobs import Unit, extra_hosts, given, memory_mb, s
 from nomadpy.importers.jobs.stack import STACK_KEY
 from nomadpy.importers.model import MHZ_PER_CORE, slug
 from nomadpy.importers.source import Field
-from nomadpy.models.network.service_tags import IPV4_ONLY_TAG
+from nomadpy.models.network.service_tags import IPV4_ONLY_TAG, IPV6_ONLY_TAG
 
 Block = dict[str, Any]
 
@@ -151,8 +151,10 @@ def _storage(unit: Unit, task: Field, project: Block) -> Block:
 def _host_ip(service: Field) -> str:
     if not service["Proxy"]["Publish"].flag():
         return "127.0.0.1"
-    is_ipv4_only = any(tag.value == IPV4_ONLY_TAG for tag in service["Tags"])
-    return "0.0.0.0" if is_ipv4_only else ""  # noqa: S104 - exported, not bound
+    tags = [tag.value for tag in service["Tags"]]
+    if IPV6_ONLY_TAG in tags:
+        return "::"
+    return "0.0.0.0" if IPV4_ONLY_TAG in tags else ""  # noqa: S104 - exported, not bound
 
 
 def _network(unit: Unit, name: str, hosts: set[str]) -> Block:

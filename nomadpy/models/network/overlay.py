@@ -24,6 +24,8 @@ PUBLIC_ATTRIBUTE = "unique.network.public-address"
 """The node attribute with the address at which users reach it, if that is not its cluster address."""
 FORWARDED_ATTRIBUTE = "unique.network.public-forwarded"
 """Set if the public address is not on an interface, so that NAT leads from it to the tasks' host ports."""
+IPV6_ONLY_ATTRIBUTE = "unique.network.ipv6-only"
+"""Set if the host's only default route is for IPv6, so that tasks in the cluster network have no way out."""
 
 _RANGES = (
     ("10.64.0.0/12", "10.63.0.0/16"),
@@ -62,6 +64,16 @@ class Endpoint(Wire, frozen=True, kw_only=True):
     address: str = ""
     public_key: str = ""
     vxlan: bool = False
+    """Set only with an IPv4 address, because older nodes would add any such peer to their IPv4 rules."""
+
+    @property
+    def is_ipv6(self) -> bool:
+        """Whether the address is an IPv6 address."""
+        return ":" in self.address
+
+    def accepts_vxlan(self, *, over_ipv6: bool) -> bool:
+        """Whether a node with an address of that family can use VXLAN with this one, if the cluster allows it."""
+        return self.is_ipv6 if over_ipv6 else self.vxlan
 
 
 class NodeSubnet(Wire, frozen=True, kw_only=True):
@@ -96,6 +108,14 @@ class NetworkStatus(Wire, frozen=True, kw_only=True):
 
     config: ClusterNetwork
     nodes: list[NetworkNode]
+
+
+class TunnelCheck(Wire, frozen=True, kw_only=True):
+    """A row of GET /v1/network/tunnels: the nodes that one node could not ping. error: why it was not checked."""
+
+    name: str
+    unreachable: tuple[str, ...] = ()
+    error: str = ""
 
 
 class SubnetReleaseRequest(Wire, frozen=True, kw_only=True):

@@ -72,7 +72,7 @@ class ProxiedService(_Part, frozen=True, kw_only=True, omit_defaults=True):
 
     If `meshed`, remote instances are reached through their node's proxy over mutual TLS. `claimed_at` is the index at which
     its namespace claimed the name in the `consul` domain. `open_to` has the `allow_from` entries of its instances' jobs.
-    `is_dnsrr` and `is_ipv4_only` mean that it has DNSRR_TAG and IPV4_ONLY_TAG.
+    `is_dnsrr`, `is_ipv4_only` and `is_ipv6_only` mean that it has DNSRR_TAG, IPV4_ONLY_TAG and IPV6_ONLY_TAG.
     """
 
     namespace: str
@@ -92,6 +92,7 @@ class ProxiedService(_Part, frozen=True, kw_only=True, omit_defaults=True):
     preserves_client: bool = False
     is_dnsrr: bool = False
     is_ipv4_only: bool = False
+    is_ipv6_only: bool = False
 
 
 class LookupGrant(_Part, frozen=True, kw_only=True, omit_defaults=True):

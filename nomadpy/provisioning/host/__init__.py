@@ -11,6 +11,7 @@ MODULES = (
     "wheels",
     "versions",
     "interpreter",
+    "firewall",
     "survey",
     "probes",
     "agent",

@@ -1,19 +1,18 @@
-"""Collect the facts that setup checks before it installs anything, and add firewall rules on request."""
+"""Collect the facts that setup checks before it installs anything."""
 
 from __future__ import annotations
 
 import errno
 import json
 import re
-import shlex
 import shutil
 import socket
 import time
 from pathlib import Path
 from typing import Any
 
-from nomadpy.provisioning.host import files
-from nomadpy.provisioning.host.process import Report, attempt, run
+from nomadpy.provisioning.host import files, firewall
+from nomadpy.provisioning.host.process import Report, attempt
 
 INHERITED_FILE = "01-replaced.hcl"
 MEASURED_FILE = "01-measured-network.hcl"
@@ -23,18 +22,12 @@ _CHOOSES_ADDRESSES = re.compile(
 _TIMEOUT_S = 30
 
 
-def survey(_report: Report, ports: list[int], config_dir: str, data_dir: str) -> dict[str, Any]:
+def survey(report: Report, ports: list[int], config_dir: str, data_dir: str) -> dict[str, Any]:
     """Return the fields of `Survey` in provisioning/network/facts.py. It has no addresses if `ip` is missing."""
-    routes, links = _ip("route"), _ip("address", "show", "up")
-    all_routes = _ip("route", "show", "table", "all", "type", "unicast")
-    defaults = [route for route in routes if route.get("dst") == "default"]
-    uplink = min(defaults, key=lambda route: route.get("metric", 0)).get("dev") if defaults else ""
-    addresses = [
-        {"ip": entry["local"], "interface": link["ifname"], "mtu": link["mtu"]}
-        for link in sorted(links, key=lambda link: link.get("ifname") != uplink)
-        for entry in link.get("addr_info", ())
-        if entry.get("scope") == "global" and not entry.get("label", "").startswith("nomadpy")
-    ]
+    routes = _ip("-4", "route")
+    all_routes = _ip("-4", "route", "show", "table", "all", "type", "unicast")
+    uplink = _default_interface(routes) or _default_interface(_ip("-6", "route"))
+    addresses = [*_addresses("-4", uplink), *_addresses("-6", uplink)]
     wireguard = attempt("unshare", "--net", "ip", "link", "add", "probe", "type", "wireguard")
     configs = {
         file.name: file.read_text(errors="replace")
@@ -44,7 +37,7 @@ def survey(_report: Report, ports: list[int], config_dir: str, data_dir: str) ->
     generated = configs.pop("nomadpy.hcl", "")
     return {
         "addresses": addresses,
-        "uplink": uplink or "",
+        "uplink": uplink,
         "routes": [
             route["dst"]
             # VPNs such as Tailscale keep their routes in a separate table.
@@ -54,20 +47,15 @@ def survey(_report: Report, ports: list[int], config_dir: str, data_dir: str) ->
         "has_wireguard": wireguard.returncode == 0,
         "busy_ports": [(port, _listener(port)) for port in ports if _is_busy(port)],
         "free_mb": {path: _free_mb(Path(path)) for path in ("/opt/nomadpy", data_dir)},
-        "has_ufw": "Status: active" in attempt("ufw", "status", timeout_s=_TIMEOUT_S).stdout,
-        "zones": _firewalld_zones({address["interface"] for address in addresses}),
+        "has_ufw": firewall.has_ufw(),
+        "zones": firewall.zones({address["interface"] for address in addresses}),
+        "source_rules": [rule[:4] for rule in firewall.source_rules(report)],
         "is_custom": "bind_addr" in generated
         or any(map(_CHOOSES_ADDRESSES.search, configs.values())),
         "is_pinned": bool(re.search(r'rpc\s*= "\w', generated)),
         "has_public_address": "network.public_address" in generated,
         "time_s": time.time(),  # noqa: TID251
     }
-
-
-def open_firewall(_report: Report, commands: list[str]) -> None:
-    """Run the commands that the user has agreed to. Raises HostError."""
-    for command in commands:
-        run(*shlex.split(command), doing=f"running `{command}`")
 
 
 def save_measured(_report: Report, config_dir: str, text: str) -> None:
@@ -84,8 +72,27 @@ def save_inherited(_report: Report, config_dir: str, text: str) -> None:
     files.write(Path(config_dir, INHERITED_FILE), text)
 
 
+def _default_interface(routes: list[dict[str, Any]]) -> str:
+    defaults = [route for route in routes if route.get("dst") == "default"]
+    best = min(defaults, key=lambda route: route.get("metric", 0), default={})
+    return str(best.get("dev", ""))
+
+
+def _addresses(family: str, uplink: str) -> list[dict[str, Any]]:
+    """Return the addresses of one family that will last, starting with those of the uplink."""
+    links = _ip(family, "address", "show", "up")
+    return [
+        {"ip": entry["local"], "interface": link["ifname"], "mtu": link["mtu"]}
+        for link in sorted(links, key=lambda link: link.get("ifname") != uplink)
+        for entry in link.get("addr_info", ())
+        if entry.get("scope") == "global"
+        and not entry.get("label", link["ifname"]).startswith("nomadpy")
+        and not (entry.get("temporary") or entry.get("deprecated"))
+    ]
+
+
 def _ip(*words: str) -> list[dict[str, Any]]:
-    result = attempt("ip", "-4", "-json", *words, timeout_s=_TIMEOUT_S)
+    result = attempt("ip", "-json", *words, timeout_s=_TIMEOUT_S)
     return [] if result.returncode else list(json.loads(result.stdout or "[]"))
 
 
@@ -104,16 +111,3 @@ def _listener(port: int) -> str:
 
 def _free_mb(path: Path) -> int:
     return shutil.disk_usage(next(filter(Path.exists, (path, *path.parents)))).free >> 20
-
-
-def _firewalld_zones(interfaces: set[str]) -> dict[str, str]:
-    def query(flag: str) -> str:
-        result = attempt("firewall-cmd", flag, timeout_s=_TIMEOUT_S)
-        return "" if result.returncode else result.stdout.strip()
-
-    if not query("--state"):
-        return {}
-    return {
-        name: query(f"--get-zone-of-interface={name}") or query("--get-default-zone")
-        for name in interfaces
-    }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import socket
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -12,7 +13,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.progress import Listener, log_event
 from nomadpy.config.addresses import is_any, join_host_port, split_host_port
-from nomadpy.config.interfaces import host_network
+from nomadpy.config.interfaces import SERVICES, host_network
 from nomadpy.config.load import load
 from nomadpy.config.model import Config
 from nomadpy.models.cluster.joining import REJECTED
@@ -21,10 +22,12 @@ from nomadpy.provisioning.local.machine import Machine
 from nomadpy.provisioning.local.plan import as_configured
 from nomadpy.provisioning.progress import Progress
 from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.errors import NomadError
 
 START_S = 60.0
 PAUSE_S = 0.05
+_CONNECT_S = 10.0
 _RERUN = "Fix the problem and rerun this command. It resumes where it stopped."
 
 
@@ -139,6 +142,26 @@ def wait_for_leader(
         f"If this host has a firewall, `nomadpy doctor -config {node.machine.config_dir}` lists the ports to open."
     )
     wait_until(is_ready, failure, timeout_s)
+    _check_advertised(node)
+
+
+def _check_advertised(node: Member) -> None:
+    """Connect as other hosts will. Only they can test an address that reaches this host through NAT."""
+    if node.config is None:
+        return
+    network = host_network(node.config)
+    # Nothing connects to a client, so its API may listen on loopback only.
+    for name in SERVICES if node.config.server.enabled else ():
+        address = network.advertise(name)
+        if not network.interface_of(address):
+            continue
+        try:
+            socket.create_connection(split_host_port(address), _CONNECT_S).close()
+        except OSError as error:
+            raise CliError(
+                f"The agent is running, but does not respond at {address}, which it advertises: {without_errno(error)}.\n"
+                f"Check bind_addr and the addresses and advertise blocks in {node.machine.config_dir}. {_RERUN}"
+            ) from error
 
 
 def wait_until(look: Callable[[], bool], failure: str, timeout_s: float = START_S) -> None:

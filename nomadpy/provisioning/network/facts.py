@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 import msgspec
@@ -25,11 +26,14 @@ TASKS = PortRange("tcp", 20000, 32000)
 WIREGUARD = PortRange("udp", WIREGUARD_PORT, WIREGUARD_PORT)
 VXLAN = PortRange("udp", VXLAN_PORT, VXLAN_PORT)
 
+UNAUTHENTICATED = (TASKS, TASKS._replace(protocol="udp"), VXLAN)
+"""Setup opens these ports only to the addresses of other members."""
+
 _MAX_CANDIDATES = 6
 
 
 class Address(msgspec.Struct, frozen=True):
-    """An IPv4 address of a host."""
+    """An IP address of a host."""
 
     ip: str
     interface: str
@@ -39,8 +43,10 @@ class Address(msgspec.Struct, frozen=True):
 class Survey(msgspec.Struct, frozen=True, kw_only=True):
     """A host's report on itself.
 
-    addresses: those of `uplink`, the interface with the default route, come first. busy_ports: each with its program.
-    zones: firewalld's, by interface. is_custom: the user's configuration chooses addresses or ports.
+    addresses: IPv4 before IPv6, each starting with those of `uplink`, the interface with the default route.
+    busy_ports: each with its program.
+    zones: firewalld's, by interface. source_rules: the firewall's rules for single sources.
+    is_custom: the user's configuration chooses addresses or ports.
     is_pinned, has_public_address: the generated configuration names a cluster address, or a public one.
     """
 
@@ -52,6 +58,7 @@ class Survey(msgspec.Struct, frozen=True, kw_only=True):
     free_mb: dict[str, int] = {}
     has_ufw: bool = False
     zones: dict[str, str] = {}
+    source_rules: list[PortRange] = []
     is_custom: bool = False
     is_pinned: bool = False
     has_public_address: bool = False
@@ -65,6 +72,7 @@ class Peer:
     current: a member's address. requested: the value of -advertise. ssh_address: where the user's machine reaches it.
     may_move: whether a member may get another address. is_idle: it runs no tasks. clock_offset_s: ahead of the user's clock.
     gains_server: a client that becomes a server too, so nothing listens on its RPC port yet.
+    is_rechecked: a member that is only being tested. ip_version: the version of the cluster's addresses; see `choose_ip_version`.
     """
 
     name: str
@@ -77,7 +85,9 @@ class Peer:
     may_move: bool = False
     is_idle: bool = False
     gains_server: bool = False
+    is_rechecked: bool = False
     clock_offset_s: float = 0
+    ip_version: int = 4
     api: PortRange = API
     rpc: PortRange = RPC
 
@@ -110,9 +120,19 @@ class Peer:
     @property
     def candidates(self) -> list[str]:
         """The addresses that other hosts might reach it at."""
-        local = [address.ip for address in self.own_addresses[:_MAX_CANDIDATES]]
-        addresses = [self.requested] if self.requested else [self.current, *local, self.ssh_address]
-        return list(dict.fromkeys(filter(None, addresses)))
+        if self.requested:
+            return [self.requested]
+        local = [address.ip for address in self.own_addresses]
+        version = self.ip_version if self.has_ip_version(self.ip_version) else version_of(local[0])
+        addresses = [ip for ip in local if version_of(ip) == version][:_MAX_CANDIDATES]
+        if version_of(self.ssh_address) == version:
+            addresses.append(self.ssh_address)
+        return list(dict.fromkeys(filter(None, [self.current, *addresses])))
+
+    def has_ip_version(self, version: int) -> bool:
+        """Whether the host has an address of this version, or may have one because its addresses are not known."""
+        own = self.own_addresses
+        return not own or any(version_of(address.ip) == version for address in own)
 
     def has(self, ip: str) -> bool:
         """Whether one of the host's interfaces has this address."""
@@ -144,6 +164,20 @@ class Path:
 
 Paths = defaultdict[tuple[Peer | None, Peer, str], Path]
 """By sender, receiver and address. The sender None is the user's machine."""
+
+
+def version_of(address: str) -> int:
+    """Return the IP version of an address. A host name counts as IPv4."""
+    return 6 if ":" in address else 4
+
+
+def choose_ip_version(peers: Sequence[Peer]) -> int:
+    """Return the IP version for new cluster addresses: 6 if a host has nothing else, or already uses it."""
+    needs_ipv6 = any(
+        not peer.has_ip_version(4) or version_of(peer.requested or peer.current) == 6
+        for peer in peers
+    )
+    return 6 if needs_ipv6 else 4
 
 
 def is_public(address: str) -> bool:

@@ -4,16 +4,27 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from nomadpy.config.addresses import is_ip
 from nomadpy.doctor import firewall_commands
 from nomadpy.doctor.firewall_commands import PortRange
 from nomadpy.models.network.overlay import ClusterNetwork
-from nomadpy.provisioning.network.facts import TASKS, VXLAN, WIREGUARD, Path, Paths, Peer, is_public
+from nomadpy.provisioning.network.facts import (
+    TASKS,
+    UNAUTHENTICATED,
+    VXLAN,
+    WIREGUARD,
+    Path,
+    Paths,
+    Peer,
+    is_public,
+    version_of,
+)
 
 _TUNNEL_OVERHEAD = 80
 
 
 class Layout:
-    """addresses: each host's cluster address, or "" if it has no IPv4 address to choose."""
+    """addresses: each host's cluster address, or "" if it has no address to choose."""
 
     def __init__(self, peers: Sequence[Peer], paths: Paths, network: ClusterNetwork) -> None:
         self.peers, self.paths, self.network = peers, paths, network
@@ -52,6 +63,11 @@ class Layout:
         """Return the ports that the sender needs but does not reach, by default at the receiver's cluster address."""
         unused = {WIREGUARD, VXLAN} - {self.tunnel(sender, receiver)}
         return self.paths[sender, receiver, address or self.addresses[receiver]].blocked - unused
+
+    def lacks_ip_version(self, sender: Peer, receiver: Peer) -> bool:
+        """Whether the sender has no address from which it could reach the receiver's cluster address."""
+        address = self.addresses[receiver]
+        return is_ip(address) and not sender.has_ip_version(version_of(address))
 
     def best(self, peer: Peer) -> str:
         """Return the candidate that works best. Among equals, it is the one from which the host reaches the others."""
@@ -102,17 +118,28 @@ class Layout:
         """
         ports = set(self.paths[None, peer, peer.public].blocked)
         for sender in self.others(peer):
+            if self.lacks_ip_version(sender, peer) or self.lacks_ip_version(peer, sender):
+                continue
             blocked, path = self.blocked(sender, peer), self.path(sender, peer)
             ports |= blocked - {TASKS, VXLAN}
-            if blocked & {TASKS, VXLAN} and (source := path.seen_as or path.source):
-                private = [TASKS, TASKS._replace(protocol="udp")]
-                private += [VXLAN] if self.tunnel(sender, peer) == VXLAN else []
+            if source := path.seen_as or path.source:
+                private = self._missing_private_ports(sender, peer)
                 ports |= {port._replace(source=source) for port in private}
+        ports -= set(peer.survey.source_rules)
         commands = firewall_commands.ufw(sorted(ports)) if peer.survey.has_ufw else []
         zones = {peer.survey.zones.get(address.interface, "") for address in peer.own_addresses}
         for zone in sorted(zones - {""}) if ports else ():
             commands += firewall_commands.firewalld(zone, sorted(ports))
         return commands
+
+    def _missing_private_ports(self, sender: Peer, peer: Peer) -> set[PortRange]:
+        """Hosts without WireGuard get the rule for VXLAN before it is allowed, so that allowing it is enough."""
+        has_wireguard = sender.survey.has_wireguard and peer.survey.has_wireguard
+        if self.blocked(sender, peer) & {TASKS, VXLAN}:
+            return {*UNAUTHENTICATED} - {VXLAN} if has_wireguard else {*UNAUTHENTICATED}
+        # A member drops VXLAN that is not its peers' traffic, so a probe cannot show whether the port is open.
+        is_untested = peer.is_rechecked and self.tunnel(sender, peer) == VXLAN
+        return {VXLAN} if is_untested else set()
 
     def _faults(self, peer: Peer, address: str) -> tuple[int, int, bool]:
         """Return how many hosts miss the RPC port, how many ports are missed in all, and whether VXLAN would be exposed."""

@@ -27,6 +27,7 @@ from nomadpy.provisioning.network.facts import (
     Peer,
     Survey,
     needed_ports,
+    version_of,
 )
 from nomadpy.provisioning.ssh import Session
 from nomadpy.runtime.entropy import SystemEntropy
@@ -51,7 +52,8 @@ def survey(peer: Peer, session: Session, config_dir: str, data_dir: str) -> None
     peer.survey = msgspec.convert(facts, Survey)
     peer.clock_offset_s = peer.survey.time_s - time.time()  # noqa: TID251
     with contextlib.suppress(OSError, UnicodeError):  # Only a jump host may know the name.
-        address = socket.gethostbyname(session.hostname())
+        resolved = socket.getaddrinfo(session.hostname(), None, type=socket.SOCK_STREAM)
+        address = min((str(entry[4][0]) for entry in resolved), key=version_of)
         peer.ssh_address = "" if is_loopback(address) else address
 
 
@@ -65,10 +67,15 @@ def measure(peers: Sequence[Peer], sessions: Mapping[Peer, Session]) -> Paths:
 
     def listen(peer: Peer) -> Any:
         ports = {p.port for p in planned if p.receiver is peer and p.port.protocol == "tcp"}
+        # Until a member has moved to IPv6, its agent listens only on IPv4.
+        moves_to_ipv6 = bool(peer.current) and version_of(peer.requested) > version_of(peer.current)
         # A member's agent may be restarting, and must find its ports free.
-        if peer.current:
+        if peer.current and not moves_to_ipv6:
             ports -= {peer.api} if peer.gains_server else {peer.api, peer.rpc}
-        return sessions[peer].call("probe_listen", name=names[peer], ports=[p.last for p in ports])
+        numbers = [port.last for port in ports]
+        return sessions[peer].call(
+            "probe_listen", name=names[peer], ports=numbers, ipv6_only=moves_to_ipv6
+        )
 
     def send(sender: Peer | None) -> Any:
         batch: dict[str, list[tuple[int, str, int, str]]] = {"tcp": [], "udp": []}

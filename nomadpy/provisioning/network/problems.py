@@ -5,12 +5,22 @@ A check fails only if the setup cannot work, or would send traffic through NAT w
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 from nomadpy.doctor.findings import Finding
 from nomadpy.doctor.firewall_commands import PortRange
 from nomadpy.models.network.overlay import free_ranges, overlapping
-from nomadpy.provisioning.network.facts import API, PROXY, RPC, TASKS, VXLAN, WEB, WIREGUARD, Peer
+from nomadpy.provisioning.network.facts import (
+    API,
+    PROXY,
+    RPC,
+    TASKS,
+    VXLAN,
+    WEB,
+    WIREGUARD,
+    Peer,
+    version_of,
+)
 from nomadpy.provisioning.network.layout import Layout
 
 _MIN_FREE_MB, _LOW_FREE_MB = 600, 3000
@@ -35,7 +45,53 @@ def find_problems(layout: Layout) -> list[Finding]:
                 *_ranges(layout, peer),
             ]
         findings += [*_reachability(layout, peer), *_encryption(layout, peer)]
+        findings += _ip_versions(layout, peer)
     return findings
+
+
+def _ip_versions(layout: Layout, peer: Peer) -> Iterator[Finding]:
+    others = [other for other in layout.others(peer) if peer.is_changing or other.is_changing]
+    if unreachable := [other for other in others if layout.lacks_ip_version(peer, other)]:
+        version = version_of(layout.addresses[unreachable[0]])
+        names = ", ".join(f"{other.name} at {layout.addresses[other]}" for other in unreachable)
+        is_fatal = any(other.is_server for other in unreachable)
+        yield Finding(
+            "network",
+            "fail" if is_fatal else "warn",
+            f"{peer.name} has no IPv{version} address, so it cannot reach {names}",
+            _common_version_fix(peer, unreachable, version),
+        )
+    elif peer.is_changing and (
+        mixed := [
+            other.name
+            for other in others
+            if layout.tunnel(peer, other) == VXLAN
+            and version_of(layout.addresses[other]) != version_of(layout.addresses[peer])
+        ]
+    ):
+        yield Finding(
+            "network",
+            "warn",
+            f"VXLAN cannot join IPv4 and IPv6 addresses, so the tasks on {peer.name} cannot connect to those on {', '.join(mixed)}",
+            "Give every host an address of the same version with `nomadpy cluster address`, or use kernels with WireGuard.",
+        )
+
+
+def _common_version_fix(peer: Peer, unreachable: Sequence[Peer], missing_version: int) -> str:
+    fix = f"Give {peer.name} an IPv{missing_version} address."
+    alternatives = {
+        other.name: next(
+            (own.ip for own in other.own_addresses if version_of(own.ip) != missing_version), ""
+        )
+        for other in unreachable
+        if other.current
+    }
+    if not alternatives or not all(alternatives.values()):
+        return fix
+    commands = (
+        f"\n    nomadpy cluster address -advertise {ip} {name}" for name, ip in alternatives.items()
+    )
+    return f"{fix} Or move the cluster to the version that it has:{''.join(commands)}"
 
 
 def _ports(layout: Layout, peer: Peer) -> Iterator[Finding]:
@@ -87,7 +143,8 @@ def _clock(layout: Layout, peer: Peer) -> Iterator[Finding]:
 
 def _ranges(layout: Layout, peer: Peer) -> Iterator[Finding]:
     def in_use(host: Peer) -> list[str]:
-        return [*host.survey.routes, *(address.ip for address in host.survey.addresses)]
+        addresses = (address.ip for address in host.survey.addresses)
+        return [*host.survey.routes, *(ip for ip in addresses if version_of(ip) == 4)]
 
     network = layout.network
     overlaps = overlapping((network.cidr, network.service_cidr), in_use(peer))
@@ -108,6 +165,8 @@ def _reachability(layout: Layout, receiver: Peer) -> Iterator[Finding]:
     address, best = layout.addresses[receiver], layout.best(receiver)
     groups: dict[frozenset[PortRange], list[Peer]] = {}
     for sender in layout.others(receiver):
+        if layout.lacks_ip_version(sender, receiver):
+            continue  # No firewall rule would help; see `_ip_versions`.
         blocked = layout.blocked(sender, receiver)
         if WIREGUARD in layout.path(receiver, sender).open:  # Either end can open the tunnel.
             blocked -= {WIREGUARD}

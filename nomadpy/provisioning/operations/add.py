@@ -113,16 +113,18 @@ class Addition:
     def check(self, plan: AddPlan) -> AddPlan:
         """Measure the network, and add the addresses to a plan."""
         check, settings = self._check, self._options.settings
-        if changing := [
-            setup for setup in plan.setups if setup.gains_server or not setup.host.agent
-        ]:
-            for setup in changing:
+        for setup in plan.setups:
+            host = self._hosts.of(setup.host)
+            if setup.gains_server or not setup.host.agent:
                 check.add(
-                    self._hosts.of(setup.host),
+                    host,
                     is_server=settings.server,
                     is_client=settings.runs_jobs or setup.gains_server,
                     advertise=settings.advertise,
                 )
+            elif self._options.opens_firewall and any(m.id in host.ids for m in self._members):
+                check.recheck(host)
+        if check.has_hosts:
             check.add_cluster(self._hosts, self._client, self._members, self._bundle.version)
         check.run()
         return plan._replace(

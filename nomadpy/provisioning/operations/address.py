@@ -7,9 +7,11 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from nomadpy.api_client.errors import CliError
+from nomadpy.config.addresses import split_host_port
 from nomadpy.models.cluster.operator import ServerHealth
 from nomadpy.provisioning import inventory
 from nomadpy.provisioning.remote.facts import HostFacts
+from nomadpy.provisioning.remote.former_addresses import close_firewalls
 from nomadpy.provisioning.remote.network_check import CheckOptions, NetworkCheck
 from nomadpy.provisioning.remote.operation import ClusterOperation
 from nomadpy.provisioning.remote.outside import report_shared_contexts
@@ -86,9 +88,11 @@ class AddressChange(ClusterOperation[AddressOptions]):
         """Restart the agent, and wait until the cluster has its new address."""
         host = self.hosts.of(plan.host)
         self.lock.confirm()
+        former_address = split_host_port(host.agent.advertised)[0]
         step_down(self.client, host)
         self._check.move(self.client, host, plan.flags)
         host.remember()
+        close_firewalls(self.client, self.hosts, [former_address], self.progress)
         if host.agent.server_id:
             report_shared_contexts(self.client)
         if self.options.settings.advertise and host.agent.node_id:

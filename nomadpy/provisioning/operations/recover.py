@@ -18,6 +18,7 @@ from nomadpy.provisioning import inventory, maintenance, replacement
 from nomadpy.provisioning.inventory import Member
 from nomadpy.provisioning.recovery_forecast import forecast, gap_warnings
 from nomadpy.provisioning.remote.facts import HostFacts
+from nomadpy.provisioning.remote.former_addresses import close_firewalls
 from nomadpy.provisioning.remote.lost_host import LostHost, require_silent, wait_for_jobs
 from nomadpy.provisioning.remote.operation import (
     ClusterOperation,
@@ -173,12 +174,15 @@ class Recover(ClusterOperation[RecoverOptions]):
         self._leave_lost_servers(plan.survivors[0])
         lost_hosts = self._declare_lost()
         fence_result = self._fence_backups(lost_hosts)
-        failures = []
+        members, failures = inventory.members(self.client), []
+        former_addresses = set[str]()
         for host in lost_hosts:
             remaining = host.recover_volumes([], is_last_chance=True)
             failures += remaining
             if not remaining:  # Otherwise, repairing this host may be the only way to its data.
                 host.revoke()
+                former_addresses |= {m.address for m in members if m.id in host.identity.ids}
+        close_firewalls(self.client, self.hosts, former_addresses, self.progress)
         advice = indented(
             "To replace the lost hosts and their database members, run:",
             (

@@ -13,6 +13,7 @@ from nomadpy.api_client.monitoring.volume_operations import move_volumes
 from nomadpy.api_client.routes.nodes import list_nodes, node_allocations, read_node
 from nomadpy.api_client.routes.volumes import list_volumes
 from nomadpy.api_client.volume_replicas import wait_for_replicas_to_leave
+from nomadpy.config.addresses import split_host_port
 from nomadpy.models.cluster.operator import ServerHealth
 from nomadpy.models.cluster.trust import RevocationStub
 from nomadpy.models.nodes.node import NodeListStub
@@ -20,6 +21,7 @@ from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.provisioning import inventory, maintenance
 from nomadpy.provisioning.inventory import Login, Member
 from nomadpy.provisioning.remote.facts import HostFacts
+from nomadpy.provisioning.remote.former_addresses import close_firewalls
 from nomadpy.provisioning.remote.hosts import Connections, Host
 from nomadpy.provisioning.remote.operation import (
     ClusterOperation,
@@ -223,6 +225,8 @@ class Remove(ClusterOperation[RemoveOptions]):
                 self._evacuate(host, plan.node_id)
             self.lock.confirm()
             _revoke(self.client, host, plan.roles)
+        address = split_host_port(host.agent.advertised)[0]
+        close_firewalls(self.client, self.hosts, [address] if address else [], self.progress)
         try:
             host.call("uninstall", agent=host.agent)
         except CliError as error:

@@ -17,6 +17,7 @@ from nomadpy.provisioning import inventory, maintenance, replacement
 from nomadpy.provisioning.inventory import Member
 from nomadpy.provisioning.operations.add import Addition, AddPlan
 from nomadpy.provisioning.profile import client_block, profile_of
+from nomadpy.provisioning.remote.former_addresses import close_firewalls
 from nomadpy.provisioning.remote.hosts import Host
 from nomadpy.provisioning.remote.lost_host import LostHost, require_dead, wait_for_jobs
 from nomadpy.provisioning.remote.operation import ClusterOperation, indented
@@ -165,6 +166,7 @@ class Replace(ClusterOperation[ReplaceOptions]):
                 )
             lost.revoke()
             self._addition.apply(addition)
+            close_firewalls(self.client, self.hosts, self._old_addresses, self.progress)
             if failures := lost.recover_volumes(plan.recoveries, is_last_chance=True):
                 if not self.options.leaves_volumes:
                     raise CliError("\n".join(failures))

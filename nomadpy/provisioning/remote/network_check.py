@@ -15,7 +15,15 @@ from nomadpy.doctor.findings import Finding
 from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.provisioning import inventory
 from nomadpy.provisioning.inventory import Member
-from nomadpy.provisioning.network.facts import API, RPC, Paths, Peer, tcp
+from nomadpy.provisioning.network.facts import (
+    API,
+    RPC,
+    Paths,
+    Peer,
+    choose_ip_version,
+    tcp,
+    version_of,
+)
 from nomadpy.provisioning.network.layout import Layout
 from nomadpy.provisioning.network.measure import SAMPLE, measure, survey
 from nomadpy.provisioning.network.problems import find_problems
@@ -50,6 +58,10 @@ def _measured(peers: Sequence[Peer], sessions: dict[Peer, Host], progress: Progr
         return measure(peers, {})
 
 
+def _is_measurable(peer: Peer) -> bool:
+    return bool(peer.own_addresses) and not peer.survey.is_custom
+
+
 class NetworkCheck:
     """Add the hosts, and then call `run`. Other methods ignore a host that was not added."""
 
@@ -80,6 +92,12 @@ class NetworkCheck:
             if is_server and host.ids and not host.agent.server_id:
                 peer.gains_server, peer.requested = True, peer.current
         return peer
+
+    def recheck(self, host: Host) -> None:
+        """Add a connected member whose connections are to be tested again at its current address."""
+        agent = host.agent
+        peer = self.add(host, is_server=bool(agent.server_id), is_client=bool(agent.node_id))
+        peer.requested, peer.is_rechecked = peer.current, True
 
     def add_cluster(
         self, connections: Connections, client: Client, members: Sequence[Member], version: str = ""
@@ -117,7 +135,7 @@ class NetworkCheck:
                     "namespace": "*",
                     "filter": 'ClientStatus == "running" or ClientStatus == "pending"',
                 }
-                peer.may_move = True
+                peer.may_move = not peer.is_rechecked
                 peer.is_idle = not client.get(
                     "/v1/allocations", query=query, doing="listing allocations"
                 )
@@ -131,14 +149,17 @@ class NetworkCheck:
             self._progress.report(
                 f"This machine has no SSH login for {peer.name}, so only connections to it are checked."
             )
-        sessions = {peer: host for host, peer in self._peers.items() if self._is_measurable(peer)}
+        sessions = {peer: host for host, peer in self._peers.items() if _is_measurable(peer)}
         for peer in self._peers.values():
             if peer not in sessions:
                 peer.may_move = False
                 self._progress.report(
-                    f"Skipping the probes from {peer.name}, which has its own address settings or needs IPv6."
+                    f"Skipping the probes from {peer.name}, which has its own address settings."
                 )
         peers, applied = [*self._peers.values(), *self._without_login], set[tuple[Host, str]]()
+        ip_version = choose_ip_version(peers)
+        for peer in peers:
+            peer.ip_version = ip_version
         while True:
             self.layout = Layout(peers, _measured(peers, sessions, self._progress), self._network)
             if not self._open_firewalls(applied):
@@ -168,7 +189,7 @@ class NetworkCheck:
     def plan(self, host: Host) -> list[str]:
         """Describe the addresses that a host gets."""
         peer = self._peers.get(host)
-        if peer is None or not self._is_measurable(peer):
+        if peer is None or peer.is_rechecked or not _is_measurable(peer):
             return []
         address, mtu = self.layout.addresses[peer], self.layout.path_mtu(peer)
         notes = [own.interface for own in peer.survey.addresses if own.ip == address]
@@ -201,6 +222,11 @@ class NetworkCheck:
         return lines
 
     @property
+    def has_hosts(self) -> bool:
+        """Whether any host was added."""
+        return bool(self._peers)
+
+    @property
     def moving(self) -> list[Host]:
         """The members that get another address."""
         return [host for host, peer in self._peers.items() if peer in self.layout.moves]
@@ -208,14 +234,14 @@ class NetworkCheck:
     def configure(self, host: Host) -> list[str]:
         """Save the measured settings on a host, and return the address flags for its setup command."""
         peer = self._peers.get(host)
-        if peer is None or not self._is_measurable(peer):
+        if peer is None or peer.is_rechecked or not _is_measurable(peer):
             return []
         host.call(
             "save_measured", config_dir=self.config_dir(host), text=self.layout.settings(peer)
         )
         address, public = self.layout.addresses[peer], self._public_address(peer)
-        # Without the flag, the agent follows its interface to a new address.
-        is_default = address == peer.primary and not peer.current
+        # Without the flag, the agent follows its interface to a new address. With IPv6, that could be a temporary one.
+        is_default = address == peer.primary and not peer.current and version_of(address) == 4
         flags = [] if is_default else [f"-advertise={address}"]
         return [*flags, f"-public-address={public}"] if public else flags
 
@@ -236,9 +262,7 @@ class NetworkCheck:
 
         def outdated() -> str:
             own = [member for member in inventory.members(client) if member.id in host.ids]
-            return ", ".join(
-                m.address for m in own if m.address.strip("[]") != address or not m.is_up
-            )
+            return ", ".join(m.address for m in own if m.address != address or not m.is_up)
 
         if problem := lasting_problem(outdated, _MOVE_S):
             raise CliError(
@@ -269,11 +293,6 @@ class NetworkCheck:
         return (
             peer.public if is_useful and is_reachable and not peer.survey.has_public_address else ""
         )
-
-    def _is_measurable(self, peer: Peer) -> bool:
-        members = (*self._peers.values(), *self._without_login)
-        has_ipv6 = any(":" in (other.requested or other.current) for other in members)
-        return bool(peer.own_addresses) and not (peer.survey.is_custom or has_ipv6)
 
     def _survey(self, host: Host) -> None:
         peer = self._peers[host]
@@ -306,10 +325,12 @@ class NetworkCheck:
         opens = self._options.opens_firewall
         if not (self._progress.accepts("Add these rules now?") if opens is None else opens):
             self._progress.report(
-                "The rules were not added. Add them yourself, or pass -open-firewall when you set up a host."
+                "The rules were not added. Add them yourself, or run `nomadpy cluster add -open-firewall` for these hosts."
             )
             return False
-        in_parallel(lambda host: host.call("open_firewall", commands=missing[host]), list(missing))
+        in_parallel(
+            lambda host: host.call("change_firewall", commands=missing[host]), list(missing)
+        )
         applied.update((host, command) for host in missing for command in missing[host])
         self._progress.report("Added the rules. Checking again")
         return True

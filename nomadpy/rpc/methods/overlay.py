@@ -7,6 +7,7 @@ from nomadpy.rpc.method import AGENTS, Method, read, write
 
 STATUS = read("ClusterNetwork.Status", "node:read")
 SETTINGS = read("ClusterNetwork.Settings", "operator:read")
+CHECK_TUNNELS = read("ClusterNetwork.CheckTunnels", "operator:read", where="leader")
 CONFIGURE = write("ClusterNetwork.Configure", calls.ClusterNetworkWrite, "operator:write")
 RELEASE = write("ClusterNetwork.Release", calls.SubnetReleaseWrite, "operator:write")
 

@@ -14,7 +14,7 @@ from nomadpy.jobspec.connect_variables import connect_services
 from nomadpy.models.jobs.job import Job, find_group, proxied_services_of
 from nomadpy.models.jobs.service import WITHHELD, Service, ServiceProxy, ServiceRegistration
 from nomadpy.models.network.policy import FALLBACK_TAG
-from nomadpy.models.network.service_tags import CLIENT_ADDRESS_TAG, IPV4_ONLY_TAG
+from nomadpy.models.network.service_tags import CLIENT_ADDRESS_TAG, IPV4_ONLY_TAG, IPV6_ONLY_TAG
 from nomadpy.models.nodes.host_ports import host_names
 from nomadpy.models.nodes.proxy import (
     DEFAULT_WAIT_S,
@@ -183,6 +183,7 @@ def _proxied(reads: Reads, namespace: str, service: Service) -> ProxiedService:
         meshed=service.meshed,
         preserves_client=proxy.publish and CLIENT_ADDRESS_TAG in (service.tags or ()),
         is_ipv4_only=IPV4_ONLY_TAG in (service.tags or ()),
+        is_ipv6_only=IPV6_ONLY_TAG in (service.tags or ()),
     )
 
 

@@ -64,3 +64,13 @@ def test_a_private_key_is_clamped_and_has_the_public_key_from_rfc_7748():
     key = keys.generate(SimpleNamespace(token_bytes=lambda _: secret), 0)
     assert base64.b64decode(key.private) == b"\x70" + secret[1:-1] + b"\x6a"
     assert base64.b64decode(key.public).hex().startswith("8520f0098930a754748b7ddcb43ef75a")
+
+
+def test_vxlan_joins_only_addresses_of_one_family():
+    ipv6_member = replace(BOTH, is_ipv6=True)
+    ipv6_peer = replace(row(1), endpoint=Endpoint(address="2001:db8::1"))
+    assert plan.tunnel_to(ipv6_member, ipv6_peer) == VXLAN
+    assert plan.tunnel_to(ipv6_member, row(1)) == plan.tunnel_to(BOTH, ipv6_peer) == ""
+    assert plan.tunnel_to(ipv6_member, row(1, "key")) == WIREGUARD
+    # RFC 7348: the outer Ethernet header aside, 40 bytes of IPv6, 8 of UDP, 8 of VXLAN and 14 of the inner Ethernet header.
+    assert plan.overhead([VXLAN], is_ipv6=True) == 70

@@ -419,6 +419,7 @@ ROWS = [
     Row("GET", "/v1/operator/loops", "operator:read"),
     Row("GET", "/v1/operator/capacity", "node:read"),
     Row("GET", "/v1/network/status", "node:read"),
+    Row("GET", "/v1/network/tunnels", "operator:read"),
     Row("GET", "/v1/network/check", "namespace:read-job", query="from={job}&to={job}"),
     Row("GET", "/v1/network/exposure", "operator:read"),
     Row("GET", "/v1/network/configuration", "operator:read"),

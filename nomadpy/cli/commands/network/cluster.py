@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from nomadpy.api_client.monitoring.tunnels import settled_tunnel_problems, tunnel_problems
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, number, text
 from nomadpy.cli.core.output import each_line, pairs, say, section, short, table, warn
@@ -14,7 +15,8 @@ _CONFIGURATION = "/v1/network/configuration"
 
 @command(
     "network status [options]",
-    "Show the cluster network's settings, each node's subnet and tunnel, and why a node does not take part.",
+    "Show the cluster network's settings, each node's subnet and tunnel, and why a node does not take part. "
+    "With `operator:read`, it also tests the tunnels.",
     flags=(JSON, VERBOSE),
     operands=(0, 0),
 )
@@ -40,6 +42,8 @@ def status(call: Call) -> int:
         section("Nodes", table("ID|Name|Status|Subnet|Address|Tunnel", rows))
     if problems := [f"{node['Name']}: {node['Problem']}" for node in nodes if node["Problem"]]:
         section("Using the local bridge", each_line(problems))
+    if sum(bool(node["Subnet"]) for node in nodes) > 1 and (lost := tunnel_problems(call.client)):
+        section("Tunnel problems", each_line(lost))
     return 0
 
 
@@ -85,6 +89,8 @@ def enable(call: Call) -> int:
             "Nodes without WireGuard stay on their local bridge, unless you add -allow-unencrypted. "
             "A single node needs neither."
         )
+    if problems := settled_tunnel_problems(call.client):
+        warn(each_line(["Warning: the cluster network may not work yet.", *problems]))
     return 0
 
 

@@ -93,7 +93,7 @@ def node_stub(node: Node, *, resources: bool = False, os_name: bool = False) -> 
     if os_name:
         optional_fields["attributes"] = {k: attributes[k] for k in ("os.name",) if k in attributes}
     return NodeListStub(
-        address=node.http_addr.rpartition(":")[0],
+        address=node.http_addr.rpartition(":")[0].strip("[]"),
         id=node.id,
         datacenter=node.datacenter,
         name=node.name,

@@ -296,7 +296,9 @@ class _Tracer:
         between = f"between {known[0].node_name} and {known[1].node_name}"
         if all(subnet.endpoint.public_key for subnet in known):
             return passed("route", f"WireGuard {between}")
-        if self._config.allow_unencrypted and all(subnet.endpoint.vxlan for subnet in known):
+        over_ipv6 = known[0].endpoint.is_ipv6
+        has_vxlan = all(subnet.endpoint.accepts_vxlan(over_ipv6=over_ipv6) for subnet in known)
+        if self._config.allow_unencrypted and has_vxlan:
             return passed("route", f"VXLAN {between}")
         return blocked("route", f"no tunnel {between}: see `nomadpy network status`")
 
