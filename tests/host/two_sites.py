@@ -1,7 +1,8 @@
-"""The default drill's setup and a first deploy on two guests, each behind another provider's NAT, over WireGuard.
+"""The default drill's setup, a first deploy and a reference application on two guests, each behind another provider's NAT, over WireGuard.
 
 Select it with `./run test-host -k two_sites`. The laptop and the routers are the lab's. Emulated guests are too slow
-for the drill's database and for a quorum of two, so the application is one web server, and the second host is a client.
+for the drill's database and for a quorum of two, so the first application is one web server, the reference application
+is Redis with Sentinel, and the second host is a client.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from nomadpy.provisioning.bundle import Bundle
 from tests.host.guest import Guest
 from tests.support.drill.default_site import default_site
 from tests.support.drill.production_client import HOST_NAME, request
+from tests.support.drill.reference_applications import OnCluster, Sentinel
 from tests.support.waiting import wait
 
 CLUSTER_PORTS = f"{WEB_ONLY}, 4646-4650"
@@ -114,3 +116,20 @@ def test_the_readme_commands_deploy_across_nat(tmp_path):
             assert f"{other.address}:4650" in host.run("wg show all endpoints")
             # The smaller of the sites' MTUs is 1460.
             assert host.run("cat /sys/class/net/$(wg show interfaces)/mtu") == "1380"
+        site.nomadpy("down")
+        check_reference_application(site)
+
+
+def check_reference_application(site):
+    sentinel = Sentinel(OnCluster(site))
+    sentinel.deploy()
+    sentinel.wait_for_primary()
+    containers = [sentinel.container(name) for name in (*sentinel.servers, *sentinel.sentinels)]
+    assert {host for host, _ in containers} == set(site.hosts)
+    for host, container in containers:
+        assert host.run(f"docker exec {container} cat /proc/self/cgroup").startswith("0::")
+    with sentinel.traffic(clients=1) as requests:
+        sentinel.update()
+    assert requests
+    assert not [sent.error for sent in requests if sent.error]
+    assert not sentinel.lost_writes()

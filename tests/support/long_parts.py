@@ -56,6 +56,7 @@ PARTS = {
     "drill-production": "drill/test_production*.py drill/test_runbooks.py",
     "drill-upgrade": "drill/test_default_upgrade.py",
     "drill-hard-days": "drill/test_default_laptop.py drill/test_default_moving.py drill/test_default_quorum.py drill/test_default_recovery.py",
+    "drill-networks": "drill/test_default_firewall.py drill/test_default_ipv6.py drill/test_ubuntu_defaults.py",
     "drill-default-other": "drill/test_default_*.py drill/test_recorded_backups.py",
     "drill-alerts": "drill/test_alert*.py",
     "drill-dependencies": "drill/test_dependencies.py",

@@ -12,6 +12,7 @@ from pathlib import Path
 import botocore.exceptions
 import botocore.session
 
+from nomadpy.config.addresses import join_host_port
 from nomadpy.demo.client import until
 from tests.support.partners import partner
 
@@ -21,7 +22,7 @@ SECRET_KEY = "test-secret-that-must-never-be-shown"
 
 class S3Server:
     def __init__(self, port, host="127.0.0.1", ca_file=None, region=""):
-        self.endpoint = f"http{'s' if ca_file else ''}://{host}:{port}"
+        self.endpoint = f"http{'s' if ca_file else ''}://{join_host_port(host, port)}"
         self.environment = {
             "AWS_ENDPOINT_URL": self.endpoint,
             "AWS_ACCESS_KEY_ID": ACCESS_KEY,
@@ -109,7 +110,7 @@ def s3_server(kind="moto", host="127.0.0.1", *, tls=False, port=0, region=""):
     with tempfile.TemporaryDirectory(prefix="nomadpy-s3-") as home:
         command = [sys.executable, "-m", "moto.server", "-H", host, "-p", str(port)]
         if kind == "minio":
-            command = [_minio(), "server", "--address", f"{host}:{port}", f"{home}/data"]
+            command = [_minio(), "server", "--address", join_host_port(host, port), f"{home}/data"]
         ca_file = f"{home}/public.crt" if tls else None
         if tls:
             request = f"req -x509 -newkey rsa:2048 -nodes -subj /CN={host} -addext subjectAltName=IP:{host}"
@@ -131,7 +132,7 @@ def s3_server(kind="moto", host="127.0.0.1", *, tls=False, port=0, region=""):
 
         def is_listening():
             assert process.poll() is None, log.read_text()
-            with socket.socket() as probe:
+            with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
                 return probe.connect_ex((host, port)) == 0
 
         try:

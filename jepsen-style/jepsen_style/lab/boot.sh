@@ -6,9 +6,15 @@ umask 022
 
 ip link set lo up
 ip link add eth0 address "$MAC" type veth peer name "$NAME" netns "$LAN"
-ip address add "$ADDRESS/24" dev eth0
 ip link set eth0 up
-ip route add default via "$GATEWAY"
+ip address add "$ADDRESS6/64" dev eth0 nodad
+ip route add default via "$GATEWAY6"
+name_server=$GATEWAY6
+if [ "$ADDRESS" != "$ADDRESS6" ]; then
+    ip address add "$ADDRESS/24" dev eth0
+    ip route add default via "$GATEWAY"
+    name_server=$GATEWAY
+fi
 nsenter --net="$LAN" ip link set "$NAME" master lan up
 
 mount -o loop,noinit_itable "$DISK" "$MOUNT_POINT"
@@ -16,7 +22,12 @@ cd "$MOUNT_POINT"
 if [ ! -e etc/ssh/ssh_host_ed25519_key ]; then
     echo "$NAME" >etc/hostname
     printf '127.0.0.1 localhost\n127.0.1.1 %s\n' "$NAME" >etc/hosts
-    echo "nameserver $GATEWAY" >etc/resolv.conf
+    if [ -L etc/resolv.conf ]; then
+        mkdir -p etc/systemd/resolved.conf.d
+        printf '[Resolve]\nDNS=%s\n' "$name_server" >etc/systemd/resolved.conf.d/lab.conf
+    else
+        echo "nameserver $name_server" >etc/resolv.conf
+    fi
     tr -d - </proc/sys/kernel/random/uuid >etc/machine-id
     chroot . ssh-keygen -q -t ed25519 -N '' -f /etc/ssh/ssh_host_ed25519_key
     sync -f .

@@ -11,7 +11,11 @@ installed="docker.io runc containernetworking-plugins iptables nftables conntrac
     rsync python3-pip-whl busybox-static"
 # Since Debian 13, Docker's CLI is a separate package. This pattern matches nothing in other releases.
 installed="$installed ?exact-name(docker-cli)"
-available="$installed python3-venv ufw nginx-light needrestart apparmor"
+# These are added on typical.img.
+typical="systemd-resolved libnss-resolve ufw"
+available="$installed $typical python3-venv nginx-light needrestart apparmor"
+# Ubuntu 26.04 uses these by default. Debian has them since its release 13.
+available="$available ?exact-name(sudo-rs) ?exact-name(rust-coreutils)"
 
 download="apt-get install -qqy --download-only --no-install-recommends -o Dir::Cache::archives=/srv/apt $(printf '%q ' $available)"
 mmdebstrap --quiet --variant=minbase --include="$base" \
@@ -56,14 +60,28 @@ rm -rf var/log/journal
 save() { mke2fs -q -t ext4 -m 0 -E lazy_itable_init=1,lazy_journal_init=1 -d "$root" "$out/$1.img" 16G; }
 save fresh
 
-printf '#!/bin/sh\nexit 101\n' >usr/sbin/policy-rc.d
-chmod +x usr/sbin/policy-rc.d
-DEBIAN_FRONTEND=noninteractive unshare --mount --net --pid --fork sh -ec '
-    mount -t proc -o ro proc proc
-    mount -o bind,ro ../apt srv/apt
-    chroot . apt-get update -qq
-    chroot . apt-get install -qqy --no-install-recommends -o Dpkg::Options::=--force-unsafe-io "$@"
-    chroot . systemctl disable haproxy keepalived' - $installed
-rm usr/sbin/policy-rc.d
+install_packages() {
+    printf '#!/bin/sh\nexit 101\n' >usr/sbin/policy-rc.d
+    chmod +x usr/sbin/policy-rc.d
+    DEBIAN_FRONTEND=noninteractive unshare --mount --net --pid --fork sh -ec '
+        mount -t proc -o ro proc proc
+        mount -o bind,ro ../apt srv/apt
+        chroot . apt-get update -qq
+        chroot . apt-get install -qqy --no-install-recommends -o Dpkg::Options::=--force-unsafe-io "$@"' - "$@"
+    rm usr/sbin/policy-rc.d
+}
+
+install_packages $installed
+chroot . systemctl disable haproxy keepalived
 save provisioned
+
+install_packages $typical
+ln -sf ../run/systemd/resolve/stub-resolv.conf etc/resolv.conf
+# Without /proc, ufw would leave out the rules for IPv6.
+unshare --mount --net --pid --fork sh -ec '
+    mount -t proc -o ro proc proc
+    for port in 22 80 443; do chroot . ufw allow "$port/tcp"; done'
+sed -i 's/^ENABLED=no/ENABLED=yes/' etc/ufw/ufw.conf
+chroot . systemctl enable systemd-resolved ufw
+save typical
 rm -rf --one-file-system "$root"

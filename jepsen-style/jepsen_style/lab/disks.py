@@ -16,12 +16,17 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Literal
 
-Image = Literal["fresh", "provisioned"]
-"""A minimal server, or one that already has the packages that setup installs."""
+Image = Literal["fresh", "provisioned", "typical"]
+"""fresh: a minimal server. provisioned: it also has the packages that setup installs.
+typical: it also has systemd-resolved's stub, and ufw with only ports 22, 80 and 443 open.
+"""
 
 CACHE = Path(os.environ.get("NOMADPY_LAB_CACHE", "/var/cache/nomadpy-test-lab"))
-SERVER_SUITE = os.environ.get("NOMADPY_LAB_SUITE", "")
+_IS_DEBIAN = platform.freedesktop_os_release()["ID"] == "debian"
+SERVER_SUITE = os.environ.get("NOMADPY_LAB_SUITE", "trixie" if _IS_DEBIAN else "")
 """The suite of the hosts that are set up over SSH, which need nothing from this machine."""
+OLDEST_SUITE = "bookworm" if _IS_DEBIAN else ""
+"""The suite of the one host that keeps a cluster of them mixed."""
 _BUILD = Path(__file__).with_name("build.sh")
 _UPGRADE = Path(__file__).with_name("upgrade.sh")
 

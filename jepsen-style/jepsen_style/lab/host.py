@@ -20,7 +20,7 @@ from typing import IO
 import psutil
 
 from jepsen_style.lab.cgroups import HostCgroup, Mount, hierarchies
-from jepsen_style.lab.lan import GATEWAY, Lan, address_of
+from jepsen_style.lab.lan import GATEWAY, GATEWAY6, Lan, address_of, ipv6_address_of
 from nomadpy.demo.client import until
 
 _TIMEOUT_S = 300
@@ -42,6 +42,7 @@ _EXT4_GOING_FLAGS_NOLOGFLUSH = 2
 class Host:
     """Create one with `Lab.add`.
 
+    address: its IPv4 address, or the same as `address6` if it has none.
     home: where commands run. It is outside of the host's disk, and has the same path on this machine and every host.
     log: the host's journal as text, over all of its boots.
     """
@@ -57,8 +58,10 @@ class Host:
         home: Path,
         log: Path,
         mounts: Sequence[Mount],
+        has_ipv4: bool = True,
     ) -> None:
-        self.name, self.address = name, address_of(number)
+        self.name, self.address6 = name, ipv6_address_of(number)
+        self.address = address_of(number) if has_ipv4 else self.address6
         self.home, self.log = home, log
         self._mac = f"02:00:00:00:00:{number:02x}"
         self._lan, self._cgroup, self._disk = lan, cgroup, disk
@@ -93,8 +96,10 @@ class Host:
         variables = {
             "NAME": self.name,
             "ADDRESS": self.address,
+            "ADDRESS6": self.address6,
             "MAC": self._mac,
             "GATEWAY": GATEWAY,
+            "GATEWAY6": GATEWAY6,
             "LAN": self._lan.namespace,
             "DISK": str(self._disk),
             "MOUNT_POINT": str(self._disk.parent),

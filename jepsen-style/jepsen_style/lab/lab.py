@@ -23,6 +23,7 @@ _PACKAGES = {
     "mmdebstrap": "mmdebstrap",
     "dpkg-scanpackages": "dpkg-dev",
     "mke2fs": "e2fsprogs",
+    "dnsmasq": "dnsmasq-base",
 }
 _FIRST_NUMBER = 11
 
@@ -60,6 +61,7 @@ class Lab:
         writable: Mapping[str, Path] | None = None,
         suite: str = "",
         extra_disks: Sequence[str] = (),
+        has_ipv4: bool = True,
     ) -> Host:
         """Create and boot a host.
 
@@ -67,6 +69,7 @@ class Lab:
         read_only, writable: directories of this machine to mount, by their path on the host.
         suite: a release other than this machine's, such as "trixie".
         extra_disks: mount points for empty ext4 disks. A power cut does not drop their unsynced writes.
+        has_ipv4: whether it has an IPv4 address besides its IPv6 address.
         """
         images = disks.images(suite)
         disk, home = self._directory / "disks" / name / "root.img", self.shared / name
@@ -91,6 +94,7 @@ class Lab:
                 for target, source in sorted(directories.items())
             ]
             + [self._new_disk(name, target) for target in extra_disks],
+            has_ipv4=has_ipv4,
         )
         self.hosts.append(host)
         host.power_on()
@@ -119,8 +123,8 @@ def running_lab(logs: Path) -> Iterator[Lab]:
     if reason := missing():
         raise RuntimeError(f"the lab {reason}")
     # The LAN has no route to a package mirror.
-    disks.images()
-    disks.images(disks.SERVER_SUITE)
+    for suite in ("", disks.SERVER_SUITE, disks.OLDEST_SUITE):
+        disks.images(suite)
     # /tmp may be in memory, and each disk takes about a gigabyte.
     directory = Path(tempfile.mkdtemp(prefix=f"{FOLDER}lab-", dir="/var/tmp"))
     directory.chmod(0o755)

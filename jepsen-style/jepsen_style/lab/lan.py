@@ -14,8 +14,12 @@ def address_of(number: int) -> str:
     return f"10.88.0.{number}"
 
 
-GATEWAY = address_of(1)
-"""The address of the process that runs the lab."""
+def ipv6_address_of(number: int) -> str:
+    return f"2001:db8:88::{number}"
+
+
+GATEWAY, GATEWAY6 = address_of(1), ipv6_address_of(1)
+"""The addresses of the process that runs the lab."""
 
 
 class Lan:
@@ -41,4 +45,21 @@ def private_lan() -> Iterator[Lan]:
         # By default a bridge takes the lowest MAC address of its ports, which changes as hosts are added.
         lan.ip("link", "add", "lan", "address", "02:00:00:00:00:01", "up", "type", "bridge")
         lan.ip("address", "add", f"{GATEWAY}/24", "dev", "lan")
-        yield lan
+        lan.ip("address", "add", f"{GATEWAY6}/64", "dev", "lan", "nodad")
+        with _name_server():
+            yield lan
+
+
+@contextlib.contextmanager
+def _name_server() -> Iterator[None]:
+    """Stand in for a provider's resolver. It reports that no name exists."""
+    command = [
+        *("setpriv", "--pdeathsig", "KILL", "dnsmasq", "--no-daemon", "--conf-file=/dev/null"),
+        *("--no-resolv", "--no-hosts", "--local=/#/", "--bind-interfaces"),
+        f"--listen-address={GATEWAY},{GATEWAY6}",
+    ]
+    with subprocess.Popen(command, stderr=subprocess.DEVNULL) as server:
+        try:
+            yield
+        finally:
+            server.kill()

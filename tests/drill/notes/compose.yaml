@@ -10,8 +10,9 @@ services:
     depends_on: [db, cache]
 
   worker:
-    build: .
-    command: sh /app/worker.sh
+    build:
+      context: .
+      dockerfile: worker.Dockerfile
     depends_on: [cache]
 
   db:

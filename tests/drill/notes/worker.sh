@@ -1,6 +1,6 @@
 # Announce each queued job. Like Celery, this reconnects to its broker, and exits with 0 when it is stopped.
 trap 'exit 0' TERM
 while :; do
-    job=$(redis-cli -h cache BLPOP jobs 3 | tail -n 1)
+    job=$(broker=$(resolve cache) && redis-cli -h "$broker" BLPOP jobs 3 | tail -n 1)
     if [ -n "$job" ]; then redis-cli -h cache PUBLISH events "$job" >/dev/null; else sleep 1; fi
 done

@@ -8,8 +8,9 @@ import secrets
 import shutil
 import time
 
+from jepsen_style.lab import disks
 from jepsen_style.lab.lab import running_lab
-from jepsen_style.lab.lan import GATEWAY
+from jepsen_style.lab.lan import GATEWAY, GATEWAY6
 
 from nomadpy.demo.client import ApiError
 from tests.support.docs.doc_blocks import ROOT
@@ -37,8 +38,18 @@ class StepResult:
     hung_connections: str
 
 
+def suite_of(number):
+    """The third host runs the oldest supported release, and the others run the current one."""
+    return disks.OLDEST_SUITE if number == 3 else disks.SERVER_SUITE
+
+
+def gateway_for(hosts):
+    """Return the address at which all of these hosts reach the lab's own servers."""
+    return GATEWAY6 if any(":" in host.address for host in hosts) else GATEWAY
+
+
 @contextlib.contextmanager
-def default_site(logs, *, hosts=3, image="provisioned", record=print, rent=None):
+def default_site(logs, *, hosts=3, image="typical", record=print, rent=None):
     """Yield a site whose hosts are rented but not yet set up. `deploy` does the rest.
 
     rent: given the laptop, returns a context manager for the hosts, which are otherwise on the lab's LAN.
@@ -46,7 +57,7 @@ def default_site(logs, *, hosts=3, image="provisioned", record=print, rent=None)
 
     def on_the_lan(laptop):
         return contextlib.nullcontext(
-            [laptop.rent_server(f"h{n + 1}", image) for n in range(hosts)]
+            [laptop.rent_server(f"h{n}", image, suite=suite_of(n)) for n in range(1, hosts + 1)]
         )
 
     print(f"The hosts' journals are in {logs}")
@@ -54,7 +65,9 @@ def default_site(logs, *, hosts=3, image="provisioned", record=print, rent=None)
         laptop = Laptop(lab, "notes", public_ca=registry.ca_file)
         with (
             (rent or on_the_lan)(laptop) as servers,
-            pebble(80, lifetime_s=86400, address=servers[0].address, bind=GATEWAY) as acme,
+            pebble(
+                80, lifetime_s=86400, address=servers[0].address, bind=gateway_for(servers)
+            ) as acme,
             contextlib.closing(DefaultSite(lab, laptop, servers, acme, registry, record)) as site,
         ):
             yield site
@@ -115,7 +128,7 @@ class DefaultSite:
         """Apply the only settings that the README lacks: the CA is pebble, and not every kernel has WireGuard."""
         shutil.copy(self._acme.ca_file, self.laptop.host.home / "pebble.pem")
         self.nomadpy(
-            f"cluster set acme.directory={self._acme.directory} acme.ca_pem=@../pebble.pem"
+            f"cluster set acme.directory='{self._acme.directory}' acme.ca_pem=@../pebble.pem"
         )
         if self.allows_vxlan:
             self.nomadpy("network enable -allow-unencrypted")

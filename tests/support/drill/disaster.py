@@ -7,8 +7,8 @@ import shutil
 
 from jepsen_style.lab.host import Host
 from jepsen_style.lab.lab import on_each
-from jepsen_style.lab.lan import GATEWAY
 
+from tests.support.drill.default_site import gateway_for
 from tests.support.drill.laptop import Laptop
 from tests.support.drill.production_client import connect
 from tests.support.s3_servers import s3_server
@@ -19,7 +19,7 @@ RECOVERY_FILE = "recovery.json"
 @contextlib.contextmanager
 def enabled_backups(site, access_key=""):
     """Yield a function that returns the name and time of every object in the bucket. access_key: one to create and use."""
-    with s3_server("minio", GATEWAY, tls=True) as s3:
+    with s3_server("minio", gateway_for(site.hosts), tls=True) as s3:
         ca_file = shutil.copy(s3.environment["AWS_CA_BUNDLE"], site.laptop.host.home)
         key = s3.access_key("add", access_key) if access_key else {}
         variables = [

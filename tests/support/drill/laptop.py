@@ -1,5 +1,6 @@
 """A laptop whose user is not root, and servers as a provider delivers them: with the laptop's SSH key and no nomadpy."""
 
+import re
 import shlex
 import stat
 import sys
@@ -19,6 +20,7 @@ ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519
 printf 'StrictHostKeyChecking accept-new\\nLogLevel ERROR\\n' >.ssh/config
 chown -hR dev: .
 """
+_SETS_UP_HOSTS = re.compile(r"nomadpy cluster (init|add|replace|restore)(?= .*root@)")
 _AS_USER = "setpriv --reuid dev --regid dev --init-groups"
 if not ROOT.stat().st_mode & stat.S_IXOTH:
     # The user must be able to read a checkout that only root can enter.
@@ -52,6 +54,8 @@ def package_index(suite=""):
 class Laptop:
     """project: the directory in which the user types."""
 
+    accepts_firewall_rules = True
+
     def __init__(self, lab, project, host=None, *, public_ca=None):
         """host: a host that has the CLI. By default, a new one runs it from this checkout.
 
@@ -72,10 +76,12 @@ class Laptop:
         host.run("chmod +x /usr/local/bin/nomadpy /root")
         return host
 
-    def rent_server(self, name, image="provisioned", *, suite=disks.SERVER_SUITE, read_only=()):
+    def rent_server(
+        self, name, image="typical", *, suite=disks.SERVER_SUITE, read_only=(), has_ipv4=True
+    ):
         """Return a new host that accepts this laptop's key for root. See `Lab.add`."""
         mounts = {"/srv/pypi": package_index(suite), **dict(read_only)}
-        host = self._lab.add(name, image=image, read_only=mounts, suite=suite)
+        host = self._lab.add(name, image=image, read_only=mounts, suite=suite, has_ipv4=has_ipv4)
         host.write("/etc/pip.conf", "[global]\nno-index = true\nfind-links = /srv/pypi")
         host.write(
             "/root/.ssh/authorized_keys", (self.host.home / ".ssh/id_ed25519.pub").read_text()
@@ -100,8 +106,15 @@ class Laptop:
 
     def type_in(self, command, *, fails=False):
         """Like `attempt`, but check the exit code, and print and return the output."""
+        command = self._answered(command)
         print(f"{time.strftime('%X')} $ {command}", flush=True)
         result = self.attempt(command, ">../output 2>&1")
         print(self.transcript, end="", flush=True)
         assert bool(result.returncode) == fails, f"{command}\n{self.transcript}"
         return self.transcript
+
+    def _answered(self, command):
+        """Without a terminal, setup cannot ask whether to add firewall rules, so a flag gives the answer."""
+        if not self.accepts_firewall_rules or "-open-firewall" in command:
+            return command
+        return _SETS_UP_HOSTS.sub(r"\g<0> -open-firewall", command)

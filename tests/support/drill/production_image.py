@@ -57,10 +57,19 @@ def import_base_image(host):
 
 
 def build_stock_images(host):
-    """Create the base image and redis:local. Stock images declare the ports, volumes and signals of the official ones."""
+    """Create the base image, redis:local and musl:local. Stock images declare the ports, volumes and signals of the official ones."""
     import_base_image(host)
     shutil.copytree(ROOT / "tests/drill/images", host.home / "images")
     host.run("docker build -qt redis:local images/redis")
+    _add_musl_files(host.home / "images/musl")
+    host.run("docker build -qt musl:local images/musl")
+
+
+def _add_musl_files(directory):
+    assert shutil.which("musl-gcc"), "musl is missing: install the musl-tools package"
+    subprocess.run(["musl-gcc", "-o", "resolve", "resolve.c"], cwd=directory, check=True)
+    (loader,) = Path("/lib").glob("ld-musl-*.so.1")
+    shutil.copy(loader, directory)
 
 
 def publish_postgres(host, name, version):

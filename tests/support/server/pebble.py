@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 import requests
 
+from nomadpy.config.addresses import join_host_port
 from nomadpy.demo.client import until
 from nomadpy.demo.cluster import free_ports
 from nomadpy.pki.issuing import create_ca, issue_certificate
@@ -34,7 +35,7 @@ class Pebble(NamedTuple):
 def pebble(http_port, *, lifetime_s=3600, address="127.0.0.1", bind="127.0.0.1"):
     """http_port: where pebble sends HTTP-01 requests. It rejects some nonces, as a real CA may."""
     assert shutil.which("pebble"), "install the Debian package pebble"
-    acme, management, dns, dns_api = (f"{bind}:{port}" for port in free_ports(4))
+    acme, management, dns, dns_api = (join_host_port(bind, port) for port in free_ports(4))
     with (
         tempfile.TemporaryDirectory(prefix="nomadpy-pebble-") as name,
         contextlib.ExitStack() as stack,
@@ -56,13 +57,14 @@ def pebble(http_port, *, lifetime_s=3600, address="127.0.0.1", bind="127.0.0.1")
         for file, data in (("ca.pem", ca), ("cert.pem", certificate), ("key.pem", key)):
             (directory / file).write_bytes(data)
         (directory / "pebble.json").write_text(json.dumps({"pebble": config}))
-        only_dns = ["-http01=", "-https01=", "-tlsalpn01=", "-defaultIPv6="]
+        only_dns = ["-http01=", "-https01=", "-tlsalpn01="]
+        ipv4, ipv6 = ("", address) if ":" in address else (address, "")
         for command in (
             [
                 "pebble-challtestsrv",
                 *only_dns,
-                "-defaultIPv4",
-                address,
+                f"-defaultIPv4={ipv4}",
+                f"-defaultIPv6={ipv6}",
                 "-dns01",
                 dns,
                 "-management",

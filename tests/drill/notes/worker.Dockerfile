@@ -1,0 +1,3 @@
+FROM musl:local
+COPY . /app
+CMD ["sh", "/app/worker.sh"]
