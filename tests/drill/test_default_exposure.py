@@ -90,7 +90,7 @@ def test_private_ports_never_open(tmp_path):
     with default_site(tmp_path, hosts=1) as site:
         [host], outsider = site.hosts, site.laptop.host
         site.create_cluster()
-        host.install("ufw")
+        host.run("ufw --force reset")
         ports = deploy(site)
         [node] = site.get("/v1/network/status")["Nodes"]
         outsider.run(f"ip route add {node['Subnet']} via {host.address}")

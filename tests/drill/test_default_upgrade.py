@@ -63,6 +63,9 @@ def site(tmp_path_factory):
             "AWS_CA_BUNDLE": shutil.copy(s3.environment["AWS_CA_BUNDLE"], home)
         }
         exports = shlex.join(f"{name}={value}" for name, value in variables.items())
+        for host in site.hosts:
+            # The previous release's setup only prints this rule.
+            host.run("ufw allow proto udp from 10.88.0.0/24 to any port 4651")
         with previous_cli(site):
             site.use_cluster_add()
             site.deploy()

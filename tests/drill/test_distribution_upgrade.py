@@ -36,7 +36,10 @@ def site(tmp_path):
 
     def rent(laptop):
         return contextlib.nullcontext(
-            [laptop.rent_server(f"h{n}", suite=OLD, read_only=mounts) for n in (1, 2, 3)]
+            [
+                laptop.rent_server(f"h{n}", "provisioned", suite=OLD, read_only=mounts)
+                for n in (1, 2, 3)
+            ]
         )
 
     with default_site(tmp_path, rent=rent) as site:

@@ -36,7 +36,7 @@ def test_the_readme_commands_deploy_the_application(tmp_path, name):
     @contextlib.contextmanager
     def rent(laptop):
         with running_site(provider) as cloud:
-            hosts = [laptop.rent_server(f"h{number}") for number in (1, 2, 3)]
+            hosts = [laptop.rent_server(f"h{number}", "provisioned") for number in (1, 2, 3)]
             for host in hosts:
                 cloud.move_in(host)
             yield hosts
@@ -55,7 +55,8 @@ def test_the_readme_commands_deploy_the_application(tmp_path, name):
 def test_a_host_firewall_is_opened_with_consent_and_an_address_can_be_corrected(tmp_path):
     with running_lab(tmp_path) as lab, running_site(PROVIDERS["digitalocean"]) as cloud:
         laptop = Laptop(lab, "project")
-        first, second = hosts = [laptop.rent_server(name) for name in ("h1", "h2")]
+        laptop.accepts_firewall_rules = False
+        first, second = hosts = [laptop.rent_server(name, "provisioned") for name in ("h1", "h2")]
         for host in hosts:
             cloud.move_in(host)
             host.install("ufw")

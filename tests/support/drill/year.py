@@ -42,7 +42,7 @@ def rent(laptop, name):
         "/srv/apt-new": disks.upgrade_repository("bookworm", "trixie"),
         "/srv/pypi-new": package_index("trixie"),
     }
-    host = laptop.rent_server(name, suite="bookworm", read_only=mounts)
+    host = laptop.rent_server(name, "provisioned", suite="bookworm", read_only=mounts)
     host.limit_memory(2048)
     return host
 
