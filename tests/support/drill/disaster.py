@@ -29,7 +29,7 @@ def enabled_backups(site, access_key=""):
         bucket = s3.new_bucket()
         site.s3, site.bucket = s3, bucket
         site.backup_setup_output = site.laptop.type_in(
-            f"{shlex.join(variables)} nomadpy backup enable -recovery-file {RECOVERY_FILE} s3://{bucket}/notes"
+            f"env {shlex.join(variables)} nomadpy backup enable -recovery-file {RECOVERY_FILE} s3://{bucket}/notes"
         )
 
         def objects():
