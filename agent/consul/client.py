@@ -76,7 +76,7 @@ class ConsulClient:
             async with asyncio.timeout(wait_s + self._settings.timeout / 1e9):
                 proxy = await find_proxy_unless_private(address)
                 status, index, data = await self._send(
-                    method, path, query or {}, body, token, proxy
+                    method, path, query or {}, body, proxy, token
                 )
         except (TimeoutError, aiohttp.ClientError, OSError, ValueError) as cause:
             self._tls = None
@@ -107,8 +107,8 @@ class ConsulClient:
         path: str,
         query: Mapping[str, str],
         body: Any,
-        token: str,
         proxy: str | None,
+        token: str,
     ) -> tuple[int, int, bytes]:
         settings = self._settings
         is_unix = settings.address.startswith(_UNIX)

@@ -24,6 +24,7 @@ OMITTED = {
     "An application's page gets its releases from the stack routes": "release",
     "Only `up` needs it, before it creates a volume": "client/compose-project",
     "`stack export` streams the archives to a directory, and verifies them there": "client/volume",
+    "It sends packets on request, and the UI shows the alert for a broken tunnel": "network/tunnel",
     "There is no license to manage": "operator/license",
     "Frameworks manage themselves, and their tasks are in the job list": "framework framework-role",
     "Capacity planning is occasional, and its commands take many options and job files": "rebalance simulate",
