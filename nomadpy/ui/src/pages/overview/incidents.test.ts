@@ -24,6 +24,10 @@ test("a lost host is one incident before any alert is raised", () => {
   assert.match(incidents(sources)[0]!.nextStep, /`nomadpy cluster replace h2 USER@NEW`/);
 });
 
+test("a node that left is no incident", () => {
+  assert.deepEqual(outline({ nodes: [node("h1"), node("h2", "down", "left the cluster")] }), []);
+});
+
 test("a lost host stays one incident after its alerts are raised and autopilot removes it", () => {
   const sources = {
     nodes: [node("h1"), node("h2", "down")],
