@@ -126,7 +126,7 @@ def test_only_tasks_of_the_named_jobs_reach_a_service(cluster: RealCluster) -> N
     gauges = cluster.api(cluster.daemon("client-1")).get("/v1/metrics")["Gauges"]
     denied = [gauge["Value"] for gauge in gauges if gauge["Name"] == "nomad.client.proxy.denied"]
     assert sum(denied) > 0
-    log = (cluster.daemon("client-1").data_dir / "client/proxy/proxy.log").read_text()
+    log = (cluster.daemon("client-1").folder / "data/client/proxy/proxy.log").read_text()
     assert log.count("service=default/secret job='default/stranger'") == 1
     for caller, last_steps in (("friend", {"route"}), ("stranger", {"allow"})):
         result = cluster.any_api.get("/v1/network/check", **{"from": caller, "to": "secret"})
