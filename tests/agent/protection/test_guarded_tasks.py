@@ -6,6 +6,8 @@ import pytest
 
 from nomadpy.agent.protection import guard
 from nomadpy.agent.runner.task_machine import LIVE
+from nomadpy.models.jobs.resources import Resources
+from tests.support.agent.agent_world import allocation, task
 from tests.support.server.release_world import service, stack
 
 
@@ -22,3 +24,15 @@ async def test_only_a_writer_ranks_below_a_stateless_task(monkeypatch, read_only
             memory.task_changed(Mock(alloc=alloc, task=task, phase=next(iter(LIVE)), cgroups=list))
     scores = {task.job_id: task.score for task in memory._tasks.values()}
     assert (scores["db"] < scores["worker"]) != read_only
+
+
+def test_a_resized_task_is_judged_by_its_new_size(monkeypatch):
+    monkeypatch.setattr(guard.CgroupCounters, "find", Mock())
+    memory, live = guard.MemoryGuard(Mock(), None), next(iter(LIVE))
+    for phase_before, memory_mb in ((None, 64), (live, 32)):
+        resources = Resources(memory_mb=memory_mb, resize="in-place")
+        resized = task(resources=resources, config={"memory_hard_limit": 2 * memory_mb})
+        change = Mock(alloc=allocation(resized), task=resized, cgroups=list)
+        change.phase_before, change.phase = phase_before, live
+        memory.task_changed(change)
+    assert [(each.reserved_mb, each.limit_mb) for each in memory._tasks.values()] == [(32, 64)]

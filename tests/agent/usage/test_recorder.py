@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -9,6 +10,7 @@ from nomadpy.agent.drivers.base import ExitResult
 from nomadpy.agent.resources.counters import Reading
 from nomadpy.agent.usage.recorder import UsageRecorder
 from nomadpy.agent.usage.store import UsageStore
+from nomadpy.models.jobs.resources import Resources
 from nomadpy.models.nodes.stats import CpuStats, MemoryStats, ResourceUsage
 from nomadpy.models.usage import RESOURCE_METRICS, NodeUsageRequest, Window
 from nomadpy.runtime.errors import DefiniteError
@@ -103,6 +105,21 @@ async def test_a_task_that_ends_between_two_samples_is_measured(world, tmp_path)
     assert used["CPUMHz"] == pytest.approx(3 * CORE_MHZ)
     assert used["CPUReservedMHz"] == pytest.approx(4 * 100, abs=1)
     assert used["MemoryBytes"] == pytest.approx(4 * 30 * MIB, rel=0.01)
+
+
+async def test_the_reservation_follows_a_resize(world, tmp_path):
+    def sized(cpu):
+        return allocation(task(driver="exec", resources=Resources(cpu=cpu, resize="in-place")))
+
+    world.drivers["exec"] = world.driver
+    world.driver.resize = AsyncMock(return_value=False)
+    async with recording(world, tmp_path) as recorder:
+        await start(world, sized(100))
+        await asyncio.sleep(100)
+        world.servers.change(sized(20).id, job=sized(20).job)
+        await asyncio.sleep(500)
+        used = await totals(recorder)
+    assert used["CPUReservedMHz"] == pytest.approx(100 * 100 + 500 * 20, rel=0.05)
 
 
 async def test_every_restart_and_oom_kill_is_counted_and_cpu_time_adds_up(world, tmp_path):
