@@ -66,6 +66,7 @@ _NFT_DENIED = re.compile(
 )
 _NFT_INPUT_CHAIN = re.compile(r"hook input [^}]*?policy (\w+);(.*?)^\t}", re.MULTILINE | re.DOTALL)
 _NFT_CATCH_ALL = re.compile(r"^\s*(counter packets \d+ bytes \d+ )?(drop|reject)\b", re.MULTILINE)
+_ACCEPTS_VRRP = re.compile(r"(-p|protocol|l4proto) (vrrp|112)\b.*\b(ACCEPT|accept)\b")
 _NFT_PORTS = r" dport ([\d-]+|\{[^}]*\}).*\baccept\b"
 _NFT_TRUSTED = re.compile(
     r'^\s*(ip6? saddr (?!127\.|::1)(\{[^}]*\}|\S+) |iif(name)? (?!"lo")\S+ )+(counter packets \d+ bytes \d+ )?accept$',
@@ -150,6 +151,8 @@ def _check_incoming(
             _ranges(_public_ports(config)),
             "To serve the ingress and published services from this node",
         )
+        if ingress_settings(client.options).floating_ip:
+            findings += rules.check_vrrp(source)
     return findings
 
 
@@ -317,6 +320,17 @@ class _IncomingRules:
         fix = f"{purpose}, run as root: `{'; '.join(commands)}`"
         if not firewall_commands.are_permanent(commands):
             fix += ". Also add the rules to the firewall's saved configuration."
+        return [Finding("firewall", "warn", message, fix)]
+
+    def check_vrrp(self, source: str) -> list[Finding]:
+        """Return a warning if the other holders of a floating IP cannot announce themselves to this node."""
+        closed = [build for text, build in self._filters if not _ACCEPTS_VRRP.search(text)]
+        if not closed:
+            return []
+        message = "The firewall drops VRRP, so several nodes can hold the floating IP at once"
+        fix = f"Allow IP protocol 112 from {source}"
+        if firewall_commands.ufw in closed:
+            fix += f", as root: `ufw allow proto vrrp from {source}`"
         return [Finding("firewall", "warn", message, fix)]
 
 

@@ -26,6 +26,7 @@ from tests.support.webhook_receiver import receiving
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
+ALLOW_VRRP = "ufw allow proto vrrp from 10.88.0.0/24"
 FLOATING = collections.namedtuple("Target", "name address")("the floating IP", address_of(100))
 PAGES, VISITS = "pages.example", "visits.example.org"
 
@@ -44,6 +45,10 @@ def extend(site):
     for host in site.hosts:
         options = f'"ingress.floating_ip" = "{FLOATING.address}"'
         host.write("/etc/nomadpy/floating.hcl", f"client {{ options {{ {options} }} }}")
+        printed = host.attempt("nomadpy doctor -config /etc/nomadpy").stdout
+        assert ALLOW_VRRP in " ".join(printed.split())
+        host.run(ALLOW_VRRP)
+        assert "VRRP" not in host.attempt("nomadpy doctor -config /etc/nomadpy").stdout
         host.run("systemctl restart nomadpy")
         site.wait_until_working()
         if host is site.hosts[0]:
@@ -227,6 +232,7 @@ def test_a_full_power_cut_sends_one_message_with_its_length(site):
 
 def test_cluster_replace_brings_back_the_data_and_the_roles_of_a_dead_host(site):
     (old,), new = site.hosts_of("db"), site.laptop.rent_server("h4")
+    new.run(ALLOW_VRRP)
     command = f"cluster replace -yes {old.name} root@{new.address}"
     assert "is connected to the cluster" in site.nomadpy(command, fails=True)
     # Writes after the last copy would be lost, as the plan says.

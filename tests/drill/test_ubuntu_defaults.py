@@ -24,7 +24,8 @@ echo 'ubuntu ALL=(ALL) ALL' >/etc/sudoers.d/ubuntu
 ln -sf /usr/bin/sudo-rs /usr/bin/sudo
 for program in /usr/lib/cargo/bin/coreutils/*; do
     name=${{program##*/}}
-    [ ! -e "/usr/bin/$name" ] || /usr/bin/busybox ln -sf "$program" "/usr/bin/$name"
+    # The lab's boot script needs an option of GNU's env.
+    [ "$name" = env ] || [ ! -e "/usr/bin/$name" ] || /usr/bin/busybox ln -sf "$program" "/usr/bin/$name"
 done
 echo 'tmpfs /tmp tmpfs size=512m,nosuid,nodev' >>/etc/fstab
 systemctl disable ssh.service
