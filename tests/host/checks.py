@@ -196,6 +196,21 @@ def test_a_task_that_exceeds_its_memory_is_reported_as_oom_killed(guest):
         assert ends == ["true"], events
 
 
+def test_a_resize_changes_the_limit_of_the_same_cgroup(guest):
+    submit(guest, jobs.resizable(32))
+    running = until_status(guest, "resizable", "running", 2)
+    cgroups = [cgroup_of(guest, name, alloc) for name, alloc in running.items()]
+    limits = "cat " + " ".join(f"{cgroup}/memory.max" for cgroup in cgroups)
+    for memory_mb in (64, 24):
+        submit(guest, jobs.resizable(memory_mb))
+        expected = [str(memory_mb << 20)] * 2
+        guest.until(lambda want=expected: guest.run(limits).split() == want, "the limits change")
+    # systemd owns Docker's cgroups, and must not restore their former limits.
+    guest.run("systemctl daemon-reload")
+    assert guest.run(limits).split() == expected
+    stop(guest, "resizable")
+
+
 def test_cpu_weights_hold_across_drivers_and_reserved_cores_are_exclusive(guest):
     submit(guest, jobs.spin())
     spinners = until_status(guest, "spin", "running", len(jobs.SHARES))

@@ -56,6 +56,14 @@ def writer(driver):
     )
 
 
+def resizable(memory_mb):
+    """An idle task of each driver that can be resized in place."""
+    cpu = 'cpu = 50\nresize = "in-place"'
+    script = "trap exit TERM INT; while :; do sleep 5 & wait; done"
+    groups = [_group(driver, script, cpu=cpu, memory_mb=memory_mb) for driver in DRIVERS[:2]]
+    return _job("resizable", "service", groups)
+
+
 def web():
     """An HTTP server on the bridge that serves its driver's name."""
 
