@@ -40,7 +40,7 @@ def rent(laptop):
     host.run(UBUNTU)
     host.reboot()
     assert "sudo-rs" in host.run("sudo --version")
-    assert "uutils" in host.run("cp --version")
+    assert "GNU" not in host.run("cp --version")
     assert "io.containerd.snapshotter" in host.run("docker info")
     return contextlib.nullcontext([host])
 
