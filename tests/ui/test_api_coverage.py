@@ -13,7 +13,7 @@ GROUPS = "acl agent alert client cluster ingress kv network operator volume".spl
 OMITTED = {
     "It is a protocol for programs, not a task for people": "acl/identity acl/login agent/health client/identity cluster/join executor kv/session openapi.json status",
     "It is used before anyone can sign in": "acl/bootstrap agent/admin-token",
-    "It is part of setting up or repairing a host, which needs a shell there": "agent/force-leave agent/join agent/reload agent/server client/metadata cluster/host cluster/join-token",
+    "It is part of setting up or repairing a host, which needs a shell there": "agent/force-leave agent/join agent/reload agent/server client/metadata cluster/host cluster/join-history cluster/join-token",
     "It changes the cluster's keys or trust, which follows a runbook and can lock out the browser": "agent/keyring cluster/authority cluster/ca-rotation cluster/revocation cluster/revoke operator/keyring",
     "It is a step of an upgrade, whose state is on the Servers page": "cluster/finalize operator/upgrade-check",
     "It is set once for the whole cluster, with `cluster set` or `network`": "cluster/setting network/configuration network/release",

@@ -36,7 +36,7 @@ def lost_nodes(facts: Facts) -> Results:
             yield condition.problem(
                 "warning",
                 f"The node left with what jobs wrote to its static host volumes: {', '.join(volumes)}",
-                "Start the host again, or keep its disk. If the data is not needed, run `nomadpy system gc`.",
+                "If the data is needed, start the host again or keep its disk.",
                 wait_s=LOST_S,
             )
         if has_left(node) or _in_maintenance(node):
