@@ -30,6 +30,9 @@ FORMER = {
     "agent.devices.wire": {"agent.devices.wire": "fault=problem"},
     "agent.drivers.docker": {"agent.drivers.docker.driver": "DockerDriver"},
     "agent.drivers.raw_exec": {"agent.drivers.supervised": "signal_number"},
+    "agent.ingress.requests.grouping": {
+        "models.network.request_paths": "MAX_SEGMENTS MAX_GROUP path_group"
+    },
     "agent.proxy.messages": {"agent.proxy.messages": "Fault=ListenerError"},
     "agent.runner.alloc_runner": {"runtime.event_loop.notifier": "Pulse=ChangeNotifier"},
     "agent.runner.context": {"agent.hooks.base": "SetupError"},

@@ -14,7 +14,6 @@ import aiohttp
 import msgspec
 import pytest
 
-from nomadpy.agent.ingress.requests.grouping import path_group
 from nomadpy.agent.ingress.requests.lines import parse_line
 from nomadpy.agent.ingress.requests.search import search
 from nomadpy.api import multipart
@@ -30,6 +29,7 @@ from nomadpy.models.cluster.backups import RecoveryFile, Storage
 from nomadpy.models.faults import parse_endpoint, parse_groups
 from nomadpy.models.jobs.run import RunRequest
 from nomadpy.models.jobs.run_files import name_problem
+from nomadpy.models.network.request_paths import path_group
 from nomadpy.models.network.requests import NodeSearchRequest
 from nomadpy.resilience import sandbox
 from nomadpy.resilience.saved_options import read_saved_options

@@ -8,8 +8,9 @@ from collections.abc import Iterable
 import msgspec
 
 from nomadpy.agent.ingress.backends import backend_name
-from nomadpy.agent.ingress.requests.grouping import client_key, path_group
+from nomadpy.agent.ingress.requests.grouping import client_key
 from nomadpy.agent.ingress.requests.lines import Weighted
+from nomadpy.models.network.request_paths import path_group
 from nomadpy.models.network.request_summary import ClientCounts, Counts, PathCounts, Summary
 from nomadpy.models.network.requests import (
     FINE_STEP_S,

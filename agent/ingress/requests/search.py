@@ -9,8 +9,8 @@ from pathlib import Path
 
 from nomadpy.agent.ingress.backends import backend_name
 from nomadpy.agent.ingress.requests.files import read_backward
-from nomadpy.agent.ingress.requests.grouping import path_group
 from nomadpy.agent.ingress.requests.lines import BAD_GATEWAY, parse_line, time_ns
+from nomadpy.models.network.request_paths import path_group
 from nomadpy.models.network.requests import (
     CLIENT_CLOSED,
     LoggedRequest,

@@ -7,9 +7,10 @@ import string
 import pytest
 
 from nomadpy.agent.ingress.requests.files import read_backward, read_forward
-from nomadpy.agent.ingress.requests.grouping import client_key, path_group
+from nomadpy.agent.ingress.requests.grouping import client_key
 from nomadpy.agent.ingress.requests.history import RequestHistory
 from nomadpy.agent.ingress.requests.lines import sample
+from nomadpy.models.network.request_paths import path_group
 from nomadpy.models.network.requests import NodeFiguresRequest
 from tests.support.agent.access_lines import line
 
