@@ -8,6 +8,7 @@ from collections.abc import Iterable
 import msgspec
 
 from nomadpy.agent.ingress.backends import backend_name
+from nomadpy.agent.ingress.requests.broken_pages import BrokenPages
 from nomadpy.agent.ingress.requests.grouping import client_key
 from nomadpy.agent.ingress.requests.lines import Weighted
 from nomadpy.models.network.request_paths import path_group
@@ -75,18 +76,28 @@ class RequestHistory:
         self._max_bytes = max_bytes
         self._services: dict[str, _Intervals] = collections.defaultdict(_Intervals)
         self._compacted_s = 0
+        self._pages = BrokenPages()
 
     @property
     def size_bytes(self) -> int:
         """The approximate memory in use."""
         return sum(intervals.size_bytes for intervals in self._services.values())
 
-    def add(self, requests: Iterable[Weighted]) -> None:
-        """Count requests. If memory runs out, the service that uses the most loses its oldest intervals."""
+    def add(self, requests: Iterable[Weighted]) -> list[Weighted]:
+        """Count requests, and return those to broken pages.
+
+        If memory runs out, the service that uses the most loses its oldest intervals.
+        """
         summaries: dict[tuple[str, str, int], Summary] = collections.defaultdict(Summary)
-        for request, weight in requests:
+        broken = []
+        # A sample is ordered by status, which would look like streaks of rejections.
+        for request, weight in sorted(requests, key=lambda weighted: weighted[0].time):
+            is_broken = self._pages.observe(request)
+            if is_broken:
+                broken.append((request, weight))
             start_s = request.time // SECOND // FINE_STEP_S * FINE_STEP_S
-            _count(summaries[request.namespace, request.service, start_s], request, weight)
+            summary = summaries[request.namespace, request.service, start_s]
+            _count(summary, request, weight, is_broken=is_broken)
         for (namespace, service, start_s), summary in summaries.items():
             self._services[_key(namespace, service)].add(start_s, FINE_STEP_S, summary)
         if summaries:
@@ -94,6 +105,7 @@ class RequestHistory:
         while self.size_bytes > self._max_bytes:
             largest = max(self._services.values(), key=lambda intervals: intervals.size_bytes)
             largest.drop_oldest_quarter()
+        return broken
 
     def query(self, request: NodeFiguresRequest) -> NodeFigures:
         """Add up the intervals that are entirely within the request's period."""
@@ -133,14 +145,14 @@ def _key(namespace: str, service: str) -> str:
     return backend_name("route", namespace, service)
 
 
-def _count(summary: Summary, request: LoggedRequest, weight: int) -> None:
+def _count(summary: Summary, request: LoggedRequest, weight: int, *, is_broken: bool) -> None:
     failed = request.failed
     summary.sampled |= weight > 1
-    summary.total.add(request.latency_ms, weight, failed=failed)
+    summary.total.add(request.latency_ms, weight, failed=failed, is_broken=is_broken)
 
     group = path_group(request.path)
     path = summary.paths.setdefault((request.method, request.host, group), PathCounts())
-    path.add(request.latency_ms, weight, failed=failed)
+    path.add(request.latency_ms, weight, failed=failed, is_broken=is_broken)
     if 200 <= request.status < 300 and len(request.path) <= MAX_EXAMPLE:
         path.example = request.path
 

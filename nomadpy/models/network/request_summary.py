@@ -17,7 +17,16 @@ PathKey = tuple[str, str, str]
 """The method, the route's host name and the path group."""
 
 
-class Counts(msgspec.Struct, array_like=True):
+class _AppendedCounts(msgspec.Struct, array_like=True, kw_only=True):
+    """Keyword-only fields are encoded after those of all subclasses, where older versions ignore them.
+
+    broken: the 4xx responses of pages that used to work.
+    """
+
+    broken: int = 0
+
+
+class Counts(_AppendedCounts, array_like=True):
     """latencies: the number of requests in each logarithmic bucket."""
 
     requests: int = 0
@@ -26,11 +35,13 @@ class Counts(msgspec.Struct, array_like=True):
     max_ms: int = 0
     latencies: dict[int, int] = {}
 
-    def add(self, latency_ms: int, weight: int, *, failed: bool) -> None:
+    def add(self, latency_ms: int, weight: int, *, failed: bool, is_broken: bool = False) -> None:
         """Count a request that stands for `weight` requests."""
         self.requests += weight
         if failed:
             self.errors += weight
+        if is_broken:
+            self.broken += weight
         if latency_ms >= SLOW_MS:
             self.slow += weight
         self.max_ms = max(self.max_ms, latency_ms)
@@ -41,6 +52,7 @@ class Counts(msgspec.Struct, array_like=True):
         """Add other counts to these."""
         self.requests += other.requests
         self.errors += other.errors
+        self.broken += other.broken
         self.slow += other.slow
         self.max_ms = max(self.max_ms, other.max_ms)
         for bucket, count in other.latencies.items():
@@ -106,9 +118,10 @@ class Summary(msgspec.Struct, array_like=True):
             self.clients = {key: self.clients[key] for key in self.top_clients(limit)}
 
     def failing(self, limit: int) -> list[PathKey]:
-        """Return the paths with the most errors."""
-        failed = [key for key, counts in self.paths.items() if counts.errors]
-        return heapq.nlargest(limit, failed, key=lambda key: self.paths[key].errors)
+        """Return the paths with the most errors and broken responses."""
+        failures = {key: counts.errors + counts.broken for key, counts in self.paths.items()}
+        failed = [key for key, count in failures.items() if count]
+        return heapq.nlargest(limit, failed, key=lambda key: failures[key])
 
     def slowest(self, limit: int) -> list[PathKey]:
         """Return the paths with the most slow requests, and then those with the highest 95th percentile."""

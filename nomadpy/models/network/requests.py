@@ -140,10 +140,14 @@ class InProgress(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Figures(Wire, frozen=True, kw_only=True):
-    """Errors are 5xx responses. Latency is the time until a response starts, and Slow counts those of 2 seconds or more."""
+    """Errors are 5xx responses, and Broken counts the 4xx responses of pages that used to work.
+
+    Latency is the time until a response starts, and Slow counts those of 2 seconds or more.
+    """
 
     requests: int = 0
     errors: int = 0
+    broken: int = 0
     slow: int = 0
     p50_ms: int = msgspec.field(default=0, name="P50MS")
     p95_ms: int = msgspec.field(default=0, name="P95MS")

@@ -150,6 +150,7 @@ def _figures(counts: Counts) -> dict[str, Any]:
     return {
         "requests": counts.requests,
         "errors": counts.errors,
+        "broken": counts.broken,
         "slow": counts.slow,
         "p50_ms": counts.percentile_ms(50),
         "p95_ms": counts.percentile_ms(95),
