@@ -5,10 +5,15 @@ import uPlot from "uplot";
 import "uplot/dist/uPlot.min.css";
 import { latest, type Values } from "../api/usage.ts";
 import { bytes } from "../format.ts";
+import { placeLabels } from "./marker-labels.ts";
 
 const HEIGHT = 170;
 const POWERS_OF_TWO = Array.from({ length: 54 }, (_, exponent) => 2 ** exponent);
 const DAY_S = 86_400;
+const LABEL_HEIGHT = 13;
+const LABEL_GAP = 3;
+/** With markers, there is room for two rows of labels above the plot, and for a label after its last point. */
+const [PADDING, MARKED_PADDING] = [{ top: 17, right: 25 }, { top: 2 * LABEL_HEIGHT + 2, right: 64 }];
 
 export interface Marker {
   /** Unix seconds. */
@@ -40,10 +45,12 @@ export function Chart({ title, times, values, reserved, markers = [], spanS, sho
     const color = (name: string) => () => getComputedStyle(element).getPropertyValue(name);
     const font = `11px ${getComputedStyle(element).fontFamily}`;
     const axis = { font, stroke: color("--chart-text"), grid: { stroke: color("--chart-line"), width: 1 }, ticks: { show: false } };
+    const padding = () => (marked.current.length ? MARKED_PADDING : PADDING);
     const plot = new uPlot(
       {
         width: element.clientWidth || 300,
         height: HEIGHT,
+        padding: [() => padding().top, () => padding().right, null, null],
         legend: { show: false },
         cursor: { y: false, drag: { x: false }, points: { show: false } },
         scales: {
@@ -105,17 +112,18 @@ function drawMarkers(plot: uPlot, markers: readonly Marker[], color: string): vo
   ctx.save();
   ctx.fillStyle = color;
   ctx.font = `600 ${11 * scale}px sans-serif`;
-  ctx.textAlign = "right";
-  ctx.textBaseline = "bottom";
-  let free = Infinity;
-  for (const { time, label } of [...markers].sort((a, b) => b.time - a.time)) {
+  ctx.textAlign = "left";
+  ctx.textBaseline = "top";
+  const widthOf = (label: string) => ctx.measureText(label).width + 2 * LABEL_GAP * scale;
+  const lines = markers
+    .filter(({ time }) => time >= (plot.scales["x"]?.min ?? Infinity))
+    .sort((a, b) => a.time - b.time)
     // A marker in the interval that is in progress is past the last point.
-    const x = Math.min(plot.valToPos(time, "x", true), bbox.left + bbox.width);
-    if (time < (plot.scales["x"]?.min ?? Infinity)) continue;
-    ctx.fillRect(x - scale, bbox.top - 4 * scale, scale, bbox.height + 4 * scale);
-    if (x > free) continue;
-    ctx.fillText(label, x, bbox.top - 4 * scale);
-    free = x - ctx.measureText(label).width - 6 * scale;
+    .map(({ time, label }) => ({ x: Math.min(plot.valToPos(time, "x", true), bbox.left + bbox.width), label }));
+  for (const { x, label, row } of placeLabels(lines, widthOf)) {
+    const top = (row * LABEL_HEIGHT + 1) * scale;
+    ctx.fillRect(x - scale, top, scale, bbox.top + bbox.height - top);
+    ctx.fillText(label, Math.min(x, ctx.canvas.width - widthOf(label)) + LABEL_GAP * scale, top);
   }
   ctx.restore();
 }
