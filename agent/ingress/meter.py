@@ -56,6 +56,9 @@ class Meter:
                 await self._workers.release(worker.pid)
         if self._access_log is not None and any(counts.requests for counts in services):
             await _use_logged_latencies(self._access_log, services)
+            broken = await self._access_log.take_broken_counts()
+            for counts in services:
+                counts.broken = broken.get((counts.namespace, counts.service), 0)
         return services
 
 
@@ -216,6 +219,7 @@ def _traffic(
         ingress=IngressTraffic(
             requests_per_s=counts.requests / elapsed_s,
             errors_per_s=counts.errors / elapsed_s,
+            broken_per_s=counts.broken / elapsed_s,
             latency_ms=counts.latency_ms / (counts.requests or 1),
             canaries=canaries,
         ),

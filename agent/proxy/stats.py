@@ -36,13 +36,15 @@ class RouteCounts(msgspec.Struct, kw_only=True):
     """A service's ingress traffic in one interval.
 
     errors: 5xx responses. latency_ms: the sum over all requests. concurrency: the peak number of
-    concurrent requests. canaries: requests and errors by allocation ID.
+    concurrent requests. canaries: requests and errors by allocation ID. broken: the 4xx responses of
+    pages that used to work.
     """
 
     namespace: str
     service: str
     requests: int = 0
     errors: int = 0
+    broken: int = 0
     latency_ms: int = 0
     bytes_in: int = 0
     bytes_out: int = 0

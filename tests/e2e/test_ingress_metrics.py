@@ -16,13 +16,13 @@ import http.server, os, time
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         time.sleep(0.05)
-        self.send_response(int(os.environ["STATUS"]))
+        self.send_response(int(os.environ["STATUS"]) if self.path == "/" else 404)
         self.end_headers()
 http.server.ThreadingHTTPServer(("", int(os.environ["NOMAD_PORT_http"])), Handler).serve_forever()
 """
 
 
-def site(status):
+def site(status, **update):
     ingress = {"HostNames": ["a.example.org"], "Redirect": False, "CanaryMaxErrorPercent": 10}
     check = {"Type": "tcp", "Interval": SECOND, "Timeout": SECOND}
     service = {"Name": "web", "PortLabel": "http", "Ingress": ingress, "Checks": [check]}
@@ -39,10 +39,21 @@ def site(status):
             task,
             Networks=[{"DynamicPorts": [{"Label": "http"}]}],
             Services=[{**service, "Provider": "nomad"}],
-            Update={"Canary": 1, "AutoRevert": True, "MinHealthyTime": SECOND // 2},
+            Update={"Canary": 1, "AutoRevert": True, "MinHealthyTime": SECOND // 2, **update},
             Scaling={"Min": 1, "Max": 1, "Enabled": True, "Policy": policy},
         ),
     )
+
+
+def status_of(port, path):
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=20)
+    try:
+        connection.request("GET", path, headers={"Host": "a.example.org"})
+        return connection.getresponse().status
+    except ConnectionRefusedError:
+        return None
+    finally:
+        connection.close()
 
 
 def test_a_failing_canary_is_rolled_back_and_its_requests_are_in_the_history():
@@ -51,15 +62,9 @@ def test_a_failing_canary_is_rolled_back_and_its_requests_are_in_the_history():
     statuses = []
 
     def request():
-        connection = http.client.HTTPConnection("127.0.0.1", plain, timeout=20)
-        try:
-            connection.request("GET", "/", headers={"Host": "a.example.org"})
-            statuses.append(connection.getresponse().status)
-        except ConnectionRefusedError:
-            return None
-        finally:
-            connection.close()
-        return statuses[-1]
+        if status := status_of(plain, "/"):
+            statuses.append(status)
+        return status
 
     extra = f"client {{\noptions {{\n{options}\n}}\n}}\n"
     with real_cluster(servers=1, clients=1, client_extra=extra) as cluster:
@@ -104,3 +109,34 @@ def test_a_failing_canary_is_rolled_back_and_its_requests_are_in_the_history():
         failed = api.get("/v1/ingress/requests?status=5xx&limit=1000")["Requests"]
         assert len(failed) == statuses.count(500)
         assert "Error Rate" in cluster.command(cluster.servers[0], "service", "usage", "web")
+
+
+@pytest.mark.long
+def test_a_version_that_turns_pages_into_400_is_in_the_report_and_raises_the_alert():
+    plain, tls = free_ports(2)
+    options = f'"proxy.web_port" = "{tls}"\n"ingress.http_port" = "{plain}"'
+
+    extra = f"client {{\noptions {{\n{options}\n}}\n}}\n"
+    with real_cluster(servers=1, clients=1, client_extra=extra) as cluster:
+        api = cluster.any_api
+
+        def alert():
+            status_of(plain, "/")
+            status_of(plain, "/wp-admin")
+            return next((a for a in api.get("/v1/alerts") if a["Kind"] == "ingress-errors"), None)
+
+        cluster.run(site(200, AutoPromote=True))
+        until(lambda: status_of(plain, "/") == 200, seconds=60, what="version 0")
+        assert {status_of(plain, "/") for _ in range(20)} == {200}
+        cluster.run(site(400, AutoPromote=True), count=2)
+        cause = until(alert, seconds=180, what="the alert")["Cause"]
+        assert "fail with a 4xx status on pages that used to work" in cause
+        assert "began after job version 1" in cause
+
+        (web,) = api.get("/v1/ingress/traffic?job=site")["Services"]
+        broken = {path["Path"]: path["Broken"] for path in web["FailingPaths"] if path["Broken"]}
+        assert broken == {"/": web["Broken"]}
+        assert api.get("/v1/job/site/health")["ReasonCode"] == "failing-requests"
+        report = cluster.command(cluster.servers[0], "ingress", "traffic")
+        print(report)
+        assert "got a 4xx status from pages that used to work" in report

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import collections
 import threading
 from collections.abc import Callable
 from pathlib import Path
@@ -52,6 +53,7 @@ class AccessLog:
         self._started_ns = clock.now_ns()
         self._latencies: dict[tuple[str, str], tuple[int, int]] = {}
         """Each service's requests and their total latency in milliseconds, since they were last taken."""
+        self._broken: collections.Counter[tuple[str, str]] = collections.Counter()
         self._lock = threading.Lock()
         """A thread keeps running after its caller is canceled."""
         self._figures_queue = asyncio.Lock()
@@ -76,6 +78,16 @@ class AccessLog:
             return {key: total_ms / count for key, (count, total_ms) in latencies.items()}
 
         return await self._in_thread(take) if self._is_enabled else {}
+
+    async def take_broken_counts(self) -> dict[tuple[str, str], int]:
+        """Return the requests to broken pages that were read since the last call, by namespace and service."""
+
+        def take() -> dict[tuple[str, str], int]:
+            broken = dict(self._broken)
+            self._broken.clear()
+            return broken
+
+        return await self._in_thread(take) if self._broken else {}
 
     async def figures(self, _: object, request: NodeFiguresRequest) -> NodeFigures:
         """Client.RequestFigures: the figures up to the present."""
@@ -147,7 +159,9 @@ class AccessLog:
             self._history.complete_since_s = first_ns // SECOND + 1
             self._has_gap = False
         sampled = list(sample(lines))
-        self._history.add(sampled)
+        for request, weight in self._history.add(sampled):
+            if request.time >= self._started_ns:
+                self._broken[request.namespace, request.service] += weight
         for request, weight in sampled:
             if request.time >= self._started_ns:
                 key = (request.namespace, request.service)

@@ -33,12 +33,16 @@ class CanaryTraffic(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class IngressTraffic(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """The part of a service's traffic that came through ingress. `latency_ms` is a mean."""
+    """The part of a service's traffic that came through ingress. `latency_ms` is a mean.
+
+    errors_per_s: 5xx responses. broken_per_s: the 4xx responses of pages that used to work.
+    """
 
     requests_per_s: float = 0.0
     errors_per_s: float = 0.0
     latency_ms: float = 0.0
     canaries: tuple[CanaryTraffic, ...] = ()
+    broken_per_s: float = 0.0
 
 
 class ServiceTraffic(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -16,6 +16,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.server.alerts import dependency_checks, host_checks, job_checks, request_checks
+from nomadpy.server.alerts.error_onsets import ErrorOnsets
 from nomadpy.server.alerts.grace import without_expected
 from nomadpy.server.alerts.host_poller import HostPoller
 from nomadpy.server.alerts.notices import notice_changes
@@ -104,6 +105,7 @@ class AlertMonitor(Duty):
     def stop(self) -> None:
         """See Duty."""
         self._tracker, self._growth = Tracker(), Growth()
+        self._onsets = ErrorOnsets()
         self._results: dict[Check, tuple[object, list[Problem | Unknown]]] = {}
         self._completed_s = float("-inf")
 
@@ -143,7 +145,9 @@ class AlertMonitor(Duty):
     async def _round(self) -> None:
         if self._core.snapshot().log_format() < ALERTS_FORMAT:
             return
-        facts, results, is_complete = self._facts(), [], True
+        facts = self._with_error_onsets(self._facts())
+        results: list[Problem | Unknown] = []
+        is_complete = True
         self._poll_suspects(facts)
         stored = {alert.id: alert for alert in values(facts.state.rows(schema.ALERTS))}
         for check, table in (CHECKS | self._core.extensions.alert_checks).items():
@@ -163,6 +167,16 @@ class AlertMonitor(Duty):
         await self._queue_notices(facts.now_ns)
         if is_complete:
             self._completed_s = self._core.clock.monotonic()
+
+    def _with_error_onsets(self, facts: Facts) -> Facts:
+        now_s = self._core.clock.monotonic()
+        onsets_ns = self._onsets.update(
+            [(traffic.namespace, traffic.service) for traffic in facts.failing_traffic],
+            request_checks.error_alert_starts_ns(facts),
+            lambda key: self._traffic.total(key, now_s=now_s).ingress,
+            facts.now_ns,
+        )
+        return facts._replace(error_onsets_ns=onsets_ns)
 
     def _poll_suspects(self, facts: Facts) -> None:
         now_s = self._core.clock.monotonic()

@@ -18,7 +18,7 @@ from nomadpy.models.cluster.alerts import (
     StoredChannel,
 )
 from nomadpy.models.envelope import ALL_NAMESPACES
-from nomadpy.server.kernel.problems import HOUR, by_urgency
+from nomadpy.server.kernel.problems import HOUR, MINUTE, by_urgency
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select, values
 from nomadpy.state.schema import ALERT_CHANNELS, ALERT_NOTICES, ALERTS
@@ -112,12 +112,20 @@ def _unsilenced(members: Sequence[Alert], channel: StoredChannel) -> list[Alert]
     ]
 
 
+def _has_restarted(alert: Alert, previous: Notice, now_ns: int) -> bool:
+    """Return whether errors have been back for a minute under a later release than the last message named."""
+    is_announced = alert.kind == "ingress-errors" and alert.id in previous.alert_ids
+    return is_announced and previous.time < alert.start_time <= now_ns - MINUTE
+
+
 def _has_changes(alerts: Sequence[Alert], previous: Notice | None, now_ns: int) -> bool:
     if (
         previous is None
         or previous.end_time
         or (previous.severity, alerts[0].severity) == ("warning", "critical")
     ):
+        return True
+    if any(_has_restarted(alert, previous, now_ns) for alert in alerts):
         return True
     announced = set(previous.alert_ids)
     return any(

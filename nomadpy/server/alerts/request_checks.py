@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
-from nomadpy.models.calls.services import ServiceTraffic
+from nomadpy.models.calls.services import IngressTraffic
 from nomadpy.models.cluster.alerts import ROUTE_DETAILS_FORMAT, Alert, Severity
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.network.request_summary import SLOW_MS
@@ -39,17 +39,31 @@ _RECENT_RELEASE_NS = 30 * MINUTE
 def suspects(facts: Facts) -> Iterator[ServiceKey]:
     """Yield the services whose figures these checks need, besides those with a high mean latency."""
     for traffic in facts.failing_traffic:
-        if _error_ratio(traffic) >= MIN_ERROR_RATIO:
+        if failure_ratio(traffic.ingress) >= MIN_ERROR_RATIO:
             yield traffic.namespace, traffic.service
     for alert in values(facts.state.rows(ALERTS)):
         if alert.kind in _WAITS_S:
             yield _service_key(alert)
 
 
+def error_alert_starts_ns(facts: Facts) -> dict[ServiceKey, int]:
+    """Return the start times of the stored `ingress-errors` alerts."""
+    alerts = values(facts.state.rows(ALERTS))
+    return {
+        _service_key(alert): alert.start_time for alert in alerts if alert.kind == "ingress-errors"
+    }
+
+
+def failure_ratio(traffic: IngressTraffic) -> float:
+    """Return the share of requests that get a server error or reach a broken page."""
+    failures_per_s = traffic.errors_per_s + traffic.broken_per_s
+    return failures_per_s / max(traffic.requests_per_s, failures_per_s) if failures_per_s else 0.0
+
+
 def ingress_errors(facts: Facts) -> Results:
-    """Report the services whose routes return server errors. HAProxy's counters decide, so this needs no access log."""
+    """Report the services whose requests fail. Server errors come from HAProxy's counters, so they need no access log."""
     for traffic in facts.failing_traffic:
-        ratio = _error_ratio(traffic)
+        ratio = failure_ratio(traffic.ingress)
         if ratio < MIN_ERROR_RATIO:
             continue
         condition = Condition("ingress-errors", f"service/{traffic.service}", traffic.namespace)
@@ -62,7 +76,7 @@ def ingress_errors(facts: Facts) -> Results:
             facts,
             condition,
             "critical" if ratio >= 0.5 else "warning",
-            f"{ratio:.0%} of requests to {_target(facts, condition, service)} fail with a 5xx status",
+            f"{ratio:.0%} of requests to {_target(facts, condition, service)} {_symptom(traffic.ingress)}",
             service.jobs,
             service.failing_paths,
         )
@@ -97,9 +111,12 @@ def _service_key(alert: Alert) -> ServiceKey:
     return alert.namespace, alert.subject.removeprefix("service/")
 
 
-def _error_ratio(traffic: ServiceTraffic) -> float:
-    errors_per_s = traffic.ingress.errors_per_s
-    return errors_per_s / max(traffic.ingress.requests_per_s, errors_per_s)
+def _symptom(traffic: IngressTraffic) -> str:
+    if not traffic.broken_per_s:
+        return "fail with a 5xx status"
+    if not traffic.errors_per_s:
+        return "fail with a 4xx status on pages that used to work"
+    return "fail with a 5xx status, or with a 4xx status on pages that used to work"
 
 
 def _figures_of(facts: Facts, namespace: str, name: str) -> ServiceRequests:
@@ -134,28 +151,45 @@ def _problem(
         inspect = command("stack traffic", namespace, stack)
     else:
         inspect = command("ingress traffic", namespace, condition.subject.removeprefix("service/"))
+    restart_ns = _restart_ns(facts, condition, job_ids)
     problem = condition.problem(
         severity,
-        cause + _recent_release(facts, condition, job_ids),
+        cause + _recent_release(facts, condition, job_ids, restart_ns),
         f"See {inspect} and the application's logs.",
         wait_s=_WAITS_S[condition.kind],
     )
+    alert = replace(problem.alert, start_time=restart_ns)
     if facts.state.log_format() < ROUTE_DETAILS_FORMAT:
-        return problem
-    alert = replace(problem.alert, jobs=tuple(job_ids))
+        return problem._replace(alert=alert)
+    alert = replace(alert, jobs=tuple(job_ids))
     if worst_paths:
         alert = replace(alert, worst_path=f"{worst_paths[0].method} {worst_paths[0].path}")
     return problem._replace(alert=alert)
 
 
-def _recent_release(facts: Facts, condition: Condition, job_ids: Sequence[str]) -> str:
+def _restart_ns(facts: Facts, condition: Condition, job_ids: Sequence[str]) -> int:
+    """Return when the current errors began, or 0 if a stored alert already started under the same release."""
+    if condition.kind != "ingress-errors":
+        return 0
+    service = condition.subject.removeprefix("service/")
+    onset_ns = facts.error_onsets_ns.get((condition.namespace, service), 0)
+    stored = facts.state.rows(ALERTS).get(condition.id)
+    if stored is None:
+        return onset_ns
+    marks = facts.releases_of(facts.state, condition.namespace, job_ids)
+    return onset_ns if any(stored.start_time < mark.time <= onset_ns for mark in marks) else 0
+
+
+def _recent_release(
+    facts: Facts, condition: Condition, job_ids: Sequence[str], restart_ns: int
+) -> str:
     """Return a sentence about the last release before the problem began, or "" if there is none or a host is the likelier cause."""
     stored = facts.state.rows(ALERTS).get(condition.id)
     has_joined_incident = stored is not None and stored.incident != stored.id
     if has_joined_incident or condition.namespace in host_causes(facts):
         return ""
     latest_start_ns = facts.now_ns - _WAITS_S[condition.kind] * SECOND
-    start_ns = stored.start_time if stored else latest_start_ns
+    start_ns = restart_ns or (stored.start_time if stored else latest_start_ns)
     for mark in reversed(facts.releases_of(facts.state, condition.namespace, job_ids)):
         if start_ns - _RECENT_RELEASE_NS <= mark.time <= start_ns:
             return f". This began after {mark.label} ({timestamp(mark.time)})"

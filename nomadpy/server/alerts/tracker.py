@@ -122,7 +122,8 @@ class Tracker:
         ):
             alert = replace(
                 problem.alert,
-                start_time=self._observations[problem.alert.id].first_ns,
+                start_time=problem.alert.start_time
+                or self._observations[problem.alert.id].first_ns,
                 modify_time=now_ns,
             )
             onset_ns = self._observations[alert.id].onset_ns
@@ -183,10 +184,10 @@ def _is_root_cause(alert: Alert) -> bool:
 def _refreshed(stored: Alert, current: Alert, now_ns: int) -> Alert:
     has_changed = (stored.cause, stored.worst_path) != (current.cause, current.worst_path)
     is_stale = has_changed and abs(now_ns - stored.modify_time) >= _REFRESH_NS
-    if is_stale or stored.clear_time or stored.severity != current.severity:
-        return replace(
-            current, incident=stored.incident, start_time=stored.start_time, modify_time=now_ns
-        )
+    start_ns = max(stored.start_time, current.start_time)
+    has_restarted = start_ns > stored.start_time
+    if is_stale or has_restarted or stored.clear_time or stored.severity != current.severity:
+        return replace(current, incident=stored.incident, start_time=start_ns, modify_time=now_ns)
     return stored
 
 

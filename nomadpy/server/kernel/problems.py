@@ -54,6 +54,7 @@ class Facts(NamedTuple):
     hosts: by name, for those that responded. growth: bytes per second by host name and path, or by namespace and volume ID,
     once there is enough history. requests: by namespace, for the services that may be failing or slow.
     dependency_reports: by name, what the servers that are also clients report outside the log.
+    error_onsets_ns: by namespace and service, when its current run of failing requests began.
     """
 
     state: Snapshot
@@ -70,10 +71,14 @@ class Facts(NamedTuple):
     requests: Mapping[str, RequestFigures] = MappingProxyType({})
     releases_of: Callable[[Snapshot, str, Sequence[str]], Sequence[ReleaseMark]] = lambda *_: ()
     dependency_reports: Mapping[str, str] = MappingProxyType({})
+    error_onsets_ns: Mapping[tuple[str, str], int] = MappingProxyType({})
 
 
 class Problem(NamedTuple):
-    """wait_s: how long it must last to become an alert. affects: the namespaces that had work on a lost host."""
+    """wait_s: how long it must last to become an alert. affects: the namespaces that had work on a lost host.
+
+    The alert's start time is 0, unless the check knows that the problem has begun anew.
+    """
 
     alert: Alert
     wait_s: float

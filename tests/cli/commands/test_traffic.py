@@ -27,9 +27,22 @@ def test_the_report_fits_80_columns_and_states_what_it_lacks(capsys, monkeypatch
         assert 'Service "wbe" has no route' in run(capsys, "ingress", "traffic", "wbe")[2]
     assert max(map(len, out.splitlines())) <= 80
     assert "\x1b" not in out
-    for text in ("/export", "<1%", "^ release 0", "release 1 ^", "from a sample"):
+    for text in ("/export", "<1%", "^ release 0", "^ release 1", "from a sample"):
         assert text in out
     assert (code, err) == (2, "Warning: no requests from node n2: the node is down\n")
+
+
+def test_broken_pages_are_reported_only_if_there_are_any(capsys, monkeypatch):
+    counts = {**COUNTS, "Errors": 0, "Broken": 4_500_000}
+    service = {**counts, "Service": "web", "FailingPaths": [PATH | counts]}
+    broken = {**FIGURES, "Total": counts, "Services": [service]}
+    with fake_agent({"GET /v1/ingress/traffic": FIGURES}, monkeypatch):
+        assert "Broken" not in run(capsys, "ingress", "traffic")[1]
+    with fake_agent({"GET /v1/ingress/traffic": broken}, monkeypatch):
+        lines = run(capsys, "ingress", "traffic")[1].splitlines()
+    assert max(map(len, lines)) <= 80
+    assert any("4,500,000 (50%) got a 4xx status" in line for line in lines)
+    assert lines[lines.index("Most Failing Paths") + 2].split()[-4:-2] == ["0%", "50%"]
 
 
 def test_an_older_cluster_is_told_to_upgrade(capsys, monkeypatch):

@@ -47,8 +47,8 @@ _EXIT_HELP = (
     "\n\nExits with 2 if a node could not be reached, because requests may then be missing."
 )
 _TRAFFIC_HELP = (
-    "with the slowest and the most failing paths. Errors are 5xx responses, and latency is the time until a "
-    f"response starts.{_EXIT_HELP}"
+    "with the slowest and the most failing paths. Errors are 5xx responses, and broken requests got a 4xx status "
+    f"from a page that used to work. Latency is the time until a response starts.{_EXIT_HELP}"
 )
 _REQUESTS_HELP = (
     f"from all hosts, without query strings. This needs the read-logs capability.{_EXIT_HELP}"

@@ -20,8 +20,10 @@ from nomadpy.runtime.units import SECOND
 MAX_PATHS = 5
 REQUESTS_HEADER = "Time                  Status  Latency  Request"
 _BARS = " ▁▂▃▄▅▆▇█"
+_WIDTH = 80
 _LABEL_WIDTH = 9
 _PATH_WIDTH = 44
+_BROKEN_WIDTH = len("  Broken")
 _MAX_RELEASES = 5
 
 
@@ -31,19 +33,29 @@ def sections(figures: RequestFigures, stack: str = "") -> Iterator[tuple[str, st
         return
     if figures.history:
         yield f"History ({duration(figures.step_seconds * SECOND)} per column)", _charts(figures)
+    with_broken = figures.total.broken > 0
     rows = (
-        [_service_name(service, stack), *_cells(service), next(iter(service.urls), "")]
+        [
+            _service_name(service, stack),
+            *_cells(service, with_broken=with_broken),
+            next(iter(service.urls), ""),
+        ]
         for service in figures.services
     )
-    yield "Routes", table("Service|Requests|Errors|p50|p95|URL", rows)
+    yield "Routes", table(f"Service|{_headings(with_broken=with_broken)}|URL", rows)
     has_several_hosts = len({path.host for s in figures.services for path in s.busiest_paths}) > 1
     failing = [path for service in figures.services for path in service.failing_paths]
-    failing.sort(key=lambda path: -path.errors)
+    failing.sort(key=lambda path: -(path.errors + path.broken))
     slowest = [path for service in figures.services for path in service.slowest_paths]
     slowest.sort(key=lambda path: (-path.slow, -path.p95_ms))
     for title, paths in (("Most Failing Paths", failing), ("Slowest Paths", slowest)):
         if paths:
-            yield title, _path_table(paths[:MAX_PATHS], with_hosts=has_several_hosts)
+            yield (
+                title,
+                _path_table(
+                    paths[:MAX_PATHS], with_hosts=has_several_hosts, with_broken=with_broken
+                ),
+            )
 
 
 def notes(figures: RequestFigures) -> Iterator[str]:
@@ -92,11 +104,13 @@ def summary(figures: RequestFigures) -> str:
     first_s = next((row.timestamp for row in figures.history if row.requests), figures.since)
     rate = _rate(total.requests / max(figures.until - first_s, 1))
     percentiles = {"p50": total.p50_ms, "p95": total.p95_ms, "p99": total.p99_ms}
+    broken = f"{_count(total.broken, total)} got a 4xx status from pages that used to work"
     return pairs(
         [
             period,
             ("Requests", f"{total.requests:,} ({rate})"),
-            ("Errors", _errors(total)),
+            ("Errors", _count(total.errors, total)),
+            *([("Broken", broken)] if total.broken else []),
             ("Latency", ", ".join(f"{name} {_latency(ms)}" for name, ms in percentiles.items())),
         ]
     )
@@ -111,13 +125,17 @@ def _charts(figures: RequestFigures) -> str:
     lines = [
         _chart("Requests", rates, _rate(max(rates))),
         _chart("Errors", error_ratios, _percent(max(error_ratios))),
-        _chart("p95", latencies_ms, _latency(max(latencies_ms))),
     ]
+    if figures.total.broken:
+        broken_ratios = [row.broken / (row.requests or 1) for row in history]
+        lines.append(_chart("Broken", broken_ratios, _percent(max(broken_ratios))))
+    lines.append(_chart("p95", latencies_ms, _latency(max(latencies_ms))))
     for mark in figures.releases[-_MAX_RELEASES:]:
         column = _LABEL_WIDTH + (mark.time // SECOND - figures.since) // step_s
         label = one_line(f"{mark.job_id[:14]} {mark.label}".strip())
-        fits_before = len(label) < column
-        lines.append(f"{label} ^".rjust(column + 1) if fits_before else f"{' ' * column}^ {label}")
+        # A release's effects are to the right of its mark, so its label goes there if it fits.
+        after = f"{' ' * column}^ {label}"
+        lines.append(after if len(after) <= _WIDTH else f"{label} ^".rjust(column + 1))
     return "\n".join(lines)
 
 
@@ -127,21 +145,27 @@ def _chart(label: str, values: Sequence[float], peak: str) -> str:
     return f"{label:<{_LABEL_WIDTH}}{bars} ≤{peak}"
 
 
-def _path_table(paths: Sequence[PathRequests], *, with_hosts: bool) -> str:
+def _path_table(paths: Sequence[PathRequests], *, with_hosts: bool, with_broken: bool) -> str:
+    width = _PATH_WIDTH - _BROKEN_WIDTH if with_broken else _PATH_WIDTH
     rows = []
     for path in paths:
         name = one_line(f"{path.method} {path.host if with_hosts else ''}{path.path}")
-        if len(name) > _PATH_WIDTH:
-            half = (_PATH_WIDTH - len("...")) // 2
+        if len(name) > width:
+            half = (width - len("...")) // 2
             name = f"{name[:half]}...{name[-half:]}"
-        rows.append([name, *_cells(path)])
-    return table("Path|Requests|Errors|p50|p95", rows)
+        rows.append([name, *_cells(path, with_broken=with_broken)])
+    return table(f"Path|{_headings(with_broken=with_broken)}", rows)
 
 
-def _cells(figures: Figures) -> list[str]:
+def _headings(*, with_broken: bool) -> str:
+    return "Requests|Errors|Broken|p50|p95" if with_broken else "Requests|Errors|p50|p95"
+
+
+def _cells(figures: Figures, *, with_broken: bool) -> list[str]:
+    failures = [figures.errors, figures.broken] if with_broken else [figures.errors]
     return [
         f"{figures.requests:,}",
-        _percent(figures.errors / (figures.requests or 1)),
+        *(_percent(count / (figures.requests or 1)) for count in failures),
         _latency(figures.p50_ms),
         _latency(figures.p95_ms),
     ]
@@ -151,8 +175,8 @@ def _service_name(service: ServiceRequests, stack: str) -> str:
     return service.jobs[0].removeprefix(f"{stack}-") if stack else service.service
 
 
-def _errors(figures: Figures) -> str:
-    return f"{figures.errors:,} ({_percent(figures.errors / figures.requests)})"
+def _count(count: int, total: Figures) -> str:
+    return f"{count:,} ({_percent(count / total.requests)})"
 
 
 def _percent(ratio: float) -> str:

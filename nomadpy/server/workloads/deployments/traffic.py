@@ -90,7 +90,10 @@ class Traffic:
         keys = [
             key
             for key, nodes in self._by_service.items()
-            if any(report.ingress.errors_per_s for report in nodes.values())
+            if any(
+                report.ingress.errors_per_s or report.ingress.broken_per_s
+                for report in nodes.values()
+            )
         ]
         return [self.total(key, now_s=now_s) for key in keys]
 
@@ -130,6 +133,7 @@ def combined(parts: Sequence[IngressTraffic]) -> IngressTraffic:
     return IngressTraffic(
         requests_per_s=requests_per_s,
         errors_per_s=math.fsum(part.errors_per_s for part in parts),
+        broken_per_s=math.fsum(part.broken_per_s for part in parts),
         latency_ms=weighted_ms / requests_per_s if requests_per_s else 0.0,
         canaries=tuple(canary for part in parts for canary in part.canaries),
     )
@@ -151,7 +155,7 @@ def _check(services: list[ServiceTraffic]) -> None:
             )
         web = service.ingress
         values = [service.requests_per_s, service.connections, service.waiting]
-        values += [web.requests_per_s, web.errors_per_s, web.latency_ms]
+        values += [web.requests_per_s, web.errors_per_s, web.broken_per_s, web.latency_ms]
         values += [count for canary in web.canaries for count in (canary.requests, canary.errors)]
         if not all(0 <= value <= _MAX_VALUE for value in values):
             raise InvalidRequestError(

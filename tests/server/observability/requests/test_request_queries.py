@@ -69,10 +69,12 @@ class Ingress:
         with (self.directory / "access.log").open("ab") as file:
             file.write(line(self.now_ns() / 1e9, *fields, **named) + b"\n")
 
-    async def serve_for(self, seconds, status=200, ms=3):
+    async def serve_for(self, seconds, status=200, ms=3, requests_per_s=0.4):
         """Serve and report one good request and one like this every five seconds."""
         rates = IngressTraffic(
-            requests_per_s=0.4, errors_per_s=0.2 if status >= 500 else 0, latency_ms=ms / 2
+            requests_per_s=requests_per_s,
+            errors_per_s=requests_per_s / 2 if status >= 500 else 0,
+            latency_ms=ms / 2,
         )
         report = calls.TrafficReport(
             node_id=self.node.id,
@@ -161,6 +163,31 @@ async def test_failing_requests_degrade_a_job_without_failing_its_deployment(tmp
 
         await node.serve_for(30)
         assert (await world.get(jobs.HEALTH, "web"))["State"] == "healthy"
+
+
+@pytest.mark.parametrize("pause", ["recovery", "no traffic", "none"])
+@pytest.mark.parametrize("outage_s", [40, 100], ids=["before the alert", "during the alert"])
+async def test_the_alert_names_the_release_under_which_the_current_errors_began(
+    tmp_path, outage_s, pause
+):
+    async with running() as world, contextlib.AsyncExitStack() as stack:
+        node = await Ingress(world, tmp_path / "n0").attach(stack)
+        outbox = Outbox(world, SimpleNamespace(address="hooks.example.org"))
+        await outbox.add_channel("ops")
+        await world.register(SITE)
+        await node.serve_for(outage_s, 500, requests_per_s=10)
+        await world.register(SITE | {"Meta": {"release": "1"}})
+        if pause == "no traffic":
+            await asyncio.sleep(25)
+        else:
+            await node.serve_for(25, 200 if pause == "recovery" else 500, requests_per_s=10)
+        await world.register(SITE | {"Meta": {"release": "2"}})
+        await node.serve_for(150, 500, requests_per_s=10)
+
+        (alert,) = alerts(world, "ingress-errors")
+        is_blamed = pause == "recovery"
+        assert ("began after job version 2" in alert.cause) == is_blamed
+        assert ("began after job version 2" in str(outbox.events("ops"))) == is_blamed
 
 
 async def test_failing_requests_name_a_failing_dependency_instead_of_a_release(tmp_path):

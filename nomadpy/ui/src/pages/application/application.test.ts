@@ -7,12 +7,17 @@ import { membersCheck, withLostNodes } from "./checks.ts";
 import { defaultService } from "./default-service.ts";
 import { alertsAbout, ratesOf, type Traffic } from "./traffic.ts";
 
-const traffic = (Requests: number, Errors = 0) =>
-  ({ Since: 0, Until: 60, Total: { Requests, Errors }, History: [{ Timestamp: 0, Requests: 0 }, { Timestamp: 30, Requests }], Unreachable: [] }) as unknown as Traffic;
+const traffic = (Requests: number, Errors = 0, Broken?: number) =>
+  ({ Since: 0, Until: 60, Total: { Requests, Errors, Broken }, History: [{ Timestamp: 0, Requests: 0 }, { Timestamp: 30, Requests }], Unreachable: [] }) as unknown as Traffic;
 
 test("rates start with the first request, and one error is not a failing application", () => {
-  assert.deepEqual(ratesOf(traffic(60, 6)), { requestsPerS: 2, errorRatio: 0.1, tone: "warning", isFailing: true });
+  assert.deepEqual(ratesOf(traffic(60, 6)), { requestsPerS: 2, errorRatio: 0.1, tone: "warning", brokenRatio: 0, brokenTone: "good", isFailing: true });
   assert.equal(ratesOf(traffic(2, 1)).isFailing, false);
+});
+
+test("broken pages make an application fail without any server error", () => {
+  const { errorRatio, brokenTone, isFailing } = ratesOf(traffic(60, 0, 50));
+  assert.deepEqual([errorRatio, brokenTone, isFailing], [0, "bad", true]);
 });
 
 test("an error rate is not good without requests, or without some node's data", () => {

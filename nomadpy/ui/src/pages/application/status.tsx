@@ -95,7 +95,7 @@ function AlertNotice({ alert }: { alert: Alert }) {
 function CurrentRates({ live }: { live: Live<Traffic> }) {
   if (live.error) return <p class="bad">Could not check its traffic: {live.error.message}</p>;
   if (!live.data) return <p class="quiet loading">Loading…</p>;
-  const { requestsPerS, errorRatio, tone } = ratesOf(live.data);
+  const { requestsPerS, errorRatio, tone, brokenRatio, brokenTone } = ratesOf(live.data);
   return (
     <>
       {requestsPerS ? (
@@ -103,6 +103,7 @@ function CurrentRates({ live }: { live: Live<Traffic> }) {
           facts={[
             ["Requests, last minute", <b>{rate(requestsPerS)}</b>],
             ["Server errors (5xx)", <Status status={percent(errorRatio)} tone={tone} />],
+            ["Broken pages (4xx)", <Status status={percent(brokenRatio)} tone={brokenTone} />],
           ]}
         />
       ) : (

@@ -10,7 +10,7 @@ import { Table } from "../../components/table.tsx";
 import { bytes, megahertz, percent } from "../../format.ts";
 import { applicationLink, currentQuery, setQuery } from "../../router.ts";
 import { serviceName } from "./services.tsx";
-import { errorRatioOf, failingPaths, latency, type PathFigures, rate, ratesOf, releaseMarkers, slowestPaths, type Traffic } from "./traffic.ts";
+import { brokenRatioOf, errorRatioOf, failingPaths, failingStatus, latency, type PathFigures, rate, ratesOf, releaseMarkers, slowestPaths, type Traffic } from "./traffic.ts";
 
 const PERIODS = ["15m", "1h", "24h"].map((period) => [period, period] as const);
 const period = () => currentQuery.value.get("since") ?? "15m";
@@ -52,33 +52,37 @@ function RequestFigures({ traffic, requestsLink }: { traffic: Traffic; requestsL
         facts={[
           ["Requests", `${total.Requests.toLocaleString("en")} (${rate(ratesOf(traffic).requestsPerS)})`],
           ["Errors", `${total.Errors.toLocaleString("en")} (${percent(errorRatioOf(total))})`],
+          ["Broken", `${(total.Broken ?? 0).toLocaleString("en")} (${percent(brokenRatioOf(total))})`],
           ["Median latency", latency(total.P50MS)],
           ["95th percentile", latency(total.P95MS)],
           ["99th percentile", latency(total.P99MS)],
         ]}
       />
+      {Boolean(total.Broken) && <p class="hint">Broken requests got a 4xx status from a page that used to work.</p>}
       {traffic.Sampled && <p class="hint">Paths and latencies are estimated from a sample, because traffic was heavy.</p>}
       {traffic.CompleteSince > traffic.Since && <p class="hint">Some requests before {new Date(traffic.CompleteSince * 1000).toLocaleString()} are no longer counted.</p>}
       {traffic.PathsHidden ? (
         <p class="hint">To see paths, your token needs the read-logs capability.</p>
       ) : (
         <div class="columns wide">
-          <Paths title="Most failing paths" paths={failingPaths(traffic)} link={withQuery(requestsLink, { status: "5xx" })} />
-          <Paths title="Slowest paths" paths={slowestPaths(traffic)} link={requestsLink} />
+          <Paths title="Most failing paths" paths={failingPaths(traffic)} linkOf={(path) => withQuery(requestsLink, { status: failingStatus(path) })} />
+          <Paths title="Slowest paths" paths={slowestPaths(traffic)} linkOf={() => requestsLink} />
         </div>
       )}
       <div class="columns">
         <Chart {...shared} title="Request rate" values={history.map((row) => row.Requests / row.Seconds)} show={rate} />
         <Chart {...shared} title="Error rate" values={history.map((row) => 100 * errorRatioOf(row))} show={(value) => percent(value / 100)} />
+        {Boolean(total.Broken) && <Chart {...shared} title="Broken rate" values={history.map((row) => 100 * brokenRatioOf(row))} show={(value) => percent(value / 100)} />}
         <Chart {...shared} title="Latency (p95)" values={history.map((row) => row.P95MS)} show={latency} />
       </div>
     </>
   );
 }
 
-function Paths({ title, paths, link }: { title: string; paths: PathFigures[]; link: string }) {
+function Paths({ title, paths, linkOf }: { title: string; paths: PathFigures[]; linkOf: (path: PathFigures) => string }) {
   if (!paths.length) return null;
   const hasSeveralHosts = new Set(paths.map((path) => path.Host)).size > 1;
+  const brokenColumn = { title: "Broken", cell: (path: PathFigures) => percent(brokenRatioOf(path)), right: true };
   return (
     <div>
       <Table<PathFigures>
@@ -86,9 +90,10 @@ function Paths({ title, paths, link }: { title: string; paths: PathFigures[]; li
         rows={paths}
         rowKey={(path) => String(paths.indexOf(path))}
         columns={[
-          { title, cell: (path) => <a class="wrap" href={withQuery(link, { path: path.Path, since: period() })}>{path.Method} {hasSeveralHosts && path.Host}{path.Path}</a> },
+          { title, cell: (path) => <a class="wrap" href={withQuery(linkOf(path), { path: path.Path, since: period() })}>{path.Method} {hasSeveralHosts && path.Host}{path.Path}</a> },
           { title: "Requests", cell: (path) => path.Requests.toLocaleString("en"), right: true, minor: true },
           { title: "Errors", cell: (path) => percent(errorRatioOf(path)), right: true },
+          ...(paths.some((path) => path.Broken) ? [brokenColumn] : []),
           { title: "p95", cell: (path) => latency(path.P95MS), right: true },
         ]}
       />

@@ -11,6 +11,8 @@ const MAX_PATHS = 5;
 export interface Figures {
   Requests: number;
   Errors: number;
+  /** The 4xx responses of pages that used to work. Older servers omit it. */
+  Broken?: number;
   Slow: number;
   P50MS: number;
   P95MS: number;
@@ -41,6 +43,8 @@ export interface Rates {
   requestsPerS: number;
   errorRatio: number;
   tone: Tone;
+  brokenRatio: number;
+  brokenTone: Tone;
   /** Whether enough requests fail that the application is not healthy. */
   isFailing: boolean;
 }
@@ -50,18 +54,27 @@ export function ratesOf({ Total, History, Since, Until, Unreachable }: Traffic):
   const firstS = History.find((interval) => interval.Requests)?.Timestamp ?? Since;
   const errorRatio = errorRatioOf(Total);
   const isComplete = Total.Requests > 0 && !Unreachable.length;
+  const brokenRatio = brokenRatioOf(Total);
+  const toneOf = (ratio: number): Tone => (ratio >= CRITICAL ? "bad" : ratio >= WARNING ? "warning" : isComplete ? "good" : "unknown");
   return {
     requestsPerS: Total.Requests / Math.max(Until - firstS, 1),
     errorRatio,
-    tone: errorRatio >= CRITICAL ? "bad" : errorRatio >= WARNING ? "warning" : isComplete ? "good" : "unknown",
-    isFailing: errorRatio >= WARNING && Total.Errors >= MIN_ERRORS,
+    tone: toneOf(errorRatio),
+    brokenRatio,
+    brokenTone: toneOf(brokenRatio),
+    isFailing: errorRatio + brokenRatio >= WARNING && failuresOf(Total) >= MIN_ERRORS,
   };
 }
 
 export const errorRatioOf = (figures: Figures) => figures.Errors / (figures.Requests || 1);
+export const brokenRatioOf = (figures: Figures) => (figures.Broken ?? 0) / (figures.Requests || 1);
+const failuresOf = (figures: Figures) => figures.Errors + (figures.Broken ?? 0);
+
+/** The status class to which most of a path's failures belong. */
+export const failingStatus = (path: Figures) => ((path.Broken ?? 0) > path.Errors ? "4xx" : "5xx");
 
 export const failingPaths = (traffic: Traffic) =>
-  traffic.Services.flatMap((service) => service.FailingPaths).sort((a, b) => b.Errors - a.Errors).slice(0, MAX_PATHS);
+  traffic.Services.flatMap((service) => service.FailingPaths).sort((a, b) => failuresOf(b) - failuresOf(a)).slice(0, MAX_PATHS);
 
 export const slowestPaths = (traffic: Traffic) =>
   traffic.Services.flatMap((service) => service.SlowestPaths).sort((a, b) => b.Slow - a.Slow || b.P95MS - a.P95MS).slice(0, MAX_PATHS);
