@@ -77,7 +77,7 @@ class Facts(NamedTuple):
 class Problem(NamedTuple):
     """wait_s: how long it must last to become an alert. affects: the namespaces that had work on a lost host.
 
-    The alert's start time is 0, unless the check knows that the problem has begun anew.
+    The alert's start time is 0, unless the check knows that the problem has restarted.
     """
 
     alert: Alert

@@ -12,7 +12,7 @@ const POWERS_OF_TWO = Array.from({ length: 54 }, (_, exponent) => 2 ** exponent)
 const DAY_S = 86_400;
 const LABEL_HEIGHT = 13;
 const LABEL_GAP = 3;
-/** With markers, there is room for two rows of labels above the plot, and for a label after its last point. */
+/** With markers, there is space for two rows of labels above the plot, and for a label after its last point. */
 const [PADDING, MARKED_PADDING] = [{ top: 17, right: 25 }, { top: 2 * LABEL_HEIGHT + 2, right: 64 }];
 
 export interface Marker {

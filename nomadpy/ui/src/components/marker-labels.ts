@@ -12,7 +12,7 @@ export interface PlacedLine extends Line {
   row: number;
 }
 
-/** A label that has no room goes a row below its neighbors. In the last row, labels merge into a range. */
+/** A label that does not fit goes a row below its neighbors. In the last row, labels merge into a range. */
 export function placeLabels(lines: readonly Line[], widthOf: (label: string) => number): PlacedLine[] {
   const placed: PlacedLine[] = [];
   let firstLabel = "";
