@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from nomadpy.agent.ingress import body_limits, in_progress, single_delivery
+from nomadpy.agent.ingress import asset_retries, body_limits, in_progress, single_delivery
 from nomadpy.agent.ingress.backends import (
     BUILTIN,
     CACHED,
@@ -204,7 +204,7 @@ def _defaults() -> Iterator[str]:
     yield "timeout http-request 30s"
     yield "timeout http-keep-alive 2m"
     yield "timeout server 24d"
-    # Only connections are retried. Keeping a copy of each request to repeat it costs a tenth of the throughput.
+    # Only connections and asset_retries.py's requests are retried. Keeping a copy of each request to repeat it costs a tenth of the throughput.
     yield "retries 3"
     yield "option redispatch 1"
     # Otherwise a reload closes idle connections, on which a request may be under way.
@@ -351,6 +351,7 @@ class _Writer:
         name = route_backend(route)
         yield f"backend {name}"
         yield "balance roundrobin"
+        yield from asset_retries.rules(route)
         if route.backend_ca:
             self.files[ca_file(route)] = route.backend_ca
         yield f"timeout server {int(route.timeout_s * 1000)}"
