@@ -7,8 +7,10 @@ import pytest
 
 from nomadpy.agent.runner.volume_turns import waits_for_volume
 from nomadpy.api_client.errors import CliError
+from nomadpy.importers.compose import writers
 from nomadpy.models.allocations import handover
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.job import all_services
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.scheduler.reconcile.updates import needs_replacement
 from nomadpy.stacks.one_off import Service, exclusive_mounts
@@ -99,6 +101,55 @@ def test_in_doubt_a_volume_has_one_writer(project):
     service = deployed(result)
     assert exclusive_mounts(service)
     assert "corrupts" in second_writer_warning(service.job, service.group)
+
+
+def with_one_off(command, path, **services):
+    mounts = {"volumes": [f"files:{path}"]}
+    return {
+        "web": WEB
+        | mounts
+        | {"depends_on": {"setup": {"condition": "service_completed_successfully"}}},
+        "setup": APP | mounts | {"restart": None, "command": command},
+        **services,
+    }
+
+
+NGINX = {"image": "nginx", "volumes": ["files:/srv:ro"]}
+
+
+@pytest.mark.parametrize(
+    ("project", "overlaps"),
+    [
+        (with_one_off("./manage.py collectstatic", "/app/staticfiles"), True),
+        (with_one_off("rails assets:precompile", "/rails/public/assets"), True),
+        (with_one_off("./release.sh", "/app/static", front=NGINX), True),
+        (with_one_off("./manage.py migrate", "/app/static"), False),
+        (with_one_off("./manage.py migrate", "/app/data", front=NGINX), False),
+        (with_one_off("sh -c 'migrate && collectstatic'", "/app/data", front=NGINX), False),
+        (with_one_off("collectstatic --database /app/static/shop.db", "/app/static"), False),
+        (with_one_off("collectstatic", "/app/static", volume=NOT_SHARED), False),
+    ],
+)
+def test_a_one_off_command_makes_a_volume_shared_only_if_it_writes_static_files(project, overlaps):
+    assert bool(job(convert(**project)).task_groups[0].update.canary) == overlaps
+
+
+def test_recognizing_static_files_replaces_no_container_and_leaves_the_command_alone(monkeypatch):
+    project = with_one_off("./manage.py collectstatic", "/app/staticfiles")
+    after = convert(**project)
+    monkeypatch.setattr(writers, "_publishes_files", lambda *_, **__: False)
+    before = convert(**project)
+    assert job(before) != job(after)
+    assert not needs_replacement(job(before), job(after), "web")
+    assert job(before, "setup") == job(after, "setup")
+
+
+def test_an_exposed_host_can_have_sticky_sessions():
+    exposed = [{"host": "shop.example", "sticky": True}, "cdn.example"]
+    group = job(convert(web=WEB | {"x-nomadpy-expose": exposed})).task_groups[0]
+    routes = [service.ingress for service in all_services(group) if service.ingress]
+    sticky = {route.host_names[0]: route.sticky for route in routes}
+    assert sticky == {"shop.example": True, "cdn.example": False}
 
 
 def test_the_key_overrides_what_the_file_suggests():

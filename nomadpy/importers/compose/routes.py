@@ -120,17 +120,18 @@ def _placeholder_endpoint(workload: Workload) -> list[Endpoint]:
 def expose_services(services: dict[str, Field], workloads: dict[str, Workload]) -> None:
     """Route each HOST[:PORT] in a service's `x-nomadpy-expose` to it. Raises InvalidRequestError."""
     for name, service in services.items():
-        hosts: dict[tuple[int, float], list[str]] = {}
+        hosts: dict[tuple[int, float, bool], list[str]] = {}
         for entry in service[_EXPOSE].each():
             if name not in workloads:
                 raise entry.error("belongs on the service whose network this one uses")
             timeout_s = 0 if entry.is_text else _timeout_s(entry)
+            is_sticky = not entry.is_text and entry["sticky"].flag()
             addresses = [entry] if entry.is_text else entry["host"].each()
             for address in addresses:
                 host, port = _host_and_port(address, workloads[name])
-                hosts.setdefault((port, timeout_s), []).append(host)
-        for (port, timeout_s), names in hosts.items():
-            route = Ingress(tuple(dict.fromkeys(names)), timeout_s=timeout_s)
+                hosts.setdefault((port, timeout_s, is_sticky), []).append(host)
+        for (port, timeout_s, is_sticky), names in hosts.items():
+            route = Ingress(tuple(dict.fromkeys(names)), sticky=is_sticky, timeout_s=timeout_s)
             _endpoint(workloads[name], port).routes.append(route)
         if hosts:
             _check_web_ports(workloads, _EXPOSE, "this one")
@@ -149,8 +150,8 @@ def _host_and_port(address: Field, workload: Workload) -> tuple[str, int]:
 def _timeout_s(entry: Field) -> float:
     """Check the long form of an entry, and return its timeout, or 0 for the default."""
     for key, setting in entry.entries().items():
-        if key not in ("host", "timeout"):
-            raise setting.error("is not a setting; use host and timeout")
+        if key not in ("host", "sticky", "timeout"):
+            raise setting.error("is not a setting; use host, sticky and timeout")
     if not entry["host"].each():
         raise entry.error("needs a host, as in {host: shop.example.org:8080, timeout: 5m}")
     timeout = entry["timeout"]

@@ -14,6 +14,7 @@ from nomadpy.importers.source import Field
 from nomadpy.jobspec.host_paths import why_not_data
 from nomadpy.jobspec.validation.hazards import is_database_path
 from nomadpy.models.jobs.shared_mounts import SHARED_KEY, SINGLE_WRITER_KEY, encode_paths
+from nomadpy.models.nodes.volume_contents import is_named_for_plain_files
 
 _SHAREABLE_KINDS = ("volume", "external", "nfs", "host")
 _DATA_STORE = re.compile(
@@ -27,6 +28,9 @@ _DOUBTFUL_PATH = re.compile(
 _EXCLUSIVE_SUFFIXES = (".db", ".pid", ".sock", ".socket")
 _WORKER = re.compile(r"celery|consume|horizon|queue|sidekiq|worker")
 _PROXY = re.compile(r"apache|caddy|httpd|nginx|proxy|traefik")
+_ASSET_BUILD = re.compile(
+    r"collectstatic|assets?[:.](compile|deploy|install|precompile)|asset-map:compile|phx\.digest"
+)
 
 
 class _Use(NamedTuple):
@@ -67,10 +71,11 @@ def decide_writers(workloads: list[Workload]) -> None:
         for wait in workload.groups[0].waits
         if wait.condition == "complete"
     }
-    for uses in by_source.values():
+    served = _served_sources(workloads)
+    for source, uses in by_source.items():
         for use in uses:
             _check_declaration(use)
-        for use in _shared_uses(uses, awaited):
+        for use in _shared_uses(uses, awaited, is_served=source in served):
             mounts = use.container.mounts
             mounts[mounts.index(use.mount)] = use.mount._replace(is_shared=True)
     for workload in workloads:
@@ -125,18 +130,44 @@ def _check_declaration(use: _Use) -> None:
         )
 
 
-def _shared_uses(uses: list[_Use], awaited: set[str]) -> list[_Use]:
+def _shared_uses(uses: list[_Use], awaited: set[str], *, is_served: bool) -> list[_Use]:
     """Return the writers of one volume whose application, as the file shows, already writes to it concurrently."""
     if any(use.is_database or use.mount.is_shared is not None for use in uses):
         return []
     roles = {use.role for use in uses if runs_several_instances(use.workload)}
-    if len(uses) > 1 and not any(map(_is_doubtful, uses)):
-        standing: dict[tuple[str, str, str], set[str]] = {}
-        for use in uses:
-            if use.workload.id not in awaited and _keeps_running(use.workload):
-                standing.setdefault(use.role, set()).add(use.workload.id)
-        roles |= {role for role, jobs in standing.items() if len(jobs) > 1}
-    return [use for use in uses if use.role in roles]
+    if len(uses) < 2 or any(map(_is_doubtful, uses)):
+        return [use for use in uses if use.role in roles]
+    standing = [
+        use for use in uses if use.workload.id not in awaited and _keeps_running(use.workload)
+    ]
+    writers: dict[tuple[str, str, str], set[str]] = {}
+    for use in standing:
+        writers.setdefault(use.role, set()).add(use.workload.id)
+    roles |= {role for role, jobs in writers.items() if len(jobs) > 1}
+    # The one-off command itself is not marked, because a change to its job would run it again.
+    published = {
+        use.role
+        for use in uses
+        if use not in standing and _publishes_files(use, is_served=is_served)
+    }
+    return [use for use in uses if use.role in roles or (use.role in published and use in standing)]
+
+
+def _publishes_files(use: _Use, *, is_served: bool) -> bool:
+    """Whether a one-off command writes static files. A migration of SQLite has the same shape, so this takes two signs."""
+    if use.workload.type != "batch" or not is_named_for_plain_files(use.mount.target):
+        return False
+    return is_served or bool(_ASSET_BUILD.search(use.container.settings_text()))
+
+
+def _served_sources(workloads: list[Workload]) -> set[str]:
+    """Return the volumes that a web server mounts read-only."""
+    return {
+        mount.source
+        for workload in filter(_is_proxy, workloads)
+        for mount in workload.groups[0].containers[0].mounts
+        if mount.read_only
+    }
 
 
 def _keeps_running(workload: Workload) -> bool:
@@ -190,9 +221,13 @@ def _dockerfile(build: Field) -> str:
     return posixpath.normpath(posixpath.join(posixpath.dirname(build.file), path))
 
 
+def _is_proxy(workload: Workload) -> bool:
+    return bool(_PROXY.search(f"{workload.groups[0].name} {image_name(workload.origin)}"))
+
+
 def _is_proxy_for(proxy: Workload, backend: Workload) -> bool:
     group = proxy.groups[0]
-    if proxy is backend or not _PROXY.search(f"{group.name} {image_name(proxy.origin)}"):
+    if proxy is backend or not _is_proxy(proxy):
         return False
     sources = {use.mount.source for use in _writes(backend)}
     return any(wait.job == backend.id for wait in group.waits) or any(
