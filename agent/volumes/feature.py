@@ -19,6 +19,7 @@ from nomadpy.agent.volumes.backups.tasks import BackupTasks
 from nomadpy.agent.volumes.conflicts.guard import VolumeGuard
 from nomadpy.agent.volumes.conflicts.hook import VolumeConflictHook
 from nomadpy.agent.volumes.host_volumes import HostVolumes
+from nomadpy.agent.volumes.inspection import VolumeInspector
 from nomadpy.agent.volumes.mount_hook import VolumesHook
 from nomadpy.agent.volumes.moving.endpoints import serve_moving
 from nomadpy.agent.volumes.replication import Replication
@@ -124,6 +125,8 @@ def _serve(agent: CoreAgent, parts: VolumeParts, registry: Registry) -> None:
     restored = agent.after_restore(registry)
     parts.volumes.serve(restored)
     restored.register(client.ACCEPT_VOLUME, parts.guard.accept)
+    inspector = VolumeInspector(lambda: agent.registration.node, agent.clock)
+    restored.register(client.INSPECT_VOLUME, inspector.inspect)
     running = agent.while_running(registry)
     parts.backups.serve(running)
     parts.replication.serve(running)

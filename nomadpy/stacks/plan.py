@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import re
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Literal, NamedTuple
 
 import msgspec
@@ -47,6 +47,7 @@ from nomadpy.stacks.deployed import StackState, mounts_of, volume_sources
 from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.record import warn_of_unfinished_restore
 from nomadpy.stacks.release_files import FileChange, changed_files
+from nomadpy.stacks.releases.forecast import RevertForecast, forecast_revert
 from nomadpy.stacks.releases.update_groups import update_groups
 from nomadpy.stacks.reporting.diff_summary import summarize
 from nomadpy.stacks.reporting.images import image_notes
@@ -121,6 +122,7 @@ class StackPlan:
     checked: CheckedStack = field(repr=False)
     returns: Sequence[Detached] = ()
     """The mounts that give way to data that their service had before, which needs no consent."""
+    forecast: RevertForecast = field(default_factory=lambda: RevertForecast({}))
 
     @property
     def changed(self) -> bool:
@@ -176,9 +178,10 @@ class StackPlan:
                 details += diff_lines(msgspec.to_builtins(change.diff), whole=verbose)
             elif change.diff is not None:
                 details = [*summarize(change.diff, is_compose=True), *details]
+            details += self.forecast.notes(change.job)
             lines.append(f"  {change.job}: {change.action}")
             lines += [f"    {line}" for line in details if line.strip()]
-        return each_line([*lines, *self.describe_order()])
+        return each_line([*lines, *self.describe_order(), *self.forecast.summary()])
 
     def verify(self, settings: Settings, *, allow_data_loss: bool) -> None:
         """Raise CliError if the plan must not be applied. settings: for the commands that the error suggests."""
@@ -320,7 +323,10 @@ def plan_stack(client: Client, state: StackState, stack: Stack, scope: Scope) ->
         namespace=state.namespace,
     )
     data = inspect_data(client, state, checked, scope)
-    return make_plan(state, checked, scope, data, SystemClock.now_ns())
+    plan = make_plan(state, checked, scope, data, SystemClock.now_ns())
+    if scope.rollback_to or not any(change.action == "update" for change in plan.changes):
+        return plan
+    return replace(plan, forecast=forecast_revert(client, state.namespace, checked))
 
 
 def inspect_data(

@@ -156,11 +156,15 @@ class Baseline(Wire, frozen=True, kw_only=True):
 
 
 class Fallback(Wire, frozen=True, kw_only=True):
-    """The last good release. digests: of the jobs that differ, or "" for one that it lacks. obstacle: why it is out of reach."""
+    """The last good release. digests: of the jobs that differ, or "" for one that it lacks. obstacle: why it is out of reach.
+
+    plain_volumes: those that held only static files, logs and uploads before the release. It is unset if none was inspected.
+    """
 
     number: int = 0
     digests: dict[str, str] = _empty()
     obstacle: str = ""
+    plain_volumes: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
 
 
 class StoredRelease(Wire, frozen=True, kw_only=True):
@@ -185,7 +189,12 @@ class StoredRelease(Wire, frozen=True, kw_only=True):
 
 
 class ReleaseResponse(Wire, frozen=True, kw_only=True):
-    """The result of a submission. warnings: by job. A dry run has no release."""
+    """The result of a submission. warnings: by job. A dry run has no release, but predicts what a failure would do.
+
+    not_reverted: why each job would stay, with the setting that changes that. revert_obstacle: why all of them would.
+    """
 
     release: StackRelease | None = None
     warnings: dict[str, str] = _empty()
+    not_reverted: dict[str, str] = _empty()
+    revert_obstacle: str = ""

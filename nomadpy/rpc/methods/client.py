@@ -7,6 +7,7 @@ from nomadpy.models.calls import volume_backups as backups
 from nomadpy.models.calls import volume_replicas as replicas
 from nomadpy.models.calls.to_agents import PortForwardStart
 from nomadpy.models.nodes.volume_conflict import AcceptRequest
+from nomadpy.models.nodes.volume_contents import InspectReply, InspectRequest
 from nomadpy.rpc.authorization import exec_in_alloc, exec_in_every_task, on_alloc
 from nomadpy.rpc.method import AGENTS, SERVERS, Method, StreamMethod, on_node, stream_on_node
 
@@ -113,6 +114,13 @@ ACCEPT_VOLUME = Method(
     name="ClientHostVolume.Accept",
     request=AcceptRequest,
     reply=calls.Empty,
+    where="node",
+    roles=SERVERS,
+)
+INSPECT_VOLUME = Method(
+    name="ClientHostVolume.Inspect",
+    request=InspectRequest,
+    reply=InspectReply,
     where="node",
     roles=SERVERS,
 )

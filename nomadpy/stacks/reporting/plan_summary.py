@@ -22,4 +22,5 @@ def describe_services(plan: StackPlan) -> str:
         lines.append(f"{_SIGNS.get(change.action, '~')} {name}: {change.action}")
         details = summarize(change.diff, is_compose=is_compose) if change.diff else []
         lines += [f"    {line}" for line in (*details, *change.notes, *change.losses)]
-    return each_line([*lines, *plan.describe_order()])
+        lines += [f"    {line}" for line in plan.forecast.notes(change.job)]
+    return each_line([*lines, *plan.describe_order(), *plan.forecast.summary()])

@@ -40,8 +40,10 @@ from nomadpy.runtime.printable import one_line
 from nomadpy.server.access.variables.endpoints import path_error
 from nomadpy.server.applications.releases.drafting import draft, numbered
 from nomadpy.server.applications.releases.evidence import with_baseline
+from nomadpy.server.applications.releases.plain_volumes import with_plain_volumes
 from nomadpy.server.applications.releases.progress import Observed
 from nomadpy.server.applications.releases.record import RecordEditor
+from nomadpy.server.applications.releases.reverting import forecast_revert
 from nomadpy.server.applications.releases.steps import start_jobs
 from nomadpy.server.applications.releases.writes import command_for
 from nomadpy.server.kernel.endpoint_base import Services, written
@@ -135,11 +137,11 @@ class Releases:
         core = self._core
         namespace = request.options.namespace
         state = core.snapshot()
-        staged, warnings = await self._admit(context, request, state)
         if request.dry_run:
-            return written(ReleaseResponse(warnings=warnings))
+            state = _without_jobs(state, namespace, request.removed)
+        staged, warnings = await self._admit(context, request, state)
         release = StackRelease(
-            id=core.entropy.uuid(),
+            id="" if request.dry_run else core.entropy.uuid(),
             namespace=namespace,
             stack=request.stack,
             origin=origin_of(request.origin, context),
@@ -156,7 +158,10 @@ class Releases:
             editor = RecordEditor(self._services, namespace, request.stack)
             row = numbered(row, editor.history, previous, state)
             row = await self._with_admitted_fallback(context, row, state)
-            record = editor.write()
+            row = await with_plain_volumes(self._services, row, state)
+            record = None if request.dry_run else editor.write()
+        if request.dry_run:
+            return written(_forecast(row, state, warnings))
         if not request.ignore_requests:
             row = await with_baseline(self._services, row, previous)
         health = functools.partial(health_cache(self._services).of, state)
@@ -171,8 +176,6 @@ class Releases:
         """Check each job as if those before it were registered."""
         staged: dict[str, StagedJob] = {}
         warnings: dict[str, str] = {}
-        if request.dry_run:
-            state = _without_jobs(state, request.options.namespace, request.removed)
         for write in request.jobs:
             try:
                 job, notes = await self._job_writes.prepare(context, write, state)
@@ -205,6 +208,12 @@ class Releases:
             except ValidationError:
                 obstacle = f'a job policy rejects the earlier version of "{job_id}"'
         return replace(row, fallback=replace(row.fallback, obstacle=obstacle))
+
+
+def _forecast(row: StoredRelease, state: Snapshot, warnings: dict[str, str]) -> ReleaseResponse:
+    if obstacle := row.fallback.obstacle:
+        return ReleaseResponse(warnings=warnings, revert_obstacle=obstacle)
+    return ReleaseResponse(warnings=warnings, not_reverted=forecast_revert(row, state))
 
 
 def _check(request: ReleaseSubmit) -> None:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -20,7 +22,12 @@ from nomadpy.server.applications.releases.ordering import one_at_a_time
 from nomadpy.server.applications.releases.roles import migrations_of, own_data
 from nomadpy.state.engine.snapshot import Snapshot
 
-_OWN_DATA = "it may have migrated the data in its volume"
+
+class _Stay(NamedTuple):
+    """Why a job does not go back. is_optional: the job's own setting can override the reason."""
+
+    reason: str
+    is_optional: bool = False
 
 
 def plan_revert(row: StoredRelease, state: Snapshot) -> StoredRelease:
@@ -66,6 +73,55 @@ def plan_revert(row: StoredRelease, state: Snapshot) -> StoredRelease:
     return replace(row, staged=staged)
 
 
+def forecast_revert(row: StoredRelease, state: Snapshot) -> dict[str, str]:
+    """Return why each job of a drafted release would stay if it failed after starting, and how to change that."""
+    jobs = {job.id: job for job in _replacements(row)}
+    earlier = {job.id: _version(state, job, row.fallback.digests[job.id]) for job in jobs.values()}
+    staying = _staying(
+        list(jobs.values()),
+        earlier,
+        state,
+        _plain_volumes(row),
+        may_have_run=lambda _job, _old: True,
+    )
+    return {job_id: _with_remedy(stay, jobs[job_id]) for job_id, stay in staying.items()}
+
+
+def guarded_volumes(row: StoredRelease) -> set[str]:
+    """Return the volumes whose contents decide whether a job of a drafted release can go back."""
+    jobs = [] if row.fallback.obstacle else _replacements(row)
+    return {
+        mount.source
+        for job in jobs
+        if not (_reverts_itself(job) or _is_paused_on_failure(job))
+        for mount in own_data(job)
+        if mount.kind == "volume"
+    }
+
+
+def _replacements(row: StoredRelease) -> list[Job]:
+    """Return the new versions of the services that the last good release has in another version."""
+    return [
+        row.staged[step.job_id].job
+        for step in row.release.services
+        if step.job_id in row.staged and not step.is_migration
+        if row.fallback.digests.get(step.job_id)
+    ]
+
+
+def _plain_volumes(row: StoredRelease) -> tuple[str, ...]:
+    volumes = row.fallback.plain_volumes
+    return volumes if isinstance(volumes, tuple) else ()
+
+
+def _with_remedy(stay: _Stay, job: Job) -> str:
+    if not stay.is_optional or job.type in BATCH_TYPES:
+        return stay.reason
+    if is_converted(job.meta):
+        return f"{stay.reason}; to revert it, set `deploy.update_config.failure_action: rollback`"
+    return f"{stay.reason}; to revert it, set `auto_revert = true`"
+
+
 def without_instances(job: Job) -> Job:
     """Scale a migration to zero, which satisfies the jobs that wait for it."""
     groups = [replace(group, count=0) for group in job.task_groups or ()]
@@ -83,8 +139,11 @@ def _targets(
     services = [
         jobs[step.job_id] for step in steps if not step.is_migration and digests[step.job_id]
     ]
-    staying = _staying(services, earlier, state)
-    notes = [f'"{job_id}" was not reverted, because {why}.' for job_id, why in staying.items()]
+    may_have_run = partial(_may_have_run, state=state)
+    staying = _staying(services, earlier, state, _plain_volumes(row), may_have_run)
+    notes = [
+        f'"{job_id}" was not reverted, because {stay.reason}.' for job_id, stay in staying.items()
+    ]
     targets = {
         job.id: with_current_counts(old, job)[0]
         for job in services
@@ -121,11 +180,17 @@ def _targets(
 
 
 def _staying(
-    services: list[Job], earlier: dict[str, Job | None], state: Snapshot
-) -> dict[str, str]:
+    services: list[Job],
+    earlier: dict[str, Job | None],
+    state: Snapshot,
+    plain_volumes: Collection[str],
+    may_have_run: Callable[[Job, Job], bool],
+) -> dict[str, _Stay]:
     """Return why each job that must not go back stays."""
     reasons = {
-        job.id: reason for job in services if (reason := _why_stay(job, earlier[job.id], state))
+        job.id: stay
+        for job in services
+        if (stay := _why_stay(job, earlier[job.id], state, plain_volumes, may_have_run))
     }
     # A worker must keep matching the web service that it was built with.
     holders = {
@@ -137,31 +202,45 @@ def _staying(
     for job in services:
         holder = next((holders[image] for image in _images(job) if image in holders), None)
         old = earlier[job.id]
-        if holder and old and not _reverts_itself(job) and _may_have_run(job, old, state):
-            reasons.setdefault(job.id, f'it runs the same image as "{holder}"')
+        if holder and old and not _reverts_itself(job) and may_have_run(job, old):
+            reasons.setdefault(job.id, _Stay(f'it runs the same image as "{holder}"'))
     return reasons
 
 
-def _why_stay(job: Job, old: Job | None, state: Snapshot) -> str:
+def _why_stay(
+    job: Job,
+    old: Job | None,
+    state: Snapshot,
+    plain_volumes: Collection[str],
+    may_have_run: Callable[[Job, Job], bool],
+) -> _Stay | None:
     if old is None:
-        return "its earlier version has been purged"
+        return _Stay("its earlier version has been purged")
     if job_digest(job) == job_digest(old):
-        return ""
+        return None
     if _is_paused_on_failure(job):
         setting = (
             "failure_action is not rollback"
             if is_converted(job.meta)
             else "job file does not set auto_revert"
         )
-        return f"its {setting}"
+        return _Stay(f"its {setting}", is_optional=True)
     if job.type in BATCH_TYPES and not is_parent(job) and _has_completed(old, state):
-        return "it would run again"
-    if not _may_have_run(job, old, state):
-        return ""
+        return _Stay("it would run again")
+    if not may_have_run(job, old):
+        return None
     locations = {mount.location for mount in data_mounts(job)}
     if locations != {mount.location for mount in data_mounts(old)}:
-        return "its volumes have changed"
-    return _OWN_DATA if own_data(job) and not _reverts_itself(job) else ""
+        return _Stay("its volumes have changed")
+    paths = [
+        mount.target
+        for mount in own_data(job)
+        if not (mount.kind == "volume" and mount.source in plain_volumes)
+    ]
+    if not paths or _reverts_itself(job):
+        return None
+    reason = f"it may have migrated the data in its volume at {', '.join(dict.fromkeys(paths))}"
+    return _Stay(reason, is_optional=True)
 
 
 def _version(state: Snapshot, job: Job, digest: str) -> Job | None:
