@@ -33,7 +33,7 @@ from nomadpy.models.network.ingress import (
 )
 from nomadpy.models.network.requests import InstanceRequests
 from nomadpy.models.nodes.proxy import ProxiedService
-from nomadpy.models.stacks.calls import UrlProbe, UrlStatuses
+from nomadpy.models.stacks.calls import InstanceProbe, PageStatuses, UrlProbe, UrlStatuses
 from nomadpy.pki.pem import plain_pem
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import SystemClock
@@ -140,6 +140,12 @@ class IngressController:
         from nomadpy.agent.ingress.url_probes import probe_urls
 
         return await probe_urls(lambda: self._served, request, self._get_only_urls)
+
+    async def probe_instance(self, _: object, request: InstanceProbe) -> PageStatuses:
+        """Request pages from one of this node's instances."""
+        from nomadpy.agent.ingress.url_probes import probe_pages
+
+        return await probe_pages(request)
 
     async def requests_in_progress(self, alloc_ids: Collection[str]) -> dict[str, InstanceRequests]:
         """See NodeInProgress. Raises HaproxyError."""

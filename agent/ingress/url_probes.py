@@ -1,16 +1,25 @@
-"""Request a stack's URLs through this node's own ingress and published ports, for the leader that judges its release."""
+"""Request a stack's pages for the leader that judges its release: through this node's ingress and ports, or from an instance."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 from collections.abc import Callable
+from http import HTTPStatus
 from urllib.parse import urlsplit
 
 import aiohttp
 
 from nomadpy.agent.ingress.configuration import PROBE_SOURCE, Site
-from nomadpy.models.stacks.calls import NO_RESPONSE, UrlProbe, UrlStatuses
+from nomadpy.models.stacks.calls import (
+    NO_RESPONSE,
+    InstanceProbe,
+    PageStatuses,
+    PageTarget,
+    UrlProbe,
+    UrlStatuses,
+)
 
 REQUESTS = 3
 """Several, so that an occasional error does not decide."""
@@ -18,7 +27,8 @@ _ROUTE_TIMEOUT_S = 2.0
 _PORT_TIMEOUT_S = 1.0
 """Shorter, because a port that does not speak HTTP delays each release by this much."""
 _UPDATE_POLLS = 100
-_NO_HEAD = (405, 501)
+_NO_HEAD = (*range(400, 500), 501)
+"""Some frameworks, such as Gin, respond with 404 to HEAD on a route that has only GET."""
 _MAX_GET_ONLY = 1000
 _LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - nothing is bound
 
@@ -28,7 +38,7 @@ async def probe_urls(
 ) -> UrlStatuses:
     """Requests never leave the node by name: they follow no redirect, and carry no credentials.
 
-    get_only: the URLs that have rejected HEAD, which this updates. HAProxy counts each 501 as a server error, so repeating
+    get_only: the pages that have rejected HEAD, which this updates. HAProxy counts each 501 as a server error, so repeating
     the attempt would raise an alert.
     """
     if len(get_only) > _MAX_GET_ONLY:
@@ -46,6 +56,80 @@ async def probe_urls(
     return UrlStatuses(statuses=dict(zip(urls, statuses, strict=True)))
 
 
+async def probe_pages(request: InstanceProbe) -> PageStatuses:
+    """Request pages directly from an instance, without credentials or redirects."""
+    probes = (_page_status(target, request.timeout_s) for target in request.targets)
+    return PageStatuses(statuses=await asyncio.gather(*probes))
+
+
+async def _page_status(target: PageTarget, timeout_s: float) -> int:
+    """Return the first status that is not an error. Otherwise return the highest, because a wrong host name causes a 4xx."""
+    page = target.page
+    url = _url("https" if page.uses_tls else "http", target.address, target.port, page.path)
+    get_only: set[str] = set()
+    statuses: list[int] = []
+    with contextlib.suppress(aiohttp.ClientError, OSError, ValueError):
+        async with _session() as session, asyncio.timeout(timeout_s):
+            for host in page.hosts:
+                headers = {"Host": host}
+                if page.url:
+                    scheme = urlsplit(page.url).scheme
+                    headers |= {"X-Forwarded-Host": host, "X-Forwarded-Proto": scheme}
+                for _ in range(REQUESTS):
+                    status = await _request(session, url, headers, get_only)
+                    if status < HTTPStatus.BAD_REQUEST:
+                        return status
+                    statuses.append(status)
+                    if status < HTTPStatus.INTERNAL_SERVER_ERROR:
+                        break
+    return max(statuses, default=NO_RESPONSE)
+
+
+def _url(scheme: str, address: str, port: int, path: str) -> str:
+    host = f"[{address}]" if ":" in address else address
+    return f"{scheme}://{host}:{port}{path}"
+
+
+def _session(source: tuple[str, int] | None = None) -> aiohttp.ClientSession:
+    return aiohttp.ClientSession(
+        connector=aiohttp.TCPConnector(force_close=True, local_addr=source),
+        cookie_jar=aiohttp.DummyCookieJar(),
+        headers={"User-Agent": "nomadpy-release-check"},
+    )
+
+
+async def _request(
+    session: aiohttp.ClientSession, url: str, headers: dict[str, str], get_only: set[str]
+) -> int:
+    """Send HEAD, and then GET if the server may not support that. Adds such a page to `get_only`."""
+    host = headers["Host"]
+    key = f"{host} {url}"
+
+    async def send(method: str) -> int:
+        async with session.request(
+            method,
+            url,
+            headers=headers,
+            allow_redirects=False,
+            ssl=False,
+            server_hostname=host.partition(":")[0] if url.startswith("https:") else None,
+        ) as response:
+            return response.status
+
+    if key in get_only:
+        return await send("GET")
+    try:
+        status = await send("HEAD")
+    except aiohttp.ClientResponseError:  # Some servers send a body in response to HEAD.
+        return await send("GET")
+    if status not in _NO_HEAD:
+        return status
+    get_status = await send("GET")
+    if get_status != status:
+        get_only.add(key)
+    return get_status
+
+
 async def _statuses(site: Site, url: str, first_response_s: float, get_only: set[str]) -> list[int]:
     parts = urlsplit(url)
     places = site.https if parts.scheme == "https" else site.http
@@ -55,41 +139,15 @@ async def _statuses(site: Site, url: str, first_response_s: float, get_only: set
         return []
     address, port = places[0]
     address = _LOOPBACK.get(address, address)
-    target = f"{parts.scheme}://{f'[{address}]' if ':' in address else address}:{port}{parts.path}"
-    source = (PROBE_SOURCE, 0) if ":" not in address and not parts.port else None
-    connector = aiohttp.TCPConnector(force_close=True, local_addr=source)
-    session = aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
-
-    async def send(method: str) -> int:
-        async with session.request(
-            method,
-            target,
-            headers={"Host": parts.netloc, "User-Agent": "nomadpy-release-check"},
-            allow_redirects=False,
-            ssl=False,
-            server_hostname=parts.hostname if parts.scheme == "https" else None,
-        ) as response:
-            return response.status
-
-    async def probe() -> int:
-        if url in get_only:
-            return await send("GET")
-        try:
-            status = await send("HEAD")
-        except aiohttp.ClientResponseError:  # Some servers send a body in response to HEAD.
-            return await send("GET")
-        if status not in _NO_HEAD:
-            return status
-        get_only.add(url)
-        return await send("GET")
-
+    target = _url(parts.scheme, address, port, parts.path)
+    session = _session((PROBE_SOURCE, 0) if ":" not in address and not parts.port else None)
     timeout_s = _PORT_TIMEOUT_S if parts.port else _ROUTE_TIMEOUT_S
     deadline_s = asyncio.get_running_loop().time() + timeout_s
     statuses: list[int] = []
     try:
         async with session, asyncio.timeout(max(timeout_s, first_response_s)) as timeout:
             for _ in range(REQUESTS):
-                statuses.append(await probe())
+                statuses.append(await _request(session, target, {"Host": parts.netloc}, get_only))
                 timeout.reschedule(deadline_s)
     except (aiohttp.ClientError, OSError, ValueError) as error:
         if not statuses and _is_the_services_failure(error):

@@ -20,6 +20,9 @@ FORMER = {
         "api_client.monitoring.ca_rotation": "ROTATION POLL_S MAX_FAILED_POLLS NAMED_AGENTS"
     },
     "provisioning.host.survey": {"provisioning.host.firewall": "open_firewall=change"},
+    "server.applications.releases.evidence": {
+        "server.applications.releases.baseline": "BASELINE_S with_baseline"
+    },
     "stacks.rollout": {"models.stacks.verdict": "SETTLE_S"},
     "stacks.history": {"models.stacks.history": "MAX_RELEASES add_release abandon_after"},
     "stacks.record": {

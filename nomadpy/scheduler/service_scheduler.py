@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import itertools
 from collections.abc import Iterable
 
@@ -67,6 +68,31 @@ def schedule_groups(
 ) -> Decision:
     """Return the decision for a service or batch job."""
     job = snapshot.job(evaluation.namespace, evaluation.job_id)
+    attempt = functools.partial(
+        _attempt, evaluation, snapshot, job, now_ns, entropy, table, contention, lane
+    )
+    desired, outcome = attempt(keeps_standby=True)
+    if desired.has_standby and (outcome.failed or outcome.evicted):
+        # The rest of the update needs the room of the instances that were standing by.
+        _, outcome = attempt(keeps_standby=False)
+    return conclude(
+        evaluation, snapshot, job, outcome, now_ns=now_ns, entropy=entropy, dry_run=dry_run
+    )
+
+
+def _attempt(
+    evaluation: Evaluation,
+    snapshot: Snapshot,
+    job: Job | None,
+    now_ns: int,
+    entropy: Entropy,
+    table: NodeTable,
+    contention: Contention | None,
+    lane: Lane | None,
+    *,
+    keeps_standby: bool,
+) -> tuple[Reconciled, Outcome]:
+    """Reconcile a job with its allocations, and place what is missing."""
     allocs = list(snapshot.allocs_by_job(evaluation.namespace, evaluation.job_id))
     feasible, distinct = _StayCheck(job, snapshot), DistinctStays(job, allocs, snapshot)
     resizes = Resizes(job, snapshot, table)
@@ -78,6 +104,7 @@ def schedule_groups(
         now_ns=now_ns,
         entropy=entropy,
         can_resize=resizes.admit,
+        keeps_standby=keeps_standby,
     )
     desired = reconciler.reconcile(allocs)
     if launched_by(job):
@@ -118,9 +145,7 @@ def schedule_groups(
         keep_unreplaced(outcome.stops, wanted, outcome.placements, snapshot)
         if outcome.failed and _holds_up_stack(job):
             outcome.awaits_runs = awaits_only_runs(evaluation, outcome, snapshot, table, now_ns)
-    return conclude(
-        evaluation, snapshot, job, outcome, now_ns=now_ns, entropy=entropy, dry_run=dry_run
-    )
+    return desired, outcome
 
 
 def _holds_up_stack(job: Job) -> bool:

@@ -30,7 +30,7 @@ from nomadpy.state.tables import (
     framework_tasks,
     runs,
     services,
-    suspicion,
+    withholding,
 )
 
 _BINS = {
@@ -52,7 +52,7 @@ def settle(tx: Transaction) -> None:
         return
     allocs = [c for c in changes if c.table == "allocs"]
     finished = services.follow(tx, changes)
-    catalog_upkeep.follow(tx, changes + suspicion.follow(tx, changes, finished), finished)
+    catalog_upkeep.follow(tx, changes + withholding.follow(tx, changes, finished), finished)
     alloc_endpoints.follow(tx)
     framework_tasks.follow(tx, allocs)
     sessions.follow(tx, changes)

@@ -85,6 +85,7 @@ async def test_every_method_of_a_node_is_served() -> None:
             "Client.SearchRequests",
             "ClientIngress.Challenge",
             "ClientIngress.Probe",
+            "ClientIngress.ProbeInstance",
             "ClientLogs.Search",
         }
         # Only with a volume_backups block.

@@ -4,6 +4,8 @@ import contextlib
 import http.client
 import itertools
 import json
+import os
+import random
 import re
 import shutil
 import socket
@@ -16,10 +18,13 @@ import time
 import pytest
 
 from nomadpy.demo.client import until
+from tests.support import selection
 from tests.support.compose_site import App, compose_site
 from tests.support.docker_daemon import IMAGE
 from tests.support.network_namespaces import ip
 from tests.support.partners import debian_program
+from tests.support.scripted_site import scripted_site
+from tests.support.server.release_cases import CASES, Case, Visit, check
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
@@ -36,6 +41,9 @@ http {
 }
 """
 BASE = {"build": {"context": ".", "network": "none"}, "init": True, "restart": "always"}
+NAMED = [Case(*name.split("/")) for name in os.environ.get("NOMADPY_CASES", "").split()]
+"""Cases such as 4xx/own-proxy/clean. Without any, each turn has a different sample."""
+SAMPLE = NAMED or random.Random(selection.seeds(1)[0]).sample(CASES, 6)
 
 
 @pytest.fixture(scope="module")
@@ -78,13 +86,13 @@ def shop(site, directory):
 
 
 @contextlib.contextmanager
-def repeated(request):
+def repeated(request, threads=1):
     """Yield the time and the result of ten requests a second."""
     results, done = [], threading.Event()
+    start = time.monotonic()
 
-    def run():
-        start = time.monotonic()
-        for number in itertools.count():
+    def run(first):
+        for number in itertools.count(first, threads):
             if done.wait(max(0, start + number / 10 - time.monotonic())):
                 return
             try:
@@ -92,13 +100,15 @@ def repeated(request):
             except (OSError, http.client.HTTPException) as error:
                 results.append((time.monotonic(), repr(error)))
 
-    thread = threading.Thread(target=run)
-    thread.start()
+    workers = [threading.Thread(target=run, args=(first,)) for first in range(threads)]
+    for worker in workers:
+        worker.start()
     try:
         yield results
     finally:
         done.set()
-        thread.join()
+        for worker in workers:
+            worker.join()
 
 
 def visits(app):
@@ -134,11 +144,12 @@ def test_a_release_of_errors_is_undone_with_no_command_attached(site, tmp_path, 
         until(lambda: newest(app)["Phase"] == "done", seconds=300, what="the revert")
         count = len(results)
         until(lambda: len(results) > count + 60, seconds=120, what="later traffic")
-    errors = [moment for moment, result in results if result == "500 2"]
-    print(f"The release returned errors for {errors[-1] - errors[0]:.1f}s")
+    # The first instance is checked without a query string, so only visitors find the broken cart.
+    assert any(result == "500 2" for _, result in results) == (broken == "cart")
     assert {result[-2:] for _, result in results[-30:]} == {" 1"}
     assert app.sh("worker", "echo $VERSION") == "1"
-    assert f"{app.name}.example.test" in app.cli("stack", "history")
+    evidence = f"{app.name}.example.test" if broken == "cart" else "returned status 500"
+    assert evidence in app.cli("stack", "history")
     until(
         lambda: "Release 2 failed" in app.attempt(sys.executable, "-m", "nomadpy", "alerts").stdout,
         seconds=90,
@@ -165,7 +176,7 @@ def test_a_release_whose_published_port_stops_responding_is_undone(site, tmp_pat
     app.cli("up")
     app.define({"web": web | {"command": f"nc -ll -p 8000 -e {handler}"}})
     output = app.cli("up", status=1)
-    assert "worked before, but did not respond" in output
+    assert "did not respond on a new instance" in output
     with contextlib.closing(http.client.HTTPConnection(site.host.address, port, 10)) as connection:
         connection.request("GET", "/")
         assert connection.getresponse().status == 404
@@ -203,6 +214,35 @@ def test_thirty_good_releases_stay_despite_background_errors(site, tmp_path):
             assert newest(app)["Status"] == "deployed"
             assert results[-1][1].endswith(f" {version}")
     assert 0.015 < sum(result.startswith("500") for _, result in results) / len(results) < 0.025
+    app.cli("down")
+
+
+@pytest.mark.parametrize("case", SAMPLE, ids=str)
+def test_the_verdict_matches_what_visitors_saw(site, tmp_path, case):
+    app = App(site, tmp_path / f"case{SAMPLE.index(case)}")
+    add_program(app, debian_program("nginx", "nginx", "usr/sbin"))
+    app.write("root/nginx.conf", NGINX)
+    with scripted_site(app, case) as scripted, repeated(scripted.visit, threads=8) as results:
+        until(lambda: len(results) > 150, seconds=120, what="earlier traffic")
+        if case.history == "after-failure":
+            scripted.deploy(2, "5xx", status=1)
+        began_s = time.monotonic()
+        scripted.deploy(3, case.kind, "-detach")
+        if case.history == "outside-outage":
+            scripted.begin_outage()
+        until(lambda: newest(app)["Phase"] in ("watch", "done"), seconds=300, what="a result")
+        if case.verdict == "failed":
+            until(lambda: newest(app)["Phase"] == "done", seconds=300, what="the revert")
+        # This is long enough for real traffic to fail a good release.
+        count = len(results) + 200
+        until(lambda: len(results) > count, seconds=120, what="later traffic")
+    release = newest(app)
+    print(release["Failure"], release["Notes"])
+    seen = [result for moment, result in results if moment > began_s]
+    visits = [result for result in seen if isinstance(result, Visit)]
+    check(case, 3, release["Status"], scripted.running(), visits)
+    # Any other result is an error that no instance returned, such as a timeout.
+    assert not case.overlaps or seen == visits
     app.cli("down")
 
 

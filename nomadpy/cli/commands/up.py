@@ -44,7 +44,7 @@ _MONITOR = Flag(
 )
 _IGNORE_REQUESTS = Flag(
     "ignore-requests",
-    "Keep the release even if it returns server errors, as a maintenance page does.",
+    "Keep the release even if its pages return errors, as a maintenance page does, or it crashes later.",
 )
 _SELECTION_FLAGS = (
     many(

@@ -331,6 +331,7 @@ class ClientParts:
         )
         self._calls.register(web_certificates.CHALLENGE, controller.challenge_status)
         self._calls.register(releases.PROBE, controller.probe)
+        self._calls.register(releases.PROBE_INSTANCE, controller.probe_instance)
         self._calls.register(requests.CLIENT_FIGURES, controller.access_log.figures)
         self._calls.register(requests.CLIENT_SEARCH, controller.access_log.search)
         self.proxy = NodeProxy(

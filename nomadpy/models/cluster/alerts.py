@@ -45,6 +45,7 @@ KINDS = {
     "disk-saturated": "namespace:read-job",
     "file-not-saved": "namespace:read-job",
     "release-failed": "namespace:read-job",
+    "release-slow": "namespace:read-job",
     "deployment-failed": "namespace:read-job",
     "job-failed-over": "namespace:read-job",
     "job-unhealthy": "namespace:read-job",

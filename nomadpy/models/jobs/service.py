@@ -333,10 +333,15 @@ class Service(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
 WITHHELD = "suspect"
 """The status of an instance that gets no traffic because its node is not responding."""
+UNVERIFIED = "unverified"
+"""The status of a new instance that gets no traffic because it has not passed its release's checks."""
+WITHHELD_STATUSES = (WITHHELD, UNVERIFIED)
+PASSING_STATUSES = ("", *WITHHELD_STATUSES)
+"""The statuses of an instance whose own checks pass."""
 
 
 class ServiceRegistration(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    """A registered service instance. `status` is failure, pending, WITHHELD, or "" if all checks pass.
+    """A registered service instance. `status` is failure, pending, one of WITHHELD_STATUSES, or "".
 
     `status` is an extension, so it is omitted when empty.
     """

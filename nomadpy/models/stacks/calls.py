@@ -6,6 +6,7 @@ from nomadpy.models.calls import JobScale, JobWrite
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.models.stacks.release import ReleaseOrigin
+from nomadpy.models.stacks.trial import Page
 
 
 class ReleaseSubmit(Call, frozen=True, kw_only=True, omit_defaults=True):
@@ -56,3 +57,25 @@ class UrlStatuses(Call, frozen=True, kw_only=True):
     """The HTTP statuses of a few requests to each URL. A URL has none if the node itself does not serve it."""
 
     statuses: dict[str, list[int]]
+
+
+class PageTarget(Call, frozen=True, kw_only=True):
+    """A page, and where one instance serves it."""
+
+    page: Page
+    address: str
+    port: int
+
+
+class InstanceProbe(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Request pages directly from an instance, on the node that runs it. timeout_s: for each page."""
+
+    node_id: str
+    targets: tuple[PageTarget, ...]
+    timeout_s: float
+
+
+class PageStatuses(Call, frozen=True, kw_only=True):
+    """The HTTP status of each target, in order. It is an error only if every attempt was."""
+
+    statuses: list[int]

@@ -10,6 +10,7 @@ from nomadpy.models.base import Wire
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import Job, JobSubmission
 from nomadpy.models.stacks.history import SUBMITTED
+from nomadpy.models.stacks.trial import Trial
 
 MAX_JOBS = 500
 MAX_TEXT = 200
@@ -17,7 +18,7 @@ MAX_TEXT = 200
 SCALING_FORMAT = 15
 """The log format that has `StackRelease.is_scaling`."""
 WATCH_S = 180
-"""How long the requests of a deployed release can still fail it."""
+"""How long the requests and crashes of a deployed release can still fail it."""
 
 Phase = Literal["rollout", "verify", "watch", "revert", "done"]
 Cause = Literal["", "service", "requests", "replaced"]
@@ -139,20 +140,29 @@ class StagedJob(Wire, frozen=True, kw_only=True):
 
 
 class TrafficBaseline(Wire, frozen=True, kw_only=True):
-    """A routed service's requests before a release."""
+    """A routed service's requests under the last good release. medians_ms: the latencies of its working paths."""
 
     requests: int = 0
     error_ratio: float = 0.0
     working_paths: tuple[str, ...] = ()
     failing_paths: tuple[str, ...] = ()
+    medians_ms: dict[str, int] = _empty()
 
 
 class Baseline(Wire, frozen=True, kw_only=True):
-    """What worked before a release. bystanders: the healthy jobs that it does not change. open_ports: by job."""
+    """What worked before a release.
+
+    - open_ports: by job.
+    - bystanders: the healthy jobs that it does not change.
+    - served_urls: the checked URLs that did not return a client error either.
+    - steady_jobs: the jobs that it changes or adds, and that were not crashing.
+    """
 
     traffic: dict[str, TrafficBaseline] = _empty()
     open_ports: dict[str, tuple[str, ...]] = _empty()
     bystanders: tuple[str, ...] = ()
+    served_urls: tuple[str, ...] = ()
+    steady_jobs: tuple[str, ...] = ()
 
 
 class Fallback(Wire, frozen=True, kw_only=True):
@@ -171,6 +181,7 @@ class StoredRelease(Wire, frozen=True, kw_only=True):
     """A release, with what only the leader needs.
 
     was_deployed: an earlier attempt with this number succeeded. restarts: by allocation, when verification began.
+    trials: by job. slowness: a sentence about a path that has become much slower, or "".
     """
 
     release: StackRelease
@@ -180,6 +191,17 @@ class StoredRelease(Wire, frozen=True, kw_only=True):
     fallback: Fallback = Fallback()
     baseline: Baseline = Baseline()
     restarts: dict[str, int] = _empty()
+    trials: dict[str, Trial] = _empty()
+    slowness: str = ""
+
+    @property
+    def blames_own_changes(self) -> bool:
+        """Whether its failure withdraws a `deployed` status, because its requests or changed jobs failed during the watch."""
+        failure = self.release.failure
+        if failure is None:
+            return False
+        is_watched = bool(self.release.watch_until) and failure.job_id in self.baseline.steady_jobs
+        return failure.cause == "requests" or is_watched
 
     def updated(self, **fields: Any) -> StoredRelease:
         """Replace fields of `release`."""

@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
-from nomadpy.models.stacks.calls import ReleaseScale, ReleaseSubmit, UrlProbe, UrlStatuses
+from nomadpy.models.stacks.calls import (
+    InstanceProbe,
+    PageStatuses,
+    ReleaseScale,
+    ReleaseSubmit,
+    UrlProbe,
+    UrlStatuses,
+)
 from nomadpy.rpc.authorization import of_release, of_scaled_stack
 from nomadpy.rpc.method import SERVERS, Method, read, write
 
@@ -26,4 +33,11 @@ SCALE = write(
 )
 PROBE = Method(
     name="ClientIngress.Probe", request=UrlProbe, reply=UrlStatuses, where="node", roles=SERVERS
+)
+PROBE_INSTANCE = Method(
+    name="ClientIngress.ProbeInstance",
+    request=InstanceProbe,
+    reply=PageStatuses,
+    where="node",
+    roles=SERVERS,
 )

@@ -12,10 +12,12 @@ from collections.abc import Iterable
 import msgspec
 
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
+from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.stack_meta import is_converted
 from nomadpy.models.scheduling.deployment import Deployment, DeploymentState
 from nomadpy.scheduler.reconcile.alloc_sets import AllocSets
-from nomadpy.scheduler.reconcile.updates import needs_replacement, only_resizes
+from nomadpy.scheduler.reconcile.updates import needs_replacement, only_resizes, same_version
 
 NEEDS_PROMOTION = "Deployment is running but requires manual promotion"
 AUTO_PROMOTION = "Deployment is running pending automatic promotion"
@@ -68,6 +70,29 @@ def take_out_moving(sets: AllocSets, state: DeploymentState | None) -> list[Allo
     moving = [alloc for alloc in sets.migrating if alloc.id in placed]
     sets.migrating = [alloc for alloc in sets.migrating if alloc.id not in placed]
     return moving
+
+
+def standing_by(
+    job: Job, deployment: Deployment | None, state: DeploymentState | None, kept: list[Allocation]
+) -> list[Allocation]:
+    """Return the old allocations that promoted canaries have replaced, but that stay until the rest is updated.
+
+    Nomad stops them at the promotion, so each later step runs one instance short. The formats that stacks are converted from
+    promise to start each new instance before an old one stops.
+    """
+    if deployment is None or state is None or not (is_converted(job.meta) and state.promoted):
+        return []
+    if (
+        deployment.status not in ("running", "paused")
+        or state.healthy_allocs >= state.desired_total
+    ):
+        return []
+    live = [alloc for alloc in kept if not terminal(alloc)]
+    canary_ids = frozenset(state.placed_canaries or ())
+    canary_names = {alloc.name for alloc in live if alloc.id in canary_ids}
+    return [
+        alloc for alloc in live if alloc.name in canary_names and not same_version(alloc.job, job)
+    ]
 
 
 def missing(

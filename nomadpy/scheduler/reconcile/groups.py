@@ -64,16 +64,19 @@ class GroupReconciler:
         now_ns: int,
         entropy: Entropy,
         can_resize: Callable[[Allocation], bool] = lambda _: False,
+        keeps_standby: bool = True,
     ) -> None:
         """can_stay: whether an allocation's node is still feasible for the group's current version.
 
-        can_resize: whether a resize in place can spare an allocation its replacement.
+        can_resize: whether a resize in place can spare an allocation its replacement. keeps_standby: whether to keep the
+        allocations of `canaries.standing_by`.
         """
         self._job = job
         self._evaluation = evaluation
         self._snapshot = snapshot
         self._can_stay = can_stay
         self._can_resize = can_resize
+        self._keeps_standby = keeps_standby
         self._now_ns = now_ns
         self._entropy = entropy
         self._result = Reconciled()
@@ -144,6 +147,12 @@ class GroupReconciler:
         kept = sorted([*sets.kept, *later], key=by_name)
         waiting = self._mark_unknown(job, group, sets, updates)
         kept += waiting
+        standby = reconcile_canaries.standing_by(job, self._rollout.current, state, kept)
+        if standby and self._keeps_standby:
+            self._result.has_standby = True
+            standby_ids = {alloc.id for alloc in standby}
+            kept = [alloc for alloc in kept if alloc.id not in standby_ids]
+            updates["ignore"] += len(standby)
 
         count = group.count
         running = len(kept) + len(sets.migrating)

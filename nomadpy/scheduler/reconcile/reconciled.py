@@ -33,7 +33,7 @@ class Placement(msgspec.Struct, frozen=True, gc=False):
 
 
 class Reconciled(msgspec.Struct):
-    """The changes needed to bring the actual state to the desired state."""
+    """The changes needed to bring the actual state to the desired state. has_standby: see `canaries.standing_by`."""
 
     stops: list[AllocStop] = []
     in_place: list[Allocation] = []
@@ -44,3 +44,4 @@ class Reconciled(msgspec.Struct):
     deployment: Deployment | None = None
     new_deployment: bool = False
     deployment_updates: list[DeploymentStatusUpdate] = []
+    has_standby: bool = False

@@ -19,6 +19,7 @@ from nomadpy.models.cluster.cluster_status import BackupStatus
 from nomadpy.models.cluster.settings import ClientSettings
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.nodes.node import Node
+from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.scheduler.offers.job_share import Contention
 from nomadpy.server.kernel.problems import Check
 from nomadpy.server.kernel.settings import ServerSettings
@@ -38,6 +39,16 @@ class Submission(NamedTuple):
     namespace: Namespace
     log_format: int
     may_read: Callable[[str], bool]
+
+
+class Hold(NamedTuple):
+    """Why a deployment must not go on, as a clause. is_final: it never may, so it fails."""
+
+    reason: str
+    is_final: bool = False
+
+
+DeploymentGate = Callable[[Snapshot, Deployment], Hold | None]
 
 
 class AdmissionRule:
@@ -84,6 +95,8 @@ class Extensions(msgspec.Struct, frozen=True):
     job_policies: list[JobPolicy] = []
     health_checks: list[HealthCheck] = []
     """Each returns why a job whose tasks are healthy does not work, or ""."""
+    deployment_gates: list[DeploymentGate] = []
+    """Each can keep an active deployment from promoting its canaries and replacing more instances."""
     host_names: list[Callable[[Job], Iterable[str]]] = []
     """Each returns the host names of a job that count against its quota."""
     contention: list[Callable[[], Contention | None]] = []

@@ -12,7 +12,12 @@ from msgspec.structs import replace
 
 from nomadpy.jobspec.connect_variables import connect_services
 from nomadpy.models.jobs.job import Job, find_group, proxied_services_of
-from nomadpy.models.jobs.service import WITHHELD, Service, ServiceProxy, ServiceRegistration
+from nomadpy.models.jobs.service import (
+    WITHHELD_STATUSES,
+    Service,
+    ServiceProxy,
+    ServiceRegistration,
+)
 from nomadpy.models.network.policy import FALLBACK_TAG
 from nomadpy.models.network.service_tags import CLIENT_ADDRESS_TAG, IPV4_ONLY_TAG, IPV6_ONLY_TAG
 from nomadpy.models.nodes.host_ports import host_names
@@ -152,7 +157,7 @@ def _registered_names(reads: Reads) -> Iterator[tuple[str, Service]]:
 def direct_instances(
     reads: Reads, namespace: str, name: str, *, withheld: bool = False
 ) -> list[ProxiedInstance]:
-    """The healthy instances of a service that is reached without the mesh. withheld: include those of suspect nodes."""
+    """The healthy instances of a service that is reached without the mesh. withheld: also include the withheld ones."""
     return _instances(reads, namespace, name, meshed=False, withheld=withheld)
 
 
@@ -232,7 +237,7 @@ def _instances(
     for row in rows:
         # A nonempty status means that checks are failing or have not run yet.
         failing = row.status and not (none_healthy and FALLBACK_TAG in (row.tags or ()))
-        if row.status == WITHHELD:
+        if row.status in WITHHELD_STATUSES:
             failing = not (none_healthy or withheld)
         has_port = row.port or (block is not None and block.local_port)
         # An external service has no proxy in front of it, so it cannot be part of the mesh.

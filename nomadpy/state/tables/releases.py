@@ -83,5 +83,6 @@ def _forget_oldest(tx: Transaction, rows: list[StoredRelease]) -> None:
 
 def _store(tx: Transaction, row: StoredRelease) -> None:
     if row.release.phase == "done":
-        row = replace(row, staged={}, restarts={})
+        trials = {job_id: replace(trial, pages=()) for job_id, trial in row.trials.items()}
+        row = replace(row, staged={}, restarts={}, trials=trials)
     tx.put(RELEASES, row.release.id, row.updated(modify_index=tx.index, modify_time=tx.now_ns))

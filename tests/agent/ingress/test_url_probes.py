@@ -6,8 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from nomadpy.agent.ingress.url_probes import probe_urls
-from nomadpy.models.stacks.calls import NO_RESPONSE, UrlProbe
+from nomadpy.agent.ingress.url_probes import probe_pages, probe_urls
+from nomadpy.models.stacks.calls import NO_RESPONSE, InstanceProbe, PageTarget, UrlProbe
+from nomadpy.models.stacks.trial import Page
 
 pytestmark = pytest.mark.real_time
 
@@ -91,3 +92,28 @@ async def test_a_server_without_head_is_sent_only_one():
             reply = await probe_urls(lambda: SimpleNamespace(routes=[], http=[]), probe, get_only)
             assert set(reply.statuses[url]) == {200}
     assert methods.count(b"HEAD") == 1
+
+
+@pytest.mark.parametrize(
+    ("statuses", "expected"),
+    [
+        ({"HEAD a": 404, "GET a": 200}, 200),
+        ({"HEAD a": 400, "GET a": 400, "HEAD b": 302}, 302),
+        ({"HEAD a": 503, "HEAD b": 400, "GET b": 400}, 503),
+        ({}, NO_RESPONSE),
+    ],
+    ids=["only GET", "one allowed host", "starting", "dropped"],
+)
+async def test_an_instances_page_works_if_any_method_and_host_name_does(statuses, expected):
+    async def respond(reader, writer):
+        head = (await reader.readuntil(b"\r\n\r\n")).decode()
+        host = head.partition("\r\nHost: ")[2].split()[0]
+        if (status := statuses.get(f"{head.split()[0]} {host}")) and "Proto: https" in head:
+            writer.write(b"HTTP/1.1 %d X\r\nConnection: close\r\n\r\n" % status)
+        writer.close()
+
+    async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
+        page = Page(service="web", hosts=("a", "b"), url="https://a/")
+        target = PageTarget(page=page, address="127.0.0.1", port=server.sockets[0].getsockname()[1])
+        reply = await probe_pages(InstanceProbe(node_id="n", targets=(target,), timeout_s=15))
+    assert reply.statuses == [expected]

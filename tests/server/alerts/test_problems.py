@@ -53,7 +53,7 @@ from nomadpy.server.storage import growth
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import IMAGES
 from tests.support import waiting
-from tests.support.server import release_world
+from tests.support.server import release_site, release_world
 from tests.support.server.alert_world import Outbox, advance_clocks, alerts, obey
 from tests.support.server.backup_policy import SimulatedBucket, enable
 from tests.support.server.routed_jobs import routed_job
@@ -137,6 +137,17 @@ async def reverted_release(start, _):
     await app.up(release_world.migration(2, fails=True), release_world.web(2, needs="migrate"))
     yield app.world
     await app.up(release_world.migration(3), release_world.web(3, needs="migrate"))
+
+
+async def slow_release(start, _):
+    site = await start(release_site.site())
+    await site.up(release_site.web(1))
+    await asyncio.sleep(15)
+    await site.up(release_site.web(2, "slow"))
+    await asyncio.sleep(40)
+    site.has_visitors = False
+    yield site.app.world
+    await site.up(release_site.web(3))
 
 
 async def _periodic(start):
@@ -411,6 +422,7 @@ CASES = [
     (failover, "job-failed-over", "warning job/web", "took over"),
     (rolled_back_deployment, "deployment-failed", "warning job/web", "rolling back"),
     (reverted_release, "release-failed", "warning stack/app", "returned web to release 1"),
+    (slow_release, "release-slow", "warning stack/app", "Since release 2"),
     (failed_run, "job-unhealthy", "warning job/web", "last run"),
     (stuck_run, "periodic-run-missed", "warning job/web", "earlier run has not finished"),
     (lost_node, "node-lost", "critical host/n0", "is down"),

@@ -1,8 +1,8 @@
-"""Find the stacks whose last release has failed. Pure."""
+"""Find the stacks whose last release has failed, or is slow. Pure."""
 
 from __future__ import annotations
 
-from nomadpy.models.stacks.history import FAILED
+from nomadpy.models.stacks.history import DEPLOYED, FAILED
 from nomadpy.server.applications.releases.progress import is_replaced
 from nomadpy.server.kernel.problems import HOUR, Condition, Facts, Results, command
 from nomadpy.state import schema
@@ -24,9 +24,29 @@ def failed_releases(facts: Facts) -> Results:
         next_step = "deploy a fix"
         if not goes_back and release.number > 1:
             next_step += f", or run {command('stack rollback', namespace, stack)}"
+        # A release that failed its trial names a job, whose old instances still serve.
+        serves_errors = failure.cause == "requests" and not (goes_back or failure.job_id)
         yield Condition("release-failed", f"stack/{stack}", namespace, release.id).problem(
-            "critical" if failure.cause == "requests" and not goes_back else "warning",
+            "critical" if serves_errors else "warning",
             " ".join([f"Release {release.number} failed.", *release.details]).removesuffix("."),
             f"See {command('stack history', namespace, stack)}, then {next_step}.",
             group=f"job/{namespace}/{failure.job_id}" if failure.job_id else "",
+        )
+
+
+def slow_releases(facts: Facts) -> Results:
+    """Report a release that has made a path much slower, until the next one, for at most an hour."""
+    for namespace, stack in sorted(facts.state.tables[schema.RELEASES.name].index_keys("stack")):
+        row = releases.of_stack(facts.state, namespace, stack)[0]
+        release = row.release
+        if (
+            not row.slowness
+            or release.status != DEPLOYED
+            or facts.now_ns > release.modify_time + HOUR
+        ):
+            continue
+        yield Condition("release-slow", f"stack/{stack}", namespace, release.id).problem(
+            "warning",
+            f"Since release {release.number}, {row.slowness}",
+            f"Deploy a fix, or run {command('stack rollback', namespace, stack)}.",
         )

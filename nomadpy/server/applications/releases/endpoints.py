@@ -38,8 +38,8 @@ from nomadpy.runtime.errors import (
 )
 from nomadpy.runtime.printable import one_line
 from nomadpy.server.access.variables.endpoints import path_error
+from nomadpy.server.applications.releases.baseline import with_baseline
 from nomadpy.server.applications.releases.drafting import draft, numbered
-from nomadpy.server.applications.releases.evidence import with_baseline
 from nomadpy.server.applications.releases.plain_volumes import with_plain_volumes
 from nomadpy.server.applications.releases.progress import Observed
 from nomadpy.server.applications.releases.record import RecordEditor

@@ -1,38 +1,32 @@
-"""Collect evidence about a release from the nodes: what worked before it, and whether that still does."""
+"""Collect evidence about a release from the nodes: whether what worked before it still does."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+import functools
 
-from msgspec.structs import replace
-
-from nomadpy.models.jobs import health as states
-from nomadpy.models.jobs.job import DATABASE_META, Job
-from nomadpy.models.stacks.history import DEPLOYED
+from nomadpy.models.network.ingress import Route
 from nomadpy.models.stacks.ports import describe_closed
-from nomadpy.models.stacks.release import Baseline, ReleaseFailure, StoredRelease, TrafficBaseline
+from nomadpy.models.stacks.release import ReleaseFailure, StoredRelease
 from nomadpy.models.stacks.verdict import REPORT_TIMEOUT_S
 from nomadpy.runtime.units import SECOND
+from nomadpy.server.applications.releases.crashes import CrashCounter
 from nomadpy.server.applications.releases.disturbances import disturbance, stopped_service
 from nomadpy.server.applications.releases.judging import (
     RESPONSE_S,
     Evidence,
     TrafficJudge,
     UrlJudge,
-    traffic_baseline,
-    works,
 )
 from nomadpy.server.applications.releases.node_queries import NodeQueries
-from nomadpy.server.applications.releases.progress import current_allocations, is_serving
+from nomadpy.server.applications.releases.progress import current_allocations
 from nomadpy.server.applications.releases.record import stack_jobs
 from nomadpy.server.applications.releases.roles import workers_among
+from nomadpy.server.applications.releases.trials import TrialRunner
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.workloads.health.recorder import health_cache
 from nomadpy.state.engine.snapshot import Snapshot
 
-BASELINE_S = 300
-_RECENT_S = 20
 _PROBE_EVERY_S = 5.0
 _HANDOVER_POLLS = 100
 _PROXY_UPDATE_S = 0.2
@@ -40,95 +34,18 @@ _PROXY_UPDATE_S = 0.2
 _MAX_QUERIED = 5
 
 
-async def with_baseline(
-    services: Services, row: StoredRelease, previous: StoredRelease | None
-) -> StoredRelease:
-    """Add what works now. What worked before an unfinished or unrepaired predecessor must work again too."""
-    release = row.release
-    state = services.core.snapshot()
-    jobs = stack_jobs(state, release.namespace, release.stack)
-    changed = {step.job_id for step in release.services if step.changed}
-    inherited = previous if previous and jobs and _is_open(previous, row) else None
-    if inherited and not changed:
-        earlier = inherited.release
-        row = row.updated(checked_urls=earlier.checked_urls)
-        if earlier.phase == "watch":
-            row = row.updated(watch_until=earlier.watch_until)
-        return replace(row, baseline=inherited.baseline)
-    if not (changed and jobs):
-        return row
-    nodes = NodeQueries(services)
-    # A request to a service that is down would wait for it, and so delay its repair.
-    serving = [job for job in jobs if is_serving(state, job.namespace, job.id)]
-    updated = [job for job in serving if job.id in changed]
-    unchanged = [job for job in serving if job.id not in changed]
-    statuses, traffic, ports = await asyncio.gather(
-        nodes.statuses(nodes.sample_urls([*updated, *unchanged])),
-        _traffic_before(services, jobs, previous),
-        asyncio.gather(*map(nodes.ports, updated)),
-    )
-    urls = [url for url, seen in statuses.items() if works(seen)]
-    open_ports = {
-        job.id: tuple(port for port, is_open in gates.items() if is_open)
-        for job, gates in zip(updated, ports, strict=True)
-    }
-    if inherited:
-        urls += inherited.release.checked_urls
-        traffic |= inherited.baseline.traffic
-    databases = [job for job in state.jobs(release.namespace) if DATABASE_META in (job.meta or ())]
-    excluded = changed | workers_among(jobs)
-    bystanders = tuple(
-        job.id
-        for job in (*serving, *databases)
-        if job.type == "service" and job.id not in excluded and not job.stop
-        if _is_fully_running(health_cache(services).of(state, job))
-    )
-    baseline = Baseline(traffic=traffic, open_ports=open_ports, bystanders=bystanders)
-    return replace(row.updated(checked_urls=tuple(dict.fromkeys(urls))), baseline=baseline)
-
-
-def _is_fully_running(health: states.JobHealth) -> bool:
-    has_all_instances = health.desired > 0 and health.running >= health.desired
-    return has_all_instances and health.state != states.FAILING
-
-
-def _is_open(previous: StoredRelease, row: StoredRelease) -> bool:
-    release = previous.release
-    if release.status == DEPLOYED:
-        return release.phase == "watch" and release.number == row.release.number
-    return not (release.reverts and all(step.state == "ready" for step in release.reverts))
-
-
-async def _traffic_before(
-    services: Services, jobs: Sequence[Job], previous: StoredRelease | None
-) -> dict[str, TrafficBaseline]:
-    nodes = NodeQueries(services)
-    if not (names := {route.service for route in nodes.routes(jobs)}):
-        return {}
-    now_s = services.core.clock.now_ns() // SECOND
-    # The errors of a release that has been reverted would excuse the same errors in this one.
-    earliest_s = (
-        previous.release.modify_time // SECOND if previous and previous.release.failure else 0
-    )
-    minutes, seconds = await asyncio.gather(
-        nodes.traffic(jobs[0].namespace, names, max(earliest_s, now_s - BASELINE_S)),
-        nodes.traffic(jobs[0].namespace, names, max(earliest_s, now_s - _RECENT_S)),
-    )
-    recent = {figures.service: figures for figures in seconds.services}
-    return {
-        figures.service: traffic_baseline(figures, recent.get(figures.service, figures))
-        for figures in minutes.services
-    }
-
-
 class EvidenceCollector:
     """Follows one release. A new leader starts over, because the loss of the old one can itself cause errors."""
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
+        self._health = health_cache(services)
         self._nodes = NodeQueries(services)
+        self._trials = TrialRunner(services)
+        self._crashes = CrashCounter(0)
         self._urls: dict[str, UrlJudge] = {}
         self._traffic: dict[str, TrafficJudge] = {}
+        self._routes: list[Route] = []
         self._retired: list[str] = []
         self._since_s = 0
         self._next_probe_s = 0.0
@@ -137,8 +54,11 @@ class EvidenceCollector:
     async def collect(self, row: StoredRelease) -> Evidence:
         """Query the nodes if that is due."""
         release = row.release
-        if release.phase == "revert" or _is_still_updating(row, self._core.snapshot()):
+        if release.phase == "revert":
             return Evidence()
+        trials = await self._trials.advance(row)
+        if trials.trials or _is_still_updating(row, self._core.snapshot()):
+            return trials
         if release.phase == "verify":
             failure, has_exit = await asyncio.gather(
                 self._closed_port(row), self._has_unreported_exit(row)
@@ -163,7 +83,12 @@ class EvidenceCollector:
         failures = (url_failure, *(judge.failure for judge in self._traffic.values()))
         if reason := next(filter(None, failures), ""):
             return Evidence(failure=ReleaseFailure(cause="requests", reason=reason))
-        return Evidence(is_conclusive=not is_in_doubt)
+        if release.phase == "rollout":
+            self._crashes = CrashCounter(now_ns)
+        if crash := self._crashes.failure(row, state, functools.partial(self._health.of, state)):
+            return Evidence(failure=crash)
+        slowness = next((judge.slowness for judge in self._traffic.values() if judge.slowness), "")
+        return Evidence(is_conclusive=not is_in_doubt, slowness=slowness)
 
     async def _await_handover(self, row: StoredRelease) -> None:
         """Wait until the replaced instances get no new requests, or they would vouch for the release."""
@@ -196,19 +121,32 @@ class EvidenceCollector:
             if any(group.count for group in job.task_groups or ())
         ]
         urls = set(self._nodes.urls(jobs) if release.checked_urls else ())
-        self._urls = {url: UrlJudge(url) for url in release.checked_urls if url in urls}
+        served = set(row.baseline.served_urls)
+        if served:
+            served -= self._nodes.urls_with_middleware(jobs)
+        self._urls = {
+            url: UrlJudge(url, counts_client_errors=url in served)
+            for url in release.checked_urls
+            if url in urls
+        }
         self._next_probe_s = 0.0
-        routes = self._nodes.routes(jobs) if row.baseline.traffic else []
-        self._restart_counting(row, {route.service for route in routes})
+        self._crashes = CrashCounter(self._core.clock.now_ns())
+        self._routes = self._nodes.routes(jobs) if row.baseline.traffic else []
+        self._restart_counting(row)
 
-    def _restart_counting(self, row: StoredRelease, services: set[str]) -> None:
+    def _restart_counting(self, row: StoredRelease) -> None:
+        """Client errors are intended if a middleware asks for a password, or a rollback removes newer pages."""
         now_s = self._core.clock.monotonic()
         self._since_s = self._core.clock.now_ns() // SECOND + 1
         self._next_traffic_s = now_s + 2
+        routed = {route.service for route in self._routes}
+        lenient = {
+            route.service for route in self._routes if route.middleware or row.release.rollback_to
+        }
         self._traffic = {
-            service: TrafficJudge(baseline, now_s)
+            service: TrafficJudge(baseline, now_s, counts_client_errors=service not in lenient)
             for service, baseline in row.baseline.traffic.items()
-            if service in services
+            if service in routed
         }
 
     async def _probe(self) -> None:
@@ -223,7 +161,7 @@ class EvidenceCollector:
 
     async def _count_requests(self, row: StoredRelease) -> None:
         if any(judge.may_be_starting for judge in self._urls.values()):
-            self._restart_counting(row, set(self._traffic))
+            self._restart_counting(row)
         if not self._traffic or self._core.clock.monotonic() < self._next_traffic_s:
             return
         figures = await self._nodes.traffic(

@@ -12,6 +12,7 @@ from nomadpy.server.applications.releases.earlier_clients import (
 from nomadpy.server.applications.releases.endpoints import Releases
 from nomadpy.server.applications.releases.keeper import ReleaseKeeper
 from nomadpy.server.applications.releases.scaling import StackScaling
+from nomadpy.server.applications.releases.trials import deployment_gate
 from nomadpy.server.core_server import CoreServer
 from nomadpy.state import schema
 
@@ -21,6 +22,8 @@ def register(server: CoreServer) -> None:
     services = server.services
     server.add_endpoints(partial(Releases, job_writes=server.job_writes), StackScaling)
     server.duties.add(ReleaseKeeper(services))
+    server.extensions.deployment_gates.append(deployment_gate)
     server.extensions.job_rewrites.append(partial(with_kept_settings, services))
     server.extensions.variable_rewrites.append(partial(with_kept_fields, services))
     server.extensions.alert_checks[alert_checks.failed_releases] = schema.RELEASES
+    server.extensions.alert_checks[alert_checks.slow_releases] = schema.RELEASES

@@ -31,7 +31,7 @@ from nomadpy.server.workloads.job_admission.namespace_rules import rule_errors
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select, values
-from nomadpy.state.schema import ALLOCS, DEPLOYMENTS, EVALS, JOBS, RELEASES
+from nomadpy.state.schema import ALLOCS, DEPLOYMENTS, EVALS, JOBS, RELEASES, SERVICES
 
 log = logs.get(__name__)
 
@@ -39,13 +39,14 @@ _RECHECK_S = 0.5
 _PAUSE_S_PER_JOB = 0.002
 """A review reads all of a release's jobs, so a large one lets more changes accumulate."""
 _CLEANUP_S = 600
+_JOB_PARTS = (ALLOCS.name, DEPLOYMENTS.name, EVALS.name, SERVICES.name)
 
 
 class ReleaseKeeper(Duty):
     """Runs a task for each unfinished release."""
 
     name = "release-keeper"
-    tables = (RELEASES.name, ALLOCS.name, DEPLOYMENTS.name, EVALS.name)
+    tables = (RELEASES.name, *_JOB_PARTS)
     waits_for_restore = True
 
     def __init__(self, services: Services) -> None:
@@ -63,7 +64,7 @@ class ReleaseKeeper(Duty):
             return
         for change in changes.changes:
             row = change.after
-            if row is None or change.table not in (ALLOCS.name, DEPLOYMENTS.name, EVALS.name):
+            if row is None or change.table not in _JOB_PARTS:
                 continue
             if wakeup := self._wakeups.get((row.namespace, row.job_id)):
                 wakeup.set()

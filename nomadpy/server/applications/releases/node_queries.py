@@ -16,18 +16,26 @@ from nomadpy.models.envelope import Answer
 from nomadpy.models.jobs.job import Job, proxied_services_of
 from nomadpy.models.jobs.service import AllocCheckStatus
 from nomadpy.models.network.ingress import EXACT, HAPROXY_ATTRIBUTE, Route
-from nomadpy.models.network.requests import RequestFigures
+from nomadpy.models.network.requests import (
+    MAX_LISTED,
+    NodeSearchRequest,
+    RequestFigures,
+    RequestList,
+)
 from nomadpy.models.nodes.node import is_suspect
-from nomadpy.models.stacks.calls import UrlProbe
+from nomadpy.models.stacks.calls import InstanceProbe, UrlProbe
 from nomadpy.models.stacks.ports import port_gates, scheme_of
+from nomadpy.models.stacks.trial import Page
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import client, releases
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
+from nomadpy.server.applications.releases.pages import targets_of
 from nomadpy.server.applications.releases.progress import current_allocations
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.networking.ingress.route_table import claimed_routes
 from nomadpy.server.observability.requests.figures import request_figures
+from nomadpy.server.observability.requests.listing import list_requests
 
 log = logs.get(__name__)
 
@@ -58,6 +66,12 @@ class NodeQueries:
     def urls(self, jobs: Sequence[Job]) -> list[str]:
         """Return the URLs of these jobs: their routes, and the published ports that may serve HTTP."""
         return list(dict.fromkeys(chain.from_iterable(self._urls_by_service(jobs))))
+
+    def urls_with_middleware(self, jobs: Sequence[Job]) -> set[str]:
+        """Return the URLs for which the ingress itself may return a client error, as it does to ask for a password."""
+        return {
+            url for route in self.routes(jobs) if route.middleware for url in _route_urls(route)
+        }
 
     def sample_urls(self, jobs: Sequence[Job]) -> list[str]:
         """Return the URLs to check, taking one from each service in turn. Past MAX_SERVICES, later jobs are left out."""
@@ -130,6 +144,37 @@ class NodeQueries:
             since_s=since_s,
             timeout_s=_TIMEOUT_S,
         )
+
+    async def requests(self, namespace: str, services: Sequence[str], after_ns: int) -> RequestList:
+        """Return the newest requests to routed services."""
+        query = NodeSearchRequest(
+            namespace=namespace,
+            services=tuple(services),
+            after_ns=after_ns,
+            until_ns=self._core.clock.now_ns(),
+            limit=MAX_LISTED,
+        )
+        return await list_requests(self._core, self._router, query)
+
+    async def page_statuses(
+        self, alloc: Allocation, pages: Sequence[Page], timeout_s: float
+    ) -> dict[Page, int]:
+        """Request pages directly from an instance. Those that it has no address for are left out."""
+        if not (targets := targets_of(self._core.snapshot(), alloc, pages)):
+            return {}
+        probe = InstanceProbe(node_id=alloc.node_id, targets=tuple(targets), timeout_s=timeout_s)
+        try:
+            reply = await self._router.call(
+                releases.PROBE_INSTANCE, probe, timeout_s=_TIMEOUT_S + timeout_s
+            )
+        except NomadError as error:
+            log.warning(
+                "failed to check an instance's pages", alloc_id=alloc.id, error=error.message
+            )
+            return {}
+        return {
+            target.page: status for target, status in zip(targets, reply.statuses, strict=False)
+        }
 
     async def ports(self, job: Job) -> dict[str, bool]:
         """Return whether one of a job's instances has opened each port that it declares."""

@@ -52,12 +52,11 @@ class RecordEditor:
         )
 
     def note_result(self, row: StoredRelease) -> None:
-        """Copy a release's status. One that once worked stays a rollback target, unless its requests fail it."""
+        """Copy a release's status. One that once worked stays a rollback target, unless its watch fails it."""
         release = row.release
         if (entry := self.entry_of(row)) is None:
             return
-        fails_requests = release.failure is not None and release.failure.cause == "requests"
-        if entry.status == SUBMITTED or (entry.status == DEPLOYED and fails_requests):
+        if entry.status == SUBMITTED or (entry.status == DEPLOYED and row.blames_own_changes):
             entry.status = release.status
         for step in release.services:
             if step.changed and step.index and step.job_id in entry.jobs:

@@ -22,7 +22,7 @@ from nomadpy.models.stacks.release import (
 )
 from nomadpy.models.stacks.verdict import RECOVERY_S, HealthWatch, describe_health, restarts_of
 from nomadpy.runtime.units import SECOND
-from nomadpy.server.applications.releases.judging import STARTING_S
+from nomadpy.server.applications.releases.judging import STARTING_S, Evidence
 from nomadpy.server.applications.releases.progress import (
     Observed,
     current_allocations,
@@ -33,6 +33,11 @@ from nomadpy.server.applications.releases.progress import (
 )
 from nomadpy.server.applications.releases.reverting import plan_revert, without_instances
 from nomadpy.server.applications.releases.roles import migrations_of
+
+_OUTAGE_NOTE = (
+    "The previous release began to fail in the same way during the update, so the cause is probably outside the stack. "
+    "Errors will not revert this release."
+)
 
 
 class Step(NamedTuple):
@@ -54,6 +59,8 @@ def next_step(row: StoredRelease, observed: Observed) -> Step:
         return Step(row.updated(phase="done"))
     if release.phase != "revert" and observed.evidence.failure:
         return fail(row, observed.evidence.failure, observed)
+    if (informed := _with_findings(row, observed.evidence)) != row:
+        return Step(informed)
     if release.phase == "verify":
         return _verify(row, observed)
     if release.phase == "watch":
@@ -97,7 +104,7 @@ def fail(row: StoredRelease, failure: ReleaseFailure, observed: Observed) -> Ste
         return Step(row.updated(phase="done", notes=(*release.notes, note)))
     row = row.updated(phase="done", status=FAILED, failure=failure)
     is_own_change = failure.job_id in row.fallback.digests and not row.was_deployed
-    if not (is_own_change or failure.cause == "requests"):
+    if not (is_own_change or row.blames_own_changes):
         return Step(row)
     row = plan_revert(row, observed.state)
     # Otherwise, a job whose revert fails would revert itself again, to the version that failed first.
@@ -111,8 +118,22 @@ def fail(row: StoredRelease, failure: ReleaseFailure, observed: Observed) -> Ste
     return Step(row, withdrawn=withdrawn)
 
 
+def _with_findings(row: StoredRelease, evidence: Evidence) -> StoredRelease:
+    """Record the trials' progress, and what the person who deploys should know."""
+    notes = [*row.release.notes, *evidence.notes]
+    if evidence.is_outage:
+        notes.append(_OUTAGE_NOTE)
+        baseline = replace(row.baseline, traffic={}, served_urls=(), steady_jobs=())
+        row = replace(row.updated(checked_urls=()), baseline=baseline)
+    if evidence.slowness and not row.slowness and row.release.phase == "watch":
+        notes.append(f"It is slower than the previous release: {evidence.slowness}.")
+        row = replace(row, slowness=evidence.slowness)
+    row = row.updated(notes=tuple(dict.fromkeys(notes)))
+    return replace(row, trials={**row.trials, **evidence.trials})
+
+
 def _give_way(row: StoredRelease, job_ids: list[str]) -> Step:
-    """A revert would undo the other command's work."""
+    """End a release whose jobs another command has changed, because a revert would undo that command's work."""
     release = row.release
     text = f"Another command changed {', '.join(job_ids)}"
     if release.phase in ("watch", "revert"):
@@ -132,6 +153,13 @@ def _roll_out(row: StoredRelease, observed: Observed) -> Step:
         # A migration that fails, or is about to be skipped, speaks for the jobs that wait for it.
         if any(steps[job_id].state != "ready" for job_id in migrations_of(job) if job_id in steps):
             continue
+        trial = row.trials.get(job.id) if release.phase == "rollout" else None
+        if trial and trial.state == "failed":
+            # Its deployment fails first, or the new instances of a job that stays would be promoted after all.
+            if _is_deploying(observed, job, step):
+                continue
+            failure = ReleaseFailure(cause="requests", reason=trial.reason, job_id=job.id)
+            return fail(row, failure, observed)
         progress = progress_of(release, step, observed)
         if progress.state == "failed":
             if step.is_migration and release.rollback_to and not step.skipped:
@@ -151,6 +179,14 @@ def _roll_out(row: StoredRelease, observed: Observed) -> Step:
             reason = f'Job "{step.job_id}" was not updated, because its peer "{down[0]}" is down'
             return fail(row, ReleaseFailure(cause="service", reason=reason), observed)
     return result
+
+
+def _is_deploying(observed: Observed, job: Job, step: ServiceRollout) -> bool:
+    """Whether the deployment of a step's own version is running."""
+    deployment = observed.state.latest_deployment(job.namespace, job.id)
+    if deployment is None or deployment.job_spec_modify_index != step.job_modify_index:
+        return False
+    return deployment.status == "running"
 
 
 def _skip_migration(row: StoredRelease, job: Job, reason: str, observed: Observed) -> Step:
@@ -227,7 +263,7 @@ def _verify(row: StoredRelease, observed: Observed) -> Step:
         return Step(row.updated(phase="done", status=FAILED, failure=failure))
     if not is_verified:
         return Step(row)
-    if not (release.checked_urls or row.baseline.traffic):
+    if not (release.checked_urls or row.baseline.traffic or row.baseline.steady_jobs):
         return Step(row.updated(phase="done", status=DEPLOYED))
     until_ns = release.watch_until or observed.now_ns + WATCH_S * SECOND
     return Step(row.updated(phase="watch", status=DEPLOYED, watch_until=until_ns))

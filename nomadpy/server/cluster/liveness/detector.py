@@ -31,7 +31,7 @@ from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.reads.query import check_uuid
 from nomadpy.server.workloads.allocations.unreplaced import abandon_unreplaced
 from nomadpy.server.workloads.evaluations import new_evaluations
-from nomadpy.state.tables.suspicion import SINCE_FORMAT
+from nomadpy.state.tables.withholding import SINCE_FORMAT
 
 log = logs.get(__name__)
 

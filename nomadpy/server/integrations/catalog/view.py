@@ -20,7 +20,7 @@ from nomadpy.models.consul.catalog import (
     ServiceDetails,
 )
 from nomadpy.models.jobs.job import find_group
-from nomadpy.models.jobs.service import WITHHELD, ServiceRegistration
+from nomadpy.models.jobs.service import WITHHELD_STATUSES, ServiceRegistration
 from nomadpy.models.nodes.node import Node
 from nomadpy.server.integrations.catalog import wire
 from nomadpy.state import schema
@@ -196,7 +196,7 @@ class View:
 
     def instance(self, row: ServiceRegistration) -> wire.ServiceHealth | None:
         """Return one registration, or None if its node is gone or it is withheld."""
-        if row.status == WITHHELD:
+        if row.status in WITHHELD_STATUSES:
             return None
         stored = self._reads.rows(schema.SERVICE_DETAILS).get((row.namespace, row.id))
         details = nodes.shown_details(self._reads, row)

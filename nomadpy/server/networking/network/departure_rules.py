@@ -17,7 +17,7 @@ from nomadpy.models.calls.departures import (
     FailedService,
 )
 from nomadpy.models.jobs.resources import PortMapping
-from nomadpy.models.jobs.service import WITHHELD
+from nomadpy.models.jobs.service import PASSING_STATUSES
 from nomadpy.models.network.addresses import destination_of, is_host_local
 from nomadpy.models.network.service_tags import RESET_TAG
 from nomadpy.models.nodes.node import Node, is_suspect
@@ -91,7 +91,7 @@ def _endpoint_changed(_: Reads, change: Change) -> Departure | None:
 def _service_changed(reads: Reads, change: Change) -> Departure | None:
     """A planned stop removes the registration instead, and its connections drain."""
     row = change.after
-    if row is None or row.status != "failure" or change.before.status not in ("", WITHHELD):
+    if row is None or row.status != "failure" or change.before.status not in PASSING_STATUSES:
         return None
     alloc = reads.alloc(row.alloc_id)
     if alloc is None or not row.port or RESET_TAG not in (row.tags or ()):

@@ -19,7 +19,7 @@ from nomadpy.fsm import commands
 from nomadpy.models import calls
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer
 from nomadpy.models.jobs.service import (
-    WITHHELD,
+    WITHHELD_STATUSES,
     ServiceRegistration,
     ServiceRegistrationListStub,
     ServiceRegistrationStub,
@@ -95,7 +95,7 @@ class ServiceRegistrations:
 
         def read(snapshot: Snapshot) -> Listing[ServiceRegistration]:
             return Listing(
-                instances(snapshot).where(lambda row: row.status != WITHHELD),
+                instances(snapshot).where(lambda row: row.status not in WITHHELD_STATUSES),
                 request.options,
                 token=lambda row: (row.namespace, row.id),
                 row=handle_row,

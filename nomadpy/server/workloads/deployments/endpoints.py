@@ -79,7 +79,7 @@ class Deployments:
             if deployment is None:
                 index = snapshot.table_index("deployments")
                 return Found(index=index, missing="deployment not found")
-            annotated = with_waits(snapshot, deployment)
+            annotated = with_waits(snapshot, deployment, self._core.extensions.deployment_gates)
             return Found(index=deployment.modify_index, value=annotated)
 
         return await self._queries.answer(

@@ -16,9 +16,13 @@ from nomadpy.models.scheduling.deployment import Deployment, DeploymentState
 from nomadpy.models.scheduling.deployment_deadline import deadline_of
 from nomadpy.models.statuses import DEPLOYMENT_WAITING
 from nomadpy.scheduler.reconcile.reschedule import next_reschedule, policy_of
+from nomadpy.server.kernel.extensions import DeploymentGate, Hold
+from nomadpy.state.engine.snapshot import Snapshot
 
 FAILED_UNHEALTHY = "Failed due to unhealthy allocations"
 FAILED_PROGRESS = "Failed due to progress deadline"
+_HOLD_RECHECK_NS = 200_000_000
+"""A gate can depend on any state, so a held deployment is polled."""
 
 
 class Review(msgspec.Struct, frozen=True, kw_only=True):
@@ -73,6 +77,25 @@ def review(
         evaluate=tally(deployment) != seen,
         deadline_ns=min(due, default=0),
     )
+
+
+def hold_of(
+    gates: Iterable[DeploymentGate], snapshot: Snapshot, deployment: Deployment
+) -> Hold | None:
+    """Return the first gate's objection to a running deployment."""
+    if deployment.status != "running":
+        return None
+    return next(filter(None, (gate(snapshot, deployment) for gate in gates)), None)
+
+
+def with_hold(verdict: Review, hold: Hold | None, deployment: Deployment, now_ns: int) -> Review:
+    """Return a review that respects a gate's objection."""
+    if hold is None or verdict.fail:
+        return verdict
+    if hold.is_final:
+        reverts = any(state.auto_revert for state in (deployment.task_groups or {}).values())
+        return Review(fail=f"Failed because {hold.reason}", revert=reverts)
+    return Review(deadline_ns=now_ns + _HOLD_RECHECK_NS)
 
 
 def grouped(allocs: Iterable[Allocation]) -> dict[str, list[Allocation]]:

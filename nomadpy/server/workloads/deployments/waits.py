@@ -20,9 +20,11 @@ from nomadpy.models.scheduling.deployment import Deployment, DeploymentState
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.precedence import AWAITS_RUNS
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE, DEPLOYMENT_WAITING
+from nomadpy.server.kernel.extensions import DeploymentGate
 from nomadpy.server.workloads.deployments.progress import (
     grouped,
     healthy_canaries,
+    hold_of,
     is_healthy,
     open_deadline,
     waits_for_canaries,
@@ -33,21 +35,25 @@ SHORT = 8
 """The length of a short ID."""
 
 
-def with_waits(snapshot: Snapshot, deployment: Deployment | None) -> Deployment | None:
+def with_waits(
+    snapshot: Snapshot, deployment: Deployment | None, gates: Sequence[DeploymentGate] = ()
+) -> Deployment | None:
     """Return the deployment with `waits_for` filled in, for API responses."""
     if deployment is None or deployment.status not in DEPLOYMENT_ACTIVE:
         return deployment
-    return msgspec.structs.replace(deployment, waits_for=waits_for(snapshot, deployment) or None)
+    hold = hold_of(gates, snapshot, deployment)
+    sentences = waits_for(snapshot, deployment, hold.reason if hold else "")
+    return msgspec.structs.replace(deployment, waits_for=sentences or None)
 
 
-def waits_for(snapshot: Snapshot, deployment: Deployment) -> dict[str, str]:
-    """Return a sentence for each group of an active deployment."""
+def waits_for(snapshot: Snapshot, deployment: Deployment, hold: str = "") -> dict[str, str]:
+    """Return a sentence for each group of an active deployment. hold: why a gate keeps it from going on."""
     by_group = grouped(snapshot.allocs_by_deployment(deployment.id))
     key = (deployment.namespace, deployment.job_id)
     job = snapshot.job(*key)
     return {
-        name: _sentence(snapshot, deployment, name, state, by_group, job)
-        for name, state in sorted((deployment.task_groups or {}).items())
+        name: _sentence(snapshot, deployment, name, by_group, job, hold)
+        for name in sorted(deployment.task_groups or {})
     }
 
 
@@ -55,10 +61,11 @@ def _sentence(
     snapshot: Snapshot,
     deployment: Deployment,
     name: str,
-    state: DeploymentState,
     by_group: dict[str, list[Allocation]],
     job: Job | None,
+    hold: str,
 ) -> str:
+    state = (deployment.task_groups or {})[name]
     allocs = by_group.get(name, [])
     if waits_for_canaries(state):
         healthy = healthy_canaries(state, allocs)
@@ -72,6 +79,8 @@ def _sentence(
         return f"{count}; {deployment.status_description.removeprefix('Deployment ')}"
     if deployment.status == "paused":
         return f"{count}; the deployment is paused until it is resumed"
+    if hold and all(is_healthy(alloc) or terminal(alloc) for alloc in allocs):
+        return f"{count}; {hold}"
     if done and not waits_for_canaries(state):
         return count
     if done:

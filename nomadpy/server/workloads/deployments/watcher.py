@@ -39,10 +39,12 @@ from nomadpy.server.workloads.deployments.canary_errors import (
 from nomadpy.server.workloads.deployments.progress import (
     Review,
     failed_allocs,
+    hold_of,
     hopeless,
     is_done,
     review,
     tally,
+    with_hold,
 )
 from nomadpy.server.workloads.deployments.rollback import is_safe_to_undo, rollback
 from nomadpy.server.workloads.deployments.traffic import Traffic
@@ -213,7 +215,9 @@ class DeploymentWatcher(Duty):
             due = self._promote_at.setdefault(deployment_id, now_ns + REPORT_DELAY_NS)
             if now_ns < due:
                 verdict = msgspec.structs.replace(verdict, promote=False, deadline_ns=due)
-        if is_done(deployment):
+        hold = hold_of(core.extensions.deployment_gates, snapshot, deployment)
+        verdict = with_hold(verdict, hold, deployment, now_ns)
+        if is_done(deployment) and hold is None:
             due = self._reevaluate_at.setdefault(deployment_id, now_ns + AGAIN_NS)
             if due <= now_ns:
                 due = self._reevaluate_at[deployment_id] = now_ns + AGAIN_NS

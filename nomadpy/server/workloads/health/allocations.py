@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Literal, NamedTuple
 
+from msgspec.structs import replace
+
 from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation, TaskEvent, TaskState
 from nomadpy.models.allocations.health_events import IMAGE_CHECK_FAILED, last_image_result
@@ -12,7 +14,7 @@ from nomadpy.models.allocations.outcome import Cause, end_of, has_timed_out
 from nomadpy.models.allocations.task_failure import failing_check, last_failure, missing_input
 from nomadpy.models.jobs.health import DEGRADED, DEPLOYING, FAILING, HEALTHY
 from nomadpy.models.jobs.job import Job, TaskGroup, all_services
-from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.jobs.service import UNVERIFIED, ServiceRegistration
 from nomadpy.models.network.service_tags import gated_ports
 from nomadpy.models.nodes.node import is_suspect
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
@@ -58,7 +60,9 @@ class Inspector:
         self.node_failures = node_failures(snapshot)
         self._services: dict[str, list[ServiceRegistration]] = {}
         self._tagged: list[ServiceRegistration] = []
-        for row in snapshot.services_by_job(job.namespace, job.id):
+        for stored in snapshot.services_by_job(job.namespace, job.id):
+            # Its own checks pass, and its deployment reports what it is waiting for.
+            row = replace(stored, status="") if stored.status == UNVERIFIED else stored
             if row.tags and not service_roles.TAGS.isdisjoint(row.tags):
                 self._tagged.append(row)
             else:

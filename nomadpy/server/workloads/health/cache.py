@@ -17,7 +17,7 @@ from nomadpy.state import schema
 from nomadpy.state.engine.changes import Change, ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import JobKey
-from nomadpy.state.tables.suspicion import has_flipped
+from nomadpy.state.tables.withholding import has_flipped
 
 log = logs.get(__name__)
 

@@ -186,8 +186,11 @@ class JobReads:
 
     async def latest_deployment(self, _: CallContext, request: Read) -> Answer:
         """The newest deployment and what it waits for, or null."""
+        gates = self._services.core.extensions.deployment_gates
         return await self._read_for_job(
-            request, "deployments", lambda s, ns, i: with_waits(s, s.latest_deployment(ns, i))
+            request,
+            "deployments",
+            lambda s, ns, i: with_waits(s, s.latest_deployment(ns, i), gates),
         )
 
     async def _read_for_job(

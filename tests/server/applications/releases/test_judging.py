@@ -77,7 +77,7 @@ INNOCENT = {
     "background errors": ([USUAL], [USUAL]),
     "many earlier errors": ([visitors(0.4)], [visitors(0.4)]),
     "an outage that had just begun": ([visitors(1, during=range(80, 100))], [visitors(1)]),
-    "a handful of requests": ([visitors(0, rate=0.1)], [visitors(1, rate=0.1)]),
+    "a handful of requests": ([visitors(0, rate=1)], [visitors(1, rate=0.02)]),
     "a short burst": ([USUAL], [visitors(1, during=range(21, 25))]),
     "one visitor on a broken path": ([USUAL], [USUAL, visitors(1, rate=50, clients=1, path="/x")]),
     "one visitor on a busy path": ([USUAL], [USUAL, visitors(1, rate=50, clients=1)]),
@@ -93,6 +93,16 @@ GUILTY = {
     "one busy path": ([USUAL, visitors(0, path="/x")], [USUAL, visitors(1, path="/x")], 8),
     "behind a CDN": ([visitors(0.02, clients=1)], [visitors(1, clients=1)], 8),
     "after two minutes": ([USUAL], [visitors(1, during=range(120, 180))], 130),
+    "one quiet path": (
+        [USUAL, visitors(0, rate=0.5, path="/x")],
+        [USUAL, visitors(1, rate=0.5, path="/x")],
+        40,
+    ),
+    "one path, after an outage": (
+        [visitors(1, during=range(60)), visitors(0, rate=3, path="/x")],
+        [USUAL, visitors(1, rate=3, path="/x")],
+        8,
+    ),
     "a quiet site": ([visitors(0, rate=1)], [visitors(1, rate=1)], 40),
 }
 

@@ -1,0 +1,105 @@
+"""Withhold service instances from discovery and load balancing: those of suspect nodes, and those that a release has yet to check.
+
+Such an instance may well work, so it is withheld only while another one can take its traffic. Its checks keep their results, so
+KV sessions that depend on them continue.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+
+import msgspec
+
+from nomadpy.models.jobs.service import PASSING_STATUSES, UNVERIFIED, WITHHELD, ServiceRegistration
+from nomadpy.models.nodes.node import Node, is_suspect
+from nomadpy.state import schema
+from nomadpy.state.engine.changes import Change
+from nomadpy.state.engine.table import select
+from nomadpy.state.engine.transaction import Transaction
+from nomadpy.state.tables import releases, services
+from nomadpy.state.tables.release_trials import Trials
+
+SINCE_FORMAT = 11
+
+
+def follow(
+    tx: Transaction, changes: list[Change], ended: Sequence[ServiceRegistration]
+) -> list[Change]:
+    """Update the registrations' statuses, and return the resulting changes. ended: the removed registrations."""
+    if not len(tx.rows(schema.SERVICES)):
+        return []
+    touched = list(ended)
+    flipped: list[ServiceRegistration] = []
+    for change in changes:
+        if change.table == schema.SERVICES.name:
+            touched += filter(None, (change.before, change.after))
+        elif change.table == schema.NODES.name and has_flipped(change):
+            flipped += _instances_on(tx, change.after or change.before)
+        elif change.table == schema.RELEASES.name:
+            flipped += _instances_of_trials(tx, change)
+    if not touched and not flipped:
+        return []
+    suspects = select(tx.rows(schema.NODES), "suspect", True)
+    suspect_names = {row.id: _name(row) for node in suspects for row in _instances_on(tx, node)}
+    trials = Trials(tx)
+    names = set(map(_name, touched)).intersection(suspect_names.values())
+    names.update(_name(row) for row in touched if trials.may_withhold(row.namespace, row.job_id))
+    names.update(map(_name, flipped))
+
+    def status_of(row: ServiceRegistration) -> str:
+        if row.id in suspect_names:
+            return WITHHELD
+        return UNVERIFIED if trials.withholds(row) else ""
+
+    return [change for name in sorted(names) for change in _update(tx, name, status_of)]
+
+
+def _update(
+    tx: Transaction, name: tuple[str, str], status_of: Callable[[ServiceRegistration], str]
+) -> Iterator[Change]:
+    """Update one service's instances. `status_of` returns the status of an instance that others can stand in for."""
+    passing = [row for row in tx.services_by_name(*name) if row.status in PASSING_STATUSES]
+    statuses = {row.id: status_of(row) for row in passing}
+    available = [row for row in passing if not statuses[row.id]]
+    groups = {_group(tx, row) for row in available} - {None}
+    tag_sets = {frozenset(row.tags or ()) for row in available}
+    for row in passing:
+        status = statuses[row.id]
+        # Tags can name a role: a replica is no substitute for the primary.
+        if status and not (
+            _group(tx, row) in groups or any(tags.issuperset(row.tags or ()) for tags in tag_sets)
+        ):
+            status = ""
+        if status != row.status:
+            services.put(tx, msgspec.structs.replace(row, status=status))
+            key = (row.namespace, row.id)
+            yield Change(schema.SERVICES.name, key, row, tx.service(*key))
+
+
+def _instances_of_trials(tx: Transaction, change: Change) -> Iterator[ServiceRegistration]:
+    """Yield the registrations that a change to a release can affect. A new release also ends its predecessor's trials."""
+    release = (change.after or change.before).release
+    rows = (change.before, *releases.of_stack(tx, release.namespace, release.stack)[:2])
+    for job_id in sorted({job_id for row in rows if row for job_id in row.trials}):
+        yield from tx.services_by_job(release.namespace, job_id)
+
+
+def has_flipped(change: Change) -> bool:
+    """Whether a change to a node starts or ends a suspicion."""
+    return is_suspect(change.before) != is_suspect(change.after)
+
+
+def _instances_on(tx: Transaction, node: Node) -> Iterator[ServiceRegistration]:
+    """Yield the registrations of a node's allocations, and those that were created through Consul's API."""
+    yield from tx.services_by_node(node.id)
+    keys = tx.rows(schema.SERVICE_DETAILS).members("node", node.name.lower())
+    yield from filter(None, (tx.service(*key) for key in keys))
+
+
+def _name(row: ServiceRegistration) -> tuple[str, str]:
+    return row.namespace, row.service_name
+
+
+def _group(tx: Transaction, row: ServiceRegistration) -> tuple[str, str] | None:
+    alloc = tx.alloc(row.alloc_id)
+    return None if alloc is None else (alloc.job_id, alloc.task_group)
