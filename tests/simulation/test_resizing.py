@@ -9,13 +9,15 @@ import pytest
 from nomadpy.agent.drivers.base import DriverError
 from nomadpy.models.calls import JobWrite
 from nomadpy.models.nodes.node import DriverInfo
-from nomadpy.rpc.methods import jobs
+from nomadpy.rpc.methods import jobs, releases
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import NomadError
 from nomadpy.scheduler.capacity.fit import usage
 from nomadpy.simulator.real_agents.host import RealClient
 from nomadpy.simulator.real_agents.scripted_tasks import ScriptedDriver
+from nomadpy.state.tables.releases import newest
 from tests.support.selection import seeds
+from tests.support.server.release_world import submission
 from tests.support.server.server_world import body, job, rolling, running
 
 SECOND = 10**9
@@ -172,3 +174,24 @@ async def test_the_plan_says_which_way_a_new_size_goes():
 
         assert await plan(1000) == (["forces in-place resize"], False)
         assert await plan(1001) == (["forces create/destroy update"], True)
+
+
+async def test_a_release_without_a_deployment_fails_if_its_task_cannot_shrink():
+    async with host() as (world, client):
+
+        async def up(memory_mb):
+            spec = sized(memory_mb, Type="batch", Update=None, Meta={"nomadpy_stack": "app"})
+            await world.call(releases.SUBMIT, submission(spec))
+
+        def release():
+            return newest(world.state, "default", "app").release
+
+        await up(400)
+        await world.until(lambda: release().has_result, seconds=120)
+        client.driver.used_mb = 300
+        await up(200)
+        await asyncio.sleep(30)
+        assert (await world.get(jobs.HEALTH, "db"))["State"] == "degraded"
+        await world.until(lambda: release().has_result, seconds=200)
+        assert "is waiting to resize to 100 MHz and 200 MiB" in release().failure.reason
+        await until_sized(world, client, 400)

@@ -45,13 +45,17 @@ def is_shrinking(alloc: Allocation) -> bool:
 
 def has_pending_resize(alloc: Allocation) -> bool:
     """Whether a task's events show that it could not take its new size yet."""
-    for state in (alloc.task_states or {}).values():
-        types = [
-            e.type for e in state.events or () if e.type in ("Started", RESIZED, RESIZE_PENDING)
-        ]
-        if types and types[-1] == RESIZE_PENDING:
-            return True
-    return False
+    return bool(pending_resize(alloc))
+
+
+def pending_resize(alloc: Allocation) -> str:
+    """Return a clause on why a task could not take its new size yet, or ""."""
+    for name, state in (alloc.task_states or {}).items():
+        events = [e for e in state.events or () if e.type in ("Started", RESIZED, RESIZE_PENDING)]
+        if events and events[-1].type == RESIZE_PENDING:
+            message = events[-1].display_message.partition(". ")[0]
+            return f'task "{name}" is {message[:1].lower()}{message[1:]}'
+    return ""
 
 
 def shrunk(alloc: Allocation) -> Allocation:

@@ -8,6 +8,7 @@ from typing import Literal, NamedTuple
 from nomadpy.jobspec.children import is_parent
 from nomadpy.jobspec.dependencies import BATCH_TYPES, HEALTHY
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.sizes import pending_resize
 from nomadpy.models.allocations.task_failure import awaits_volume_choice, last_failure
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs import health as states
@@ -16,7 +17,13 @@ from nomadpy.models.jobs.job import Dependency, Job
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.stacks.history import job_digest
 from nomadpy.models.stacks.release import ServiceRollout, StackRelease
-from nomadpy.models.stacks.verdict import MAX_RESTARTS, SETTLE_S, VOLUME_CHOICE_S, restarts_of
+from nomadpy.models.stacks.verdict import (
+    MAX_RESTARTS,
+    RECOVERY_S,
+    SETTLE_S,
+    VOLUME_CHOICE_S,
+    restarts_of,
+)
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.runtime.units import SECOND
 from nomadpy.scheduler.dependencies import Dependencies
@@ -174,6 +181,9 @@ def _without_deployment(
             waited_s = (observed.now_ns - release.modify_time) / SECOND
             if waited_s > VOLUME_CHOICE_S:
                 return Progress("failed", health.reason)
+        if alloc.client_status == "running" and (waiting := pending_resize(alloc)):
+            is_overdue = observed.now_ns > release.modify_time + RECOVERY_S * SECOND
+            return Progress("failed", waiting) if is_overdue else _STARTED
         is_settling = alloc.client_status == "running" and 0 <= age_s < SETTLE_S
         if alloc.client_status == "pending" or (is_settling and not is_healthy(alloc)):
             return _STARTED

@@ -9,10 +9,12 @@ from nomadpy.jobspec.dependencies import BATCH_TYPES, COMPLETE
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
 from nomadpy.models.allocations.handover import is_unreplaced
 from nomadpy.models.allocations.outcome import Cause, end_of, has_succeeded
+from nomadpy.models.allocations.sizes import pending_resize
 from nomadpy.models.allocations.terminal_status import server_terminal
 from nomadpy.models.jobs import health as states
 from nomadpy.models.jobs.dependency_wait import SHOWN
 from nomadpy.models.jobs.job import Job, TaskGroup, done_indexes
+from nomadpy.models.jobs.resizing import wants_resizing
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.scheduler.reconcile.updates import same_version
 from nomadpy.server.workloads.deployments.waits import unplaced_text
@@ -105,6 +107,9 @@ def assess_group(
     if (cause := _newest(starting)) and cause.text.startswith(WAITING_FOR_PORT):
         # A canary's deployment does not know what it is waiting for.
         return result(states.DEPLOYING, cause)
+    for alloc, condition in conditions if any(map(wants_resizing, group.tasks or ())) else ():
+        if condition.kind == "working" and (text := pending_resize(alloc)):
+            return result(states.DEGRADED, Cause(text, alloc.modify_time, alloc.id))
     return result(states.HEALTHY)
 
 
