@@ -93,6 +93,7 @@ def test_hosts_join_unattended_once_the_cluster_has_its_ca(cluster, tmp_path):
     flags = ("-disposable", "-node", "worker", query, token["Token"])
     assert "has joined" in worker.cluster("join", *flags)
     assert "Nothing was changed" in worker.cluster("join", *flags)
+    assert f"exec=echo {server.address}" in (worker.config_dir / "nomadpy-queries.hcl").read_text()
     assert f"worker  workers    {worker.address}" in nomadpy("cluster token history", token["ID"])
 
     def node():

@@ -61,9 +61,13 @@ def rebalance(call: Call) -> int:
     ]
     section("Moves", table("Alloc|Name|From|To", rows))
     say("")
+    before, after = result["ScoreBefore"], result["ScoreAfter"]
+    digits = next(
+        (digits for digits in range(3, 9) if round(before, digits) != round(after, digits)), 3
+    )
     say(
         f"Nodes in use: {result['NodesUsedBefore']} -> {result['NodesUsedAfter']}; "
-        f"{result['Goal']} score: {result['ScoreBefore']:.3f} -> {result['ScoreAfter']:.3f}"
+        f"{result['Goal']} score: {before:.{digits}f} -> {after:.{digits}f}"
     )
     if not options.on("run"):
         names = ("goal", "max-moves", "max-per-job", "job")

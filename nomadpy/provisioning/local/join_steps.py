@@ -31,7 +31,7 @@ from nomadpy.provisioning.local import service
 from nomadpy.provisioning.local.adoption import describe_adoption
 from nomadpy.provisioning.local.files import make_folders, private_key, write
 from nomadpy.provisioning.local.join_requests import ask_admission, find_authority
-from nomadpy.provisioning.local.machine import Machine
+from nomadpy.provisioning.local.machine import Machine, queries_text
 from nomadpy.provisioning.local.membership import (
     Member,
     how_it_runs,
@@ -58,8 +58,13 @@ def join_cluster(
     now: float,
     as_service: bool,
     adds_server: bool = False,
+    server_entries: Sequence[str] = (),
 ) -> None:
-    """Join the token's cluster. now: Unix time in seconds. adds_server: a client of this cluster becomes a server too."""
+    """Join the token's cluster.
+
+    now: Unix time in seconds. adds_server: a client of this cluster becomes a server too. server_entries: see `with_servers`.
+    """
+    join_token = with_servers(join_token, server_entries, progress)
     known = member(machine)
     if known and known.config and (notice := quarantine_notice(known.config)):
         raise CliError(".\n".join(notice))
@@ -104,6 +109,9 @@ def join_cluster(
     service.stop(machine, as_service=as_service)
     if not _trusts(ca_file, join_token):
         write(ca_file, ca_pem)
+    if not machine.server and (queries := list(filter(discovery.is_query, server_entries))):
+        # A query can contain credentials.
+        write(machine.queries_file, queries_text(queries), 0o600)
     _install(plan, admission, progress)
     if promoted:
         remove_file(promoted.machine.key)

@@ -20,6 +20,7 @@ FIRST_START = "first-start.hcl"
 ADMIN = "admin.env"
 CA = "nomad-agent-ca.pem"
 SERVERS = "nomadpy-servers.hcl"
+QUERIES = "nomadpy-queries.hcl"
 ADOPTED_CONFIG = "zz-nomadpy.hcl"
 """Sorts last, so that it overrides the files of an adopted directory."""
 DISPOSABLE_DEADLINE = "1m"
@@ -79,6 +80,11 @@ class Machine(NamedTuple):
     def servers_file(self) -> Path:
         """More server addresses, for a host whose `config_file` was edited by hand."""
         return self.config_dir / SERVERS
+
+    @property
+    def queries_file(self) -> Path:
+        """The queries with which a client finds servers that have replaced those that it knows."""
+        return self.config_dir / QUERIES
 
     @property
     def first_start(self) -> Path:
@@ -190,6 +196,12 @@ def servers_text(machine: Machine, servers: Sequence[str]) -> str:
     """Return the contents of `machine.servers_file`. The agent appends these addresses to those in other files."""
     block, name = ("server", "retry_join") if machine.server else ("client", "servers")
     return f"{GENERATED}\n{block} {{\n  {name} = {quoted(list(servers))}\n}}\n"
+
+
+def queries_text(queries: Sequence[str]) -> str:
+    """Return the contents of `machine.queries_file`."""
+    block = f"  server_join {{\n    retry_join = {quoted(list(queries))}\n  }}"
+    return f"{GENERATED}\nclient {{\n{block}\n}}\n"
 
 
 def defaults_text(settings: Mapping[str, Any]) -> str:

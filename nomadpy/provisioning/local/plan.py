@@ -186,9 +186,11 @@ def warn_of_ignored_flags(requested: Machine, config: Config, progress: Progress
     if ignored := [
         flag for flag, (flag_value, actual) in values.items() if flag_value and flag_value != actual
     ]:
+        # A client's certificate can be tied to its pool.
+        last_step = " Then run this command again." if "the token's node pool" in ignored else ""
         progress.warn(
             f"Warning: this host keeps its configuration, so {', '.join(ignored)} had no effect. "
-            f"To change it, edit {requested.config_file} and restart the agent."
+            f"To change it, edit {requested.config_file} and restart the agent.{last_step}"
             + (
                 " To change an address, run `nomadpy cluster address`."
                 if {"-advertise", "-public-address"} & {*ignored}

@@ -598,11 +598,13 @@ def drivers_of(node: Node) -> list[str]:
 
 
 def _verdict_sort_key(verdict: NodeVerdict) -> tuple[bool, int, float, str]:
-    """Nodes that fit, best first; then the fewest obstacles, then the smallest shortage."""
+    """Nodes that fit, best first; then the fewest obstacles, then the smallest shortage. A mismatch counts as a total one."""
     short = 0.0
     for obstacle in verdict.obstacles or ():
         if obstacle.asked.isdigit() and obstacle.has.isdigit() and int(obstacle.asked):
             short += 1 - int(obstacle.has) / int(obstacle.asked)
         elif obstacle.has == REBOOTING:  # This obstacle is temporary.
             short -= 1
+        else:
+            short += 1
     return (not verdict.fits, len(verdict.obstacles or ()), short - verdict.score, verdict.node_id)

@@ -221,7 +221,7 @@ def join(call: Call) -> int:
     """Join or rejoin a cluster."""
     require_linux()
     from nomadpy.pki.join_token import decode
-    from nomadpy.provisioning.local.join_steps import join_cluster, with_servers
+    from nomadpy.provisioning.local.join_steps import join_cluster
 
     with _explained("joining the cluster"):
         token = decode(call.operand())
@@ -244,8 +244,9 @@ def join(call: Call) -> int:
             return _show(machine, [f"RPC ADDRESS OF {server}" for server in token.servers])
         join_cluster(
             machine,
-            with_servers(token, call.options.many("server-address"), _PRINTED),
+            token,
             _PRINTED,
+            server_entries=call.options.many("server-address"),
             now=now_ns() / 1e9,
             as_service=_as_service(call),
             adds_server=server,

@@ -22,7 +22,7 @@ def ignored_memory_max(job: Job, snapshot: Snapshot) -> list[str]:
     if snapshot.scheduler_config().memory_oversubscription_enabled:
         advice = f'Node pool "{job.node_pool}" disables it in its scheduler_config'
     else:
-        advice = "Run `nomadpy operator scheduler set-config -memory-oversubscription=true`"
+        advice = "Run `nomadpy operator scheduler set-config -memory-oversubscription=true`, and then replace its allocations with `nomadpy job restart -reschedule`"
     return [
         f'Memory oversubscription is not enabled; Task "{name}" memory_max value will be ignored. {advice}.'
         for name in names
