@@ -14,6 +14,7 @@ import aiohttp
 from nomadpy.agent.ingress.configuration import PROBE_SOURCE, Site
 from nomadpy.models.stacks.calls import (
     NO_RESPONSE,
+    REDIRECT_LOOP,
     InstanceProbe,
     PageStatuses,
     PageTarget,
@@ -76,7 +77,7 @@ async def _page_status(target: PageTarget, timeout_s: float) -> int:
                     scheme = urlsplit(page.url).scheme
                     headers |= {"X-Forwarded-Host": host, "X-Forwarded-Proto": scheme}
                 for _ in range(REQUESTS):
-                    status = await _request(session, url, headers, get_only)
+                    status = await _request(session, url, headers, get_only, page.url)
                     if status < HTTPStatus.BAD_REQUEST:
                         return status
                     statuses.append(status)
@@ -99,9 +100,13 @@ def _session(source: tuple[str, int] | None = None) -> aiohttp.ClientSession:
 
 
 async def _request(
-    session: aiohttp.ClientSession, url: str, headers: dict[str, str], get_only: set[str]
+    session: aiohttp.ClientSession,
+    url: str,
+    headers: dict[str, str],
+    get_only: set[str],
+    public_url: str,
 ) -> int:
-    """Send HEAD, and then GET if the server may not support that. Adds such a page to `get_only`."""
+    """Send HEAD, and then GET if the server may not support that. Adds such a page to `get_only`. public_url can be ""."""
     host = headers["Host"]
     key = f"{host} {url}"
 
@@ -114,7 +119,7 @@ async def _request(
             ssl=False,
             server_hostname=host.partition(":")[0] if url.startswith("https:") else None,
         ) as response:
-            return response.status
+            return REDIRECT_LOOP if _is_loop(response, public_url) else response.status
 
     if key in get_only:
         return await send("GET")
@@ -128,6 +133,14 @@ async def _request(
     if get_status != status:
         get_only.add(key)
     return get_status
+
+
+def _is_loop(response: aiohttp.ClientResponse, public_url: str) -> bool:
+    """Whether a response redirects to its own URL. After setting a cookie, that is a way to test for cookies."""
+    location = response.headers.get("Location")
+    if not (location and 300 <= response.status < 400) or "Set-Cookie" in response.headers:
+        return False
+    return bool(public_url) and location in (public_url, urlsplit(public_url).path)
 
 
 async def _statuses(site: Site, url: str, first_response_s: float, get_only: set[str]) -> list[int]:
@@ -147,7 +160,9 @@ async def _statuses(site: Site, url: str, first_response_s: float, get_only: set
     try:
         async with session, asyncio.timeout(max(timeout_s, first_response_s)) as timeout:
             for _ in range(REQUESTS):
-                statuses.append(await _request(session, target, {"Host": parts.netloc}, get_only))
+                statuses.append(
+                    await _request(session, target, {"Host": parts.netloc}, get_only, url)
+                )
                 timeout.reschedule(deadline_s)
     except (aiohttp.ClientError, OSError, ValueError) as error:
         if not statuses and _is_the_services_failure(error):

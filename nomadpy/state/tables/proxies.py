@@ -13,7 +13,8 @@ from msgspec.structs import replace
 from nomadpy.jobspec.connect_variables import connect_services
 from nomadpy.models.jobs.job import Job, find_group, proxied_services_of
 from nomadpy.models.jobs.service import (
-    WITHHELD_STATUSES,
+    UNVERIFIED,
+    WITHHELD,
     Service,
     ServiceProxy,
     ServiceRegistration,
@@ -237,8 +238,11 @@ def _instances(
     for row in rows:
         # A nonempty status means that checks are failing or have not run yet.
         failing = row.status and not (none_healthy and FALLBACK_TAG in (row.tags or ()))
-        if row.status in WITHHELD_STATUSES:
+        if row.status == WITHHELD:
             failing = not (none_healthy or withheld)
+        elif row.status == UNVERIFIED:
+            # If a new port has renamed the service, a route still has the old instances, but a proxy does not.
+            failing = not (withheld or (none_healthy and block is not None))
         has_port = row.port or (block is not None and block.local_port)
         # An external service has no proxy in front of it, so it cannot be part of the mesh.
         if failing or not has_port or (meshed and not row.alloc_id) or is_borrowed(reads, row):

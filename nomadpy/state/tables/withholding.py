@@ -6,6 +6,7 @@ KV sessions that depend on them continue.
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Iterator, Sequence
 
 import msgspec
@@ -43,13 +44,26 @@ def follow(
     suspect_names = {row.id: _name(row) for node in suspects for row in _instances_on(tx, node)}
     trials = Trials(tx)
     names = set(map(_name, touched)).intersection(suspect_names.values())
-    names.update(_name(row) for row in touched if trials.may_withhold(row.namespace, row.job_id))
+    for job in {(row.namespace, row.job_id) for row in (*touched, *flipped)}:
+        if trials.may_withhold(*job):
+            flipped += tx.services_by_job(*job)
     names.update(map(_name, flipped))
+
+    @functools.cache
+    def has_old_instance(namespace: str, job_id: str) -> bool:
+        """Any service counts, because a new port changes a service's name."""
+        return any(
+            row.status in PASSING_STATUSES
+            and row.id not in suspect_names
+            and not trials.withholds(row)
+            for row in tx.services_by_job(namespace, job_id)
+        )
 
     def status_of(row: ServiceRegistration) -> str:
         if row.id in suspect_names:
             return WITHHELD
-        return UNVERIFIED if trials.withholds(row) else ""
+        is_held = trials.withholds(row) and has_old_instance(row.namespace, row.job_id)
+        return UNVERIFIED if is_held else ""
 
     return [change for name in sorted(names) for change in _update(tx, name, status_of)]
 
@@ -57,7 +71,7 @@ def follow(
 def _update(
     tx: Transaction, name: tuple[str, str], status_of: Callable[[ServiceRegistration], str]
 ) -> Iterator[Change]:
-    """Update one service's instances. `status_of` returns the status of an instance that others can stand in for."""
+    """Update one service's instances. A suspect one is withheld only if another can stand in for it."""
     passing = [row for row in tx.services_by_name(*name) if row.status in PASSING_STATUSES]
     statuses = {row.id: status_of(row) for row in passing}
     available = [row for row in passing if not statuses[row.id]]
@@ -66,7 +80,7 @@ def _update(
     for row in passing:
         status = statuses[row.id]
         # Tags can name a role: a replica is no substitute for the primary.
-        if status and not (
+        if status == WITHHELD and not (
             _group(tx, row) in groups or any(tags.issuperset(row.tags or ()) for tags in tag_sets)
         ):
             status = ""

@@ -7,7 +7,13 @@ from types import SimpleNamespace
 import pytest
 
 from nomadpy.agent.ingress.url_probes import probe_pages, probe_urls
-from nomadpy.models.stacks.calls import NO_RESPONSE, InstanceProbe, PageTarget, UrlProbe
+from nomadpy.models.stacks.calls import (
+    NO_RESPONSE,
+    REDIRECT_LOOP,
+    InstanceProbe,
+    PageTarget,
+    UrlProbe,
+)
 from nomadpy.models.stacks.trial import Page
 
 pytestmark = pytest.mark.real_time
@@ -117,3 +123,20 @@ async def test_an_instances_page_works_if_any_method_and_host_name_does(statuses
         target = PageTarget(page=page, address="127.0.0.1", port=server.sockets[0].getsockname()[1])
         reply = await probe_pages(InstanceProbe(node_id="n", targets=(target,), timeout_s=15))
     assert reply.statuses == [expected]
+
+
+@pytest.mark.parametrize(
+    ("headers", "expected"),
+    [
+        (b"Location: /", REDIRECT_LOOP),
+        (b"Location: /login", 302),
+        (b"Location: /\r\nSet-Cookie: test=1", 302),
+    ],
+)
+async def test_a_redirect_to_the_same_url_is_an_error(headers, expected):
+    async def redirect(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 302 Found\r\n%s\r\nConnection: close\r\n\r\n" % headers)
+        writer.close()
+
+    assert set(await statuses_of(redirect)) == {expected}

@@ -30,9 +30,11 @@ _VISITS_PER_STEP = 3
 _TASK_EVERY_S = 15
 
 
-def web(version, kind="good", *, shape="one-replica", replicas=1, name="web", **ingress):
+def web(
+    version, kind="good", *, shape="one-replica", replicas=1, name="web", renamed="", **ingress
+):
     spec = service("web", version, **({"volume": "a"} if shape == "volume" else OVERLAPS))
-    registration = {"Name": name, "PortLabel": "main", "Provider": "nomad"}
+    registration = {"Name": renamed or name, "PortLabel": "main", "Provider": "nomad"}
     if shape == "published-port":
         registration["Proxy"] = {"Port": PORT, "Publish": True}
     elif shape != "own-proxy":
@@ -60,6 +62,7 @@ class Site:
     def __init__(self, app, seed):
         self.app = app
         self.visits = []
+        self.unrouted = 0
         self.error_ratio = 0
         self.outage_until_s = 0
         self.has_visitors = True
@@ -228,6 +231,7 @@ class Site:
 
     def _visit(self, method, path):
         service_name, alloc = self._entry(path)
+        self.unrouted += alloc is None
         status, visit = self._respond(alloc, method, path)
         self.visits += [visit] if visit else []
         if not service_name:

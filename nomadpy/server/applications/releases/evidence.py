@@ -19,6 +19,7 @@ from nomadpy.server.applications.releases.judging import (
     UrlJudge,
 )
 from nomadpy.server.applications.releases.node_queries import NodeQueries
+from nomadpy.server.applications.releases.pages import moved_urls
 from nomadpy.server.applications.releases.progress import current_allocations
 from nomadpy.server.applications.releases.record import stack_jobs
 from nomadpy.server.applications.releases.roles import workers_among
@@ -120,13 +121,14 @@ class EvidenceCollector:
             for job in stack_jobs(self._core.snapshot(), release.namespace, release.stack)
             if any(group.count for group in job.task_groups or ())
         ]
-        urls = set(self._nodes.urls(jobs) if release.checked_urls else ())
-        served = set(row.baseline.served_urls)
+        urls = dict.fromkeys(self._nodes.urls(jobs) if release.checked_urls else ())
+        moved = moved_urls(row.baseline.served_urls, release.checked_urls, urls)
+        served = {*row.baseline.served_urls, *moved}
         if served:
             served -= self._nodes.urls_with_middleware(jobs)
         self._urls = {
             url: UrlJudge(url, counts_client_errors=url in served)
-            for url in release.checked_urls
+            for url in (*release.checked_urls, *moved)
             if url in urls
         }
         self._next_probe_s = 0.0

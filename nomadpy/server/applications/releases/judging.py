@@ -11,7 +11,7 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from nomadpy.models.network.requests import CLIENT_CLOSED, PathRequests, ServiceRequests
-from nomadpy.models.stacks.calls import NO_RESPONSE
+from nomadpy.models.stacks.calls import NO_RESPONSE, REDIRECT_LOOP
 from nomadpy.models.stacks.release import ReleaseFailure, TrafficBaseline
 from nomadpy.models.stacks.trial import Trial
 
@@ -88,7 +88,8 @@ def is_error(status: int, *, counts_client_errors: bool = True) -> bool:
 
 def describe_status(status: int) -> str:
     """Return the rest of a sentence about a page, in the past tense."""
-    return "did not respond" if status == NO_RESPONSE else f"returned status {status}"
+    texts = {NO_RESPONSE: "did not respond", REDIRECT_LOOP: "redirected to itself"}
+    return texts.get(status, f"returned status {status}")
 
 
 def is_much_slower(now_ms: float, before_ms: float) -> bool:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
@@ -57,28 +58,39 @@ def pages_of(job: Job, routes: Sequence[Route], busy: Sequence[str]) -> list[Pag
             pages += _port_pages(job, service, busy)
     # Every service's front page comes first.
     pages.sort(key=lambda page: page.path != "/")
-    return with_current_routes(pages[:MAX_PAGES], job, routes)
+    return list(with_current_routes(pages[:MAX_PAGES], job, routes))
 
 
-def with_current_routes(pages: Iterable[Page], job: Job, routes: Sequence[Route]) -> list[Page]:
-    """Return the pages that this version of a job still has.
+def with_current_routes(
+    pages: Iterable[Page], job: Job, routes: Sequence[Route]
+) -> dict[Page, Page]:
+    """Return the pages that this version of a job still has, each with the page that its old instances serve.
 
     A service behind the project's own proxy may get any of the stack's host names, which a release can change.
     """
     names = {service.name for service in _services(job)}
     hosts = (host for route in routes for host in route.hosts if "*" not in host)
     public_hosts = list(dict.fromkeys(hosts))[:_HOSTS]
-    current = []
+    current = {}
     for page in pages:
-        if page.service not in names:
-            continue
-        if not page.url:
-            current.append(replace(page, hosts=tuple(dict.fromkeys([*public_hosts, *page.hosts]))))
-            continue
-        route = _route_for(page.url.partition("://")[2], routes)
-        if route and route.service == page.service and _is_plain(route):
-            current.append(replace(page, uses_tls=route.https))
+        if page.url:
+            route = _route_for(page.url.partition("://")[2], routes)
+            if route and job.id in route.jobs and _is_plain(route):
+                current[replace(page, service=route.service, uses_tls=route.https)] = page
+        elif page.service in names:
+            current[replace(page, hosts=tuple(dict.fromkeys([*public_hosts, *page.hosts])))] = page
     return current
+
+
+def moved_urls(
+    served: Collection[str], checked: Collection[str], current: Collection[str]
+) -> list[str]:
+    """Return a stack's URL under a new host name, if that replaces one that worked and nothing else has changed."""
+    gone = [url for url in checked if url not in current]
+    added = [url for url in current if url not in checked]
+    if len(gone) != 1 or len(added) != 1 or gone[0] not in served:
+        return []
+    return added if urlsplit(gone[0]).path == urlsplit(added[0]).path else []
 
 
 def targets_of(reads: Reads, alloc: Allocation, pages: Iterable[Page]) -> list[PageTarget]:

@@ -7,7 +7,7 @@ keeps its deployment from going on.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -228,7 +228,7 @@ class _JobRunner:
         new, old = context.instances()
         waiting = list(filter(context.found.withholds, new))
         pages = with_current_routes(trial.pages, context.job, context.routes)
-        if not all(self._is_ready(context.state, alloc, pages) for alloc in waiting):
+        if not all(self._is_ready(context.state, alloc, list(pages)) for alloc in waiting):
             return trial
         # Instances that start after a passed trial get requests unchecked, and may still be starting.
         checked = waiting[:_CHECKED_INSTANCES] or sorted(new, key=lambda a: a.create_index)[:1]
@@ -262,13 +262,13 @@ class _JobRunner:
         return is_healthy(alloc) and (is_overdue or not pages)
 
     async def _doubt(
-        self, new: Sequence[Allocation], old: Allocation, pages: Sequence[Page]
+        self, new: Sequence[Allocation], old: Allocation, pages: Mapping[Page, Page]
     ) -> Doubt | None:
         replies = await asyncio.gather(
-            *(self._nodes.page_statuses(alloc, pages, RESPONSE_S) for alloc in new)
+            *(self._nodes.page_statuses(alloc, list(pages), RESPONSE_S) for alloc in new)
         )
         failing = {
-            page: status
+            pages[page]: status
             for reply in replies
             for page, status in reply.items()
             if fails(page, status)
@@ -319,9 +319,8 @@ class _JobRunner:
     async def _sample(
         self, context: _Context, new: Sequence[Allocation], old: Sequence[Allocation]
     ) -> None:
-        listed = await self._nodes.requests(
-            context.job.namespace, context.found.trial.compared, self._cursor_ns
-        )
+        routed = {route.service for route in context.routes if context.job.id in route.jobs}
+        listed = await self._nodes.requests(context.job.namespace, sorted(routed), self._cursor_ns)
         self._cursor_ns = int(listed.cursor)
         self._next_sample_s = self._clock.monotonic() + _RECHECK_S
         self._samples += comparison.samples_of(

@@ -145,6 +145,21 @@ def declaring_blocks(route: Route, current: Job, running: Job, group: str) -> se
     return {key for key, old in earlier if not set(old.prefixes).isdisjoint(route.prefixes)} or keys
 
 
+def former_services(route: Route, current: Job, running: Job, group: str) -> set[str]:
+    """Return the services of version `running` that have a route's URLs, and that version `current` has renamed.
+
+    An imported route's service is named after its port.
+    """
+    names = {declared.route.service for declared in job_routes(current, ())}
+    return {
+        old.service
+        for old_group, old in job_routes(running, ())
+        if old_group == group and old.service not in names
+        if not set(old.prefixes).isdisjoint(route.prefixes)
+        if (old.https, old.http2, old.backend_ca) == (route.https, route.http2, route.backend_ca)
+    }
+
+
 def _has_taken_over(route: Route, earlier: Route, declared: list[tuple[BlockKey, Route]]) -> bool:
     """Return whether a route gets requests that went to an earlier version's route."""
     other_prefixes = {

@@ -14,10 +14,15 @@ from msgspec.structs import replace
 from nomadpy.acl.host_rules import host_rule_error
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import Job, find_group, proxied_services_of
+from nomadpy.models.jobs.stack_meta import is_converted
 from nomadpy.models.network.certificates import WantedCertificate
 from nomadpy.models.network.ingress import ANY_HOST, Route
 from nomadpy.models.nodes.proxy import ProxiedInstance
-from nomadpy.server.networking.ingress.job_routes import declaring_blocks, job_routes
+from nomadpy.server.networking.ingress.job_routes import (
+    declaring_blocks,
+    former_services,
+    job_routes,
+)
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.reads import Reads
 from nomadpy.state.tables.alloc_endpoints import endpoint_of
@@ -85,9 +90,35 @@ def with_instances(reads: Reads, claimed: Claimed) -> Route:
     route = claimed.route
     if route.problem:
         return route
-    # Suspicion must not take a route's last instances, even if the service has others.
-    instances = _instances(reads, claimed) or _instances(reads, claimed, withheld=True)
-    return replace(route, instances=tuple(instances))
+    instances = _instances(reads, claimed)
+    for former in _former_claims(reads, claimed):
+        instances += _instances(reads, former)
+    # Withholding must not take a route's last instances, even if the service has others.
+    return replace(route, instances=tuple(instances or _instances(reads, claimed, withheld=True)))
+
+
+def _former_claims(reads: Reads, claimed: Claimed) -> Iterator[Claimed]:
+    """Yield the route under each service name that instances from before a stack's update still have."""
+    route = claimed.route
+    for job_id, group in claimed.groups if route.source == "ingress" else ():
+        job = reads.job(route.namespace, job_id)
+        if job is None or not is_converted(job.meta) or _is_rolled_out(reads, job):
+            continue
+        allocs = reads.allocs_by_job(job.namespace, job.id)
+        versions = {
+            a.job.job_modify_index: a.job for a in allocs if a.job and a.client_status == "running"
+        }
+        names = {
+            name for old in versions.values() for name in former_services(route, job, old, group)
+        }
+        for name in sorted(names):
+            yield Claimed(replace(route, service=name), [(job_id, group)])
+
+
+def _is_rolled_out(reads: Reads, job: Job) -> bool:
+    deployment = reads.latest_deployment(job.namespace, job.id)
+    is_current = deployment is not None and deployment.job_version == job.version
+    return deployment is None or (is_current and deployment.status == "successful")
 
 
 def _instances(reads: Reads, claimed: Claimed, *, withheld: bool = False) -> list[ProxiedInstance]:
@@ -154,7 +185,8 @@ def watched_by(claimed: list[Claimed], dialects: Sequence[str]) -> list[Key]:
         return [*keys, ("table", "services"), ("table", "deployments")]
     for route, _ in claimed:
         keys.append(("by", "services", "name", (route.namespace, route.service)))
-        keys += [("by", "deployments", "job", (route.namespace, job)) for job in route.jobs]
+        for table in ("deployments", "services"):
+            keys += [("by", table, "job", (route.namespace, job)) for job in route.jobs]
     return keys
 
 

@@ -6,6 +6,7 @@ import pytest
 
 from nomadpy.models.jobs.service import UNVERIFIED
 from nomadpy.rpc.methods import deployments
+from nomadpy.server.applications.releases.pages import moved_urls
 from nomadpy.state.tables.releases import newest
 from tests.support.server.release_site import config_of, site, web
 from tests.support.server.release_world import service
@@ -16,6 +17,7 @@ async def serving(running, *specs):
     await running.up(*specs)
     await asyncio.sleep(15)
     running.fewest_serving = 99
+    running.unrouted = 0
 
 
 def served_by(running, version):
@@ -210,3 +212,30 @@ async def test_an_update_finishes_if_there_is_no_room_to_keep_the_old_capacity()
         await serving(running, sized(1, 500))
         assert (await running.up(sized(2, 850))).status == "deployed"
         assert running.running() == {"web": [2, 2]}
+
+
+@pytest.mark.parametrize(
+    ("kind", "status"), [("good", "deployed"), ("5xx", "failed"), ("one-path", "failed")]
+)
+async def test_the_old_instances_serve_a_route_whose_service_a_new_port_has_renamed(kind, status):
+    async with site() as running:
+        await serving(running, web(1, replicas=2, renamed="web-8000"))
+        release = await running.up(web(2, kind, replicas=2, renamed="web-9000"))
+        assert release.status == status
+        assert not running.unrouted
+        assert len({visit.instance for visit in served_by(running, 2) if visit.is_own_error}) == (
+            kind == "one-path"
+        )
+
+
+@pytest.mark.parametrize(
+    ("current", "expected"),
+    [
+        (["https://new/"], ["https://new/"]),
+        (["https://old/", "https://new/"], []),
+        (["https://new/api/"], []),
+        (["https://new/", "https://api/"], []),
+    ],
+)
+def test_a_host_name_that_replaces_one_that_worked_must_work_too(current, expected):
+    assert moved_urls(["https://old/"], ["https://old/"], current) == expected
