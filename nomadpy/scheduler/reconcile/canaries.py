@@ -14,10 +14,12 @@ import msgspec
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.service import UNVERIFIED
 from nomadpy.models.jobs.stack_meta import is_converted
 from nomadpy.models.scheduling.deployment import Deployment, DeploymentState
 from nomadpy.scheduler.reconcile.alloc_sets import AllocSets
 from nomadpy.scheduler.reconcile.updates import needs_replacement, only_resizes, same_version
+from nomadpy.scheduler.snapshot import Snapshot
 
 NEEDS_PROMOTION = "Deployment is running but requires manual promotion"
 AUTO_PROMOTION = "Deployment is running pending automatic promotion"
@@ -73,19 +75,24 @@ def take_out_moving(sets: AllocSets, state: DeploymentState | None) -> list[Allo
 
 
 def standing_by(
-    job: Job, deployment: Deployment | None, state: DeploymentState | None, kept: list[Allocation]
+    job: Job,
+    deployment: Deployment | None,
+    state: DeploymentState | None,
+    kept: list[Allocation],
+    snapshot: Snapshot,
 ) -> list[Allocation]:
-    """Return the old allocations that promoted canaries have replaced, but that stay until the rest is updated.
+    """Return the old allocations that promoted canaries have replaced, but that stay until all new ones get requests.
 
     Nomad stops them at the promotion, so each later step runs one instance short. The formats that stacks are converted from
     promise to start each new instance before an old one stops.
     """
     if deployment is None or state is None or not (is_converted(job.meta) and state.promoted):
         return []
-    if (
-        deployment.status not in ("running", "paused")
-        or state.healthy_allocs >= state.desired_total
-    ):
+    if deployment.status not in ("running", "paused"):
+        return []
+    services = snapshot.services_by_job(job.namespace, job.id)
+    is_verified = all(row.status != UNVERIFIED for row in services)
+    if is_verified and state.healthy_allocs >= state.desired_total:
         return []
     live = [alloc for alloc in kept if not terminal(alloc)]
     canary_ids = frozenset(state.placed_canaries or ())

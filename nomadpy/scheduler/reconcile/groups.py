@@ -147,9 +147,12 @@ class GroupReconciler:
         kept = sorted([*sets.kept, *later], key=by_name)
         waiting = self._mark_unknown(job, group, sets, updates)
         kept += waiting
-        standby = reconcile_canaries.standing_by(job, self._rollout.current, state, kept)
+        standby = reconcile_canaries.standing_by(
+            job, self._rollout.current, state, kept, self._snapshot
+        )
         if standby and self._keeps_standby:
             self._result.has_standby = True
+            self._complete = False
             standby_ids = {alloc.id for alloc in standby}
             kept = [alloc for alloc in kept if alloc.id not in standby_ids]
             updates["ignore"] += len(standby)

@@ -12,7 +12,7 @@ from nomadpy.server.applications.releases.earlier_clients import (
 from nomadpy.server.applications.releases.endpoints import Releases
 from nomadpy.server.applications.releases.keeper import ReleaseKeeper
 from nomadpy.server.applications.releases.scaling import StackScaling
-from nomadpy.server.applications.releases.trials import deployment_gate
+from nomadpy.server.applications.releases.trials.runner import deployment_gate
 from nomadpy.server.core_server import CoreServer
 from nomadpy.state import schema
 

@@ -4,9 +4,10 @@ import asyncio
 
 import pytest
 
+from nomadpy.models.calls import JobEvaluate
 from nomadpy.models.jobs.service import UNVERIFIED
-from nomadpy.rpc.methods import deployments
-from nomadpy.server.applications.releases.pages import moved_urls
+from nomadpy.rpc.methods import deployments, jobs
+from nomadpy.server.applications.releases.trials.pages import moved_urls
 from nomadpy.state.tables.releases import newest
 from tests.support.server.release_site import config_of, site, web
 from tests.support.server.release_world import service
@@ -239,3 +240,20 @@ async def test_the_old_instances_serve_a_route_whose_service_a_new_port_has_rena
 )
 def test_a_host_name_that_replaces_one_that_worked_must_work_too(current, expected):
     assert moved_urls(["https://old/"], ["https://old/"], current) == expected
+
+
+@pytest.mark.parametrize("trouble", ["an evaluation", "an outage"])
+async def test_a_later_instance_gets_no_request_while_it_starts_despite(trouble):
+    async with site() as running:
+        world = running.app.world
+        await serving(running, web(1, replicas=2))
+        await running.app.submit(web(2, "slow-start", replicas=2))
+        await world.until(lambda: trial_state(running) == "warming", seconds=90)
+        await asyncio.sleep(5)
+        if trouble == "an outage":
+            running.outage_until_s = running.now_s + 5
+        else:
+            await world.call(jobs.EVALUATE, JobEvaluate(job_id="web"))
+        assert (await running.wait("has_result")).status == "deployed"
+        assert not any(visit.is_own_error for visit in running.visits)
+        assert running.fewest_serving == 2

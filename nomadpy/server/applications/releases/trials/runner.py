@@ -1,4 +1,4 @@
-"""Try a service's new instances while its old ones still serve: check their pages, and then compare their real requests.
+"""Carry out a release's trials: check the pages of new instances, and then compare their real requests with the old ones'.
 
 The state machine keeps requests from an instance that has not passed (state/tables/release_trials.py), and `deployment_gate`
 keeps its deployment from going on.
@@ -7,22 +7,19 @@ keeps its deployment from going on.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.jobs.stack_meta import is_converted
 from nomadpy.models.network.ingress import Route
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.stacks.release import ServiceRollout, StoredRelease, TrafficBaseline
 from nomadpy.models.stacks.trial import Page, Trial
 from nomadpy.models.stacks.verdict import RECOVERY_S
 from nomadpy.runtime.units import SECOND
-from nomadpy.scheduler.reconcile.slots import is_canary
-from nomadpy.server.applications.releases import comparison
 from nomadpy.server.applications.releases.disturbances import disturbance
 from nomadpy.server.applications.releases.judging import (
     RESPONSE_S,
@@ -30,61 +27,27 @@ from nomadpy.server.applications.releases.judging import (
     has_too_many_errors,
 )
 from nomadpy.server.applications.releases.node_queries import NodeQueries
-from nomadpy.server.applications.releases.page_checks import Doubt, Patience, doubt_of, fails
-from nomadpy.server.applications.releases.pages import pages_of, targets_of, with_current_routes
 from nomadpy.server.applications.releases.progress import current_allocations
 from nomadpy.server.applications.releases.record import stack_jobs
 from nomadpy.server.applications.releases.roles import workers_among
+from nomadpy.server.applications.releases.trials import comparison
+from nomadpy.server.applications.releases.trials.page_checks import Doubt, Patience, doubt_of, fails
+from nomadpy.server.applications.releases.trials.pages import (
+    targets_of,
+    with_current_routes,
+)
+from nomadpy.server.applications.releases.trials.planning import serving_instances
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.extensions import Hold
 from nomadpy.server.workloads.deployments.progress import is_healthy
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.release_trials import JobTrial, Trials, trials_of
 
-_ROUTED_TIMEOUT_S = 2.0
-_PORT_TIMEOUT_S = 1.0
-"""How long an old instance gets to show that a page works. A port that does not speak HTTP delays each release by this much."""
 _CHECKED_INSTANCES = 3
 _RECHECK_S = 1.0
 _ADMITTED_RECHECK_S = 2.0
 _REGISTRATION_NS = 10 * SECOND
 """How long a healthy instance gets to register the services that it is checked through."""
-
-
-async def plan_trials(
-    services: Services,
-    row: StoredRelease,
-    busy_pages: Sequence[str],
-    busy_services: Collection[str],
-) -> dict[str, Trial]:
-    """Return a trial for each changed job that has an old instance to compare with, and something to compare."""
-    release = row.release
-    state = services.core.snapshot()
-    nodes = NodeQueries(services)
-    jobs = stack_jobs(state, release.namespace, release.stack)
-    routes = nodes.routes(jobs)
-    changed = {step.job_id for step in release.services if step.changed}
-
-    async def plan(job: Job) -> Trial | None:
-        if not (old := _serving_instances(state, job)):
-            return None
-        pages = pages_of(job, routes, busy_pages)
-        timeout_s = _ROUTED_TIMEOUT_S if any(page.url for page in pages) else _PORT_TIMEOUT_S
-        statuses = await nodes.page_statuses(old[0], pages, timeout_s)
-        own_services = {route.service for route in routes if job.id in route.jobs}
-        trial = Trial(
-            pages=tuple(page for page, status in statuses.items() if status < 400),
-            # A single instance may keep sessions in memory, which a second one would break.
-            compared=tuple(sorted(own_services.intersection(busy_services))) if old[1:] else (),
-            old_index=max(alloc.job.job_modify_index for alloc in old if alloc.job),
-            admitted_index=max(alloc.create_index for alloc in old),
-        )
-        return trial if trial.pages or trial.compared else None
-
-    staged = {job_id: entry.job for job_id, entry in row.staged.items() if job_id in changed}
-    candidates = [job for job in jobs if job.id in staged and _overlaps(staged[job.id])]
-    trials = await asyncio.gather(*map(plan, candidates))
-    return {job.id: trial for job, trial in zip(candidates, trials, strict=True) if trial}
 
 
 def deployment_gate(state: Snapshot, deployment: Deployment) -> Hold | None:
@@ -127,7 +90,7 @@ class _Context(NamedTuple):
             for alloc in current_allocations(self.state, self.job)
             if alloc.client_status in ("pending", "running") and self.found.is_new(alloc)
         ]
-        serving = _serving_instances(self.state, self.job)
+        serving = serving_instances(self.state, self.job)
         return live, [alloc for alloc in serving if not self.found.is_new(alloc)]
 
 
@@ -179,7 +142,7 @@ class TrialRunner:
                 context.job.id: trial for context, trial in zip(contexts, results, strict=True)
             },
             is_outage=any(runner.saw_outage for runner in runners),
-            notes=tuple(runner.slowness for runner in runners if runner.slowness),
+            notes=tuple(runner.note for runner in runners if runner.note),
         )
 
     def _waits_for(self, job_id: str, other: ServiceRollout) -> bool:
@@ -208,7 +171,7 @@ class _JobRunner:
         self._cursor_ns = 0
         self.seems_worse = False
         self.saw_outage = False
-        self.slowness = ""
+        self.note = ""
 
     @property
     def is_starting(self) -> bool:
@@ -238,11 +201,8 @@ class _JobRunner:
             return trial
         self._checked_ids = checked_ids
         doubt = await self._doubt(checked, old[0], pages) if old else None
-        if doubt and doubt.kind == "outage" and not context.peers_are_updating:
-            # Until a new instance has been seen working, the release itself may be what broke the old ones.
-            has_worked = trial.state != "checking"
-            self.saw_outage |= has_worked and context.is_alone
-            doubt = doubt if context.is_alone and not has_worked else None
+        if doubt and doubt.kind == "outage" and self._is_excused(context, doubt, waiting):
+            doubt = None
         self._next_check_s = self._clock.monotonic() + (
             _RECHECK_S if doubt else _ADMITTED_RECHECK_S
         )
@@ -251,6 +211,19 @@ class _JobRunner:
             return self._with_doubt(context, doubt)
         self._patience.reset()
         return _admit(trial, waiting) if waiting else replace(trial, reason="")
+
+    def _is_excused(self, context: _Context, doubt: Doubt, waiting: Sequence[Allocation]) -> bool:
+        """Whether to go on although a page fails on both versions."""
+        if context.peers_are_updating:
+            return False
+        if context.found.trial.state == "checking":
+            # Until a new instance has been seen working, the release itself may be what broke the old ones.
+            return not context.is_alone
+        # A later instance may still be starting.
+        if waiting and not self._patience.has_run_out(doubt, self._clock.monotonic()):
+            return False
+        self.saw_outage |= context.is_alone
+        return True
 
     def _is_ready(self, state: Snapshot, alloc: Allocation, pages: Sequence[Page]) -> bool:
         """Whether an instance's own checks pass, so that it would get requests by now."""
@@ -307,7 +280,7 @@ class _JobRunner:
                 return _fail(trial, result.reason)
         self.seems_worse = False
         self.saw_outage |= context.is_alone and self._old_instances_fail(context)
-        self.slowness = comparison.slowness(self._samples, context.job.id)
+        self.note = comparison.remark(self._samples, context.job.id)
         return replace(trial, state="warming" if trial.is_slow_to_start else "passed")
 
     def _start_comparison(self) -> None:
@@ -371,25 +344,3 @@ def _is_exposed(row: StoredRelease, step: ServiceRollout) -> bool:
     """Whether a job's new version may be getting requests."""
     trial = row.trials.get(step.job_id)
     return trial is None or trial.state != "checking" or step.state != "started"
-
-
-def _overlaps(job: Job) -> bool:
-    """Whether some old instances still serve when the first new ones start. A job file keeps Nomad's behavior."""
-    groups = job.task_groups or []
-    if job.type != "service" or len(groups) != 1 or not is_converted(job.meta):
-        return False
-    update = groups[0].update
-    if update is None or not update.max_parallel:
-        return False
-    return bool(update.canary) or groups[0].count > update.max_parallel
-
-
-def _serving_instances(state: Snapshot, job: Job) -> list[Allocation]:
-    """Return the instances that get requests, other than canaries, oldest first."""
-    rows = state.services_by_job(job.namespace, job.id)
-    serving = {row.alloc_id for row in rows if not row.status}
-    allocs = (alloc for alloc in current_allocations(state, job) if not is_canary(alloc))
-    return sorted(
-        (alloc for alloc in allocs if alloc.id in serving),
-        key=lambda alloc: (alloc.create_index, alloc.id),
-    )

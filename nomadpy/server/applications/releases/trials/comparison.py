@@ -112,8 +112,10 @@ def compare(samples: Sequence[Sample], job_id: str, elapsed_s: float) -> Compari
     return Comparison("wait" if elapsed_s < needed_s else "same")
 
 
-def slowness(samples: Sequence[Sample], job_id: str) -> str:
-    """Return a sentence about a path that is much slower on the new instances, or "". Their caches are still cold."""
+def remark(samples: Sequence[Sample], job_id: str) -> str:
+    """Return a sentence about missing evidence, or about a path that is much slower on the new instances, or ""."""
+    if not any(sample.is_new for sample in samples):
+        return f'No visitor reached the new instance of "{job_id}" in time, so its requests were not compared.'
     for path, requests in _by_path([sample for sample in samples if not sample.failed]).items():
         new, old = _sides(requests)
         if min(len(new), len(old)) < _LATENCY_SAMPLES:

@@ -1,0 +1,1 @@
+"""Try a service's new instances while its old ones still serve."""
