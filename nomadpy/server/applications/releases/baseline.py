@@ -25,10 +25,10 @@ from nomadpy.runtime.units import SECOND
 from nomadpy.server.applications.releases.crashes import is_steady
 from nomadpy.server.applications.releases.judging import serves, traffic_baseline, works
 from nomadpy.server.applications.releases.node_queries import NodeQueries
+from nomadpy.server.applications.releases.pages import busy_pages
 from nomadpy.server.applications.releases.progress import is_serving
 from nomadpy.server.applications.releases.record import stack_jobs
 from nomadpy.server.applications.releases.roles import workers_among
-from nomadpy.server.applications.releases.trials.pages import busy_pages
 from nomadpy.server.applications.releases.trials.planning import plan_trials
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.workloads.health.recorder import health_cache

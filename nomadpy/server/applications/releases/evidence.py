@@ -19,10 +19,10 @@ from nomadpy.server.applications.releases.judging import (
     UrlJudge,
 )
 from nomadpy.server.applications.releases.node_queries import NodeQueries
+from nomadpy.server.applications.releases.pages import moved_urls
 from nomadpy.server.applications.releases.progress import current_allocations
 from nomadpy.server.applications.releases.record import stack_jobs
 from nomadpy.server.applications.releases.roles import workers_among
-from nomadpy.server.applications.releases.trials.pages import moved_urls
 from nomadpy.server.applications.releases.trials.runner import TrialRunner
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.workloads.health.recorder import health_cache

@@ -30,8 +30,8 @@ from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import client, releases
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
+from nomadpy.server.applications.releases.pages import targets_of
 from nomadpy.server.applications.releases.progress import current_allocations
-from nomadpy.server.applications.releases.trials.pages import targets_of
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.networking.ingress.route_table import claimed_routes
 from nomadpy.server.observability.requests.figures import request_figures

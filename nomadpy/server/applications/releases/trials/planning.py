@@ -12,11 +12,11 @@ from nomadpy.models.stacks.release import StoredRelease
 from nomadpy.models.stacks.trial import Trial
 from nomadpy.scheduler.reconcile.slots import is_canary
 from nomadpy.server.applications.releases.node_queries import NodeQueries
-from nomadpy.server.applications.releases.progress import current_allocations
-from nomadpy.server.applications.releases.record import stack_jobs
-from nomadpy.server.applications.releases.trials.pages import (
+from nomadpy.server.applications.releases.pages import (
     pages_of,
 )
+from nomadpy.server.applications.releases.progress import current_allocations
+from nomadpy.server.applications.releases.record import stack_jobs
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.state.engine.snapshot import Snapshot
 

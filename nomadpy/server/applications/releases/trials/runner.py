@@ -27,15 +27,15 @@ from nomadpy.server.applications.releases.judging import (
     has_too_many_errors,
 )
 from nomadpy.server.applications.releases.node_queries import NodeQueries
+from nomadpy.server.applications.releases.pages import (
+    targets_of,
+    with_current_routes,
+)
 from nomadpy.server.applications.releases.progress import current_allocations
 from nomadpy.server.applications.releases.record import stack_jobs
 from nomadpy.server.applications.releases.roles import workers_among
 from nomadpy.server.applications.releases.trials import comparison
 from nomadpy.server.applications.releases.trials.page_checks import Doubt, Patience, doubt_of, fails
-from nomadpy.server.applications.releases.trials.pages import (
-    targets_of,
-    with_current_routes,
-)
 from nomadpy.server.applications.releases.trials.planning import serving_instances
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.extensions import Hold
