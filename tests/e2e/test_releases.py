@@ -176,7 +176,7 @@ def test_a_release_whose_published_port_stops_responding_is_undone(site, tmp_pat
     app.cli("up")
     app.define({"web": web | {"command": f"nc -ll -p 8000 -e {handler}"}})
     output = app.cli("up", status=1)
-    assert "did not respond on a new instance" in output
+    assert "worked before, but did not respond" in output
     with contextlib.closing(http.client.HTTPConnection(site.host.address, port, 10)) as connection:
         connection.request("GET", "/")
         assert connection.getresponse().status == 404

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.resizing import HARD_LIMIT, resize_obstacle, wants_resizing
+from nomadpy.models.jobs.stack_meta import is_converted
 from nomadpy.models.jobs.task import Task
 from nomadpy.scheduler.settings import effective_config
 from nomadpy.state.engine.snapshot import Snapshot
@@ -11,6 +12,9 @@ from nomadpy.state.engine.snapshot import Snapshot
 
 def ignored_memory_max(job: Job, snapshot: Snapshot) -> list[str]:
     """Return a warning for each task whose `memory_max` needs oversubscription, while that is off."""
+    if is_converted(job.meta):
+        # Its importer chose the setting, and has reported the difference in the source's own terms.
+        return []
     names = [
         f"{group.name}.{task.name}"
         for group in job.task_groups or ()
