@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import errno
 from collections.abc import Callable
 from http import HTTPStatus
@@ -14,6 +13,7 @@ import aiohttp
 from nomadpy.agent.ingress.configuration import PROBE_SOURCE, Site
 from nomadpy.models.stacks.calls import (
     NO_RESPONSE,
+    PORT_CLOSED,
     REDIRECT_LOOP,
     InstanceProbe,
     PageStatuses,
@@ -69,7 +69,7 @@ async def _page_status(target: PageTarget, timeout_s: float) -> int:
     url = _url("https" if page.uses_tls else "http", target.address, target.port, page.path)
     get_only: set[str] = set()
     statuses: list[int] = []
-    with contextlib.suppress(aiohttp.ClientError, OSError, ValueError):
+    try:
         async with _session() as session, asyncio.timeout(timeout_s):
             for host in page.hosts:
                 headers = {"Host": host}
@@ -83,6 +83,9 @@ async def _page_status(target: PageTarget, timeout_s: float) -> int:
                     statuses.append(status)
                     if status < HTTPStatus.INTERNAL_SERVER_ERROR:
                         break
+    except (aiohttp.ClientError, OSError, ValueError) as error:
+        if getattr(error, "errno", None) == errno.ECONNREFUSED:
+            return PORT_CLOSED
     return max(statuses, default=NO_RESPONSE)
 
 

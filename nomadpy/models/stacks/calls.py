@@ -51,6 +51,8 @@ class UrlProbe(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 NO_RESPONSE = 599
 """The status of a request that was dropped or timed out. HTTP does not assign this number."""
+PORT_CLOSED = 597
+"""The status of a request to an instance that refused the connection."""
 REDIRECT_LOOP = 598
 """The status of a response that redirects to the URL that was requested."""
 

@@ -16,6 +16,7 @@ class Page(Wire, frozen=True, kw_only=True):
     """A request that goes directly to an instance of a registered service.
 
     - hosts: the values to try for the Host header.
+    - port: the instance's own port, if the service has only a name.
     - url: where visitors find the page, if the ingress routes to this service.
     - may_be_unused: nothing shows that anyone requests it, so the new version may remove it.
     """
@@ -23,6 +24,7 @@ class Page(Wire, frozen=True, kw_only=True):
     service: str
     path: str = "/"
     hosts: tuple[str, ...] = ()
+    port: int = 0
     url: str = ""
     uses_tls: bool = False
     may_be_unused: bool = False

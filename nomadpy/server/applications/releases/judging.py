@@ -11,7 +11,7 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from nomadpy.models.network.requests import CLIENT_CLOSED, PathRequests, ServiceRequests
-from nomadpy.models.stacks.calls import NO_RESPONSE, REDIRECT_LOOP
+from nomadpy.models.stacks.calls import NO_RESPONSE, PORT_CLOSED, REDIRECT_LOOP
 from nomadpy.models.stacks.release import ReleaseFailure, TrafficBaseline
 from nomadpy.models.stacks.trial import Trial
 
@@ -37,7 +37,7 @@ _SLOW_FACTOR = 5
 _SLOW_MARGIN_MS = 150
 _WARM_UP_S = 30
 """How long caches get to fill before latencies count."""
-GATEWAY_ERRORS = frozenset({502, 503, 504, NO_RESPONSE})
+GATEWAY_ERRORS = frozenset({502, 503, 504, NO_RESPONSE, PORT_CLOSED})
 _DELIBERATE = frozenset({HTTPStatus.GONE, HTTPStatus.TOO_MANY_REQUESTS, CLIENT_CLOSED})
 """The 4xx statuses that a mistake in a release is unlikely to cause."""
 
@@ -88,7 +88,11 @@ def is_error(status: int, *, counts_client_errors: bool = True) -> bool:
 
 def describe_status(status: int) -> str:
     """Return the rest of a sentence about a page, in the past tense."""
-    texts = {NO_RESPONSE: "did not respond", REDIRECT_LOOP: "redirected to itself"}
+    texts = {
+        NO_RESPONSE: "did not respond",
+        PORT_CLOSED: "could not connect",
+        REDIRECT_LOOP: "redirected to itself",
+    }
     return texts.get(status, f"returned status {status}")
 
 

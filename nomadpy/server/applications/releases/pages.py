@@ -14,6 +14,7 @@ from nomadpy.models.jobs.service import PASSING_STATUSES, Service
 from nomadpy.models.network.ingress import EXACT, Route
 from nomadpy.models.network.request_paths import is_asset
 from nomadpy.models.network.requests import ServiceRequests
+from nomadpy.models.network.service_tags import gated_ports
 from nomadpy.models.stacks.calls import PageTarget
 from nomadpy.models.stacks.ports import scheme_of
 from nomadpy.models.stacks.trial import Page
@@ -21,8 +22,10 @@ from nomadpy.state.reads import Reads
 from nomadpy.state.tables.alloc_endpoints import endpoint_of
 from nomadpy.state.tables.service_blocks import at_own_port
 
-MAX_PAGES = 10
-"""For each job."""
+_MAX_CANDIDATES = 60
+"""For each job. Most are on closed ports, and cost no request."""
+_USUAL_PORTS = (80, 3000, 4000, 5000, 8000, 8080, 8888)
+"""The job of a service that has a health check and is reached only by name does not record its ports."""
 _BUSY_PAGES = 5
 _BUSY_REQUESTS = 20
 """A path that is requested less often may be a trigger, such as that of a cron service, and not a page."""
@@ -56,9 +59,11 @@ def pages_of(job: Job, routes: Sequence[Route], busy: Sequence[str]) -> list[Pag
         if service.port_label not in covered_ports and _may_serve_http(service):
             covered_ports.add(service.port_label)
             pages += _port_pages(job, service, busy)
+    if not covered_ports:
+        pages += _named_pages(job, services, busy)
     # Every service's front page comes first.
     pages.sort(key=lambda page: page.path != "/")
-    return list(with_current_routes(pages[:MAX_PAGES], job, routes))
+    return list(with_current_routes(pages[:_MAX_CANDIDATES], job, routes))
 
 
 def with_current_routes(
@@ -100,18 +105,23 @@ def targets_of(reads: Reads, alloc: Allocation, pages: Iterable[Page]) -> list[P
     """
     host_ports = {(address, port) for address, port, *_ in ports_of(alloc)}
     network = endpoint_of(reads, alloc.id) or alloc.network_status
-    places = {}
-    for stored in reads.services_by_alloc(alloc.id):
-        row = at_own_port(reads, stored, meshed=False)
-        if row is None or not row.port or row.status not in PASSING_STATUSES:
+    rows = {
+        row.service_name: row
+        for row in reads.services_by_alloc(alloc.id)
+        if row.status in PASSING_STATUSES
+    }
+    own_address = network.address if network else ""
+    targets = []
+    for page in (page for page in pages if page.service in rows):
+        if page.port:
+            place = (own_address, page.port)
+        elif row := at_own_port(reads, rows[page.service], meshed=False):
+            place = (row.address, row.port)
+        else:
             continue
-        if (row.address, row.port) in host_ports or (network and row.address == network.address):
-            places[row.service_name] = row
-    return [
-        PageTarget(page=page, address=places[page.service].address, port=places[page.service].port)
-        for page in pages
-        if page.service in places
-    ]
+        if all(place) and (place in host_ports or place[0] == own_address):
+            targets.append(PageTarget(page=page, address=place[0], port=place[1]))
+    return targets
 
 
 def _routed_pages(route: Route, routes: Sequence[Route], busy: Sequence[str]) -> Iterator[Page]:
@@ -141,6 +151,14 @@ def _port_pages(job: Job, service: Service, busy: Sequence[str]) -> Iterator[Pag
     paths = dict.fromkeys("/" + location.partition("/")[2] for location in busy)
     for path in [path for path in paths if path != "/"][:_BUSY_PAGES]:
         yield Page(service=service.name, path=path, hosts=hosts, may_be_unused=True)
+
+
+def _named_pages(job: Job, services: Sequence[Service], busy: Sequence[str]) -> Iterator[Page]:
+    """In the cluster network, other services reach every port of a service by its name."""
+    for service in [service for service in services if not service.port_label][:1]:
+        for port in gated_ports(service.tags) or _USUAL_PORTS:
+            if scheme_of(str(port)) == "http":
+                yield from (replace(page, port=port) for page in _port_pages(job, service, busy))
 
 
 def _route_for(location: str, routes: Sequence[Route]) -> Route | None:

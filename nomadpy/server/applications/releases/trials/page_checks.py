@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from http import HTTPStatus
 from typing import Literal, NamedTuple
 
+from nomadpy.models.stacks.calls import PORT_CLOSED
 from nomadpy.models.stacks.trial import Page
 from nomadpy.server.applications.releases.judging import (
     GATEWAY_ERRORS,
@@ -42,7 +43,8 @@ class Doubt(NamedTuple):
 
 def fails(page: Page, status: int) -> bool:
     """Whether a new instance's status for a page that worked is a problem."""
-    return is_error(status) and not (page.may_be_unused and status == HTTPStatus.NOT_FOUND)
+    is_removed = status in (HTTPStatus.NOT_FOUND, PORT_CLOSED)
+    return is_error(status) and not (page.may_be_unused and is_removed)
 
 
 def doubt_of(results: Iterable[tuple[Page, int, int]]) -> Doubt | None:

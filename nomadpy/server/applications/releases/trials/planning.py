@@ -20,6 +20,8 @@ from nomadpy.server.applications.releases.record import stack_jobs
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.state.engine.snapshot import Snapshot
 
+MAX_PAGES = 10
+"""For each job."""
 _ROUTED_TIMEOUT_S = 2.0
 _PORT_TIMEOUT_S = 1.0
 """How long an old instance gets to show that a page works. A port that does not speak HTTP delays each release by this much."""
@@ -47,7 +49,7 @@ async def plan_trials(
         statuses = await nodes.page_statuses(old[0], pages, timeout_s)
         own_services = {route.service for route in routes if job.id in route.jobs}
         trial = Trial(
-            pages=tuple(page for page, status in statuses.items() if status < 400),
+            pages=tuple(page for page, status in statuses.items() if status < 400)[:MAX_PAGES],
             # A single instance may keep sessions in memory, which a second one would break.
             compared=tuple(sorted(own_services.intersection(busy_services))) if old[1:] else (),
             old_index=max(alloc.job.job_modify_index for alloc in old if alloc.job),
