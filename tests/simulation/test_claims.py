@@ -35,9 +35,9 @@ def test_no_two_hosts_ever_use_one_subnet(seed):
 def test_control_reusing_the_subnet_of_a_purged_node_is_caught(monkeypatch):
     retire = node_subnets.retire
 
-    def retire_and_release(tx, node_id):
+    def retire_and_release(tx, node_id, **options):
         row = node_subnets.node_subnet(tx, node_id)
-        retire(tx, node_id)
+        retire(tx, node_id, **options)
         node_subnets.release(tx, [row.subnet] if row else [])
 
     monkeypatch.setattr(node_subnets, "retire", retire_and_release)
