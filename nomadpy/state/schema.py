@@ -787,8 +787,8 @@ RUN_BLOBS: TableSpec[tuple[str, str], RunBlob] = TableSpec(
     row_type=RunBlob,
     indexes={"placement": attrgetter("namespace", "nodes")},
     sums=SumSpec(
-        kind=attrgetter("namespace", "size"),
-        amounts=lambda row: (row.namespace, {"bytes": row.size, "blobs": 1}),
+        kind=attrgetter("namespace", "size", "owner", "is_stdout"),
+        amounts=lambda row: (row.namespace, row.usage()),
     ),
 )
 """The contents of run files, by namespace and digest."""

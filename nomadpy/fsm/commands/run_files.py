@@ -8,7 +8,10 @@ from nomadpy.models.images import Blob
 
 
 class RunBlobsStore(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=136):
-    """Record blobs that `nodes` have, within the namespace's quota. alloc_id: the allocation that wrote them, or ""."""
+    """Record blobs that `nodes` have, within the namespace's quota. alloc_id: the allocation that wrote them, or "".
+
+    owner: the job whose share of the quota they count toward, or "" before FILE_OWNERS_FORMAT.
+    """
 
     namespace: str
     blobs: list[Blob]
@@ -16,6 +19,7 @@ class RunBlobsStore(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     limit_bytes: int
     alloc_id: str = ""
     is_stdout: bool = False
+    owner: str = ""
 
 
 class RunBlobsMove(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=137):

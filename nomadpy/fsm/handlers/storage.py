@@ -132,8 +132,12 @@ def apply_image_delete(tx: Transaction, c: commands.ImageDelete) -> None:
 
 
 def apply_run_blobs_store(tx: Transaction, c: commands.RunBlobsStore) -> None:
-    run_files.check_quota(tx, c.namespace, c.blobs, c.limit_bytes, is_stdout=c.is_stdout)
-    run_files.store(tx, c.namespace, c.blobs, c.nodes, c.alloc_id)
+    run_files.check_quota(
+        tx, c.namespace, c.blobs, c.limit_bytes, is_stdout=c.is_stdout, owner=c.owner
+    )
+    run_files.store(
+        tx, c.namespace, c.blobs, c.nodes, c.alloc_id, is_stdout=c.is_stdout, owner=c.owner
+    )
 
 
 def apply_run_blobs_move(tx: Transaction, c: commands.RunBlobsMove) -> None:

@@ -62,12 +62,16 @@ class DownloadRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class NodeBlobs(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Blobs that the node `node_id` has or needs. peers: by digest, the nodes to fetch them from."""
+    """Blobs that the node `node_id` has or needs. peers: by digest, the nodes to fetch them from.
+
+    job_id: for new inputs, the job that they were sent to.
+    """
 
     node_id: str
     namespace: str
     blobs: list[Blob] = []
     peers: dict[str, list[str]] = {}
+    job_id: str = ""
 
 
 class AllocBlobs(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from nomadpy.models.base import Wire
 
 RUN_FILES_FORMAT = 14
+FILE_OWNERS_FORMAT = 15
 
 MAX_FILES = 1000
 """For a run's inputs, and for each allocation's outputs."""
@@ -18,6 +19,8 @@ MAX_BLOBS = 50_000
 """Distinct files per namespace."""
 INLINE_BYTES = 1024
 """How much of a task's stdout, and of its stderr, is part of the result itself."""
+STDOUT_ACCOUNT = "stdout:"
+"""The prefix of the "bytes" and "blobs" of stdout in a namespace's sums."""
 _MIN_OUTPUTS = 50
 
 
@@ -62,14 +65,31 @@ class ReportedResult(Wire, frozen=True, kw_only=True, omit_defaults=True):
     result: AllocResult = AllocResult()
 
 
-class RunBlob(Wire, frozen=True, kw_only=True):
-    """A row of the run blobs table. nodes: those with a verified copy, sorted. store_index: when it was last uploaded."""
+class RunBlob(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """A row of the run blobs table. nodes: those with a verified copy, sorted. store_index: when it was last uploaded.
+
+    owner: the job that stored it first, whose share it counts toward. is_stdout: whether that job stored it as stdout.
+    Neither is set before FILE_OWNERS_FORMAT.
+    """
 
     namespace: str
     digest: str
     size: int
     nodes: tuple[str, ...]
     store_index: int
+    owner: str = ""
+    is_stdout: bool = False
+
+    def usage(self) -> dict[str, int]:
+        """Return what the blob adds to its namespace's sums."""
+        accounts = ["", job_account(self.owner), *([STDOUT_ACCOUNT] if self.is_stdout else [])]
+        amounts = {"bytes": self.size, "blobs": 1}
+        return {account + unit: amounts[unit] for account in accounts for unit in amounts}
+
+
+def job_account(owner: str) -> str:
+    """Return the prefix of a job's "bytes" and "blobs" in its namespace's sums."""
+    return f"job:{owner}:"
 
 
 def max_outputs(instances: int) -> int:

@@ -11,20 +11,28 @@ from nomadpy.models.images import Blob
 from nomadpy.models.jobs.run_files import (
     MAX_BLOBS,
     RUN_FILES_FORMAT,
+    STDOUT_ACCOUNT,
     AllocResult,
     ReportedResult,
     RunBlob,
     TaskOutput,
+    job_account,
 )
 from nomadpy.models.nodes.node import supports_run_files
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
-from nomadpy.state.engine.table import LAST_CHARACTER, between
+from nomadpy.state.engine.table import LAST_CHARACTER, Amounts, between
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import ALLOC_RESULTS, RUN_BLOBS
 
 _NOTHING = ReportedResult()
+_SHARE_RATIO = 4
+"""A job can use this many times what it leaves free. Alone, it gets 80% of the quota, and the next job 80% of the rest.
+
+This is the dynamic threshold that switches use for shared packet buffers. It needs no count of the jobs that may come.
+"""
+_ADVICE = "delete finished runs with `nomadpy runs delete` and wait two minutes"
 
 
 def result_of(reads: Reads, alloc_id: str) -> AllocResult:
@@ -49,34 +57,96 @@ def report(tx: Transaction, alloc: Allocation, update: Allocation) -> None:
         tx.put(ALLOC_RESULTS, alloc.id, replace(row, result=result))
 
 
+def room(
+    reads: Reads, namespace: str, limit_bytes: int, *, is_stdout: bool, owner: str
+) -> tuple[int, int]:
+    """Return how many more bytes and blobs a job can store. owner: "" before FILE_OWNERS_FORMAT."""
+    used = reads.rows(RUN_BLOBS).total(namespace)
+    return (
+        _room(used, "bytes", limit_bytes, is_stdout=is_stdout, owner=owner),
+        _room(used, "blobs", MAX_BLOBS, is_stdout=is_stdout, owner=owner),
+    )
+
+
+def _room(used: Amounts, unit: str, limit: int, *, is_stdout: bool, owner: str) -> int:
+    free = limit - used.get(unit, 0)
+    if is_stdout:
+        # Every batch job has some stdout, so it must leave half of the quota for the files that callers asked for.
+        account = STDOUT_ACCOUNT if owner else ""
+        free = min(free, limit // 2 - used.get(account + unit, 0))
+    if not owner:
+        return max(free, 0)
+    owned = used.get(job_account(owner) + unit, 0)
+    return max((_SHARE_RATIO * free - owned) // (_SHARE_RATIO + 1), 0)
+
+
 def check_quota(
-    reads: Reads, namespace: str, blobs: Iterable[Blob], limit_bytes: int, *, is_stdout: bool
+    reads: Reads,
+    namespace: str,
+    blobs: Iterable[Blob],
+    limit_bytes: int,
+    *,
+    is_stdout: bool,
+    owner: str = "",
 ) -> None:
-    """Raise ConflictError unless the blobs fit. Stdout must leave half of the quota, since every batch job has some."""
+    """Raise ConflictError unless the blobs fit in the owner's share of the namespace's quota."""
     rows = reads.rows(RUN_BLOBS)
     new = {blob for blob in blobs if rows.get((namespace, blob.digest)) is None}
     if not new:
         return
     used = rows.total(namespace)
+    if not owner:
+        _check_namespace(used, namespace, new, limit_bytes, is_stdout=is_stdout)
+        return
+    room_bytes, room_blobs = room(reads, namespace, limit_bytes, is_stdout=is_stdout, owner=owner)
+    new_bytes = sum(blob.size for blob in new)
+    purpose = " for storing stdout" if is_stdout else ""
+    subject = f'job "{owner}" would exceed its share of namespace "{namespace}"{purpose}'
+    account = job_account(owner)
+    if len(new) > room_blobs:
+        raise ConflictError(
+            f"{subject}: it has {used.get(account + 'blobs', 0)} of at most {MAX_BLOBS} run files, and room for "
+            f"{room_blobs} more, but needs {len(new)}; {_ADVICE}",
+            status=413,
+        )
+    if new_bytes > room_bytes:
+        raise ConflictError(
+            f"{subject}: its run files use {used.get(account + 'bytes', 0) >> 20} of {limit_bytes >> 20} MiB, and it has "
+            f"room for {room_bytes >> 20} MiB more, but needs {-(-new_bytes >> 20)} MiB; {_ADVICE}, or raise "
+            "server.run_files_limit_mb",
+            status=413,
+        )
+
+
+def _check_namespace(
+    used: Amounts, namespace: str, new: Collection[Blob], limit_bytes: int, *, is_stdout: bool
+) -> None:
+    """The rule before FILE_OWNERS_FORMAT: jobs have no shares, and stdout is stored only while half of the quota is free."""
     divisor = 2 if is_stdout else 1
     limit = "the limit for storing stdout" if is_stdout else "the limit"
-    advice = "delete finished runs with `nomadpy runs delete` and wait two minutes"
     if used.get("blobs", 0) + len(new) > MAX_BLOBS // divisor:
         raise ConflictError(
-            f'namespace "{namespace}" would have more than {MAX_BLOBS // divisor} run files, which is {limit}; {advice}',
+            f'namespace "{namespace}" would have more than {MAX_BLOBS // divisor} run files, which is {limit}; {_ADVICE}',
             status=413,
         )
     total_bytes = used.get("bytes", 0) + sum(blob.size for blob in new)
     if total_bytes > limit_bytes // divisor:
         raise ConflictError(
             f'the run files of namespace "{namespace}" would use {-(-total_bytes >> 20)} MiB, but {limit} is '
-            f"{limit_bytes // divisor >> 20} MiB; {advice}, or raise server.run_files_limit_mb",
+            f"{limit_bytes // divisor >> 20} MiB; {_ADVICE}, or raise server.run_files_limit_mb",
             status=413,
         )
 
 
 def store(
-    tx: Transaction, namespace: str, blobs: Collection[Blob], nodes: Collection[str], alloc_id: str
+    tx: Transaction,
+    namespace: str,
+    blobs: Collection[Blob],
+    nodes: Collection[str],
+    alloc_id: str,
+    *,
+    is_stdout: bool = False,
+    owner: str = "",
 ) -> None:
     """Record the nodes that have just verified these blobs. Raises InvalidRequestError."""
     if tx.namespace(namespace) is None:
@@ -90,6 +160,8 @@ def store(
             size=before.size if before else blob.size,
             nodes=tuple(sorted({*nodes, *(before.nodes if before else ())})),
             store_index=tx.index,
+            owner=before.owner if before else owner,
+            is_stdout=before.is_stdout if before else is_stdout and bool(owner),
         )
         tx.put(RUN_BLOBS, key, row)
     if alloc_id and tx.alloc(alloc_id) is not None:

@@ -6,12 +6,13 @@ from msgspec.structs import replace
 
 from nomadpy.fsm.commands import RunBlobsStore
 from nomadpy.fsm.formats import require_format
+from nomadpy.jobspec.children import DISPATCH
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.calls.images import SyncResult
 from nomadpy.models.calls.runs import AllocBlobs, NodeBlobs
 from nomadpy.models.images import DIGEST, Blob
-from nomadpy.models.jobs.run_files import MAX_BYTES, MAX_FILES, RUN_FILES_FORMAT
+from nomadpy.models.jobs.run_files import FILE_OWNERS_FORMAT, MAX_BYTES, MAX_FILES, RUN_FILES_FORMAT
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import run_files
 from nomadpy.runtime.errors import InvalidRequestError, NomadError, NotFoundError
@@ -58,7 +59,12 @@ class RunFiles:
     async def store_outputs(self, _: CallContext, request: AllocBlobs) -> SyncResult:
         """Store blobs that one of the node's allocations has written."""
         alloc = await self._live_alloc(request)
-        source = NodeBlobs(node_id=request.node_id, namespace=alloc.namespace, blobs=request.blobs)
+        source = NodeBlobs(
+            node_id=request.node_id,
+            namespace=alloc.namespace,
+            blobs=request.blobs,
+            job_id=_named_job(alloc),
+        )
         return await self._store(source, alloc.id, is_stdout=request.is_stdout)
 
     async def _live_alloc(self, request: AllocBlobs) -> Allocation:
@@ -75,8 +81,14 @@ class RunFiles:
         limit_bytes = core.settings.run_files_limit_mb << 20
         require_format("storing run files", RUN_FILES_FORMAT, core.log_format())
         _check_blobs(source.blobs)
+        owner = self._owner(source.job_id)
         check_quota(
-            core.snapshot(), source.namespace, source.blobs, limit_bytes, is_stdout=is_stdout
+            core.snapshot(),
+            source.namespace,
+            source.blobs,
+            limit_bytes,
+            is_stdout=is_stdout,
+            owner=owner,
         )
         # Syncing the source shows that it has the blobs, and keeps them there during a long copy.
         syncs = [source]
@@ -95,9 +107,17 @@ class RunFiles:
                 limit_bytes=limit_bytes,
                 alloc_id=alloc_id,
                 is_stdout=is_stdout,
+                owner=owner,
             )
         )
         return SyncResult()
+
+    def _owner(self, job_id: str) -> str:
+        """Return the job whose share of the quota a job's files count toward, or "" if there are no shares yet."""
+        if self._core.log_format() < FILE_OWNERS_FORMAT:
+            return ""
+        # A dispatched job can be periodic. With a share for each, a caller could get any number of shares.
+        return job_id.partition(DISPATCH)[0] or job_id
 
     def _target(self, source: NodeBlobs) -> str:
         """Return the node for the second copy, or "" if there is no other."""
@@ -122,6 +142,11 @@ class RunFiles:
         self._failed_s[request.node_id] = self._core.clock.monotonic()
         cause = result.problem or "the files are gone"
         return replace(result, problem=f"node {request.node_id[:8]} could not keep a copy: {cause}")
+
+
+def _named_job(alloc: Allocation) -> str:
+    """Return the job on whose behalf an allocation runs."""
+    return (alloc.job.parent_id if alloc.job else "") or alloc.job_id
 
 
 def _check_blobs(blobs: list[Blob]) -> None:

@@ -65,7 +65,9 @@ class RunFileTransfers:
             await stream.send(b"")
             blobs = await self._relay(stream, node)
         if blobs:
-            await self._store(NodeBlobs(node_id=node_id, namespace=namespace, blobs=blobs))
+            await self._store(
+                NodeBlobs(node_id=node_id, namespace=namespace, blobs=blobs, job_id=request.job_id)
+            )
         await stream.finish()
 
     @contextlib.asynccontextmanager

@@ -14,6 +14,9 @@ from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE
 from nomadpy.rpc.methods import run_files, runs
 from nomadpy.runtime.errors import ConflictError, NomadError, NotFoundError
 from nomadpy.server.storage.blob_store import VERIFY_S
+from nomadpy.state.engine.table import values
+from nomadpy.state.schema import RUN_BLOBS
+from nomadpy.state.tables import run_files as run_file_tables
 from tests.server.storage.images.test_images import FakeImage, blob_of, cluster_of
 from tests.support.server.run_world import exit_with, work
 from tests.support.server.server_world import body
@@ -30,8 +33,8 @@ def holders(cluster, data):
     return {node for node in cluster.nodes if data in cluster.files(node)}
 
 
-async def upload(cluster, data):
-    async with cluster.open(run_files.UPLOAD, UploadRequest(job_id="work")) as stream:
+async def upload(cluster, data, job_id="work"):
+    async with cluster.open(run_files.UPLOAD, UploadRequest(job_id=job_id)) as stream:
         await stream.send(data)
         await stream.send(END_OF_FILE)
         await stream.finish()
@@ -40,12 +43,12 @@ async def upload(cluster, data):
     return file_of(data)
 
 
-async def start(cluster, *inputs, count=1):
-    await cluster.world.register(work(count=count))
-    files = tuple([await upload(cluster, data) for data in inputs])
+async def start(cluster, *inputs, count=1, job_id="work"):
+    await cluster.world.register(work(job_id, count=count))
+    files = tuple([await upload(cluster, data, job_id) for data in inputs])
     run = body(
         await cluster.call(
-            runs.SUBMIT, RunSubmit(job_id="work", request=RunRequest(), inputs=files)
+            runs.SUBMIT, RunSubmit(job_id=job_id, request=RunRequest(), inputs=files)
         )
     )
     allocs = await cluster.world.until(
@@ -156,6 +159,60 @@ async def test_run_files_leave_room_for_images_and_stdout_leaves_room_for_output
         with pytest.raises(NomadError, match="free disk space"):
             await upload(cluster, b"small")
         await cluster.push(FakeImage(DATA[::-1]))
+
+
+async def fill(cluster, kind, size):
+    """Store new files for the job "work", each for a run of its own, and return how many were accepted."""
+    for number in range(100):
+        data = bytes([number]) * size
+        try:
+            if kind == "input":
+                await start(cluster, data)
+            else:
+                _, alloc = await start(cluster)
+                await store(cluster, alloc, data, is_stdout=kind == "stdout")
+        except ConflictError as error:
+            assert 'job "work" would exceed its share' in error.message  # noqa: PT017
+            return number
+    pytest.fail("every file was accepted")
+
+
+@pytest.mark.parametrize(("kind", "accepted"), [("input", 16), ("output", 16), ("stdout", 8)])
+@pytest.mark.parametrize("scarce", ["bytes", "files"])
+async def test_one_job_can_use_most_of_the_quota_but_leaves_room_for_another(
+    tmp_path, monkeypatch, kind, accepted, scarce
+):
+    size = 1
+    if scarce == "files":
+        monkeypatch.setattr(run_file_tables, "MAX_BLOBS", 20)
+    else:
+        size = (1 << 20) // 20
+    async with cluster_of(tmp_path, nodes=1, run_files_limit_mb=1) as cluster:
+        assert await fill(cluster, kind, size) == accepted
+        _, alloc = await start(cluster, b"input", job_id="other")
+        await store(cluster, alloc, b"stdout", is_stdout=True)
+
+
+async def test_files_have_no_owner_until_the_upgrade_is_finalized(tmp_path):
+    settings = {"run_files_limit_mb": 1, "log_formats": (1, 14)}
+    async with cluster_of(tmp_path, nodes=1, **settings) as cluster:
+        _, alloc = await start(cluster)
+        await store(cluster, alloc, b"stdout", is_stdout=True)
+        await store(cluster, alloc, bytes(1_000_000))
+        for row in values(cluster.world.state.rows(RUN_BLOBS)):
+            assert len(msgspec.to_builtins(row)) == 5
+
+
+async def test_a_job_gets_its_share_back_when_its_files_are_deleted(tmp_path):
+    async with cluster_of(tmp_path, nodes=1, run_files_limit_mb=1) as cluster:
+        run_id, alloc = await start(cluster)
+        await finish(cluster, alloc, DATA)
+        with pytest.raises(ConflictError, match="its share"):
+            await upload(cluster, DATA[:100_000])
+        await cluster.call(runs.DELETE, Write(id=run_id))
+        await asyncio.sleep(COLLECTED_S)
+        assert not cluster.world.state.rows(RUN_BLOBS).total("default")
+        await upload(cluster, DATA.upper())
 
 
 async def test_a_node_stores_outputs_only_for_its_own_live_allocations(tmp_path):
