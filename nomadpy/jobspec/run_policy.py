@@ -24,7 +24,7 @@ _MIN_MEMORY_MB = 10
 _MAX_RESOURCE = 1 << 30
 _HOUR = 3600 * SECOND
 _YEAR = 365 * 24 * _HOUR
-_DURATIONS = ("max_time_limit", "retention")
+_DURATIONS = ("max_time_limit", "retention", "start_within")
 _RETRY = ReschedulePolicy(interval=_YEAR, delay=5 * SECOND, delay_function="constant")
 
 
@@ -68,8 +68,19 @@ def with_overrides(child: Job, request: RunRequest, max_priority: int) -> Job:
 
     max_priority: the server's job_max_priority.
     """
+    check_overrides(child, request, max_priority)
     policy = child.run_policy or RunPolicy()
-    groups = child.task_groups or []
+    return replace(
+        child,
+        priority=request.priority or child.priority,
+        task_groups=[_group(group, request, policy) for group in child.task_groups or ()],
+    )
+
+
+def check_overrides(job: Job, request: RunRequest, max_priority: int) -> None:
+    """Raise InvalidRequestError for a setting that a parameterized job, or its child, does not allow."""
+    policy = job.run_policy or RunPolicy()
+    groups = job.task_groups or []
     # A caller can always ask for less time or a lower priority than the job has.
     own_limit = min((group.max_run_duration or _YEAR for group in groups), default=_YEAR)
     for field, value, lowest, setting, highest in (
@@ -82,23 +93,22 @@ def with_overrides(child: Job, request: RunRequest, max_priority: int) -> Job:
             policy.max_time_limit or own_limit,
         ),
         ("Retries", request.retries, 0, "max_retries", policy.max_retries),
-        ("Priority", request.priority, 1, "max_priority", policy.max_priority or child.priority),
+        ("Priority", request.priority, 1, "max_priority", policy.max_priority or job.priority),
         ("CPU", request.cpu, 1, "max_cpu", policy.max_cpu),
         ("MemoryMB", request.memory_mb, _MIN_MEMORY_MB, "max_memory", policy.max_memory_mb),
     ):
         if value is None or lowest <= value <= highest:
             continue
         problem = _range_error(setting, value, lowest, highest) if highest else "cannot be set"
-        if value > highest and _is_valid_bound(child, setting, value, max_priority):
-            problem += f'. To allow it, set {setting} in the runs block of job "{child.parent_id}"'
+        if value > highest and _is_valid_bound(job, setting, value, max_priority):
+            owner = job.parent_id or job.id
+            problem += f'. To allow it, set {setting} in the runs block of job "{owner}"'
         raise InvalidRequestError(f"{field} {problem}")
-    if request.retries is not None and child.type == "sysbatch":
+    if request.retries is not None and job.type == "sysbatch":
         raise InvalidRequestError("Retries cannot be set for a sysbatch job")
-    return replace(
-        child,
-        priority=request.priority or child.priority,
-        task_groups=[_group(group, request, policy) for group in groups],
-    )
+    if request.start_within is not None and not SECOND <= request.start_within <= _YEAR:
+        problem = _range_error("start_within", request.start_within, SECOND, _YEAR)
+        raise InvalidRequestError(f"StartWithin {problem}")
 
 
 def _is_valid_bound(job: Job, setting: str, value: int, max_priority: int) -> bool:

@@ -110,6 +110,7 @@ from nomadpy.server.workloads.jobs.periodic import PeriodicJobs
 from nomadpy.server.workloads.jobs.plan import JobPlan
 from nomadpy.server.workloads.jobs.reads import JobReads
 from nomadpy.server.workloads.jobs.writes import JobWrites
+from nomadpy.server.workloads.runs.cancellation import BulkCancellation, StartDeadlines
 from nomadpy.server.workloads.runs.reads import RunReads
 from nomadpy.server.workloads.runs.retention import RunRetention
 from nomadpy.server.workloads.runs.writes import RunWrites
@@ -246,6 +247,7 @@ class CoreServer:
         duties.add(Garbage(core, run_blocking, before_deleting=recorder.flush))
         duties.add(PeriodicJobs(core))
         duties.add(RunRetention(core))
+        duties.add(StartDeadlines(core))
         self.queue = duties.add(EvalQueue(core))
         self.workers = duties.add(
             WorkerPool(core, self.queue, self.applier, run_blocking, self._contention, self.pool)
@@ -256,7 +258,8 @@ class CoreServer:
         self.job_writes = JobWrites(self.services, run_blocking)
         self.planning = Planning(self.services, run_blocking)
         self.add_endpoints(JobReads, JobPlan, JobChildren, JobGraphs, JobLogs, HealthReads)
-        self.add_endpoints(RunReads, RunWrites, Evals, EvalDeletion, Explain, WhatIf)
+        self.add_endpoints(RunReads, RunWrites, BulkCancellation)
+        self.add_endpoints(Evals, EvalDeletion, Explain, WhatIf)
         self.add_endpoints(Allocs, TaskSchedules, ServiceRegistrations, Deployments, FuzzySearch)
         Search(self.services, run_blocking)
 

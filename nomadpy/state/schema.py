@@ -221,6 +221,11 @@ def _turn_of_run(row: StoredRun) -> tuple[object, ...]:
     return *_phase_of_run(row), row.queue_key, -run.priority, run.create_index, run.id
 
 
+def _deadline_of_run(row: StoredRun) -> tuple[int, str] | None:
+    deadline_ns = row.start_deadline_ns
+    return (deadline_ns, row.run.id) if deadline_ns else None
+
+
 def _use_of_run(row: StoredRun) -> tuple[str, Amounts]:
     return row.run.namespace, {"finished" if row.run.finished else "unfinished": row.size}
 
@@ -376,6 +381,7 @@ RUNS: TableSpec[str, StoredRun] = TableSpec(
             ("history", attrgetter("run.namespace", "run.job_id", "run.create_index", "run.id")),
             ("expiry", attrgetter("run.namespace", "expiry_ns", "run.modify_index", "run.id")),
             ("turn", _turn_of_run),
+            ("deadline", _deadline_of_run),
         )
     },
     sums=SumSpec(kind=attrgetter("run.namespace", "run.finished", "size"), amounts=_use_of_run),

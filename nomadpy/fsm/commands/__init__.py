@@ -168,6 +168,7 @@ Command = (
     | RunBlobsDelete
     | ReleaseWrite
     | ReleasesDelete
+    | RunsCancel
 )
 
 

@@ -42,3 +42,16 @@ class RunNoticesSent(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     delivered: list[str] = []
     failed: str = ""
     error: str = ""
+
+
+class RunsCancel(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=142):
+    """Stop the runs that have not finished. Value: their number.
+
+    evaluations: by run ID, for those that have a job. only_queued: spare those that have started. missed_start: they end
+    as timed out.
+    """
+
+    run_ids: list[str]
+    evaluations: dict[str, Evaluation] = {}
+    only_queued: bool = False
+    missed_start: bool = False

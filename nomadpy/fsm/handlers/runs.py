@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from nomadpy.fsm import commands
+from nomadpy.models.jobs.run import QUEUED
 from nomadpy.runtime.errors import ConflictError
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.schema import RUN_BLOBS, RUNS
@@ -39,6 +40,21 @@ def apply_run_cancel(tx: Transaction, c: commands.RunCancel) -> None:
     if row is not None and not row.run.finished:
         run = row.run
         jobs.deregister(tx, run.namespace, run.run_job_id, purge=False, evaluation=c.evaluation)
+
+
+def apply_runs_cancel(tx: Transaction, c: commands.RunsCancel) -> object:
+    canceled = 0
+    for row in filter(None, map(tx.rows(RUNS).get, c.run_ids)):
+        run = row.run
+        if run.finished or (c.only_queued and run.state != QUEUED):
+            continue
+        canceled += 1
+        if c.missed_start:
+            tx.put(RUNS, run.id, replace(row, missed_start=True))
+        if tx.job(run.namespace, run.run_job_id) is not None:
+            evaluation = c.evaluations.get(run.id)
+            jobs.deregister(tx, run.namespace, run.run_job_id, purge=False, evaluation=evaluation)
+    return canceled
 
 
 def apply_runs_delete(tx: Transaction, c: commands.RunsDelete) -> None:

@@ -9,6 +9,8 @@ from nomadpy.models.base import Duration, Wire, always
 from nomadpy.models.jobs.run_files import RunFile
 
 RUNS_FORMAT = 14
+QUEUE_FORMAT = 15
+"""The log format that has start deadlines, bulk cancellation, warm workers and the archive of results."""
 
 QUEUED = "queued"
 RUNNING = "running"
@@ -46,7 +48,7 @@ class RunPolicy(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class RunRequest(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    """The parameters of a run. An omitted setting keeps the job's value."""
+    """The parameters of a run. An omitted setting keeps the job's value. StartWithin is how long it can stay queued."""
 
     meta: dict[str, str] | None = None
     payload: bytes | None = None
@@ -56,6 +58,7 @@ class RunRequest(Wire, frozen=True, kw_only=True, omit_defaults=True):
     priority: int | None = None
     cpu: int | None = None
     memory_mb: int | None = None
+    start_within: Duration | None = None
 
 
 class RunTask(Wire, frozen=True, kw_only=True):
@@ -135,7 +138,8 @@ class StoredRun(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """A run, and what only the servers need.
 
     request: what a retry repeats. queue_key: the value of the job's `concurrency_key`. expiry_ns: a reading of the
-    retention clock. size: the bytes that count toward the namespace's limit.
+    retention clock. size: the bytes that count toward the namespace's limit. missed_start: it is being stopped for its
+    start deadline.
     """
 
     run: Run
@@ -147,6 +151,14 @@ class StoredRun(Wire, frozen=True, kw_only=True, omit_defaults=True):
     queue_key: str = ""
     expiry_ns: int = 0
     size: int = 0
+    missed_start: bool = False
+
+    @property
+    def start_deadline_ns(self) -> int:
+        """When the run expires if it is still queued, or 0."""
+        if self.run.state != QUEUED or self.missed_start or self.request is None:
+            return 0
+        return self.run.submit_time + self.request.start_within if self.request.start_within else 0
 
 
 class RunNotice(Wire, frozen=True, kw_only=True):

@@ -14,6 +14,7 @@ RETRY = write("Run.Retry", RunRetry, "namespace:dispatch-job", authorize=by_rows
 CANCEL = write(
     "Run.Cancel", Write, "namespace:submit-job", "namespace:deregister-job", authorize=by_rows
 )
+CANCEL_ALL = write("Run.CancelAll", Write, *CANCEL.needs, slow=True, authorize=by_rows)
 DELETE = write(
     "Run.Delete", Write, "namespace:submit-job", "namespace:purge-job", authorize=by_rows
 )

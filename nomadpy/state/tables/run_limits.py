@@ -10,16 +10,25 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from nomadpy.jobspec.children import MAX_QUEUED
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.jobs.run import DEFAULT_RETENTION_NS, RETENTION_TICK_NS, StoredRun
+from nomadpy.models.jobs.run import (
+    DEFAULT_RETENTION_NS,
+    QUEUE_FORMAT,
+    RETENTION_TICK_NS,
+    RunPolicy,
+    StoredRun,
+)
 from nomadpy.runtime.errors import DefiniteError
 from nomadpy.state.engine.table import ordered
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import ONLY, RUN_CLOCK, RUN_NOTICES, RUNS, RunPhase
+from nomadpy.state.schema import ONLY, RUN_CLOCK, RUN_NOTICES, RUNS, JobKey, RunPhase
 
 MAX_RESULT_BYTES = 64 << 20
 MAX_QUEUE_BYTES = 256 << 20
 """Both are per namespace, and estimate memory on each server."""
+RESERVE_BYTES = 32 << 20
+"""Room beyond those limits for the jobs that have few runs, so that one job's flood cannot lock them out."""
+_RESERVE_BYTES_PER_JOB = 2 << 20
 RETRY_AFTER_S = 10
 _BUSY_JOB_RESULTS = 100
 """A job with more results than this makes room from its own, so that a flood spares other jobs' results."""
@@ -30,12 +39,19 @@ _INDEX_BYTES = 40
 
 def check_queue(reads: Reads, child: Job, size: int) -> None:
     """Raise an error with status 429 if the queue of the child's parent or namespace is full."""
+    check_room(reads, (child.namespace, child.parent_id), child.run_policy, size)
+
+
+def check_room(reads: Reads, job: JobKey, policy: RunPolicy | None, size: int) -> None:
+    """Raise an error with status 429 unless a job can have another run of this size."""
+    namespace, job_id = job
     rows = reads.rows(RUNS)
-    limit = (child.run_policy.max_queued if child.run_policy else 0) or MAX_QUEUED
-    if rows.count("phase", (child.namespace, child.parent_id, RunPhase.QUEUED)) >= limit:
-        cause = f'job "{child.parent_id}" has reached its limit of {limit} queued runs'
-    elif rows.total(child.namespace).get("unfinished", 0) + size > MAX_QUEUE_BYTES:
-        cause = f'the unfinished runs of namespace "{child.namespace}" have reached their limit of {MAX_QUEUE_BYTES >> 20} MiB'
+    limit = (policy.max_queued if policy else 0) or MAX_QUEUED
+    excess_bytes = rows.total(namespace).get("unfinished", 0) + size - MAX_QUEUE_BYTES
+    if rows.count("phase", (*job, RunPhase.QUEUED)) >= limit:
+        cause = f'job "{job_id}" has reached its limit of {limit} queued runs'
+    elif excess_bytes > 0 and not _fits_in_reserve(reads, job, size, excess_bytes):
+        cause = f'the unfinished runs of namespace "{namespace}" have reached their limit of {MAX_QUEUE_BYTES >> 20} MiB'
     else:
         return
     raise DefiniteError(
@@ -44,6 +60,14 @@ def check_queue(reads: Reads, child: Job, size: int) -> None:
         subcode="queue-full",
         retry_after_s=RETRY_AFTER_S,
     )
+
+
+def _fits_in_reserve(reads: Reads, job: JobKey, size: int, excess_bytes: int) -> bool:
+    if reads.log_format() < QUEUE_FORMAT or excess_bytes > RESERVE_BYTES:
+        return False
+    phases = (RunPhase.QUEUED, RunPhase.RUNNING)
+    unfinished = sum(reads.rows(RUNS).count("phase", (*job, phase)) for phase in phases)
+    return unfinished * size < _RESERVE_BYTES_PER_JOB
 
 
 def size_of(row: StoredRun) -> int:

@@ -11,6 +11,7 @@ import uuid
 
 from msgspec.structs import replace
 
+from nomadpy.hcl.durations import format_duration
 from nomadpy.jobspec.children import is_parent, run_owner
 from nomadpy.jobspec.dependencies import BATCH_TYPES
 from nomadpy.jobspec.run_results import Evidence, with_result
@@ -18,10 +19,12 @@ from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.frameworks.framework import launched_by
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.run import (
+    CANCELED,
     QUEUED,
     RUNNING,
     RUNS_FORMAT,
     SUCCEEDED,
+    TIMED_OUT,
     Run,
     RunRequest,
     StoredRun,
@@ -172,7 +175,7 @@ def _has_ended(tx: Transaction, job: Job) -> bool:
 
 
 def _finished(tx: Transaction, row: StoredRun, job: Job) -> StoredRun:
-    """Return the run with its result, and queue its notice."""
+    """Return the run with the result of its job."""
     evidence = Evidence(
         job=job,
         version=row.job_version,
@@ -180,7 +183,15 @@ def _finished(tx: Transaction, row: StoredRun, job: Job) -> StoredRun:
         evaluations=list(tx.evals_by_job(job.namespace, job.id)),
         result_of=lambda alloc_id: run_files.result_of(tx, alloc_id),
     )
-    run = replace(with_result(row.run, evidence), finish_time=tx.now_ns, modify_index=tx.index)
+    return concluded(tx, row, with_result(row.run, evidence), job)
+
+
+def concluded(tx: Transaction, row: StoredRun, result: Run, job: Job) -> StoredRun:
+    """Return the row for a run's result, and queue its notice. job: supplies the retention and the channel."""
+    run = replace(result, finish_time=tx.now_ns, modify_index=tx.index)
+    if row.missed_start and run.state == CANCELED and row.request is not None:
+        limit = format_duration(row.request.start_within or 0)
+        run = replace(run, state=TIMED_OUT, reason=f"it did not start within {limit}")
     row = replace(row, run=run, expiry_ns=run_limits.expiry_ns(tx, job))
     if run.state == SUCCEEDED:
         row = replace(row, request=None)

@@ -787,6 +787,9 @@ COMMANDS: list[c.Command] = [
         withdrawn=[("shop-web", 3)],
     ),
     c.ReleasesDelete(release_ids=["l1"]),
+    c.RunsCancel(
+        run_ids=["r1"], evaluations={"r1": evaluation("e9")}, only_queued=True, missed_start=True
+    ),
 ]
 
 

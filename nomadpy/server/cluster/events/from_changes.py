@@ -36,6 +36,7 @@ TYPES = {
     "ReleaseWrite": "JobRegistered",
     "RunStart": "JobRegistered",
     "RunCancel": "JobDeregistered",
+    "RunsCancel": "JobDeregistered",
     "JobScale": "JobRegistered",
     "NodeRegister": "NodeRegistration",
     "NodeStatus": "NodeStreamEvent",

@@ -34,9 +34,7 @@ def has_access(
         return False
     if granted(needs, rights, namespace):
         return True
-    if needs == DELETE:
-        return False
-    level = "write" if needs in (START, CANCEL) else "read"
+    level = "write" if needs in (START, CANCEL, DELETE) else "read"
     if rights.allows(f"runs:{level}", runs_place(namespace, job_id)):
         return True
     if not isinstance(rights, WorkloadRights) or rights.namespace != namespace:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 
@@ -21,7 +22,8 @@ from nomadpy.server.workloads.runs.views import summary_of, view_of
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import ordered
 from nomadpy.state.engine.watch import Key
-from nomadpy.state.schema import RUNS
+from nomadpy.state.schema import RUNS, JobKey
+from nomadpy.state.tables.runs import dispatched_with, with_key
 
 DEFAULT_PAGE = 100
 MAX_PAGE = 1000
@@ -65,7 +67,7 @@ class RunReads:
         return self._queries.reply(options, Found(index=run.modify_index, value=run))
 
     async def list(self, context: CallContext, request: Read) -> Answer:
-        """Return a page of a job's runs, newest first (flags: state)."""
+        """Return a page of a job's runs, newest first (flags: state, key)."""
         options = request.options
         job = (options.namespace, request.id)
         require_access(self._core.snapshot(), context.principal.rights, *job, READ)
@@ -85,11 +87,17 @@ class RunReads:
                 f'job "{request.id[:200]}" not found in namespace "{options.namespace[:128]}"; '
                 "a Compose service's job is named STACK-SERVICE"
             )
-        history = ordered(snapshot.rows(RUNS), RUNS, "history").between(job, (*job, float("inf")))
+        if key := request.flags.get("key"):
+            rows: Iterable[StoredRun] = filter(None, [_with_key(snapshot, job, key)])
+        else:
+            history = ordered(snapshot.rows(RUNS), RUNS, "history")
+            rows = history.between(job, (*job, float("inf"))).rows(
+                start, falling=not options.reverse
+            )
         per_page = min(options.per_page or DEFAULT_PAGE, MAX_PAGE)
         page: list[Run] = []
         next_token = ""
-        async for row in in_steps(history.rows(start, falling=not options.reverse)):
+        async for row in in_steps(rows):
             if state not in ("", row.run.state):
                 continue
             if len(page) == per_page:
@@ -98,6 +106,10 @@ class RunReads:
             page.append(summary_of(snapshot, row))
         answer = self._queries.reply(options, Found(index=found.index, value=page))
         return replace(answer, next_token=next_token)
+
+
+def _with_key(snapshot: Snapshot, job: JobKey, key: str) -> StoredRun | None:
+    return with_key(snapshot, job, key, None) or dispatched_with(snapshot, job, key)
 
 
 def _parse_token(token: str) -> tuple[int, str]:

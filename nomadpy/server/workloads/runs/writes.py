@@ -17,7 +17,15 @@ from nomadpy.models.calls import Write
 from nomadpy.models.calls.runs import RunRetry, RunSubmit
 from nomadpy.models.envelope import Answer, WriteOptions
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.jobs.run import CANCELED, QUEUED, RUNS_FORMAT, Run, RunRequest, StoredRun
+from nomadpy.models.jobs.run import (
+    CANCELED,
+    QUEUE_FORMAT,
+    QUEUED,
+    RUNS_FORMAT,
+    Run,
+    RunRequest,
+    StoredRun,
+)
 from nomadpy.models.jobs.run_files import RunFile
 from nomadpy.rpc.authorization import Needs
 from nomadpy.rpc.dispatch import CallContext
@@ -68,6 +76,8 @@ class RunWrites:
         if call.will_wait:
             access.require_access(snapshot, context.principal.rights, *job, access.READ)
         require_format("the runs API", RUNS_FORMAT, self._core.log_format())
+        if call.request.start_within is not None:
+            require_format("StartWithin", QUEUE_FORMAT, self._core.log_format())
         _check_key(call.idempotency_key)
         inputs = sorted(call.inputs, key=lambda file: file.name)
         request = replace(

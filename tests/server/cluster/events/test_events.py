@@ -295,6 +295,7 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (sample_command(c.ReleaseWrite), "JobRegistered: Job/shop-web"),
     (sample_command(c.ReleasesDelete), ""),
     (sample_command(c.RunCancel), ""),
+    (sample_command(c.RunsCancel), ""),
     (sample_command(c.RunsDelete), ""),
     (sample_command(c.RunNoticesSent), ""),
     (sample_command(c.ServiceFaultSet), ""),

@@ -63,15 +63,32 @@ async def test_a_runs_rule_covers_only_its_jobs_runs():
             caller.write(runs.SUBMIT, RunSubmit(job_id="other")),
             caller.get(runs.LIST, "other"),
             caller.get(jobs.GET, "work"),
-            caller.write_by_id(runs.DELETE, run["ID"]),
+            caller.write_by_id(runs.CANCEL_ALL, "other"),
         ):
             with pytest.raises(PermissionDeniedError):
                 await denied
         for hidden in (other["ID"], other["RunJobID"], "work/run-1"):
             with pytest.raises(NotFoundError):
                 await caller.get(runs.GET, hidden)
-            with pytest.raises(NotFoundError):
-                await caller.write_by_id(runs.CANCEL, hidden)
+            for method in (runs.CANCEL, runs.DELETE):
+                with pytest.raises(NotFoundError):
+                    await caller.write_by_id(method, hidden)
+        assert await caller.write_by_id(runs.CANCEL_ALL, "work") == {"Canceled": 0}
+        await caller.write_by_id(runs.DELETE, run["ID"])
+        assert await admin.get(runs.LIST, "work") == []
+
+
+async def test_a_token_that_reads_runs_cannot_cancel_or_delete_them():
+    async with managed() as admin:
+        reader = await caller_with(admin, 'runs "work" { policy = "read" }')
+        run = await admin.write(runs.SUBMIT, RunSubmit(job_id="work"))
+        for method, name in (
+            (runs.CANCEL, run["ID"]),
+            (runs.DELETE, run["ID"]),
+            (runs.CANCEL_ALL, "work"),
+        ):
+            with pytest.raises(PermissionDeniedError):
+                await reader.write_by_id(method, name)
 
 
 @pytest.mark.parametrize(
