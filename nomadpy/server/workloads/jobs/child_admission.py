@@ -9,6 +9,7 @@ from nomadpy.acl.principal import Principal
 from nomadpy.fsm import commands
 from nomadpy.jobspec.caller_templates import check_untrusted_caller
 from nomadpy.jobspec.children import dispatched
+from nomadpy.jobspec.interpolate import escape
 from nomadpy.jobspec.run_policy import with_overrides
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.jobspec.validation.job import count_errors
@@ -56,17 +57,22 @@ async def admit_run(
     *,
     prefix: str = "",
     token: str = "",
+    interpolates: bool = False,
 ) -> Job:
     """Return the child for a request that is within the job's bounds. Raises NomadError.
 
-    prefix, token: see `dispatched`.
+    prefix, token: see `dispatched`. interpolates: whether `${...}` in a value is resolved on the node, as for Nomad's
+    dispatch route. Otherwise, the task gets each value as it was sent.
     """
     core = services.core
-    _check_meta(request.meta or {})
+    meta = request.meta or {}
+    _check_meta(meta)
+    if not interpolates:
+        meta = {key: escape(value) for key, value in meta.items()}
     plain = dispatched(
         parent,
         payload=request.payload or b"",
-        meta=request.meta or {},
+        meta=meta,
         now_ns=core.clock.now_ns(),
         random=core.entropy.uuid()[:8],
         prefix=prefix,

@@ -102,6 +102,7 @@ class JobChildren:
             run,
             prefix=request.id_prefix,
             token=request.idempotency_token,
+            interpolates=True,
         )
         if child.periodic is not None:
             # This child is a schedule, and only its launches are runs.
