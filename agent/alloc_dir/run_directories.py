@@ -10,11 +10,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
 
+from nomadpy.agent.alloc_dir.output_selection import Selection, Tree, select
 from nomadpy.agent.alloc_dir.safe_directories import open_below, remove_tree
 from nomadpy.agent.alloc_dir.task_dir import SHARED
 from nomadpy.agent.drivers.supervisor.process import boot_id
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
-from nomadpy.models.jobs.run_files import MAX_BYTES, MAX_FILES, name_problem
+from nomadpy.models.jobs.run_files import name_problem
 from nomadpy.runtime.descriptors import open_fd
 from nomadpy.runtime.errors import InvalidRequestError
 
@@ -22,7 +23,10 @@ INPUTS = f"{SHARED}/run-inputs"
 OUTPUTS = f"{SHARED}/run-outputs"
 STARTED = f"{STATE_DIR}/run-started"
 INPUTS_WRITTEN = f"{STATE_DIR}/run-inputs-written"
+_DISCARDED = f"{STATE_DIR}/run-outputs-discarded"
 _MAX_DIRECTORIES = 10_000
+_MAX_ENTRIES = 100_000
+_UNREADABLE = "the agent has no permission to read it"
 _DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 
 
@@ -61,6 +65,18 @@ def remove(root: Path, directory: str) -> None:
         path.unlink(missing_ok=True)
 
 
+def discard_outputs(root: Path) -> None:
+    """Remove outputs that could not be stored. The marker is empty, so that it fits on a full disk. Raises OSError."""
+    (root / STATE_DIR).mkdir(mode=0o700, exist_ok=True)
+    (root / _DISCARDED).touch()
+    remove(root, OUTPUTS)
+
+
+def has_discarded_outputs(root: Path) -> bool:
+    """Whether `discard_outputs` was called. Raises OSError."""
+    return (root / _DISCARDED).exists()
+
+
 def create_input(root: Path, name: str) -> BinaryIO:
     """Create or replace an input. Raises OSError."""
     if problem := name_problem(name):
@@ -90,48 +106,64 @@ def open_regular(root: Path, relative: str) -> BinaryIO:
         return open(f"/proc/self/fd/{pinned}", "rb")
 
 
+def select_outputs(root: Path, max_files: int) -> Selection:
+    """Return the outputs that can be kept, and what is left out. Raises OSError."""
+    tree = Tree()
+    if os.path.lexists(root / OUTPUTS):
+        _scan(root, tree)
+    return select(tree, max_files, own_paths=(str(root / OUTPUTS), f"/{OUTPUTS}"))
+
+
 def list_outputs(root: Path, max_files: int) -> dict[str, int]:
-    """Return the size of each output by name, sorted. Raises InvalidRequestError or OSError."""
-    if not os.path.lexists(root / OUTPUTS):
-        return {}
-    sizes = {}
+    """Return the size of each regular output by name. Raises InvalidRequestError if any is left out, or OSError."""
+    selection = select_outputs(root, max_files)
+    if problems := selection.omissions.describe():
+        raise InvalidRequestError(problems[0])
+    return dict(sorted(selection.sizes.items()))
+
+
+def _scan(root: Path, tree: Tree) -> None:
+    """List the output directory breadth first, up to the limits on directories and entries."""
+    if not stat.S_ISDIR((root / OUTPUTS).lstat().st_mode):
+        tree.omissions.add(".", "$NOMAD_OUTPUT_DIR was replaced; write files into it instead")
+        return
+    tree.directories.add("")
     prefixes = [""]
+    count = 0
     for prefix in prefixes:
-        with _opened(root, f"{OUTPUTS}/{prefix}") as dir_fd, os.scandir(dir_fd) as entries:
-            for entry in entries:
-                name = prefix + entry.name
-                if problem := name_problem(name):
-                    raise InvalidRequestError(f"invalid name {name!r}: {problem}")
-                if entry.is_dir(follow_symlinks=False):
-                    prefixes.append(f"{name}/")
-                elif entry.is_file(follow_symlinks=False):
-                    sizes[name] = entry.stat(follow_symlinks=False).st_size
-                else:
-                    raise InvalidRequestError(
-                        f"{name!r} is a link or a special file; write a regular file instead"
-                    )
-                _check_counts(len(sizes), len(prefixes) - 1, max_files)
-    if sum(sizes.values()) > MAX_BYTES:
-        raise InvalidRequestError(
-            f"they exceed the limit of {MAX_BYTES >> 30} GiB; write large results to a volume"
-        )
-    return dict(sorted(sizes.items()))
+        try:
+            with _opened(root, f"{OUTPUTS}/{prefix}") as dir_fd, os.scandir(dir_fd) as entries:
+                for entry in entries:
+                    count += 1
+                    if count > _MAX_ENTRIES:
+                        cause = f"only the first {_MAX_ENTRIES} entries were examined; put them in an archive"
+                        tree.omissions.add(f"{prefix}*", cause)
+                        return
+                    name = prefix + entry.name
+                    _add_entry(tree, name, entry, dir_fd)
+                    if name in tree.directories:
+                        prefixes.append(f"{name}/")
+        except PermissionError:
+            tree.omissions.add(prefix or ".", _UNREADABLE)
 
 
-def _check_counts(files: int, directories: int, max_files: int) -> None:
-    if files > max_files:
-        cause = (
-            ", which is the limit for a job with this many instances"
-            if max_files < MAX_FILES
-            else ""
-        )
-        raise InvalidRequestError(
-            f"there are more than {max_files} files{cause}; put them in an archive"
-        )
-    if directories > _MAX_DIRECTORIES:
-        raise InvalidRequestError(
-            f"there are more than {_MAX_DIRECTORIES} directories; put them in an archive"
-        )
+def _add_entry(tree: Tree, name: str, entry: os.DirEntry[str], dir_fd: int) -> None:
+    if problem := name_problem(name):
+        tree.omissions.add(name, f"the name is invalid, because {problem}")
+    elif entry.is_symlink():
+        tree.links[name] = os.readlink(entry.name, dir_fd=dir_fd)
+    elif entry.is_dir(follow_symlinks=False):
+        if len(tree.directories) > _MAX_DIRECTORIES:
+            cause = f"there are more than {_MAX_DIRECTORIES} directories; put them in an archive"
+            tree.omissions.add(name, cause)
+        else:
+            tree.directories.add(name)
+    elif not entry.is_file(follow_symlinks=False):
+        tree.omissions.add(name, "a special file has no contents to store", loses_data=False)
+    elif os.access(entry.name, os.R_OK, dir_fd=dir_fd):
+        tree.sizes[name] = entry.stat(follow_symlinks=False).st_size
+    else:
+        tree.omissions.add(name, _UNREADABLE)
 
 
 @contextlib.contextmanager

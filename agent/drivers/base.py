@@ -179,7 +179,8 @@ class ExitResult(msgspec.Struct, frozen=True, kw_only=True):
     """How a task exited. signal: 0 unless a signal killed it. error: "" unless the driver lost track of it.
 
     limits_met: messages describing the limits it reached and what to change. interrupted: the host or container
-    runtime shut down, so the exit code does not indicate whether the task finished its work.
+    runtime shut down, so the exit code does not indicate whether the task finished its work. child_oom_killed:
+    the task outlived a process that was killed for lack of memory.
     """
 
     exit_code: int = 0
@@ -188,6 +189,7 @@ class ExitResult(msgspec.Struct, frozen=True, kw_only=True):
     error: str = ""
     limits_met: str = ""
     interrupted: bool = False
+    child_oom_killed: bool = False
 
     @property
     def successful(self) -> bool:

@@ -398,7 +398,7 @@ class ExecDriver(SupervisedDriver):
 
     def _result(self, task: SupervisedTask, record: dict[str, Any]) -> ExitResult:
         result = super()._result(task, record)
-        if result.successful:
+        if result.successful and not record.get("oom_kills"):
             return result
         limit_messages = " ".join(self._limits_reached(task.config, record).values())
         return msgspec.structs.replace(result, limits_met=limit_messages)

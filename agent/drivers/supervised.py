@@ -355,7 +355,10 @@ class SupervisedDriver:
     def _result(self, task: SupervisedTask, record: dict[str, Any]) -> ExitResult:  # noqa: ARG002
         """Build the exit result from the supervisor's record."""
         return ExitResult(
-            exit_code=record["exit_code"], signal=record["signal"], oom_killed=record["oom_killed"]
+            exit_code=record["exit_code"],
+            signal=record["signal"],
+            oom_killed=record["oom_killed"],
+            child_oom_killed=record.get("child_oom_killed", False),
         )
 
     async def _lost(self, task: SupervisedTask) -> ExitResult:

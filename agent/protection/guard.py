@@ -118,11 +118,14 @@ class MemoryGuard:
     async def explain_exit(self, alloc_id: str, name: str, result: ExitResult) -> ExitResult:
         """See ExplainsExits."""
         task = self._tasks.get((alloc_id, name))
-        if task is None or result.successful or not (task.verdict or result.oom_killed):
+        if task is None:
+            return result
+        was_killed = not result.successful and bool(task.verdict or result.oom_killed)
+        if not (was_killed or result.child_oom_killed):
             return result
         text = task.verdict or await self._record_kernel_kill(task) or result.limits_met
         text = text.replace(RAISE_MEMORY, RAISE_MEM_LIMIT) if task.is_compose else text
-        return replace(result, oom_killed=True, limits_met=text)
+        return replace(result, oom_killed=was_killed, limits_met=text)
 
     def findings(self) -> tuple[MemoryFinding, ...]:
         """Return the recent incidents, and the job that a shortage is about to kill."""

@@ -182,6 +182,8 @@ class AllocRunner:
             description = self._completed
         elif self._outcome and self._outcome.error:
             status, description = "failed", self._outcome.error
+        elif self._outcome and self._outcome.rejection and status == "complete":
+            status, description = "failed", self._outcome.rejection
         elif self.handover.disk_loss and status in ("pending", "running"):
             description = self.handover.disk_loss
         network = self._hooks.prepared.network

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from nomadpy.agent.drivers.base import ExitResult
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.allocations.allocation import TaskEvent
+from nomadpy.models.allocations.task_failure import CHILD_OOM_DETAIL
 from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.units import SECOND
 
@@ -89,6 +90,8 @@ def terminated(now_ns: int, result: ExitResult) -> TaskEvent:
     }
     if message:
         details["exit_message"] = message
+    if result.child_oom_killed:
+        details[CHILD_OOM_DETAIL] = "true"
     return _event(
         "Terminated",
         now_ns,

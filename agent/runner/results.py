@@ -15,10 +15,15 @@ from nomadpy.models.jobs.run_files import (
 
 
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):
-    """result: None if the allocation left nothing behind. error: why its outputs are not stored, which fails it."""
+    """result: None if the allocation left nothing behind. error: why its outputs are not stored, which fails it.
+
+    rejection: why some outputs can never be stored. It fails an allocation that would have succeeded, and that one is not
+    rescheduled.
+    """
 
     result: AllocResult | None = None
     error: str = ""
+    rejection: str = ""
 
 
 class Results(Protocol):

@@ -56,7 +56,9 @@ def with_result(run: Run, evidence: Evidence) -> Run:
     rejection = _rejection(evidence)
     is_partial = evidence.job.type == "sysbatch" and (rejection or evidence.job.stop)
     if instances and not run.failed_indexes and not is_partial:
-        return replace(run, state=states.SUCCEEDED, exit_code=0)
+        # Lists and notices have no instances, so the first warning is also the run's reason.
+        warning = next((text for instance in listed for text in instance.warnings), "")
+        return replace(run, state=states.SUCCEEDED, reason=warning[:MAX_REASON], exit_code=0)
     if evidence.job.stop:
         return replace(run, state=states.CANCELED, reason=STOPPED_EARLY)
     if failures := [instance for instance in instances if instance.state != states.SUCCEEDED]:
@@ -111,6 +113,7 @@ def _instance(slot: _Slot, allocs: list[Allocation], evidence: Evidence) -> RunI
         node_name=alloc.node_name,
         outputs=result.outputs,
         tasks=tuple(tasks.values()),
+        output_problems=result.output_problems,
     )
     if has_succeeded(alloc):
         return replace(instance, exit_code=0)
@@ -139,13 +142,14 @@ def _task(state: TaskState, output: TaskOutput) -> RunTask:
         stdout_file=output.stdout_file,
         stdout_problem=output.stdout_problem,
         stderr_tail=output.stderr_tail,
+        memory_problem=output.memory_problem,
     )
 
 
 def _listed(instances: list[RunInstance]) -> tuple[RunInstance, ...]:
-    """Return all instances with output files, and up to MAX_INSTANCES others, preferring failures."""
+    """Return all instances with output files, and up to MAX_INSTANCES others, preferring failures, and then warnings."""
     others = [instance for instance in instances if not instance.outputs]
-    others.sort(key=lambda instance: instance.state == states.SUCCEEDED)
+    others.sort(key=lambda instance: (instance.state == states.SUCCEEDED, not instance.warnings))
     listed = [instance for instance in instances if instance.outputs] + others[:MAX_INSTANCES]
     return tuple(sorted(listed, key=lambda instance: (instance.group, instance.index)))
 

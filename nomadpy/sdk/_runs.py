@@ -120,6 +120,8 @@ def wait(transport: Transport, run: Run | str, deadline: Deadline, *, check: boo
             )
     if check and run.state != SUCCEEDED:
         raise failure_of(run)
+    if check and run.reason:
+        warn(printable(f"Run {run.id} succeeded with a warning: {run.reason}."))
     return run
 
 

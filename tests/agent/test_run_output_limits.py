@@ -1,10 +1,16 @@
-"""The limits on the files and directories in an instance's outputs."""
+"""Which entries of an instance's output directory are kept."""
+
+import os
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from nomadpy.agent.alloc_dir import run_directories as directories
+from nomadpy.agent.run_files.results import ResultCollector
 from nomadpy.models.jobs.run_files import max_outputs
-from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError
+from tests.support.agent.agent_world import allocation, task
 
 
 @pytest.fixture
@@ -28,3 +34,72 @@ def test_a_lower_limit_for_a_large_job_is_explained(tmp_path, outputs):
         (outputs / str(number)).touch()
     with pytest.raises(InvalidRequestError, match=r"more than 50 files, .* instances"):
         directories.list_outputs(tmp_path, 50)
+
+
+@pytest.mark.parametrize(
+    ("target", "source"),
+    [
+        ("model", "dir/model"),
+        ("./../dir//model", "dir/model"),
+        ("../shortcut/model", "dir/model"),
+        ("../shortcut/../top", "top"),
+        ("/alloc/run-outputs/top", "top"),
+        ("{outputs}/top", "top"),
+        ("link", None),
+        ("missing", None),
+        ("model/../model", None),
+        ("../../private", None),
+        ("../../../top", None),
+        ("../escape/private", None),
+        ("../escape/../top", None),
+        ("{outputs}/../private", None),
+        ("{outputs}-other/top", None),
+        ("/top", None),
+    ],
+)
+def test_a_link_is_kept_only_as_a_copy_of_another_output(tmp_path, outputs, target, source):
+    (outputs / "dir").mkdir()
+    for path in (outputs / "top", outputs / "dir/model", outputs.parent / "private"):
+        path.write_text("data")
+    (outputs / "shortcut").symlink_to("dir")
+    (outputs / "escape").symlink_to(outputs.parent)
+    (outputs / "dir/link").symlink_to(target.format(outputs=outputs))
+    selection = directories.select_outputs(tmp_path, 1000)
+    assert selection.sizes.keys() == {"top", "dir/model"}
+    assert selection.aliases == ({"dir/link": source} if source else {})
+    assert ("'dir/link'" in selection.omissions.describe()[0]) == (source is None)
+
+
+def test_files_near_the_top_are_kept_first_and_links_last(tmp_path, outputs):
+    (outputs / "a").mkdir()
+    for name in ("z", *(f"a/{number}" for number in range(6))):
+        (outputs / name).touch()
+    (outputs / "link").symlink_to("z")
+    selection = directories.select_outputs(tmp_path, 2)
+    assert (list(selection.sizes), selection.aliases) == (["z", "a/0"], {})
+    lost, link = selection.omissions.describe()
+    assert lost.startswith("left out 'a/1', 'a/2', 'a/3' and 2 more: there are more than 2 files")
+    assert link.startswith("left out 'link'")
+
+
+def test_a_huge_directory_is_not_read_to_its_end(tmp_path, outputs, monkeypatch):
+    monkeypatch.setattr(directories, "_MAX_ENTRIES", 5)
+    for number in range(9):
+        os.mkfifo(outputs / str(number))
+    omissions = directories.select_outputs(tmp_path, 1000).omissions
+    assert omissions.loses_data
+    assert "only the first 5 entries" in omissions.describe()[0]
+
+
+@pytest.mark.real_time
+async def test_outputs_that_cannot_be_stored_are_removed_and_never_pass_for_none(tmp_path, outputs):
+    (outputs / "a").write_text("data")
+    staging = Mock(side_effect=ConflictError("the disk is full"))
+    store = SimpleNamespace(images=SimpleNamespace(staging=staging))
+    state = SimpleNamespace(put_hook=AsyncMock(side_effect=OSError("the disk is full")))
+    # The second collector is that of a restarted agent, which finds no record.
+    for cause in ("the disk is full", "an earlier attempt"):
+        collector = ResultCollector(store, state, lambda _: str(tmp_path))
+        outcome = await collector.collect(allocation(task()), lambda: None)
+        assert cause in outcome.error
+        assert not outputs.exists()

@@ -197,22 +197,70 @@ def test_an_idempotency_key_covers_the_contents_of_the_inputs(client):
         client.call("work", inputs={"a": b"2"}, **options)
 
 
+def run_with_leftovers(client, script):
+    """Run a script in the output directory, next to the output `a`, in a job that reschedules failures."""
+    job = script_job("persistent")
+    job["TaskGroups"][0]["ReschedulePolicy"] |= {"Attempts": 1, "Delay": 5 * 10**9}
+    client.request("PUT", "/v1/jobs", {"Job": job})
+    payload = f'printf %s "$OUT"; cd "$OUT"; echo kept >a; {script}'
+    run = client.wait_run(client.start_run("persistent", payload=payload), check=False)
+    assert not os.path.lexists(client.read_stdout(run))
+    return run
+
+
 @pytest.mark.parametrize(
-    ("script", "reason"),
+    ("script", "reason", "kept"),
     [
-        ('ln -s "$NOMAD_TASK_DIR/script" "$OUT/link"', "is a link"),
-        ('mkfifo "$OUT/pipe"', "special file"),
-        ('rmdir "$OUT"; ln -s "$NOMAD_TASK_DIR" "$OUT"', "Not a directory"),
-        ('touch "$OUT/$(printf "\\377")"', "must be UTF-8"),
-        ('cd "$OUT"; seq 1001 | xargs touch', "more than 1000 files"),
-        ('truncate -s 6G "$OUT/large"', "5 GiB"),
-        ('truncate -s 65M "$OUT/large"', "server.run_files_limit_mb"),
+        ('ln -s "$NOMAD_TASK_DIR/script" link', "'link': a link must lead to another output", 1),
+        ('rm -r "$OUT"; ln -s "$NOMAD_TASK_DIR" "$OUT"', "was replaced", 0),
+        ('touch "$(printf "\\377")"', "must be UTF-8", 1),
+        ("seq -f x%g 1001 | xargs touch", "more than 1000 files", 1000),
+        ("truncate -s 6G large", "5 GiB", 1),
+        ("truncate -s 65M large; seq 9 >b; seq 99 >c", "server.run_files_limit_mb", 3),
     ],
 )
-def test_a_run_fails_if_its_outputs_cannot_be_stored(client, script, reason):
-    with pytest.raises(sdk.RunFailedError, match=reason) as raised:
-        client.call("work", payload=script)
-    assert not raised.value.run.instances[0].outputs
+def test_rejected_outputs_fail_a_run_once_and_the_others_are_kept(client, script, reason, kept):
+    run = run_with_leftovers(client, script)
+    [instance] = run.instances
+    assert (run.state, instance.attempts, len(instance.outputs)) == ("failed", 1, kept)
+    assert reason in run.reason
+    assert reason in instance.output_problems[0]
+    if kept:
+        assert client.read_output(run, "a") == b"kept\n"
+
+
+def test_a_task_that_fails_is_retried_whatever_it_leaves_behind(client):
+    run = run_with_leftovers(client, "ln -s nothing link; exit 3")
+    assert (run.exit_code, run.instances[0].attempts) == (3, 2)
+
+
+def test_a_run_succeeds_with_a_warning_if_no_data_is_left_out(client, tmp_path):
+    run = run_with_leftovers(client, 'ln -s "$OUT/a" latest; mkfifo pipe; ln -s . here')
+    assert client.read_output(run, "latest") == b"kept\n"
+    with pytest.warns(sdk.NomadWarning, match="left out 'here'"):
+        client.wait_run(run)
+    shown = cli(client, tmp_path, "runs", "status", run.id)
+    assert "Reason: left out 'here'" in shown.stdout
+    assert "left out 'pipe': a special file" in shown.stderr
+
+
+@pytest.mark.parametrize("text", ["$${price} $$${a} ${a", "${NOMAD_ALLOC_ID} ${node.unique.name}"])
+def test_a_parameter_reaches_the_task_as_it_was_sent(client, text):
+    job = script_job("echo", Env={"COPY": "${NOMAD_META_width}"})
+    client.request("PUT", "/v1/jobs", {"Job": job})
+    script = 'printf "%s|%s" "$NOMAD_META_width" "$COPY"; exit 1'
+    run = client.wait_run(
+        client.start_run("echo", meta={"width": text}, payload=script), check=False
+    )
+    for attempt in (run, client.wait_run(client.retry_run(run), check=False)):
+        assert attempt.meta == {"width": text}
+        assert client.read_stdout(attempt).decode() == f"{text}|{text}"
+
+
+def test_nomads_dispatch_route_still_interpolates_a_parameter(client):
+    meta = {"width": "$${price} ${NOMAD_TASK_NAME}"}
+    child = client.dispatch("work", meta=meta, payload='printf %s "$NOMAD_META_width"')
+    assert client.result(child).text == "${price} task"
 
 
 def test_the_instances_of_a_large_job_share_the_limit_on_output_files(client):

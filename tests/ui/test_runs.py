@@ -20,13 +20,14 @@ def test_a_run_is_started_retried_and_downloaded(stage, page, tmp_path):
         {"name": "page.html", "mimeType": "text/html", "buffer": MARKUP}
     )
     page.get_by_label("Payload").fill(
-        f'cat "$IN"/*; if mkdir {tmp_path}/tried; then echo out of ink >&2; exit 3; fi; cp "$IN"/* "$OUT"'
+        f'cat "$IN"/*; if mkdir {tmp_path}/tried; then echo out of ink >&2; mkfifo "$OUT/pipe"; exit 3; fi; cp "$IN"/* "$OUT"'
     )
     page.get_by_label("Instances").fill("2")
     check_appearance(page, "run-form")
     page.get_by_role("dialog").get_by_role("button", name="Dispatch").click()
     expect(page.get_by_text("out of ink")).to_be_visible()
     expect(page.get_by_text(MARKUP.decode())).to_be_visible()
+    expect(page.get_by_text("left out 'pipe'")).to_be_visible()
     check_appearance(page, "run-failed")
     page.get_by_role("button", name="Retry").click()
     buttons = page.get_by_role("button", name="Download page.html")

@@ -78,7 +78,9 @@ async def end_of(engine: DockerEngine, task: Ending) -> ExitResult:
             state = facts["State"]
             if not state.get("Running") and not state.get("Restarting"):
                 limit = int((facts.get("HostConfig") or {}).get("Memory") or 0)
-                if code == _EXIT_KILLED and not state.get("OOMKilled") and not task.signalled:
+                # The daemon can miss a kill that is followed by a quick exit. Any exit code can hide that of a child.
+                needs_check = code == _EXIT_KILLED or task.config.has_result
+                if needs_check and not state.get("OOMKilled") and not task.signalled:
                     state["OOMKilled"] = await asyncio.to_thread(
                         host.was_oom_killed, task.container
                     )
@@ -177,6 +179,7 @@ def _exit_result(code: int, state: dict[str, Any], memory_limit: int) -> ExitRes
         signal=signal,
         # The daemon also sets this when a child is killed, which the task itself may have survived.
         oom_killed=bool(state.get("OOMKilled")) and code != 0,
+        child_oom_killed=bool(state.get("OOMKilled")) and code == 0,
         error=str(state.get("Error") or ""),
         limits_met=(
             f"A process in the container ran out of memory (limit: {size_text(memory_limit)}): {RAISE_MEMORY}."

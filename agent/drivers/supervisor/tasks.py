@@ -172,6 +172,7 @@ class Task:
             "exit_code": 128 + killed if killed else os.WEXITSTATUS(self.status),
             "signal": killed,
             "oom_killed": bool(killed and oom),
+            "child_oom_killed": oom and not killed,
             "interrupted": self.interrupted,
             "stdout_is_cut": stdout_is_cut,
             "ended_ns": time.time_ns(),  # noqa: TID251 - its own process, no Clock

@@ -155,6 +155,9 @@ class RunScreen(Meter):
             _show_rows("Outputs", "Name|Size|Instance", files)
             if self._directory is None:
                 say(f"To download them, run: {self.hint('runs status', run, '-output', 'out')}")
+        notes = [(row, text) for row in run.instances for text in row.warnings]
+        for row, text in [note for note in notes if note[1] not in run.reason][:_MAX_ROWS]:
+            warn(one_line(f"Warning: {_label(row)}: {text}."))
         if run.withheld:
             say(f"This token cannot read: {', '.join(run.withheld)}")
 

@@ -10,6 +10,8 @@ from nomadpy.models.allocations.task_failure import last_failure
 from nomadpy.models.allocations.terminal_status import server_terminal
 
 _TIMED_OUT = "allocation exceeded max_run_duration"
+OUTPUTS_REJECTED = "Some outputs were rejected: "
+"""The start of the client's description of an allocation whose tasks succeeded, but wrote what cannot be stored."""
 
 
 class Cause(NamedTuple):
@@ -45,6 +47,11 @@ def has_finished(alloc: Allocation) -> bool:
 def has_timed_out(alloc: Allocation) -> bool:
     """Whether `max_run_duration` stopped the allocation. As in Nomad, its status is still `complete`."""
     return alloc.client_description == _TIMED_OUT
+
+
+def has_rejected_outputs(alloc: Allocation) -> bool:
+    """Whether the allocation failed only because of what it wrote, which running it again would not change."""
+    return alloc.client_description.startswith(OUTPUTS_REJECTED)
 
 
 def has_succeeded(alloc: Allocation) -> bool:

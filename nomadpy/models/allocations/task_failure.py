@@ -15,6 +15,8 @@ from nomadpy.models.allocations.health_events import OUT_OF_RETRIES
 HOST_SHORTAGE = "its host ran short of memory"
 RAISE_MEMORY = "raise memory or memory_max in the task's resources"
 RAISE_MEM_LIMIT = "raise the service's mem_limit"
+CHILD_OOM_DETAIL = "child_oom_killed"
+"""Present in the exit event of a task that outlived a process that was killed for lack of memory."""
 NO_GRANT = "On this node, the stack has no grant for "
 _START_ERRORS = frozenset(
     ("Driver Failure", "Setup Failure", "Task hook failed", "Failed Validation")
@@ -73,6 +75,25 @@ def last_failure(state: TaskState) -> Failure | None:
         if event.type == "Restarting" and event.restart_reason not in _NOT_A_FAILURE:
             return _cause(events[:position])
     return None
+
+
+def memory_problem(state: TaskState) -> str:
+    """Describe an OOM kill of any process since the task's last start, or return "". Run results store this text."""
+    events = [event for event in state.events or () if event.type in ("Started", "Terminated")]
+    if not events or events[-1].type != "Terminated":
+        return ""
+    details = events[-1].details or {}
+    message = events[-1].message
+    # An older client reports a killed child only in the message.
+    limit = _MEMORY_LIMIT.search(message)
+    if not (limit or CHILD_OOM_DETAIL in details or details.get("oom_killed") == "true"):
+        return ""
+    if HOST_SHORTAGE in message:
+        return f"a process was killed because {HOST_SHORTAGE}"
+    if limit is None:
+        return "a process ran out of memory (OOM killed)"
+    advice = RAISE_MEM_LIMIT if RAISE_MEM_LIMIT in message else RAISE_MEMORY
+    return f"a process ran out of memory (OOM killed) at the limit of {limit[1]}; {advice}"
 
 
 def awaits_volume_choice(state: TaskState) -> bool:

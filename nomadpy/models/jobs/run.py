@@ -62,7 +62,10 @@ class RunRequest(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class RunTask(Wire, frozen=True, kw_only=True):
-    """How a task ended, and what it printed. ExitCode is null if it never exited. StdoutFile replaces a long Stdout."""
+    """How a task ended, and what it printed. ExitCode is null if it never exited. StdoutFile replaces a long Stdout.
+
+    MemoryProblem is set if one of its processes was killed for lack of memory, even if the task then succeeded.
+    """
 
     task: str
     exit_code: int | None = None
@@ -72,10 +75,14 @@ class RunTask(Wire, frozen=True, kw_only=True):
     stdout_file: RunFile | None = None
     stdout_problem: str = ""
     stderr_tail: str = ""
+    memory_problem: str = ""
 
 
 class RunInstance(Wire, frozen=True, kw_only=True):
-    """The result of one index of a group. Attempts counts its allocations, and the other fields describe the deciding one."""
+    """The result of one index of a group. Attempts counts its allocations, and the other fields describe the deciding one.
+
+    OutputProblems says which entries of its output directory were left out, in a sentence for each cause.
+    """
 
     group: str
     index: int
@@ -87,6 +94,16 @@ class RunInstance(Wire, frozen=True, kw_only=True):
     node_name: str = ""
     outputs: tuple[RunFile, ...] = ()
     tasks: tuple[RunTask, ...] = ()
+    output_problems: tuple[str, ...] = ()
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """The memory problems and the output problems."""
+        killed = (task for task in self.tasks if task.memory_problem)
+        return (
+            *(f'in task "{task.task}", {task.memory_problem}' for task in killed),
+            *self.output_problems,
+        )
 
     @property
     def files(self) -> tuple[RunFile, ...]:

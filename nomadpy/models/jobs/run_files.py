@@ -8,6 +8,8 @@ from nomadpy.models.base import Wire
 
 RUN_FILES_FORMAT = 14
 FILE_OWNERS_FORMAT = 15
+RESULT_PROBLEMS_FORMAT = 15
+"""For `output_problems` and `memory_problem`."""
 
 MAX_FILES = 1000
 """For a run's inputs, and for each allocation's outputs."""
@@ -36,7 +38,7 @@ class TaskOutput(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """What a task printed since its last start.
 
     stdout: all of it, unless `stdout_file` has it because it is long or is not UTF-8. stdout_problem: how it differs from
-    what the task wrote, or "" if it is exact.
+    what the task wrote, or "" if it is exact. memory_problem: see RunTask. The servers set it from the task's events.
     """
 
     task: str
@@ -44,13 +46,18 @@ class TaskOutput(Wire, frozen=True, kw_only=True, omit_defaults=True):
     stdout_file: RunFile | None = None
     stdout_problem: str = ""
     stderr_tail: str = ""
+    memory_problem: str = ""
 
 
 class AllocResult(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    """What a batch allocation left behind. Its files are already stored. tasks: only those that printed something."""
+    """What a batch allocation left behind. Its files are already stored. tasks: only those with something to report.
+
+    output_problems: which entries of the output directory were left out, and why.
+    """
 
     outputs: tuple[RunFile, ...] = ()
     tasks: tuple[TaskOutput, ...] = ()
+    output_problems: tuple[str, ...] = ()
 
     @property
     def files(self) -> tuple[RunFile, ...]:

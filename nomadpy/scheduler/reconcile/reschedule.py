@@ -15,6 +15,7 @@ from nomadpy.models.allocations.allocation import (
     RescheduleTracker,
     TaskState,
 )
+from nomadpy.models.allocations.outcome import has_rejected_outputs
 from nomadpy.models.jobs.job import Job, ReschedulePolicy, TaskGroup
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.plan import AllocStop
@@ -86,6 +87,8 @@ def delay(
 def next_reschedule(alloc: Allocation, policy: ReschedulePolicy | None) -> Reschedule:
     """Return whether and when a failed allocation can be replaced."""
     if policy is None or (not policy.unlimited and policy.attempts <= 0):
+        return Reschedule(False, 0)
+    if has_rejected_outputs(alloc):
         return Reschedule(False, 0)
     failed_at = fail_time(alloc)
     when_ns = failed_at + _delay(policy, _events(alloc), failed_at)

@@ -7,9 +7,11 @@ from collections.abc import Collection, Iterable
 from msgspec.structs import replace
 
 from nomadpy.models.allocations.allocation import Allocation, is_of_run
+from nomadpy.models.allocations.task_failure import memory_problem
 from nomadpy.models.images import Blob
 from nomadpy.models.jobs.run_files import (
     MAX_BLOBS,
+    RESULT_PROBLEMS_FORMAT,
     RUN_FILES_FORMAT,
     STDOUT_ACCOUNT,
     AllocResult,
@@ -52,9 +54,23 @@ def report(tx: Transaction, alloc: Allocation, update: Allocation) -> None:
         problem = "it is missing, because the node runs a version that stores no results"
         tasks = (TaskOutput(task=name, stdout_problem=problem) for name in update.task_states or ())
         result = AllocResult(tasks=tuple(tasks))
+    if tx.log_format() >= RESULT_PROBLEMS_FORMAT:
+        result = _with_memory_problems(result, update)
+    elif result is not None and result.output_problems:
+        result = replace(result, output_problems=())
     if result is not None:
         row = tx.rows(ALLOC_RESULTS).get(alloc.id) or _NOTHING
         tx.put(ALLOC_RESULTS, alloc.id, replace(row, result=result))
+
+
+def _with_memory_problems(result: AllocResult | None, update: Allocation) -> AllocResult | None:
+    for name, state in sorted((update.task_states or {}).items()):
+        if problem := memory_problem(state):
+            result = result or AllocResult()
+            tasks = {output.task: output for output in result.tasks}
+            tasks[name] = replace(tasks.get(name) or TaskOutput(task=name), memory_problem=problem)
+            result = replace(result, tasks=tuple(tasks.values()))
+    return result
 
 
 def room(

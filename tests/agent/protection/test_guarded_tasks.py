@@ -4,6 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from nomadpy.agent.drivers.base import ExitResult
 from nomadpy.agent.protection import guard
 from nomadpy.agent.runner.task_machine import LIVE
 from nomadpy.models.jobs.resources import Resources
@@ -36,3 +37,16 @@ def test_a_resized_task_is_judged_by_its_new_size(monkeypatch):
         change.phase_before, change.phase = phase_before, live
         memory.task_changed(change)
     assert [(each.reserved_mb, each.limit_mb) for each in memory._tasks.values()] == [(32, 64)]
+
+
+async def test_a_child_that_a_host_shortage_killed_is_not_blamed_on_the_tasks_limit(monkeypatch):
+    monkeypatch.setattr(guard.CgroupCounters, "find", Mock())
+    monkeypatch.setattr(guard, "oom_record", lambda _: "oom-kill:global_oom,task_memcg=/mine")
+    memory = guard.MemoryGuard(Mock(monotonic=lambda: 0.0), None)
+    parent = task()
+    alloc = allocation(parent)
+    change = Mock(alloc=alloc, task=parent, phase=next(iter(LIVE)), cgroups=lambda: ["/mine"])
+    memory.task_changed(change)
+    result = await memory.explain_exit(alloc.id, parent.name, ExitResult(child_oom_killed=True))
+    assert (result.successful, result.oom_killed) == (True, False)
+    assert "its host ran short of memory" in result.limits_met

@@ -142,7 +142,12 @@ def _is_final(job: Job, alloc: Allocation, update: Allocation, now_ns: int) -> b
     group = find_group(job, alloc.task_group)
     if job.type in _LONG_RUNNING_TYPES or group is None or not same_version(alloc.job, job):
         return False
-    failed = msgspec.structs.replace(alloc, task_states=update.task_states, modify_time=now_ns)
+    failed = msgspec.structs.replace(
+        alloc,
+        task_states=update.task_states,
+        client_description=update.client_description,
+        modify_time=now_ns,
+    )
     return not (
         any(all_dependencies(job)) or next_reschedule(failed, policy_of(job, group)).eligible
     )

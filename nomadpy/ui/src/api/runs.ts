@@ -16,6 +16,8 @@ export interface RunTask {
   StdoutFile: RunFile | null;
   StdoutProblem: string;
   StderrTail: string;
+  /** A server before version 0.5.0 omits this, and OutputProblems. */
+  MemoryProblem?: string;
 }
 
 export interface RunInstance {
@@ -27,6 +29,7 @@ export interface RunInstance {
   NodeName: string;
   Outputs: RunFile[];
   Tasks: RunTask[];
+  OutputProblems?: string[];
 }
 
 export interface Run {

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from nomadpy.agent.drivers.base import DriverError
+from nomadpy.agent.drivers.docker import host
 from nomadpy.agent.drivers.docker.container_config.labels import container_name
 from nomadpy.agent.drivers.docker.engine import EngineError
 from nomadpy.agent.drivers.docker.join import helper_name
@@ -70,9 +71,27 @@ async def test_an_oom_killed_child_is_reported_but_the_task_succeeds(
     result = await driver.wait(task.id)
     assert result.successful
     assert not result.oom_killed
+    assert result.child_oom_killed
     assert "memory" in result.limits_met
     await driver.destroy(task.id)
     await driver.close()
+
+
+@pytest.mark.parametrize("cgroup", ["/nomad/{}", "/nomad.slice/docker-{}.scope"])
+async def test_the_kernel_log_reveals_a_killed_child_that_the_daemon_missed(
+    docker_host, tmp_path, monkeypatch, cgroup
+):
+    driver = make_driver(docker_host)
+    task = make_task(tmp_path, "exit 0", has_result=True)
+    path = cgroup.format((await driver.start(task)).handle.state["container_id"])
+    (tmp_path / "kmsg").write_text(
+        f"6,702,9,-;oom-kill:oom_memcg={path},task_memcg={path},task=dd\n"
+    )
+    monkeypatch.setattr(host, "KERNEL_LOG", str(tmp_path / "kmsg"))
+    result = await driver.wait(task.id)
+    await driver.destroy(task.id)
+    await driver.close()
+    assert (result.successful, result.child_oom_killed) == (True, True)
 
 
 async def test_each_line_is_logged_once_across_docker_rotation(

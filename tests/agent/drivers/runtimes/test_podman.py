@@ -137,6 +137,13 @@ async def test_running_out_of_memory_is_reported(podman, tmp_path):
         assert (await run(driver, task)).oom_killed
 
 
+async def test_a_child_that_ran_out_of_memory_is_reported(podman, tmp_path):
+    task = make_task(tmp_path, "dd if=/dev/zero of=/dev/null bs=200M count=1; :", has_result=True)
+    async with driver_of(podman) as driver:
+        result = await run(driver, task)
+    assert (result.successful, result.child_oom_killed) == (True, True)
+
+
 async def test_a_start_that_fails_explains_why_and_leaves_no_container(podman, tmp_path):
     task = make_task(tmp_path, "", more={"command": "no-such-program"})
     async with driver_of(podman) as driver:

@@ -8,22 +8,39 @@ import { Action } from "../../components/dialog.tsx";
 import { Box } from "../../components/page.tsx";
 import { Status } from "../../components/status.tsx";
 import { Table } from "../../components/table.tsx";
-import { bytes, plural } from "../../format.ts";
+import { bytes, plural, sentence } from "../../format.ts";
 import { saveFile } from "../../save-file.ts";
 
 /** The browser holds a whole file before saving it, because a plain link cannot send the token. */
 const MAX_BYTES = 2 ** 30;
 const SLOW_BYTES = 2 ** 24;
+const MAX_WARNINGS = 10;
 
 const labelOf = (instance: RunInstance): string => `${instance.Group}[${instance.Index}]`;
+
+const warningsOf = (instance: RunInstance): string[] => [
+  ...instance.Tasks.filter((task) => task.MemoryProblem).map((task) => `in task "${task.Task}", ${task.MemoryProblem}`),
+  ...(instance.OutputProblems ?? []),
+];
 
 export function Result({ run }: { run: Run }) {
   const chosen = useSignal(run.AllocID);
   const shown = run.Instances.find((instance) => instance.AllocID === chosen.value) ?? run.Instances[0];
   const hasSeveral = run.Instances.length > 1;
   const outputs = run.Instances.flatMap((instance) => instance.Outputs.map((file) => ({ instance, file })));
+  const warnings = run.Instances.flatMap((instance) => warningsOf(instance).map((text) => (hasSeveral ? `${labelOf(instance)}: ${text}` : sentence(text))));
   return (
     <>
+      {warnings.length > 0 && (
+        <Box title="Warnings">
+          {warnings.slice(0, MAX_WARNINGS).map((text) => (
+            <p key={text} class="stale wrap">
+              {text}
+            </p>
+          ))}
+          {warnings.length > MAX_WARNINGS && <p class="quiet">There are {warnings.length - MAX_WARNINGS} more.</p>}
+        </Box>
+      )}
       {!run.Withheld.includes("Outputs") && (
         <Box title="Outputs">
           <Table
