@@ -57,7 +57,8 @@ def test_stack_ps_names_the_dead_host_and_the_command_that_replaces_it(site):
     assert printed.index("Recovering the volume") < printed.index("Uploading nomadpy")
     site.wait_until_working()
     site.cleanup.enter_context(disaster.enabled_backups(site))
-    assert old.name not in site.backup_setup_output
+    # The context keeps the name of the first host, even if that is the one that died.
+    assert old.name not in site.backup_setup_output.replace(f'context "{old.name}"', "")
 
 
 def test_a_client_becomes_a_server_while_its_tasks_run(site):
@@ -82,9 +83,10 @@ def test_a_client_becomes_a_server_while_its_tasks_run(site):
 def test_a_backup_with_two_servers_is_restored_with_three(site):
     disaster.destroy(site)
     site.hosts += [site.laptop.rent_server(f"new-{name}") for name in "abc"]
-    assert "tolerates no server failure" in site.nomadpy(
-        disaster.restore_command(site.hosts[:2], "-dry-run")
-    )
+    printed = site.nomadpy(disaster.restore_command(site.hosts[:2], "-dry-run"))
+    assert "tolerates no server failure" in printed
+    assert "Without -dry-run, these rules are added" in printed
+    assert "4647" not in site.hosts[0].run("ufw status")
     site.nomadpy(disaster.restore_command(site.hosts))
     site.wait_until_working()
     assert voters(site) == 3

@@ -35,14 +35,20 @@ from nomadpy.provisioning.remote.settings import HostSettings
 
 _MOVE_S = 120
 
+_REACHABILITY = ("network", "ports")
+
 
 @dataclass(frozen=True, kw_only=True)
 class CheckOptions(HostOptions):
-    """ignores_checks: continue after a failed check. opens_firewall: whether to add missing rules, or None to offer that."""
+    """ignores_checks: continue after a failed check. opens_firewall: whether to add missing rules, or None to offer that.
+
+    plans_firewall: this is the dry run of a command that would add them.
+    """
 
     settings: HostSettings = field(default_factory=HostSettings)
     ignores_checks: bool = False
     opens_firewall: bool | None = None
+    plans_firewall: bool = False
 
 
 def _measured(peers: Sequence[Peer], sessions: dict[Peer, Host], progress: Progress) -> Paths:
@@ -75,6 +81,7 @@ class NetworkCheck:
         self._without_login: list[Peer] = []
         self._network, self._is_restore = restored or ClusterNetwork(enabled=True), bool(restored)
         self._problems: list[Finding] = []
+        self._has_planned_rules = False
         self._public = options.settings.public_address
 
     def add(self, host: Host, *, is_server: bool, is_client: bool, advertise: str = "") -> Peer:
@@ -165,6 +172,10 @@ class NetworkCheck:
             if not self._open_firewalls(applied):
                 break
         self._problems = find_problems(self.layout)
+        if self._has_planned_rules:
+            self._problems = [
+                problem for problem in self._problems if problem.check not in _REACHABILITY
+            ]
         if may_stop and self._is_restore:
             # A problem that only affects VXLAN must not hold up a recovery.
             encrypted = Layout(peers, self.layout.paths, ClusterNetwork(enabled=True))
@@ -183,7 +194,7 @@ class NetworkCheck:
     def repeat_warnings(self) -> None:
         """Remind the user of blocked ports, which the installation's output has scrolled away."""
         for problem in self._problems:
-            if problem.check in ("network", "ports"):
+            if problem.check in _REACHABILITY:
                 self._progress.warn(f"Warning: {problem.message}. {problem.fix}")
 
     def plan(self, host: Host) -> list[str]:
@@ -322,6 +333,12 @@ class NetworkCheck:
                     ]
                 )
             )
+        if self._options.plans_firewall:
+            self._has_planned_rules = True
+            self._progress.report(
+                "Without -dry-run, these rules are added. Only then can the connections be checked."
+            )
+            return False
         opens = self._options.opens_firewall
         if not (self._progress.accepts("Add these rules now?") if opens is None else opens):
             self._progress.report(

@@ -62,6 +62,7 @@ def check_options(options: Options) -> dict[str, Any]:
     return host_options(options) | {
         "ignores_checks": options.on("ignore-checks"),
         "opens_firewall": opens,
+        "plans_firewall": options.on("dry-run") and options.on("open-firewall"),
     }
 
 
