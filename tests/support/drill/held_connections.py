@@ -18,8 +18,7 @@ class HeldConnections:
         self._pooled, self._idle = {}, {}
         try:
             for host in hosts:
-                self._pooled[host] = self._connect(host)
-                _reuse(self._pooled[host])
+                self._pooled[host] = self._connect_and_keep(host)
                 stream = self._connect(host)
                 stream.request("GET", "/cgi-bin/events")
                 self._idle[host] = self._open.enter_context(stream.getresponse())
@@ -30,6 +29,15 @@ class HeldConnections:
 
     def _connect(self, host):
         return self._open.enter_context(contextlib.closing(connect(host, self._tls)))
+
+    def _connect_and_keep(self, host):
+        """An ingress that is reloading closes each connection after its response."""
+        for _ in range(3):
+            connection = self._connect(host)
+            _reuse(connection)
+            if connection.sock:
+                return connection
+        raise ConnectionError("the ingress kept none of three connections alive")
 
     def use(self, rebooted=()):
         """Queue a job, and return whether each connection `works`, was `closed` or `hangs`, by kind and host.
