@@ -35,8 +35,6 @@ from nomadpy.provisioning.remote.settings import HostSettings
 
 _MOVE_S = 120
 
-_REACHABILITY = ("network", "ports")
-
 
 @dataclass(frozen=True, kw_only=True)
 class CheckOptions(HostOptions):
@@ -173,9 +171,7 @@ class NetworkCheck:
                 break
         self._problems = find_problems(self.layout)
         if self._has_planned_rules:
-            self._problems = [
-                problem for problem in self._problems if problem.check not in _REACHABILITY
-            ]
+            self._problems = [problem for problem in self._problems if problem.check != "network"]
         if may_stop and self._is_restore:
             # A problem that only affects VXLAN must not hold up a recovery.
             encrypted = Layout(peers, self.layout.paths, ClusterNetwork(enabled=True))
