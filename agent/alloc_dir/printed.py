@@ -75,6 +75,10 @@ class PrintedOutput:
             problem = "its start was cut by log rotation; raise the limits in the task's logs block"
         return _last(sections, MAX_STDOUT_BYTES), problem
 
+    def start_of(self, stream: str) -> tuple[int, int]:
+        """Return the number of a stream's log file, and its size, when the task last started."""
+        return self._load().starts.get(stream, (0, 0))
+
     def stderr_tail(self) -> str:
         """Return the end of stderr."""
         sections, _ = self._sections("stderr")
@@ -95,7 +99,7 @@ class PrintedOutput:
 
     def _sections(self, stream: str) -> tuple[list[Section], bool]:
         """Also return whether all of the stream's files still exist."""
-        first, start = self._load().starts.get(stream, (0, 0))
+        first, start = self.start_of(stream)
         prefix = f"{self._prefix}.{stream}"
         numbers = [number for number in indexes(f"{self._root}/{prefix}") if number >= first]
         sections = []

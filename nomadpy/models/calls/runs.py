@@ -7,9 +7,11 @@ from nomadpy.models.envelope import QueryOptions, WriteOptions
 from nomadpy.models.images import Blob
 from nomadpy.models.jobs.run import RunRequest
 from nomadpy.models.jobs.run_files import RunFile
+from nomadpy.models.jobs.run_outputs import RunOutput
 
 END_OF_FILE = b""
 """The chunk that follows each file of an upload."""
+LOG_PIECE_BYTES = 256 << 10
 
 
 class RunSubmit(Call, frozen=True, kw_only=True, omit_defaults=True):
@@ -49,7 +51,10 @@ class UploadRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class DownloadRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Selects an output by name, or stdout if there is none. The other fields narrow down the task."""
+    """Selects an output by name, or stdout if there is none. The next fields narrow down the task.
+
+    length: the most bytes to send. Older servers ignore it, and send the rest of the file.
+    """
 
     run_id: str
     name: str = ""
@@ -58,7 +63,60 @@ class DownloadRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
     alloc: str = ""
     task: str = ""
     offset: int = 0
+    length: int | None = None
     options: QueryOptions = QueryOptions()
+
+
+class OutputsRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """RunFile.FindOutputs. The namespace is that of the run that will get them."""
+
+    sources: tuple[RunOutput, ...]
+    options: QueryOptions = QueryOptions()
+
+
+class FoundOutputs(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Stored outputs, under their names as inputs."""
+
+    files: tuple[RunFile, ...] = ()
+
+
+class LogRead(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """RunFile.ReadLog. cursor: that of the previous reply."""
+
+    run_id: str
+    group: str = ""
+    index: int | None = None
+    task: str = ""
+    cursor: str = ""
+    options: QueryOptions = QueryOptions()
+
+
+class LogPosition(Call, frozen=True):
+    """The number of a rotated log file, and an offset in it."""
+
+    file: int
+    offset: int
+
+
+class NodeLogRead(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """ClientRunFile.ReadLog. position: None for the task's last start."""
+
+    alloc_id: str
+    task: str
+    position: LogPosition | None = None
+
+
+class LogPiece(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Part of a log. is_cut: rotation has deleted what came before it."""
+
+    end: LogPosition
+    data: bytes = b""
+    has_more: bool = False
+    is_cut: bool = False
+
+    def __repr__(self) -> str:
+        """Omit the task's output."""
+        return f"LogPiece({self.end!r})"
 
 
 class NodeBlobs(Call, frozen=True, kw_only=True, omit_defaults=True):

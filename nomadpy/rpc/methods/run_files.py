@@ -8,7 +8,18 @@ JSON, and then its data.
 from __future__ import annotations
 
 from nomadpy.models.calls.images import SyncResult
-from nomadpy.models.calls.runs import AllocBlobs, DownloadRequest, NodeBlobs, UploadRequest
+from nomadpy.models.calls.runs import (
+    AllocBlobs,
+    DownloadRequest,
+    FoundOutputs,
+    LogPiece,
+    LogRead,
+    NodeBlobs,
+    NodeLogRead,
+    OutputsRequest,
+    UploadRequest,
+)
+from nomadpy.models.jobs.run_outputs import RunLog
 from nomadpy.rpc.authorization import by_rows
 from nomadpy.rpc.method import AGENTS, SERVERS, Method, StreamMethod
 
@@ -24,6 +35,22 @@ DOWNLOAD = StreamMethod(
     request=DownloadRequest,
     where="any",
     needs=("namespace:read-fs", "namespace:read-logs"),
+    authorize=by_rows,
+)
+FIND_OUTPUTS = Method(
+    name="RunFile.FindOutputs",
+    request=OutputsRequest,
+    reply=FoundOutputs,
+    where="any",
+    needs=("namespace:read-fs",),
+    authorize=by_rows,
+)
+READ_LOG = Method(
+    name="RunFile.ReadLog",
+    request=LogRead,
+    reply=RunLog,
+    where="any",
+    needs=("namespace:read-logs", "namespace:read-fs"),
     authorize=by_rows,
 )
 
@@ -50,6 +77,9 @@ STORE_INPUTS = Method(
     slow=True,
 )
 RECEIVE = StreamMethod(name="ClientRunFile.Receive", request=NodeBlobs, where="node", roles=SERVERS)
+READ_NODE_LOG = Method(
+    name="ClientRunFile.ReadLog", request=NodeLogRead, reply=LogPiece, where="node", roles=SERVERS
+)
 SYNC = Method(
     name="ClientRunFile.Sync", request=NodeBlobs, reply=SyncResult, where="node", roles=SERVERS
 )

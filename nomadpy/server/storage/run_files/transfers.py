@@ -27,7 +27,9 @@ from nomadpy.runtime.errors import (
     TooLargeError,
     UnreachableError,
 )
+from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.endpoint_base import Services
+from nomadpy.server.kernel.forward import Router
 from nomadpy.server.storage.run_files import decide
 from nomadpy.server.workloads.runs import access
 
@@ -141,43 +143,48 @@ class RunFileTransfers:
         if not 0 <= request.offset <= file.size:
             raise InvalidRequestError(f"offset must be between 0 and {file.size}")
         await stream.send(msgspec.json.encode(file))
+        start = request.offset
+        end = file.size if request.length is None else min(file.size, start + request.length)
         if inline:
-            await stream.send(inline[request.offset :])
-        elif request.offset < file.size:
-            async with contextlib.aclosing(
-                self._read(run.namespace, file, request.offset)
-            ) as chunks:
+            await stream.send(inline[start:end])
+        elif start < end:
+            chunks = read_blob(self._core, self._router, run.namespace, file, start, end)
+            async with contextlib.aclosing(chunks):
                 async for chunk in chunks:
                     await stream.send(chunk)
         await stream.finish()
 
-    async def _read(self, namespace: str, file: RunFile, start: int) -> AsyncGenerator[bytes, None]:
-        """Yield a blob, continuing on another node if one fails. A damaged blob never gets its last chunk."""
-        holders = decide.holders(self._core.snapshot(), namespace, file.digest)
-        blob = Blob(digest=file.digest, size=file.size)
-        digest = hashlib.sha256()
-        offset = start
-        problem = "no ready node has a copy"
-        for node_id in decide.sources(self._core.snapshot(), holders):
-            request = BlobRequest(node_id=node_id, namespace=namespace, blob=blob, offset=offset)
-            try:
-                async with self._router.open(images.READ_BLOB, request) as node:
-                    while True:
-                        async with _node_step(STALL_S):
-                            chunk = await node.receive()
-                        if chunk is None:
-                            break
-                        digest.update(chunk)
-                        offset += len(chunk)
-                        is_whole = start == 0 and offset == file.size
-                        if is_whole and f"sha256:{digest.hexdigest()}" != file.digest:
-                            raise CorruptionError("a copy was damaged")
-                        yield chunk
-                        if offset == file.size:
-                            return
-            except NomadError as error:
-                problem = error.message
-        raise UnreachableError(f"{file.name!r} is unavailable: {problem}", status=503)
+
+async def read_blob(
+    core: Core, router: Router, namespace: str, file: RunFile, start: int, end: int
+) -> AsyncGenerator[bytes, None]:
+    """Yield part of a blob, continuing on another node if one fails. If the part is all of it, a damaged blob never gets its last chunk."""
+    holders = decide.holders(core.snapshot(), namespace, file.digest)
+    blob = Blob(digest=file.digest, size=file.size)
+    digest = hashlib.sha256()
+    offset = start
+    problem = "no ready node has a copy"
+    for node_id in decide.sources(core.snapshot(), holders):
+        request = BlobRequest(node_id=node_id, namespace=namespace, blob=blob, offset=offset)
+        try:
+            async with router.open(images.READ_BLOB, request) as node:
+                while True:
+                    async with _node_step(STALL_S):
+                        chunk = await node.receive()
+                    if chunk is None:
+                        break
+                    digest.update(chunk)
+                    offset += len(chunk)
+                    is_whole = start == 0 and offset == file.size
+                    if is_whole and f"sha256:{digest.hexdigest()}" != file.digest:
+                        raise CorruptionError("a copy was damaged")
+                    if offset >= end:
+                        yield chunk[: len(chunk) - (offset - end)]
+                        return
+                    yield chunk
+        except NomadError as error:
+            problem = error.message
+    raise UnreachableError(f"{file.name!r} is unavailable: {problem}", status=503)
 
 
 @contextlib.asynccontextmanager
