@@ -8,7 +8,12 @@ from aiohttp import web
 
 from nomadpy.api import ui
 from nomadpy.api.context import AnyRoute, Api, ApiConfig, Around
-from nomadpy.api.cross_site import CORS_HEADERS, pages_may_use
+from nomadpy.api.cross_site import (
+    CORS_HEADERS,
+    allowed_origin_headers,
+    is_allowed_origin,
+    pages_may_use,
+)
 from nomadpy.api.dispatch import ENTRY_KEY, Entry
 from nomadpy.api.local import LocalNode
 from nomadpy.api.messages import Request, UntypedResponse
@@ -147,7 +152,13 @@ def create_app(
         if isinstance(response, UntypedResponse):
             response.headers.popall("Content-Type", None)
         response.headers.extend(config.response_headers)
-        if pages_may_use(api, request) and CORS_HEADERS[0][0] not in response.headers:
+        if "Origin" not in request.headers:
+            return
+        if is_allowed_origin(config, request):
+            for name, value in allowed_origin_headers(request).items():
+                response.headers.setdefault(name, value)
+            response.headers["Vary"] = "Accept-Encoding, Origin"
+        elif pages_may_use(api, request) and CORS_HEADERS[0][0] not in response.headers:
             response.headers.extend(CORS_HEADERS)
             response.headers["Vary"] = "Accept-Encoding, Origin"
 

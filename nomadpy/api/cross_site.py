@@ -3,14 +3,15 @@
 A browser can reach ports that a malicious page's author cannot, and it presents the user's client certificate automatically. It
 does not send a token automatically.
 
-- Cross-origin writes are rejected unless `http_api_response_headers` sets `Access-Control-Allow-Origin`. With ACLs, any origin
-  that sends a token can use the routes that Nomad's UI calls on other agents: client stats, files and variables.
+- Cross-origin writes are rejected unless `Access-Control-Allow-Origin` in `http_api_response_headers` names the origin. With
+  ACLs, any origin that sends a token can use the routes that Nomad's UI calls on other agents: client stats, files and variables.
 - A site can point its own host name at this machine to appear same-origin. A dev agent therefore accepts only local host names.
   Other agents need ACLs or client certificates to prevent this.
 """
 
 from __future__ import annotations
 
+import re
 import socket
 from urllib.parse import urlsplit
 
@@ -21,6 +22,10 @@ from nomadpy.config.addresses import is_ip
 from nomadpy.runtime.errors import PermissionDeniedError
 
 _READS = frozenset({"GET", "HEAD", "OPTIONS"})
+_METHODS = "GET, HEAD, PUT, POST, DELETE"
+_EXPOSED = "*, Accept-Ranges, Content-Disposition, Content-Range, ETag, Retry-After, X-Nomad-Index, X-Nomad-Nexttoken"
+"""Browsers ignore the wildcard for a request with credentials, such as a client certificate."""
+_HEADER_NAMES = re.compile(r"[A-Za-z0-9_., -]+")
 
 
 def refuse_foreign_pages(config: ApiConfig, request: Request) -> None:
@@ -37,7 +42,7 @@ def refuse_foreign_pages(config: ApiConfig, request: Request) -> None:
         and request.method not in _READS
         and not is_own_origin(origin, host)
         and not token_of(request)
-        and not any(name.lower() == _ALLOWED for name, _ in config.response_headers)
+        and not is_allowed_origin(config, request)
     ):
         raise PermissionDeniedError(
             f"cross-origin writes from {origin} are not allowed; set {_ALLOWED} in http_api_response_headers, or "
@@ -53,6 +58,27 @@ def is_own_origin(origin: str, host: str) -> bool:
         return False
 
 
+def is_allowed_origin(config: ApiConfig, request: Request) -> bool:
+    """Whether a request comes from a page on the origin that the configuration allows."""
+    origin = request.headers.get("Origin")
+    return bool(origin) and any(
+        name.lower() == _ALLOWED and value.strip() in ("*", origin)
+        for name, value in config.response_headers
+    )
+
+
+def allowed_origin_headers(request: Request) -> dict[str, str]:
+    """Return the other CORS headers that a page on the allowed origin needs. Those in the configuration take precedence."""
+    if request.method != "OPTIONS":
+        return {"Access-Control-Expose-Headers": _EXPOSED}
+    # A wildcard would not cover Authorization, or apply to a request with a client certificate.
+    requested = request.headers.get("Access-Control-Request-Headers", "")
+    headers = {"Access-Control-Allow-Methods": _METHODS, "Access-Control-Max-Age": "600"}
+    if _HEADER_NAMES.fullmatch(requested):
+        headers["Access-Control-Allow-Headers"] = requested
+    return headers
+
+
 def pages_may_use(api: Api, request: Request) -> bool:
     """Whether a cross-origin page that sends a token may read the response."""
     return (
@@ -66,7 +92,7 @@ def pages_may_use(api: Api, request: Request) -> bool:
 CORS_HEADERS = (
     ("Access-Control-Allow-Origin", "*"),
     ("Access-Control-Allow-Headers", "*, X-Nomad-Token"),
-    ("Access-Control-Allow-Methods", "GET, HEAD, PUT, POST, DELETE"),
+    ("Access-Control-Allow-Methods", _METHODS),
     ("Access-Control-Expose-Headers", "*"),
 )
 _ALLOWED = "access-control-allow-origin"

@@ -10,7 +10,7 @@ from typing import Any, Protocol
 from aiohttp import web
 
 from nomadpy.api.context import AnyRoute, Api, Handler, Route, StreamRoute
-from nomadpy.api.cross_site import pages_may_use, refuse_foreign_pages
+from nomadpy.api.cross_site import is_allowed_origin, pages_may_use, refuse_foreign_pages
 from nomadpy.api.errors import error_response, text_response
 from nomadpy.api.listener.request_parser import (
     HeadRequest,
@@ -115,8 +115,6 @@ class Entry:
             if logs.ring.listeners:
                 log.debug("request complete", method=request.method, path=request.path)
 
-    async def admit(self, request: Request) -> Api:
-        """Return the context for a request's handler. Raises NomadError if the request is not served here."""
         if "Origin" in request.headers or self.api.config.local_names_only:
             refuse_foreign_pages(self.api.config, request)
         if self.api.admit is not None:
@@ -148,7 +146,9 @@ class Entry:
         return await self.api.audit(request, lambda: self._serve(request))
 
     async def _serve(self, request: web.Request) -> web.StreamResponse:
-        if request.method == "OPTIONS" and pages_may_use(self.api, request):
+        if request.method == "OPTIONS" and (
+            is_allowed_origin(self.api.config, request) or pages_may_use(self.api, request)
+        ):
             return web.Response(status=204)
         match = self._router.find(request.rel_url.raw_path) or _NOTHING
         request.match_info.clear()

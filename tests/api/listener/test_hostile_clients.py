@@ -170,6 +170,24 @@ async def test_cross_origin_writes_are_rejected() -> None:
         assert (await put(api, "/v1/jobs", job, Origin="http://ui.example"))[0] == 200
 
 
+async def test_only_the_allowed_origin_can_write_or_pass_a_preflight() -> None:
+    origin = "http://ui.example"
+    job = {"Job": {"ID": "a"}}
+    allowed = (("access-control-allow-origin", origin), ("Access-Control-Max-Age", "5"))
+    asks = {"Access-Control-Request-Method": "PUT", "Access-Control-Request-Headers": "range,x-a"}
+    async with serving(caller(), response_headers=allowed) as api:
+        assert (await put(api, "/v1/jobs", job, Origin=origin))[0] == 200
+        for other in ("http://evil.example", f"{origin}:81", "null"):
+            assert (await put(api, "/v1/jobs", job, Origin=other))[0] == 403
+            assert (await api.request("OPTIONS", "/v1/jobs", headers=asks | {"Origin": other}))[
+                0
+            ] == 405
+        async with api.session.options("/v1/jobs", headers=asks | {"Origin": origin}) as reply:
+            assert reply.status == 204
+            assert reply.headers["Access-Control-Allow-Headers"] == "range,x-a"
+            assert reply.headers.getall("Access-Control-Max-Age") == ["5"]
+
+
 async def test_dns_rebinding_is_rejected() -> None:
     async with serving(caller(), local_names_only=True) as api:
         for host, expected in (
