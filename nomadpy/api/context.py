@@ -18,6 +18,8 @@ from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.region_caller import RegionCaller
 
 MEBIBYTE = 1024 * 1024
+EXTRA_CONNECTIONS = 2000
+"""The `max_extra_connections` of an agent whose configuration sets no connection limit."""
 LOGINS_AT_ONCE, LOGINS_PER_S = 60, 2.0
 """The login rate limit per client address. An OIDC login takes two requests."""
 
@@ -31,6 +33,8 @@ class ApiConfig:
     - max_body_bytes: larger bodies get 413. 32 MiB easily fits a job and its source, and an agent can hold a hundred such
       requests.
     - max_connections_per_client: further connections from one IP address get 429. 0 is unlimited, as are Unix sockets.
+    - max_extra_connections: how many connections of all addresses can exceed that limit to wait for runs
+      (listener/extra_connections.py).
     - single_client: all connections count toward one limit, for a listener whose client can choose its source address.
     - header_timeout_s: from connecting, including TLS, to the end of the first request's headers.
     - body_timeout_s, keepalive_s: for reading a whole body, and for idling between requests.
@@ -47,6 +51,7 @@ class ApiConfig:
     is_revoked: Callable[[bytes], bool] = lambda _der: False
     max_body_bytes: int = 32 * MEBIBYTE
     max_connections_per_client: int = 100
+    max_extra_connections: int = 0
     single_client: bool = False
     header_timeout_s: float = 10.0
     body_timeout_s: float = 60.0

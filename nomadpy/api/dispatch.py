@@ -12,6 +12,7 @@ from aiohttp import web
 from nomadpy.api.context import AnyRoute, Api, Handler, Route, StreamRoute
 from nomadpy.api.cross_site import is_allowed_origin, pages_may_use, refuse_foreign_pages
 from nomadpy.api.errors import error_response, text_response
+from nomadpy.api.listener.extra_connections import TOO_MANY
 from nomadpy.api.listener.request_parser import (
     HeadRequest,
     WholeRequest,
@@ -37,6 +38,8 @@ PIECE_BYTES = 256 * 1024
 
 class Connected(Protocol):
     """A connection that is notified while aiohttp handles its requests."""
+
+    def admit(self, request: web.Request) -> bool: ...
 
     def request_began(self, *, is_stream: bool) -> None: ...
 
@@ -115,6 +118,8 @@ class Entry:
             if logs.ring.listeners:
                 log.debug("request complete", method=request.method, path=request.path)
 
+    async def admit(self, request: Request) -> Api:
+        """Return the context for a request's handler. Raises NomadError if the request is not served here."""
         if "Origin" in request.headers or self.api.config.local_names_only:
             refuse_foreign_pages(self.api.config, request)
         if self.api.admit is not None:
@@ -156,6 +161,10 @@ class Entry:
         route = _route(match, request.method)
         connection = self.connections.get(request.protocol)
         if connection is not None:
+            if not connection.admit(request):
+                rejection = to_aiohttp(text_response(429, TOO_MANY))
+                rejection.force_close()
+                return rejection
             connection.request_began(is_stream=isinstance(route, StreamRoute))
         try:
             answer = await self.answer(request, route.handler)

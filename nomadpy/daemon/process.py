@@ -19,7 +19,7 @@ from nomadpy.agent.drivers.base import Driver
 from nomadpy.agent.servers.link import ClientCaller, LocalLink, caller_of_servers, is_about
 from nomadpy.agent.servers.server_list import ServerList
 from nomadpy.api.app import create_app
-from nomadpy.api.context import ApiConfig
+from nomadpy.api.context import EXTRA_CONNECTIONS, ApiConfig
 from nomadpy.api.listener.server import ApiServer
 from nomadpy.api.listener.task_sockets import TaskSockets, admit_task
 from nomadpy.config.addresses import Service
@@ -336,6 +336,7 @@ class Node:
                 minimum=config.tls.tls_min_version.lower(),
             )
         label = config.ui.label
+        has_explicit_limit = "limits.http_max_conns_per_client" in config.origins
         return ApiConfig(
             web_interface=config.ui.enabled,
             web_label=(label.text, label.background_color, label.text_color),
@@ -343,6 +344,7 @@ class Node:
             tls=self._https,
             is_revoked=self._tls.gate.is_revoked,
             max_connections_per_client=config.limits.http_max_conns_per_client,
+            max_extra_connections=0 if has_explicit_limit else EXTRA_CONNECTIONS,
             prometheus=config.telemetry.prometheus_metrics,
             metrics_require_token=config.telemetry.require_token,
             response_headers=tuple(config.http_api_response_headers.items()),

@@ -53,7 +53,8 @@ log = logs.get(__name__)
 READ_SIZE = 256 * 1024
 KEEPALIVE_S = 30.0
 MISSES_ALLOWED = 2
-MAX_RUNNING = 1024
+MAX_RUNNING = 4096
+"""Each request that waits for a run on a client's API is a call, and those must leave room for its heartbeats."""
 MAX_WAITING = 1024
 MAX_WAITING_BYTES = 64 * 1024 * 1024
 

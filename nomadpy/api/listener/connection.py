@@ -16,6 +16,11 @@ from aiohttp import web
 
 from nomadpy.api.context import Handler
 from nomadpy.api.dispatch import PIECE_BYTES, Entry
+from nomadpy.api.listener.extra_connections import (
+    ExtraConnections,
+    is_small_run_request,
+    release,
+)
 from nomadpy.api.listener.request_parser import END, HeadRequest
 from nomadpy.api.listener.response_writer import head_of
 from nomadpy.api.listener.slow_clients import SlowClient
@@ -46,6 +51,7 @@ class Connections:
         self.config = entry.api.config
         self.make_aiohttp = make_aiohttp
         self.per_client: collections.Counter[str] = collections.Counter()
+        self.extra = ExtraConnections(self.config)
         self.more_headers = "".join(
             f"{name}: {value}\r\n" for name, value in self.config.response_headers
         )
@@ -75,6 +81,7 @@ class Connection(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport = asyncio.Transport()
         self._client = ""
+        self._is_extra = False
         self._refused = False
         self._closing = False
         self._seen_head = False
@@ -112,7 +119,10 @@ class Connection(asyncio.Protocol):
             self._client = "127.0.0.1" if config.single_client else str(peer[0])
             owner.per_client[self._client] += 1
             limit = config.max_connections_per_client
-            too_many = limit and owner.per_client[self._client] > limit
+            ordinary = owner.per_client[self._client] - owner.extra.count(self._client)
+            is_over_limit = 0 < limit < ordinary
+            self._is_extra = is_over_limit and owner.extra.add(self._client)
+            too_many = is_over_limit and not self._is_extra
             if too_many or self.is_revoked():
                 self._refused = True
                 transport.write(_TOO_MANY if too_many else _REVOKED)
@@ -136,7 +146,7 @@ class Connection(asyncio.Protocol):
                 return
             entry = self._owner.entry
             plain = entry.plain_read(data) or entry.plain_write(data, self._client)
-            if plain is not None:
+            if plain is not None and (not self._is_extra or is_small_run_request(plain[0])):
                 self._seen_head = True
                 self._is_reading = True
                 self._read = self._loop.create_task(self._respond(*plain), name="http-read")
@@ -159,6 +169,8 @@ class Connection(asyncio.Protocol):
             owner.per_client[self._client] -= 1
             if owner.per_client[self._client] <= 0:
                 del owner.per_client[self._client]
+        if self._is_extra:
+            owner.extra.remove(self._client)
         self._cancel_read()
         if self._aiohttp is not None:
             owner.entry.connections.pop(self._aiohttp, None)
@@ -293,6 +305,10 @@ class Connection(asyncio.Protocol):
         inner.data_received(data)
         self._is_lent = self._lent_bytes != self._lent_until
 
+    def admit(self, request: web.Request) -> bool:
+        """Return whether the address's limit allows a request. If so, `request_ended` must follow."""
+        return not self._is_extra or self._owner.extra.admit(self._client, request)
+
     def request_began(self, *, is_stream: bool) -> None:
         """Record that aiohttp is calling a handler on this connection."""
         self._serving += 1
@@ -301,6 +317,8 @@ class Connection(asyncio.Protocol):
 
     def request_ended(self, request: web.Request) -> None:
         """Record that the handler returned. aiohttp writes the response before anything else runs here."""
+        if self._is_extra:
+            release(request)
         self._serving -= 1
         self._is_stream = False
         self._idle_since = self._loop.time()
