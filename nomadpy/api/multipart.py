@@ -17,7 +17,7 @@ from nomadpy.api.messages import Request
 from nomadpy.runtime.errors import InvalidRequestError
 
 CHUNK_BYTES = 256 * 1024
-_CHARSET_FIELD = "_charset_"
+CHARSET_FIELD = "_charset_"
 """Browsers put the form's encoding in a hidden field with this name (RFC 7578, section 4.6)."""
 _MAX_CHARSET_FIELDS = 16
 _MAX_PREAMBLE_LINES = 100
@@ -26,7 +26,7 @@ _MAX_DISPOSITION_LENGTH = 2048
 
 
 class _PartReader(multipart.BodyPartReader):
-    """Hides Content-Disposition from aiohttp, which loses its place after _CHARSET_FIELD and logs malformed values."""
+    """Hides Content-Disposition from aiohttp, which loses its place after CHARSET_FIELD and logs malformed values."""
 
     def __init__(
         self, boundary: bytes, headers: CIMultiDictProxy[str], *args: Any, **kwargs: Any
@@ -105,11 +105,11 @@ async def parts(request: Request, timeout_s: float) -> AsyncGenerator[Part, None
             if not isinstance(body, _PartReader):
                 raise InvalidRequestError("the form is invalid: parts cannot be nested")
             part = Part(body, timeout_s)
-        if part.name == _CHARSET_FIELD:
+        if part.name == CHARSET_FIELD:
             charset_fields += 1
             if charset_fields > _MAX_CHARSET_FIELDS:
                 raise InvalidRequestError(
-                    f"the form has more than {_MAX_CHARSET_FIELDS} {_CHARSET_FIELD} fields; send one"
+                    f"the form has more than {_MAX_CHARSET_FIELDS} {CHARSET_FIELD} fields; send one"
                 )
             await _require_utf8(part)
         else:
@@ -120,6 +120,11 @@ async def _require_utf8(part: Part) -> None:
     charset = b""
     while len(charset) <= len("utf-8") and (chunk := await part.read()):
         charset += chunk
+    check_charset(charset)
+
+
+def check_charset(charset: bytes) -> None:
+    """Raise InvalidRequestError unless a value of CHARSET_FIELD allows UTF-8."""
     if charset.lower() not in (b"", b"utf-8", b"utf8"):
         raise InvalidRequestError("the form must be encoded as UTF-8")
 

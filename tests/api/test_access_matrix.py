@@ -63,7 +63,8 @@ async def find_mismatch(cluster: Cluster, cell: Cell, limit: asyncio.Semaphore) 
     async with limit:
         response = await cell.send(cluster)
     expected = cell.expected()
-    if response.status == expected and (expected != 403 or response.body == "Permission denied"):
+    denial = "" if cell.method == "HEAD" else "Permission denied"
+    if response.status == expected and (expected != 403 or response.body == denial):
         return ""
     row = cell.row
     kind = "" if cell.exists else " (missing)"

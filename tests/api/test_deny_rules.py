@@ -49,7 +49,14 @@ DENIALS = {
 }
 INSIDE = {"namespace": ("variables", "kv")}
 """The other kinds of capability that a kind's `deny` takes away."""
-STARTS_OR_READS_RUNS = ("/dispatch", "/dispatch/payload", "/periodic/force", "/runs", "/jobs/logs")
+STARTS_OR_READS_RUNS = (
+    "/dispatch",
+    "/dispatch/payload",
+    "/periodic/force",
+    "/runs",
+    "/runs/cancel",
+    "/jobs/logs",
+)
 SUMMARIES = ("/v1/jobs/graph", "/v1/network/check", "/v1/usage")
 """They show only the names, health, network rules and resource usage of jobs, as the manual states."""
 

@@ -17,7 +17,7 @@ import pytest
 from nomadpy.agent.ingress.requests.lines import parse_line
 from nomadpy.agent.ingress.requests.search import search
 from nomadpy.api import multipart
-from nomadpy.api.routes.runs import parse_request
+from nomadpy.api.runs.submissions import parse_request
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.progress import Meter
 from nomadpy.api_client.routes.moving import decode_events

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import re
-from typing import Any
 from urllib.parse import quote
 
 import msgspec
@@ -13,79 +12,26 @@ from msgspec.structs import replace
 
 from nomadpy.api import multipart
 from nomadpy.api.context import Api, StreamRoute
+from nomadpy.api.listener.extra_connections import release
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import go_int, query_options, write_options
 from nomadpy.api.response import UNTRUSTED_HEADERS
 from nomadpy.api.routes import runs
 from nomadpy.api.rpc_handlers import path_name
+from nomadpy.api.runs import conditional
+from nomadpy.api.runs.submissions import FILE_FIELD, MAX_FIELDS, Form
 from nomadpy.models.calls.runs import END_OF_FILE, DownloadRequest, UploadRequest
 from nomadpy.models.images import Blob
-from nomadpy.models.jobs.run import RunRequest
 from nomadpy.models.jobs.run_files import MAX_BYTES, RunFile, clashes, name_problem
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.methods import run_files
 from nomadpy.rpc.methods.runs import SUBMIT
-from nomadpy.runtime.errors import InvalidRequestError, TooLargeError
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError, TooLargeError
 
-FILE_FIELD = "input"
-MAX_FIELDS = 256
 _FRAMING_BYTES = 16 << 20
-_TEXT_SETTINGS = ("Payload", "TimeLimit")
+_CONDITIONS = ("Range", "If-Match", "If-None-Match")
+_CACHE_HEADERS = ("Cache-Control", "ETag")
 _SELECTORS = ("index", "group", "alloc", "offset", "namespace", "region")
-
-
-class _Form:
-    """A form's text fields. Those named like the fields of the JSON body are settings, and the rest are metadata."""
-
-    def __init__(self) -> None:
-        self.values: dict[str, str] = {}
-        self._size = 0
-
-    async def add(self, part: multipart.Part) -> None:
-        label = repr(part.name[:64])
-        # Generated clients send an object as a file.
-        if part.filename is not None and part.name != "Meta":
-            raise InvalidRequestError(f'field {label} has a file; send each file as "{FILE_FIELD}"')
-        if part.name in self.values:
-            raise InvalidRequestError(f"field {label} appears twice")
-        if len(self.values) == MAX_FIELDS:
-            raise TooLargeError(f"the form has more than {MAX_FIELDS} text fields")
-        data = bytearray()
-        while chunk := await part.read():
-            data += chunk
-            self._size += len(chunk)
-            if self._size > runs.MAX_BODY_BYTES:
-                raise TooLargeError(
-                    f"the text fields exceed {runs.MAX_BODY_BYTES} bytes; send {label} as a file, with a file name"
-                )
-        try:
-            self.values[part.name] = data.decode()
-        except UnicodeDecodeError as cause:
-            raise InvalidRequestError(
-                f"field {label} is not UTF-8; send it as a file, with a file name"
-            ) from cause
-
-    def request(self) -> RunRequest:
-        known = RunRequest.__struct_encode_fields__
-        settings = {
-            name: _setting(name, text) for name, text in self.values.items() if name in known
-        }
-        meta = {name: text for name, text in self.values.items() if name not in known}
-        if meta and "Meta" in settings:
-            raise InvalidRequestError(
-                f"field {min(meta)[:64]!r} must be part of Meta, since the form has that field"
-            )
-        return runs.parse_request({"Meta": meta} | settings)
-
-
-def _setting(name: str, text: str) -> Any:
-    if name in _TEXT_SETTINGS:
-        return text
-    try:
-        return msgspec.json.decode(text)
-    except (ValueError, RecursionError) as cause:
-        expected = "a JSON object" if name == "Meta" else "a number"
-        raise InvalidRequestError(f"{name} must be {expected}") from cause
 
 
 async def submit(api: Api, request: Request, job_id: str) -> Reply:
@@ -94,7 +40,7 @@ async def submit(api: Api, request: Request, job_id: str) -> Reply:
         return await runs.submit(api, request, job_id)
     if (request.content_length or 0) > MAX_BYTES + _FRAMING_BYTES:
         raise TooLargeError(f"a run's inputs are limited to {MAX_BYTES >> 30} GiB")
-    form = _Form()
+    form = Form()
     inputs: list[RunFile] = []
     upload: Stream | None = None
     empty_parts = 0
@@ -104,7 +50,7 @@ async def submit(api: Api, request: Request, job_id: str) -> Reply:
     async with contextlib.aclosing(parts), contextlib.AsyncExitStack() as stack:
         async for part in parts:
             if part.name != FILE_FIELD or part.filename is None:
-                await form.add(part)
+                await form.add_part(part)
             elif not part.filename and not await part.read():
                 # A browser sends an empty part if no file is chosen.
                 empty_parts += 1
@@ -125,17 +71,20 @@ async def submit(api: Api, request: Request, job_id: str) -> Reply:
                     )
                     await upload.receive()
                 inputs.append(await _send(part, part.filename, upload))
+        files = await runs.with_outputs(api, request, tuple(inputs), form.sources)
         if upload is not None:
-            submission = runs.submission(api, request, job_id, form.request(), tuple(inputs))
+            submission = runs.submission(api, request, job_id, form.request(), files)
             await api.caller.call(SUBMIT, replace(submission, check_only=True))
             await upload.finish()
             await upload.receive()
-    return await runs.start(api, request, job_id, form.request(), tuple(inputs))
+    release(request)
+    return await runs.start(api, request, job_id, form.request(), files)
 
 
-async def _check_early(api: Api, request: Request, job_id: str, form: _Form) -> None:
+async def _check_early(api: Api, request: Request, job_id: str, form: Form) -> None:
     """Reject a hopeless request before its upload. Unless Meta came first, required fields may still follow."""
     submission = runs.submission(api, request, job_id, form.request())
+    await runs.with_outputs(api, request, (), form.sources)
     try:
         await api.caller.call(SUBMIT, replace(submission, check_only=True))
     except InvalidRequestError:
@@ -182,18 +131,63 @@ async def _download(api: Api, request: web.Request) -> web.StreamResponse:
         offset=go_int(query.get("offset", "0"), "offset"),
         options=replace(query_options(api, request), min_index=0),
     )
+    if request.method == "GET" and not any(name in request.headers for name in _CONDITIONS):
+        return await _send_file(api, request, call)
+    async with api.caller.open(run_files.DOWNLOAD, replace(call, length=0)) as stream:
+        file = await _receive_file(stream)
+    headers = _headers(file)
+    # With an offset, the rest of the file is the resource.
+    size = file.size - call.offset
+    status, start, length = conditional.select(request, headers["ETag"], size)
+    if status == 304:
+        return web.Response(status=304, headers={name: headers[name] for name in _CACHE_HEADERS})
+    if status == 412:
+        raise ConflictError(
+            f"If-Match does not list the file's ETag, {headers['ETag']}", status=412
+        )
+    if status == 416:
+        return web.Response(
+            status=416,
+            headers={"Content-Range": f"bytes */{size}"},
+            text=f"the range is outside the file, which has {size} bytes",
+        )
+    if request.method == "HEAD":
+        return web.Response(headers=headers | {"Content-Length": str(size)})
+    content_range = f"bytes {start}-{start + length - 1}/{size}" if status == 206 else ""
+    call = replace(call, offset=call.offset + start, length=length)
+    return await _send_file(api, request, call, file, content_range)
+
+
+async def _send_file(
+    api: Api,
+    request: web.Request,
+    call: DownloadRequest,
+    expected: RunFile | None = None,
+    content_range: str = "",
+) -> web.StreamResponse:
     async with api.caller.open(run_files.DOWNLOAD, call) as stream:
-        file = msgspec.json.decode(await stream.receive() or b"", type=RunFile)
+        file = await _receive_file(stream)
+        if expected not in (None, file):
+            raise ConflictError("the job has a newer run; repeat the request, or use a run's ID")
         # An unavailable file gets its own status. A later failure leaves the body short of its length.
         chunk = await stream.receive()
         response = web.StreamResponse(headers=_headers(file))
-        response.content_length = file.size - call.offset
+        if content_range:
+            response.set_status(206)
+            response.headers["Content-Range"] = content_range
+        remaining = file.size - call.offset if call.length is None else call.length
+        response.content_length = remaining
         await response.prepare(request)
         while chunk is not None:
-            await response.write(chunk)
-            chunk = await stream.receive()
+            await response.write(chunk[:remaining])
+            remaining -= len(chunk)
+            chunk = await stream.receive() if remaining > 0 else None
     await response.write_eof()
     return response
+
+
+async def _receive_file(stream: Stream) -> RunFile:
+    return msgspec.json.decode(await stream.receive() or b"", type=RunFile)
 
 
 def _headers(file: RunFile) -> dict[str, str]:
@@ -202,12 +196,13 @@ def _headers(file: RunFile) -> dict[str, str]:
     return UNTRUSTED_HEADERS | {
         "Content-Type": "application/octet-stream",
         "Content-Disposition": f"attachment; filename=\"{plain}\"; filename*=UTF-8''{quote(name)}",
+        "Accept-Ranges": "bytes",
         "Cache-Control": "no-store",
         "ETag": f'"{file.digest}"',
     }
 
 
 ROUTES = [
-    StreamRoute("GET", "/v1/run/{id}/output", _output),
-    StreamRoute("GET", "/v1/run/{id}/stdout", _stdout),
+    StreamRoute("GET HEAD", "/v1/run/{id}/output", _output),
+    StreamRoute("GET HEAD", "/v1/run/{id}/stdout", _stdout),
 ]

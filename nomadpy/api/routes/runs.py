@@ -6,35 +6,47 @@ import asyncio
 import codecs
 import contextlib
 import math
-from collections.abc import Iterable
 from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
 from nomadpy.api.context import Api, Route
+from nomadpy.api.listener.extra_connections import release
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.request import body_bytes, go_duration, query_options, write_options
+from nomadpy.api.request import body_bytes, flags, query_options, write_options
 from nomadpy.api.response import read_response, write_response
-from nomadpy.api.rpc_handlers import path_name, read, writer
+from nomadpy.api.rpc_handlers import path_name, read, write, writer
+from nomadpy.api.runs.submissions import (
+    MAX_BODY_BYTES,
+    SOURCES_FIELD,
+    Form,
+    is_plain_form,
+    parse_request,
+    parse_sources,
+    reject_unknown,
+)
 from nomadpy.models import calls
 from nomadpy.models.base import Wire
-from nomadpy.models.calls.runs import RunRetry, RunSubmit
+from nomadpy.models.calls.runs import OutputsRequest, RunRetry, RunSubmit
 from nomadpy.models.envelope import Answer
 from nomadpy.models.jobs.run import RunRequest
 from nomadpy.models.jobs.run_files import RunFile
+from nomadpy.models.jobs.run_outputs import RunOutput, inputs_problem
 from nomadpy.rpc.methods import runs
+from nomadpy.rpc.methods.run_files import FIND_OUTPUTS
 from nomadpy.runtime.errors import InvalidRequestError, NomadError, TooLargeError
 from nomadpy.runtime.units import SECOND
 
-MAX_BODY_BYTES = 128 << 10
 MAX_WAIT_S = 3600
 _POLL_S = 60.0
 """The longest single call to a server, so that a wait moves on from one that has been cut off."""
 _RETRY_S = 0.5
 _PARAMETERS = ("wait", "namespace", "region", "pretty")
 _READ_PARAMETERS = (*_PARAMETERS, "index", "stale")
-_LIST_PARAMETERS = (*_READ_PARAMETERS, "state", "per_page", "next_token", "reverse")
+_LIST_PARAMETERS = (*_READ_PARAMETERS, "key", "state", "per_page", "next_token", "reverse")
+_KEY_PARAMETERS = (*_READ_PARAMETERS, "key", "state", "per_page")
+_AFTER_LAST_PAGE = "0.00000000-0000-0000-0000-000000000000"
 
 
 class _Progress(Wire, frozen=True):
@@ -43,24 +55,35 @@ class _Progress(Wire, frozen=True):
 
 
 async def submit(api: Api, request: Request, job_id: str) -> Reply:
-    """PUT or POST /v1/job/:id/runs."""
-    return await start(api, request, job_id, parse_request(await _json_object(api, request)))
+    """PUT or POST /v1/job/:id/runs, with JSON or a URL-encoded form."""
+    body = await _small_body(api, request)
+    if not body.startswith(b"{") and is_plain_form(request.headers, body):
+        form = Form.from_urlencoded(body)
+        settings = form.request()
+        sources = form.sources
+    else:
+        fields = _json_object(body)
+        sources = parse_sources(fields.pop(SOURCES_FIELD)) if SOURCES_FIELD in fields else ()
+        settings = parse_request(fields)
+    inputs = await with_outputs(api, request, (), sources) if sources else ()
+    if request.content_length is None:
+        # A chunked body has turned out to be small.
+        release(request)
+    return await start(api, request, job_id, settings, inputs)
 
 
-def parse_request(fields: dict[str, Any]) -> RunRequest:
-    """Convert a body's fields. Raises InvalidRequestError naming the one that is wrong."""
-    _reject_unknown("field", fields, RunRequest.__struct_encode_fields__)
-    if isinstance(text := fields.get("TimeLimit"), str):
-        if (limit_ns := go_duration(text)) is None:
-            raise InvalidRequestError('TimeLimit must be a duration such as "90s" or "2h"')
-        fields = fields | {"TimeLimit": limit_ns}
-    for name, value in fields.items():
-        if isinstance(value, int) and value.bit_length() > 63:
-            raise InvalidRequestError(f"{name} is out of range")
-    try:
-        return msgspec.convert(fields, RunRequest)
-    except ValueError as error:
-        raise InvalidRequestError(f"the request is invalid: {error}") from error
+async def with_outputs(
+    api: Api, request: Request, uploads: tuple[RunFile, ...], sources: tuple[RunOutput, ...]
+) -> tuple[RunFile, ...]:
+    """Return a run's inputs: its uploads, and the outputs of earlier runs that the caller can read."""
+    if not sources:
+        return uploads
+    options = replace(query_options(api, request), min_index=0, wait_ns=0, allow_stale=False)
+    found = await api.caller.call(FIND_OUTPUTS, OutputsRequest(sources=sources, options=options))
+    inputs = (*uploads, *found.files)
+    if problem := inputs_problem(inputs):
+        raise InvalidRequestError(problem)
+    return inputs
 
 
 def submission(
@@ -88,8 +111,25 @@ async def start(
 
 async def list_runs(api: Api, request: Request, job_id: str) -> Reply:
     """GET /v1/job/:id/runs."""
-    check_query(api, request, _LIST_PARAMETERS)
-    return await read(api, request, runs.LIST, job_id, words=("state",))
+    if "key" not in request.query:
+        check_query(api, request, _LIST_PARAMETERS)
+        return await read(api, request, runs.LIST, job_id, words=("state",))
+    check_query(api, request, _KEY_PARAMETERS)
+    key = request.query["key"]
+    if not (key and key.isascii() and key.isprintable()):
+        raise InvalidRequestError("key must be printable ASCII, and not empty")
+    # An older server ignores the key. This token makes it list nothing, instead of other callers' runs.
+    options = replace(query_options(api, request), next_token=_AFTER_LAST_PAGE)
+    call = calls.Read(id=job_id, options=options, flags=flags(request, words=("key", "state")))
+    return await read_response(request, await api.caller.call(runs.LIST, call))
+
+
+async def cancel_all(api: Api, request: Request, job_id: str) -> Reply:
+    """PUT or POST /v1/job/:id/runs/cancel."""
+    await _check_action(api, request, ("state", "namespace", "region", "pretty"))
+    if request.query.get("state") == "":
+        raise InvalidRequestError('state must be "queued", or omitted to cancel every run')
+    return await write(api, request, runs.CANCEL_ALL, job_id, words=("state",))
 
 
 async def _get(api: Api, request: Request) -> Reply:
@@ -145,10 +185,14 @@ async def _wait(api: Api, request: Request, answer: Answer) -> Answer:
     return answer
 
 
-async def _json_object(api: Api, request: Request) -> dict[str, Any]:
+async def _small_body(api: Api, request: Request) -> bytes:
     body = (await body_bytes(api, request)).removeprefix(codecs.BOM_UTF8)
     if len(body) > MAX_BODY_BYTES:
         raise TooLargeError(f"the body exceeds {MAX_BODY_BYTES} bytes; send data as input files")
+    return body
+
+
+def _json_object(body: bytes) -> dict[str, Any]:
     try:
         return msgspec.json.decode(body.strip() or b"{}", type=dict[str, Any])
     except (ValueError, RecursionError) as error:
@@ -157,22 +201,16 @@ async def _json_object(api: Api, request: Request) -> dict[str, Any]:
         ) from error
 
 
-async def _check_action(api: Api, request: Request) -> None:
-    check_query(api, request, _PARAMETERS)
-    if await _json_object(api, request):
+async def _check_action(api: Api, request: Request, known: tuple[str, ...] = _PARAMETERS) -> None:
+    check_query(api, request, known)
+    if _json_object(await _small_body(api, request)):
         raise InvalidRequestError("this request takes no fields; send an empty body")
 
 
 def check_query(api: Api, request: Request, known: tuple[str, ...]) -> None:
-    _reject_unknown("query parameter", request.query, known)
+    reject_unknown("query parameter", request.query, known)
     if query_options(api, request).wait_ns > MAX_WAIT_S * SECOND:
         raise InvalidRequestError("wait must be at most 1h; read the run again to wait longer")
-
-
-def _reject_unknown(noun: str, names: Iterable[str], known: tuple[str, ...]) -> None:
-    for name in names:
-        if name not in known:
-            raise InvalidRequestError(f"unknown {noun} {name[:64]!r}; use {', '.join(known)}")
 
 
 def _idempotency_key(request: Request) -> str:

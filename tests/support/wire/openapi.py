@@ -42,7 +42,12 @@ _RUN_FORM: Schema = {
     "properties": {
         **dict.fromkeys(("Count", "Retries", "Priority", "CPU", "MemoryMB"), _TYPES["int"]),
         "TimeLimit": {"type": "string", "description": "A duration, such as `10m`."},
+        "StartWithin": {"type": "string", "description": "A duration, such as `90s`."},
         "Payload": {"type": "string", "description": "In Base64."},
+        "InputsFrom": {
+            "type": "string",
+            "description": "`[NAME=]RUN[:OUTPUT]`, or a JSON array of RunOutput.",
+        },
         "input": {"type": "array", "items": _FILE},
     },
     "additionalProperties": True,
@@ -134,7 +139,12 @@ def components(facts: list[RouteFacts]) -> dict[str, Schema]:
     """Return the schemas of all structs that the routes use, including nested ones."""
     known = structs()
     extra = [reply for by_status in _EXTRA_RESPONSES.values() for reply, _ in by_status.values()]
-    texts = [*(route.body for route in facts), *(route.reply for route in facts), *extra]
+    texts = [
+        *(route.body for route in facts),
+        *(route.reply for route in facts),
+        *extra,
+        "RunOutput",
+    ]
     names = sorted({name for text in texts for name in re.findall(r"\w+", text)} & known.keys())
     _, schemas = msgspec.json.schema_components(
         [known[name] for name in names], ref_template="#/components/schemas/{name}"
@@ -142,6 +152,8 @@ def components(facts: list[RouteFacts]) -> dict[str, Schema]:
     for schema in schemas.values():
         if "description" in schema:  # Python 3.13 dedents docstrings, and older versions do not.
             schema["description"] = inspect.cleandoc(schema["description"])
+    # The API replaces this field with files, so it is not part of the stored request.
+    schemas["RunRequest"]["properties"]["InputsFrom"] = schema_of("[]RunOutput", known)
     # In a generated TypeScript client, this name would hide the type of uploads and downloads.
     schemas["ImageBlob"] = schemas.pop("Blob")
     schemas = json.loads(json.dumps(schemas).replace('/schemas/Blob"', '/schemas/ImageBlob"'))
@@ -228,12 +240,13 @@ def needs_of(method: str, path: str) -> str:
 
 
 def documented() -> list[tuple[str, RouteFacts]]:
-    """Return the documented operations. POST is an alias of PUT, and is omitted where both are served."""
+    """Return the documented operations. POST is an alias of PUT, and is omitted where both are served. So is a download's HEAD."""
     return [
         (method, facts)
         for facts in read_routes()
         for method in facts.methods
         if facts.path not in MISSING and not (method == "POST" and "PUT" in facts.methods)
+        if not (method == "HEAD" and facts.reply == "file")
     ]
 
 

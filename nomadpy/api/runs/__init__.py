@@ -1,0 +1,1 @@
+"""Parse the requests of the routes that start runs and download their files."""
