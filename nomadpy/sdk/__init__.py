@@ -11,6 +11,7 @@ from nomadpy.models.event import Event
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.run import Run
+from nomadpy.models.jobs.run_outputs import RunOutput
 from nomadpy.models.jobs.task import Task
 from nomadpy.runtime.errors import (
     ConflictError,
@@ -68,6 +69,7 @@ __all__ = [
     "Run",
     "RunFailedError",
     "RunOptions",
+    "RunOutput",
     "StackDeployment",
     "Submission",
     "Task",

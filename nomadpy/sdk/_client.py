@@ -250,6 +250,16 @@ class Client(BaseClient):
         """Iterate over a job's runs, newest first, without their instances."""
         return self._transport.pages(list[Run], f"{job_path(job_id)}/runs", state=state)
 
+    def find_run(self, job_id: str, idempotency_key: str) -> Run | None:
+        """Return the job's run that was started with this key, without its instances, or None."""
+        route = functools.partial(runs.list_runs, job_id=job_id, per_page=1, key=idempotency_key)
+        page, _ = self._transport.call(route)
+        return page[0] if page else None
+
+    def cancel_runs(self, job_id: str, *, state: str = "") -> int:
+        """Start to stop all of a job's runs, or with state="queued" those that have not started, and return their number."""
+        return _runs.cancel_runs(self._transport, job_id, state)
+
     def cancel_run(self, run: Run | str) -> Run:
         """Start to stop a run. Raises ConflictError if it has finished in another way."""
         route = functools.partial(runs.cancel_run, run_id=_runs.id_of(run))
@@ -289,6 +299,12 @@ class Client(BaseClient):
         with self._transport.converting_errors():
             instance, selected = downloads.select_task(run, index=index, group=group, task=task)
         return _runs.stdout_of(self._transport, run, instance, selected)
+
+    def follow_stdout(
+        self, run: Run | str, *, index: int | None = None, group: str = "", task: str = ""
+    ) -> Generator[bytes, None, None]:
+        """Yield a task's stdout as it is written, until the run has finished. This includes attempts that fail."""
+        return _runs.follow_stdout(self._transport, run, index=index, group=group, task=task)
 
     # -- stacks --
 

@@ -10,11 +10,14 @@ from datetime import timedelta
 from functools import partial
 from typing import TypedDict
 
+from msgspec.structs import replace
+
 from nomadpy.api_client.routes import runs
-from nomadpy.api_client.run_files import downloads
+from nomadpy.api_client.run_files import downloads, following
 from nomadpy.api_client.run_files.uploads import Input, Source, default_name, find_inputs
 from nomadpy.models.jobs.run import SUCCEEDED, Run, RunInstance, RunRequest, RunTask
 from nomadpy.models.jobs.run_files import INLINE_BYTES, MAX_STDOUT_BYTES
+from nomadpy.models.jobs.run_outputs import RunOutput
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import ConflictError, NomadError, UnreachableError, ValidationError
 from nomadpy.runtime.printable import printable
@@ -29,17 +32,27 @@ BLOCK_S = 50.0
 """The longest wait of one request. Many proxies give up after a minute."""
 STORE_S = 600.0
 """How long the cluster can take to sync and copy the largest inputs."""
+_UPLOAD_WAIT_S = 0.001
+"""An upload is not followed by a long wait, because a cut connection would repeat both. Any wait makes the cluster check
+that the caller can read the result.
+"""
+_CANCEL_ALL_S = 120.0
 _MAX_CHARACTER_BYTES = 4
 
 
 class RunOptions(TypedDict, total=False):
-    """What a run gets. inputs: paths, or a mapping from names to paths or bytes. The job's `runs` block bounds the overrides."""
+    """What a run gets. inputs: paths, or a mapping from names to paths or bytes. The job's `runs` block bounds the overrides.
+
+    inputs_from: finished runs or their IDs, whose outputs become inputs, or a RunOutput to select and rename them.
+    """
 
     meta: Mapping[str, str]
     inputs: Sequence[str | os.PathLike[str]] | Mapping[str, Source]
+    inputs_from: Sequence[Run | str | RunOutput]
     payload: bytes | str
     count: int
     time_limit: timedelta
+    start_within: timedelta
     retries: int
     priority: int
     cpu: int
@@ -62,11 +75,13 @@ def submit(transport: Transport, job_id: str, options: RunOptions, wait_s: float
         raise ValidationError(f"The options of a run are: {', '.join(RunOptions.__annotations__)}.")
     payload = options.get("payload")
     time_limit = options.get("time_limit")
+    start_within = options.get("start_within")
     request = RunRequest(
         meta=dict(options.get("meta") or {}),
         payload=payload.encode() if isinstance(payload, str) else payload,
         count=options.get("count"),
         time_limit=None if time_limit is None else nanoseconds(time_limit, "time_limit"),
+        start_within=None if start_within is None else nanoseconds(start_within, "start_within"),
         retries=options.get("retries"),
         priority=options.get("priority"),
         cpu=options.get("cpu"),
@@ -75,8 +90,16 @@ def submit(transport: Transport, job_id: str, options: RunOptions, wait_s: float
     with transport.converting_errors():
         inputs = _inputs(options)
     key = options.get("idempotency_key") or SystemEntropy().uuid()
+    if inputs:
+        wait_s = min(wait_s, _UPLOAD_WAIT_S)
     route = partial(
-        runs.submit_run, job_id=job_id, request=request, inputs=inputs, key=key, wait_s=wait_s
+        runs.submit_run,
+        job_id=job_id,
+        request=request,
+        inputs=inputs,
+        key=key,
+        wait_s=wait_s,
+        inputs_from=_inputs_from(options),
     )
     return transport.call(route, is_write=True, wait_s=wait_s + (STORE_S if inputs else 0))
 
@@ -90,6 +113,18 @@ def _inputs(options: RunOptions) -> list[Input]:
             "inputs must be a list of paths, or a mapping from names to paths or bytes."
         )
     return find_inputs((default_name(path), path) for path in inputs)
+
+
+def _inputs_from(options: RunOptions) -> list[RunOutput]:
+    sources = options.get("inputs_from", ())
+    if isinstance(sources, str) or not isinstance(sources, Iterable):
+        raise ValidationError("inputs_from must be a list of runs, their IDs, or RunOutput values.")
+    return [
+        replace(source, run=id_of(source.run))
+        if isinstance(source, RunOutput)
+        else RunOutput(run=id_of(source))
+        for source in sources
+    ]
 
 
 def block_s(deadline: Deadline) -> float:
@@ -190,11 +225,36 @@ def _cancel_all(transport: Transport, pending: deque[Run]) -> None:
         CURRENT.reset(token)
 
 
+def cancel_runs(transport: Transport, job_id: str, state: str) -> int:
+    """See Client.cancel_runs. It is not repeated once it may have happened, because it would also stop newer runs."""
+
+    def attempt() -> int:
+        with transport.connection(_CANCEL_ALL_S, reuse=True) as connection:
+            return runs.cancel_runs(connection, job_id, state=state)
+
+    return transport.retry(attempt, is_write=True, is_idempotent=False)
+
+
 def stdout_of(transport: Transport, run: Run, instance: RunInstance, task: RunTask) -> bytes:
     """Return a task's recorded stdout, with a warning unless it is exact."""
     if task.stdout_problem:
         warn(f"The stdout of run {run.id} is not exact: {task.stdout_problem}.")
     return downloads.read_stdout(transport.call, run, instance, task)
+
+
+def follow_stdout(
+    transport: Transport, run: Run | str, *, index: int | None, group: str, task: str
+) -> Generator[bytes, None, None]:
+    """See Client.follow_stdout."""
+    run_id = id_of(run)
+    return following.follow_stdout(
+        partial(transport.call, wait_s=following.WAIT_S),
+        run_id,
+        lambda problem: warn(f"The stdout of run {run_id} is not exact: {problem}."),
+        index=index,
+        group=group,
+        task=task,
+    )
 
 
 def recorded_output(transport: Transport, run: Run, name: str) -> Output | None:

@@ -1,4 +1,4 @@
-"""Create tokens that can only start, read, retry and cancel one job's runs."""
+"""Create tokens that can only start, read, retry, cancel and delete one job's runs."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def create_run_token(client: Client, job_id: str, *, name: str = "", ttl_ns: int
     rules = {"namespace": {namespace: {"runs": {job_id: {"policy": "write"}}}}}
     policy = {
         "Name": _policy_name(namespace, job_id),
-        "Description": "Start, read, retry and cancel one job's runs",
+        "Description": "Start, read, retry, cancel and delete one job's runs",
         "Rules": json.dumps(rules, indent=2),
     }
     client.put(f"/v1/acl/policy/{policy['Name']}", policy, doing="creating the token's policy")

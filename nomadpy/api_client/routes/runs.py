@@ -11,10 +11,19 @@ import msgspec
 from nomadpy.api_client.client import Client, Response, escaped
 from nomadpy.api_client.errors import ApiError, CliError, UsageError
 from nomadpy.api_client.progress import meter_of
-from nomadpy.api_client.run_files.uploads import Form, Input
+from nomadpy.api_client.run_files.uploads import Form, Input, request_fields
+from nomadpy.models.base import Wire
 from nomadpy.models.jobs.run import Run, RunRequest
+from nomadpy.models.jobs.run_outputs import RunLog, RunOutput
 
 T = TypeVar("T")
+
+_NO_JOB_IN_BODY = b"Request body is empty"
+"""An older agent takes an unknown route below a job for the ID of a job to register."""
+
+
+class _Canceled(Wire, frozen=True):
+    canceled: int
 
 
 def run_path(run_id: str) -> str:
@@ -36,19 +45,21 @@ def submit_run(
     key: str,
     namespace: str | None = None,
     wait_s: float = 0,
+    inputs_from: Sequence[RunOutput] = (),
 ) -> Run:
     """Start a run. key: makes it safe to repeat the call."""
     path = runs_path(job_id)
     query = {"namespace": namespace, "wait": _wait(wait_s)}
     headers = _key_header(key)
     if inputs:
-        form = Form(request, inputs)
+        form = Form(request, inputs, inputs_from)
         response = client.upload(
             path, form.chunks(meter_of(client.listener)), query, headers | form.headers
         )
     else:
+        body = request_fields(request, inputs_from) if inputs_from else request
         response = client.raw(
-            "POST", path, data=msgspec.json.encode(request), query=query, headers=headers
+            "POST", path, data=msgspec.json.encode(body), query=query, headers=headers
         )
     return _decode(client, response, Run, "starting the run")
 
@@ -75,11 +86,52 @@ def find_run(
         raise
 
 
+def read_log(
+    client: Client,
+    run_id: str,
+    cursor: str,
+    *,
+    index: int | None,
+    group: str,
+    task: str,
+    wait_s: float,
+) -> RunLog:
+    """Return the next piece of a run's stdout, which is empty if there is none after `wait_s`."""
+    query = {
+        "cursor": cursor or None,
+        "index": index,
+        "group": group or None,
+        "task": task or None,
+        "wait": _wait(wait_s),
+    }
+    response = client.raw("GET", f"{run_path(run_id)}/logs/next", query=query)
+    doing = "following the stdout"
+    if response.status == 404 and not response.body:
+        raise ApiError(
+            404, "the agent's version cannot do this; upgrade it, or wait for the run", doing
+        )
+    return _decode(client, response, RunLog, doing)
+
+
 def list_runs(
-    client: Client, job_id: str, *, state: str = "", per_page: int, next_token: str = ""
+    client: Client,
+    job_id: str,
+    *,
+    state: str = "",
+    per_page: int,
+    next_token: str = "",
+    key: str | None = None,
 ) -> tuple[list[Run], str]:
-    """Return a page of a job's runs, newest first and without instances, and the token of the next page."""
-    query = {"state": state or None, "per_page": per_page, "next_token": next_token or None}
+    """Return a page of a job's runs, newest first and without instances, and the token of the next page.
+
+    key: list only the run with this idempotency key.
+    """
+    query = {
+        "key": key,
+        "state": state or None,
+        "per_page": per_page,
+        "next_token": next_token or None,
+    }
     response = client.raw("GET", runs_path(job_id), query=query)
     page = _decode(client, response, list[Run], "listing runs")
     return page, response.headers.get("x-nomad-nexttoken", "")
@@ -89,6 +141,17 @@ def cancel_run(client: Client, run_id: str) -> Run:
     """Start to stop a run."""
     response = client.raw("POST", f"{run_path(run_id)}/cancel")
     return _decode(client, response, Run, "canceling the run")
+
+
+def cancel_runs(client: Client, job_id: str, *, state: str = "") -> int:
+    """Start to stop all of a job's runs, or only those that are "queued", and return how many there were."""
+    doing = "canceling the runs"
+    response = client.raw("POST", f"{runs_path(job_id)}/cancel", query={"state": state or None})
+    if response.status == 400 and response.body == _NO_JOB_IN_BODY:
+        raise ApiError(
+            404, "the agent's version cannot do this; upgrade it, or cancel each run", doing
+        )
+    return _decode(client, response, _Canceled, doing).canceled
 
 
 def retry_run(client: Client, run_id: str, *, key: str) -> Run:

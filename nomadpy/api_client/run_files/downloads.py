@@ -7,17 +7,17 @@ import hashlib
 import io
 import os
 import unicodedata
-from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import BinaryIO
 
-from nomadpy.api_client.client import Client, Query, escaped
+from nomadpy.api_client.client import Client, Query
 from nomadpy.api_client.errors import ApiError, CliError, LocalFileError, UsageError
 from nomadpy.api_client.progress import Meter
 from nomadpy.api_client.routes.runs import run_path
 from nomadpy.models.jobs.run import Run, RunInstance, RunTask
 from nomadpy.models.jobs.run_files import RunFile, name_problem
+from nomadpy.models.jobs.run_outputs import subdirectories
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.printable import size
 
@@ -144,7 +144,7 @@ def save_outputs(retry: Retry, run: Run, directory: Path, meter: Meter) -> list[
         done = saved_bytes + offset
         meter.advance("outputs", f"received {size(done)} of {size(total)}", done / total)
 
-    for instance, prefix in zip(run.instances, _subdirectories(run), strict=True):
+    for instance, prefix in zip(run.instances, map(Path, subdirectories(run)), strict=True):
         for file in instance.outputs:
             with _writing(directory / prefix / file.name):
                 path = _inside(directory, prefix, file.name)
@@ -173,19 +173,6 @@ def _instances(run: Run, index: int | None, group: str) -> list[RunInstance]:
 def _output_download(run: Run, instance: RunInstance, file: RunFile, target: BinaryIO) -> _Download:
     query = {"alloc": instance.alloc_id, "name": file.name}
     return _Download(f"{run_path(run.id)}/output", query, file, target)
-
-
-def _subdirectories(run: Run) -> Iterator[Path]:
-    """Yield each instance's directory: its group and its index, if there are several. Sysbatch instances can share an index."""
-    share_indexes = len({(row.group, row.index) for row in run.instances}) < len(run.instances)
-    per_group = Counter(instance.group for instance in run.instances)
-    for instance in run.instances:
-        path = Path(escaped(instance.group)) if len(run.counts) > 1 else Path()
-        if share_indexes:
-            path /= escaped(instance.alloc_id)
-        elif max(run.counts.get(instance.group, 0), per_group[instance.group]) > 1:
-            path /= str(instance.index)
-        yield path
 
 
 def _inside(directory: Path, prefix: Path, name: str) -> Path:

@@ -6,7 +6,7 @@ import json
 import os
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 import msgspec
@@ -15,6 +15,7 @@ from nomadpy.api_client.errors import LocalFileError
 from nomadpy.api_client.progress import Meter
 from nomadpy.models.jobs.run import RunRequest
 from nomadpy.models.jobs.run_files import MAX_BYTES, MAX_FILES, clashes, name_problem
+from nomadpy.models.jobs.run_outputs import RunOutput
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.printable import size
 
@@ -85,15 +86,27 @@ def _check(file: Input, earlier: list[Input]) -> None:
         raise LocalFileError(f"Two inputs have the name {file.name!r}. Give one another name.")
 
 
+def request_fields(request: RunRequest, inputs_from: Sequence[RunOutput]) -> dict[str, Any]:
+    """Return the fields of a JSON body."""
+    fields: dict[str, Any] = msgspec.to_builtins(request)
+    if inputs_from:
+        fields["InputsFrom"] = msgspec.to_builtins(inputs_from)
+    return fields
+
+
 class Form:
     """A multipart body. Its settings come first, so that the agent can reject them before the upload."""
 
-    def __init__(self, request: RunRequest, inputs: Sequence[Input]) -> None:
+    def __init__(
+        self, request: RunRequest, inputs: Sequence[Input], inputs_from: Sequence[RunOutput] = ()
+    ) -> None:
         self._boundary = SystemEntropy().uuid()
         self._inputs = inputs
-        fields = {"Meta": {}} | msgspec.to_builtins(request)
+        fields = {"Meta": {}} | request_fields(request, inputs_from)
         if request.time_limit is not None:
             fields["TimeLimit"] = f"{request.time_limit}ns"
+        if request.start_within is not None:
+            fields["StartWithin"] = f"{request.start_within}ns"
         self._start = f"--{self._boundary}".encode()
         self._separator = b"\r\n" + self._start
         for name, value in fields.items():

@@ -6,15 +6,16 @@ from functools import partial
 
 import msgspec
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.routes import runs
 from nomadpy.api_client.run_files.downloads import read_stdout, select_task
+from nomadpy.api_client.run_files.following import follow_stdout
 from nomadpy.cli.core import task_output
 from nomadpy.cli.core.command import CONFIRMED, JSON, Call, command
 from nomadpy.cli.core.flags import Flag, number, text
 from nomadpy.cli.core.output import age, duration, pairs, say, stamp, table, warn
 from nomadpy.cli.progress.runs import RunScreen
-from nomadpy.models.jobs.run import CANCELED, STATES, Run
+from nomadpy.models.jobs.run import CANCELED, QUEUED, STATES, Run
 from nomadpy.runtime.entropy import SystemEntropy
 
 DEFAULT_PAGE = 20
@@ -28,6 +29,7 @@ _EXAMPLE_ID = "0b9f6c1e-5d0a-4c57-9a53-7e2f1c8d4b36"
     "List the runs of a batch job, newest first. To start one, use `nomadpy job dispatch`.",
     flags=(
         text("state", f"List only the runs in one state: {', '.join(STATES)}.", "state"),
+        text("key", "List only the run with this idempotency key.", "key"),
         number("per-page", f"The number of runs to list. Defaults to {DEFAULT_PAGE}."),
         text("page-token", "Continue an earlier list.", "token"),
         JSON,
@@ -43,6 +45,7 @@ def list_(call: Call) -> int:
         state=call.options.text("state"),
         per_page=call.options.number("per-page") or DEFAULT_PAGE,
         next_token=call.options.text("page-token"),
+        key=call.options.text("key") if "key" in call.options.given else None,
     )
     if not call.formatted(msgspec.to_builtins(page)):
         say(table("ID|State|Exit Code|Submitted|Duration", map(_row, page)) if page else "No runs")
@@ -84,16 +87,22 @@ def status(call: Call) -> int:
     "runs stdout [options] <run>",
     "Print what a finished run's task wrote to stdout. The exit code is 2 if that may have been cut or altered.",
     flags=(
+        Flag(
+            "follow",
+            "Print the output as the task writes it, until the run has finished. This includes attempts that fail.",
+        ),
         number("index", "The instance, if the run has several."),
         text("group", "The task group, if the run has several.", "name"),
         text("task", "The task, if the run has several.", "name"),
     ),
     operands=(1, 1),
-    examples=(f"nomadpy runs stdout {_EXAMPLE_ID}",),
+    examples=(f"nomadpy runs stdout {_EXAMPLE_ID}", f"nomadpy runs stdout -follow {_EXAMPLE_ID}"),
 )
 def stdout(call: Call) -> int:
     """Print a run's stdout."""
     options = call.options
+    if options.on("follow"):
+        return _follow_stdout(call)
     run = runs.read_run(call.client, call.operand())
     instance, task = select_task(
         run, index=options.number("index"), group=options.text("group"), task=options.text("task")
@@ -105,14 +114,50 @@ def stdout(call: Call) -> int:
     return 0
 
 
+def _follow_stdout(call: Call) -> int:
+    options = call.options
+    problems: list[str] = []
+    # A wrong address fails at once, because only later requests are retried.
+    call.client.raw("GET", runs.run_path(call.operand()))
+    with RunScreen(call) as screen:
+        task_output.write(
+            follow_stdout(
+                screen.retry,
+                call.operand(),
+                problems.append,
+                index=options.number("index"),
+                group=options.text("group"),
+                task=options.text("task"),
+            )
+        )
+    if problems:
+        raise CliError(f"Stdout is not exact: {'; '.join(dict.fromkeys(problems))}.", status=2)
+    return 0
+
+
 @command(
     "runs cancel [options] <run>",
     "Cancel a queued or running run, and wait until its tasks have exited.",
+    flags=(
+        Flag(
+            "all",
+            "Take the name of a job in place of a run, and cancel all of its runs without waiting.",
+        ),
+        text("state", f'With -all, "{QUEUED}" lets the runs that have started finish.', "state"),
+        CONFIRMED,
+    ),
     operands=(1, 1),
-    examples=(f"nomadpy runs cancel {_EXAMPLE_ID}",),
+    examples=(
+        f"nomadpy runs cancel {_EXAMPLE_ID}",
+        "nomadpy runs cancel -all -state queued transcode",
+    ),
 )
 def cancel(call: Call) -> int:
-    """Cancel a run."""
+    """Cancel a run, or all runs of a job."""
+    if call.options.on("all"):
+        return _cancel_all(call)
+    if "state" in call.options.given:
+        raise UsageError("-state needs -all")
     with RunScreen(call) as screen:
         run = screen.wait(runs.cancel_run(call.client, call.operand()))
         if run.state != CANCELED:
@@ -120,6 +165,16 @@ def cancel(call: Call) -> int:
                 f'The run finished with the state "{run.state}" before it could be canceled.'
             )
         screen.finish("run", "canceled")
+    return 0
+
+
+def _cancel_all(call: Call) -> int:
+    state = call.options.text("state")
+    if "state" in call.options.given and state != QUEUED:
+        raise UsageError(f'-state must be "{QUEUED}", or omitted to cancel every run')
+    call.confirm_on_terminal(f'Cancel all {state or "unfinished"} runs of job "{call.operand()}"?')
+    count = runs.cancel_runs(call.client, call.operand(), state=state)
+    say("Canceled 1 run" if count == 1 else f"Canceled {count} runs")
     return 0
 
 

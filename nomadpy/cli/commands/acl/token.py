@@ -90,7 +90,7 @@ def create(call: Call) -> int:
 
 @command(
     "job token [options] <job>",
-    "Create a token that can only start, read, retry and cancel one job's runs, and print its secret. "
+    "Create a token that can only start, read, retry, cancel and delete one job's runs, and print its secret. "
     "This requires a management token.",
     flags=(_NAME, _TTL, JSON),
     operands=(1, 1),

@@ -23,6 +23,7 @@ from nomadpy.cli.progress.follow import Follower
 from nomadpy.cli.progress.runs import RunScreen
 from nomadpy.local.text_input import read_bytes
 from nomadpy.models.jobs.run import RunRequest
+from nomadpy.models.jobs.run_outputs import parse_output
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.printable import size
 
@@ -34,9 +35,20 @@ _RUN_FLAGS = (
         "A file or directory for the task's $NOMAD_INPUT_DIR. Use name=path to rename it. Can be repeated.",
         "path",
     ),
+    many(
+        "input-from",
+        "Pass a finished run's outputs as inputs, without downloading them. Use run:path for one file or "
+        "directory, and a name= prefix to rename it. Can be repeated.",
+        "run",
+    ),
     OUTPUT,
     number("count", "The number of instances."),
     text("time-limit", "How long each instance can run, such as 10m.", "duration"),
+    text(
+        "start-within",
+        "Give up if the run is still queued after this long, such as 90s.",
+        "duration",
+    ),
     number("retries", "How often to retry a failed instance."),
     number("cpu", "The task's CPU, in MHz."),
     number("memory", "The task's memory, in MB."),
@@ -100,9 +112,16 @@ def _start_run(call: Call, job_id: str, namespace: str | None) -> int:
         raise UsageError("-id-prefix-template does not work with files, overrides or -json")
     request = _run_request(call)
     inputs = find_inputs(map(_named_input, options.many("input")))
+    inputs_from = list(map(parse_output, options.many("input-from")))
     key = options.text("idempotency-token") or SystemEntropy().uuid()
     submit = partial(
-        submit_run, job_id=job_id, request=request, inputs=inputs, key=key, namespace=namespace
+        submit_run,
+        job_id=job_id,
+        request=request,
+        inputs=inputs,
+        key=key,
+        namespace=namespace,
+        inputs_from=inputs_from,
     )
     with RunScreen(call) as screen:
         if screen.waits and options.on("detach"):
@@ -124,21 +143,26 @@ def _start_run(call: Call, job_id: str, namespace: str | None) -> int:
 
 def _run_request(call: Call) -> RunRequest:
     options = call.options
-    time_limit_ns = None
-    if "time-limit" in options.given:
-        time_limit_ns = parse_duration(options.text("time-limit"))
-        if time_limit_ns is None:
-            raise UsageError("-time-limit must be a duration such as 90s or 2h")
     return RunRequest(
         meta=_meta(options.many("meta")),
         payload=_payload(call.operand(1)) if len(call.operands) == 2 else None,
         count=options.number("count"),
-        time_limit=time_limit_ns,
+        time_limit=_duration_ns(call, "time-limit"),
+        start_within=_duration_ns(call, "start-within"),
         retries=options.number("retries"),
         priority=options.number("priority"),
         cpu=options.number("cpu"),
         memory_mb=options.number("memory"),
     )
+
+
+def _duration_ns(call: Call, flag: str) -> int | None:
+    if flag not in call.options.given:
+        return None
+    duration_ns = parse_duration(call.options.text(flag))
+    if duration_ns is None:
+        raise UsageError(f"-{flag} must be a duration such as 90s or 2h")
+    return duration_ns
 
 
 def _named_input(argument: str) -> tuple[str, str]:
