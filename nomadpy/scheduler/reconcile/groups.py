@@ -42,6 +42,7 @@ from nomadpy.scheduler.reconcile.reconciled import Placement, Reconciled
 from nomadpy.scheduler.reconcile.reschedule import delay, next_reschedule
 from nomadpy.scheduler.reconcile.slots import (
     after_taken,
+    as_retries,
     by_name,
     places_to_fill,
     with_predecessors,
@@ -175,6 +176,8 @@ class GroupReconciler:
         if canarying:
             kept = [alloc for alloc in kept if alloc.id not in canaries.ids]
         slots = places_to_fill(job, group, sets, kept, migrating, downgrade=canarying)
+        if job.type == "batch" and slots and allocs:
+            slots = as_retries(slots, job, allocs)
         is_user_triggered = self._evaluation.triggered_by == "job-register"
         if group.on_interruption == interruptions.FAIL and not is_user_triggered:
             slots = without_interrupted(slots, job, allocs, sets.lost)

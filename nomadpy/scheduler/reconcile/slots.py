@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import msgspec
 
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
@@ -9,7 +11,7 @@ from nomadpy.models.allocations.handover import has_started, is_retired, keeps_d
 from nomadpy.models.allocations.terminal_status import server_terminal, stopping
 from nomadpy.models.jobs.job import Job, TaskGroup, done_indexes
 from nomadpy.scheduler.reconcile.alloc_sets import AllocSets, replaced_while_unknown
-from nomadpy.scheduler.reconcile.descriptions import LOST, MIGRATING, NOT_NEEDED
+from nomadpy.scheduler.reconcile.descriptions import LOST, MIGRATING, NOT_NEEDED, RESCHEDULED
 from nomadpy.scheduler.reconcile.reconciled import Placement
 from nomadpy.scheduler.reconcile.updates import same_version
 
@@ -95,6 +97,29 @@ def after_taken(
         if placement.previous is None and placement.name in displaced
         else placement
         for placement in places
+    ]
+
+
+def unplaced_retries(job: Job, allocs: Iterable[Allocation]) -> dict[str, Allocation]:
+    """Return the failed allocations that an earlier pass stopped without finding a node for their replacements, by name."""
+    latest = {alloc.name: alloc for alloc in sorted(allocs, key=by_name)}
+    return {
+        name: alloc
+        for name, alloc in latest.items()
+        if alloc.desired_description == RESCHEDULED
+        and not alloc.next_allocation
+        and same_version(alloc.job, job)
+    }
+
+
+def as_retries(places: list[Placement], job: Job, allocs: list[Allocation]) -> list[Placement]:
+    """Link new slots to their unplaced retries, so that a wait resets neither the attempts nor the nodes to avoid."""
+    failed = unplaced_retries(job, allocs)
+    return [
+        msgspec.structs.replace(place, previous=failed[place.name], rescheduled=True)
+        if place.previous is None and place.name in failed
+        else place
+        for place in places
     ]
 
 

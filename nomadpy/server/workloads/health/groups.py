@@ -16,6 +16,7 @@ from nomadpy.models.jobs.dependency_wait import SHOWN
 from nomadpy.models.jobs.job import Job, TaskGroup, done_indexes
 from nomadpy.models.jobs.resizing import wants_resizing
 from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.scheduler.reconcile.descriptions import RESCHEDULED
 from nomadpy.scheduler.reconcile.updates import same_version
 from nomadpy.server.workloads.deployments.waits import unplaced_text
 from nomadpy.server.workloads.health.allocations import WAITING_FOR_PORT, Condition, Inspector
@@ -142,6 +143,8 @@ def _conditions(
             condition = inspector.condition(alloc, group)
         elif has_succeeded(alloc):
             condition = Condition("finished")
+        elif _awaits_retry(job, alloc):
+            continue
         elif job.status == "dead" or alloc.client_status == "failed":
             condition = Condition("dead", cause=end_of(alloc))
         else:
@@ -156,6 +159,12 @@ def _conditions(
 def _is_replaced(alloc: Allocation) -> bool:
     """An allocation that reconnects and is kept still refers to its stopped replacement."""
     return bool(alloc.next_allocation) and alloc.client_status not in ("pending", "running")
+
+
+def _awaits_retry(job: Job, alloc: Allocation) -> bool:
+    """Whether a failed batch allocation has an attempt left that is waiting for a node."""
+    is_due = alloc.desired_description == RESCHEDULED and not alloc.next_allocation
+    return is_due and job.type == "batch" and job.status != "dead"
 
 
 def _awaits_promotion(job: Job, alloc: Allocation) -> bool:
@@ -206,7 +215,12 @@ def _displaced(job: Job, allocs: Sequence[Allocation]) -> str:
         if alloc.next_allocation or not same_version(alloc.job, job):
             continue
         lost = alloc.client_status == "lost" and job.type not in _EVERY_NODE
-        if lost or is_unreplaced(alloc) or alloc.desired_status == "evict":
+        if (
+            lost
+            or is_unreplaced(alloc)
+            or alloc.desired_status == "evict"
+            or _awaits_retry(job, alloc)
+        ):
             return f"{end_of(alloc).text}; "
         if alloc.desired_transition is not None and alloc.desired_transition.migrate:
             return f'migrating from node "{alloc.node_name}"; '
