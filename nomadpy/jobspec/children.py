@@ -7,6 +7,7 @@ from collections.abc import Mapping
 import msgspec
 
 from nomadpy.jobspec.interpolate import escape, interpolate
+from nomadpy.models.allocations.history import owner_of
 from nomadpy.models.jobs.job import Job, ParameterizedJobConfig
 from nomadpy.runtime.errors import InvalidRequestError, ValidationError
 from nomadpy.runtime.units import SECOND
@@ -30,8 +31,7 @@ def run_owner(job: Job) -> str:
 
     A one-off command has a parent too, but its output is not for that parent's callers.
     """
-    prefixes = tuple(job.parent_id + kind for kind in (DISPATCH, PERIODIC, RETRY))
-    return job.parent_id if job.parent_id and job.id.startswith(prefixes) else job.id
+    return owner_of(job) if job.parent_id else job.id
 
 
 def launched(parent: Job, launch_ns: int, now_ns: int) -> Job:

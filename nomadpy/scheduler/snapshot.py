@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import math
+from collections.abc import Iterable, Iterator
 from typing import Protocol
 
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.history import HistoryKey, Phase
 from nomadpy.models.cluster.operator import SchedulerConfiguration
 from nomadpy.models.csi.attachment import Attachment
 from nomadpy.models.csi.volume import StoredVolume
@@ -20,6 +22,7 @@ from nomadpy.models.nodes.node import Node, NodePool
 from nomadpy.models.quotas.quota import QuotaSpec
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.precedence import Rank
 
 
 class Snapshot(Protocol):
@@ -28,6 +31,10 @@ class Snapshot(Protocol):
     @property
     def index(self) -> int:
         """The snapshot's log index."""
+        ...
+
+    def log_format(self) -> int:
+        """The format of the log."""
         ...
 
     def table_index(self, *tables: str) -> int:
@@ -60,6 +67,38 @@ class Snapshot(Protocol):
 
     def waiting_evals(self, scope: str) -> Iterable[Evaluation]:
         """The evaluations that wait for capacity, in order."""
+        ...
+
+    def waiting_queues(self, namespace: str, rank: Rank, first: str, limit: int) -> list[str]:
+        """The names of up to `limit` queues with waiting evaluations, starting at `first` and wrapping around."""
+        ...
+
+    def waiting_in(self, namespace: str, rank: Rank, queue: str) -> Iterable[Evaluation]:
+        """The batch evaluations that wait for capacity in one queue: retries first, and then by age."""
+        ...
+
+    def alloc_history(
+        self,
+        key: HistoryKey,
+        phase: Phase,
+        node_id: str = "",
+        *,
+        after: int = 0,
+        before: float = math.inf,
+        oldest_first: bool = False,
+    ) -> Iterator[Allocation]:
+        """A batch group's ended allocations in one phase across all runs, newest first, and optionally on one node.
+
+        after, before: exclusive bounds for the index at which they were placed.
+        """
+        ...
+
+    def live_allocs_of(self, namespace: str, owner: str) -> Iterable[Allocation]:
+        """The allocations of a batch job and its runs that have not ended."""
+        ...
+
+    def count_live_allocs_of(self, namespace: str, owner: str) -> int:
+        """How many allocations of a batch job and its runs have not ended."""
         ...
 
     def live_batch_allocs(self) -> Iterable[Allocation]:

@@ -5,6 +5,7 @@ Lists are in key order unless the docstring says otherwise; a missing row is Non
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Iterator
 from typing import TypeVar
 
@@ -17,6 +18,7 @@ from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.access.variable import StoredVariable
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.history import HistoryKey, Phase
 from nomadpy.models.autoscaling.pool_scaling import PoolScaling
 from nomadpy.models.autoscaling.recommendation import Recommendation, Target
 from nomadpy.models.autoscaling.scaling import ScalingEvent, ScalingPolicy
@@ -50,6 +52,7 @@ from nomadpy.models.quotas import usage
 from nomadpy.models.quotas.quota import QuotaSpec
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.precedence import Rank
 from nomadpy.state import schema
 from nomadpy.state.claim_index import ANY_PROXY_PORT, ClaimKey
 from nomadpy.state.engine.ordered import Span
@@ -222,6 +225,60 @@ class Reads:
         """The evaluations that wait for capacity, in order. See models/scheduling/precedence.py."""
         waiting = ordered(self.rows(schema.EVALS), schema.EVALS, "waiting")
         return waiting.between((scope,), (scope + "\0",))
+
+    def waiting_queues(self, namespace: str, rank: Rank, first: str, limit: int) -> list[str]:
+        """The names of up to `limit` queues with waiting evaluations, starting at `first` and wrapping around."""
+        places = self.rows(schema.EVALS).places("queue")
+        names: list[str] = []
+        starts = ["", first] if places else []
+        while starts and len(names) < limit:
+            place = next(places.rising((namespace, rank, starts.pop())), None)
+            if place is not None and place[:2] == (namespace, rank) and place[2] not in names:
+                names.append(place[2])
+                starts.append(place[2] + "\0")
+        return names
+
+    def waiting_in(self, namespace: str, rank: Rank, queue: str) -> Span[Evaluation]:
+        """The batch evaluations that wait for capacity in one queue: retries first, and then by age."""
+        waiting = ordered(self.rows(schema.EVALS), schema.EVALS, "queue")
+        return waiting.between((namespace, rank, queue), (namespace, rank, queue + "\0"))
+
+    def alloc_history(
+        self,
+        key: HistoryKey,
+        phase: Phase,
+        node_id: str = "",
+        *,
+        after: int = 0,
+        before: float = math.inf,
+        oldest_first: bool = False,
+    ) -> Iterator[Allocation]:
+        """A batch group's ended allocations in one phase across all runs, newest first, and optionally on one node.
+
+        after, before: exclusive bounds for the index at which they were placed.
+        """
+        order = "node_history" if node_id else "history"
+        prefix = (node_id, phase, *key) if node_id else (phase, *key)
+        allocs = ordered(self.rows(schema.ALLOCS), schema.ALLOCS, order)
+        return allocs.between((*prefix, after + 1), (*prefix, before)).rows(
+            falling=not oldest_first
+        )
+
+    def histories_with_failures(self) -> Iterator[HistoryKey]:
+        """The batch groups that have a failed allocation."""
+        places = self.rows(schema.ALLOCS).places("history")
+        start: tuple[object, ...] = (Phase.FAILED,)
+        while (place := next(places.rising(start), None)) and place[0] == Phase.FAILED:
+            yield place[1:4]
+            start = (*place[:4], math.inf)
+
+    def live_allocs_of(self, namespace: str, owner: str) -> list[Allocation]:
+        """The allocations of a batch job and its runs that have not ended."""
+        return select(self.rows(schema.ALLOCS), "live_owner", (namespace, owner))
+
+    def count_live_allocs_of(self, namespace: str, owner: str) -> int:
+        """How many allocations of a batch job and its runs have not ended."""
+        return self.rows(schema.ALLOCS).count("live_owner", (namespace, owner))
 
     def live_batch_allocs(self) -> list[Allocation]:
         """The allocations of batch jobs that are not terminal."""

@@ -19,6 +19,7 @@ from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.access.variable import StoredVariable
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.history import live_owner, place_in_history, place_on_node
 from nomadpy.models.allocations.lease import Lease
 from nomadpy.models.allocations.template_inputs import deploys_inputs
 from nomadpy.models.allocations.terminal_status import server_terminal, terminal
@@ -86,7 +87,7 @@ from nomadpy.models.quotas import usage
 from nomadpy.models.quotas.quota import QuotaSpec
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
-from nomadpy.models.scheduling.precedence import waiting_place
+from nomadpy.models.scheduling.precedence import place_in_queue, waiting_place
 from nomadpy.models.stacks.release import StoredRelease
 from nomadpy.models.statuses import (
     CLIENT_TERMINAL,
@@ -468,8 +469,13 @@ ALLOCS: TableSpec[str, Allocation] = TableSpec(
         "eval": attrgetter("eval_id"),
         "deployment": lambda alloc: alloc.deployment_id or None,
         "live_job": _live_job_of_alloc,
+        "live_owner": live_owner,
     },
-    orders={"created": _CREATED},
+    orders={
+        "created": _CREATED,
+        "history": OrderSpec(place=place_in_history, key=itemgetter(-1)),
+        "node_history": OrderSpec(place=place_on_node, key=itemgetter(-1)),
+    },
     sums=SumSpec(kind=_kind_of_alloc, amounts=_use_of_alloc),
 )
 LEASES: TableSpec[str, Lease] = TableSpec(
@@ -488,7 +494,11 @@ EVALS: TableSpec[str, Evaluation] = TableSpec(
         "live_job": _live_job_of_eval,
         "blocked_job": _blocked_job_of_eval,
     },
-    orders={"created": _CREATED, "waiting": OrderSpec(place=waiting_place, key=itemgetter(-1))},
+    orders={
+        "created": _CREATED,
+        "waiting": OrderSpec(place=waiting_place, key=itemgetter(-1)),
+        "queue": OrderSpec(place=place_in_queue, key=itemgetter(-1)),
+    },
 )
 DEPLOYMENTS: TableSpec[str, Deployment] = TableSpec(
     "deployments",

@@ -10,6 +10,12 @@ from nomadpy.models.scheduling.evaluation import Evaluation
 
 KEPT_ROOM = "capacity kept for a waiting service or a higher priority"
 """Why a batch job cannot use a node that has capacity for it."""
+KEPT_TURN = "capacity kept for a run whose turn comes first"
+FAILED_HERE = "its earlier failure on the node"
+FAILING_NODE = "the job's repeated failures on the node"
+"""More such reasons. Like KEPT_ROOM, they are stored and compared, so they must not change."""
+FAIR_QUEUE_FORMAT = 15
+"""Jobs take turns and avoid nodes from this log format on. An older leader would not wake the evaluations that wait for that."""
 AWAITS_RUNS = "waiting for running batch work to finish and free capacity"
 """The description of a stack's blocked evaluation, and the reason for its health, if that is all it needs."""
 PATIENCE_S = 900
@@ -44,5 +50,37 @@ def waiting_place(evaluation: Evaluation) -> tuple[str, Rank, int, str] | None:
 
 def has_yielded(evaluation: Evaluation) -> bool:
     """Whether the evaluation left a node's free capacity to work that goes first."""
-    metrics = (evaluation.failed_tg_allocs or {}).values()
-    return any(KEPT_ROOM in (metric.constraint_filtered or ()) for metric in metrics)
+    return _was_excluded(evaluation, KEPT_ROOM, KEPT_TURN)
+
+
+def avoids_nodes(evaluation: Evaluation) -> bool:
+    """Whether the evaluation passed over a node because of earlier failures there."""
+    return _was_excluded(evaluation, FAILED_HERE, FAILING_NODE)
+
+
+def awaits_retry(evaluation: Evaluation) -> bool:
+    """Whether the evaluation waits to retry a failed allocation on another node."""
+    return _was_excluded(evaluation, FAILED_HERE)
+
+
+def queue_name(evaluation: Evaluation) -> str:
+    """Return the parameterized job that a run was dispatched from, or "" for any other job."""
+    parent_id, separator, _ = evaluation.job_id.partition("/dispatch-")
+    return parent_id if separator else ""
+
+
+def place_in_queue(evaluation: Evaluation) -> tuple[str, Rank, str, bool, int, str] | None:
+    """Return the namespace, rank, queue and order of a batch evaluation that waits for capacity, or None."""
+    if evaluation.status != "blocked" or evaluation.type != "batch":
+        return None
+    if waiting_place(evaluation) is None:
+        return None
+    queue = (evaluation.namespace, rank_of(evaluation), queue_name(evaluation))
+    return *queue, not awaits_retry(evaluation), evaluation.create_index, evaluation.id
+
+
+def _was_excluded(evaluation: Evaluation, *reasons: str) -> bool:
+    for metric in (evaluation.failed_tg_allocs or {}).values():
+        if metric.constraint_filtered and not metric.constraint_filtered.keys().isdisjoint(reasons):
+            return True
+    return False
