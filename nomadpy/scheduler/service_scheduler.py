@@ -30,6 +30,7 @@ from nomadpy.scheduler.capacity.kept_room import KeptRooms
 from nomadpy.scheduler.decision import Decision
 from nomadpy.scheduler.distinct_updates import DistinctStays
 from nomadpy.scheduler.job_nodes import in_datacenters, in_pool, with_location_constraints
+from nomadpy.scheduler.node_avoidance import avoidance_for
 from nomadpy.scheduler.offers.job_share import FAIR_SHARE, Contention, allowance
 from nomadpy.scheduler.outcome import Outcome, spare_needless, warn_of_overloads
 from nomadpy.scheduler.placement import volumes
@@ -223,7 +224,9 @@ class _GroupPass:
         # With per_alloc, also by index, because each allocation requests its own volume.
         self._placers: dict[_PlacerKey, GroupPlacer] = {}
         self._preemptors: dict[_PlacerKey, Preemptor] = {}
-        self._rejected: set[_PlacerKey] = set()
+        # With the nodes that were excluded at the time.
+        self._rejected: set[tuple[_PlacerKey, frozenset[str]]] = set()
+        self._avoidance = avoidance_for(job, snapshot, table, now_ns)
         self._claims: dict[str, volumes.GroupClaims] = {}
         self._present: dict[str, _Version] = {}
         self._quota = quota_room(
@@ -292,6 +295,8 @@ class _GroupPass:
             return 0
         version, grant, draft = self._draft
         if version.group is not first.group:
+            return 0
+        if self._avoidance is not None and self._avoidance.has_streaks(first.group):
             return 0
         choices = self._placers[first.group.name, self._job.version, 0].in_turn()
         copies: list[Allocation] = []
@@ -404,7 +409,17 @@ class _GroupPass:
                 cluster.restore(previous)
             return
         succeeds = previous is not None and cluster.give_way(previous)
-        if key in self._rejected and not (
+        penalties = penalty_nodes(previous) if previous else frozenset()
+        preferred = _preferred_node(place)
+        excluded: dict[str, str] = {}
+        if self._avoidance is not None:
+            failed = previous if place.rescheduled else None
+            if not preferred:
+                excluded = self._avoidance.excluded(group, failed, index)
+            penalties |= self._avoidance.suspects(group)
+            placer.avoid(excluded)
+        rejection = (key, frozenset(excluded))
+        if rejection in self._rejected and not (
             place.replaces or succeeds or has_own_volumes or self._allowed.get(name, 0) < 0
         ):
             # This version of the group was just rejected on every node, and nothing has been freed since.
@@ -419,13 +434,13 @@ class _GroupPass:
             self._record_failure(name, placer, reason=FAIR_SHARE)
             return
         choice = placer.select(
-            penalties=penalty_nodes(previous) if previous else (),
-            preferred=_preferred_node(place),
+            penalties=penalties,
+            preferred=preferred,
             previous=previous,
             index=index_of(place.name) if has_own_volumes else None,
         ) or self._preempt(cluster, placer, version, key)
         if choice is None:
-            self._rejected.add(key)
+            self._rejected.add(rejection)
             self._record_failure(name, placer)
             if place.replaces and previous is not None:
                 cluster.restore(previous)
@@ -441,6 +456,8 @@ class _GroupPass:
         self._outcome.placements.append(alloc)
         self._placed.append(alloc)
         cluster.place(choice.state, alloc, choice.grant.amount)
+        if self._avoidance is not None:
+            self._avoidance.placed(group, alloc.node_id)
         if has_own_volumes:
             self._claims_of(group).take(alloc, group, choice.state.node)
 

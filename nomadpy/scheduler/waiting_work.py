@@ -2,7 +2,8 @@
 
 Without this, small runs would take each bit of freed capacity before enough adds up for something larger. Each waiting
 allocation claims room on the node that is closest to fitting it, among those where it fits once the batch allocations
-there have finished. Nothing is stopped, and work that would not fit even then claims nothing.
+there have finished. Nothing is stopped, and work that would not fit even then claims nothing. A job of the same
+rank whose turn comes first (turns.py) claims room for one allocation.
 """
 
 from __future__ import annotations
@@ -17,7 +18,6 @@ from nomadpy.models.allocations.allocation import Allocation, alloc_index
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.frameworks.framework import ZERO, Size
 from nomadpy.models.jobs.job import Job, TaskGroup, find_group
-from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.precedence import PATIENCE_S, SERVICES, rank_of, waiting_place
 from nomadpy.runtime.entropy import SeededEntropy
@@ -25,6 +25,7 @@ from nomadpy.runtime.units import SECOND
 from nomadpy.scheduler.capacity.fit import Amount, usage
 from nomadpy.scheduler.capacity.kept_room import KeptRoom, KeptRooms
 from nomadpy.scheduler.capacity.reservations import size_of
+from nomadpy.scheduler.node_avoidance import avoidance_for, is_expected_to_end
 from nomadpy.scheduler.outcome import Outcome
 from nomadpy.scheduler.placement.cluster import Cluster, NodeState
 from nomadpy.scheduler.placement.group_placer import GroupPlacer
@@ -33,12 +34,15 @@ from nomadpy.scheduler.placement.remaining_quota import QuotaRoom
 from nomadpy.scheduler.reconcile.updates import same_version
 from nomadpy.scheduler.settings import effective_config
 from nomadpy.scheduler.snapshot import Snapshot
+from nomadpy.scheduler.turns import turns_ahead
 
 MAX_SERVICES = 200
 MAX_BATCH_JOBS = 32
 """How many waiting jobs of each kind can claim room, which bounds the cost of a pass."""
 MAX_CLAIMS = 256
 """Per group."""
+MAX_TURNS = 4
+"""How many jobs of the same rank can hold room. A job that is passed for that reason moves toward the front."""
 
 
 def kept_rooms(
@@ -52,13 +56,15 @@ def kept_rooms(
     ahead += itertools.takewhile(lambda other: rank_of(other) < rank, batch)
     own_job = (evaluation.namespace, evaluation.job_id)
     ahead = [other for other in ahead if (other.namespace, other.job_id) != own_job]
-    if not ahead:
+    turns = turns_ahead(evaluation, snapshot)
+    if not ahead and not turns:
         return {}
-    key = tuple(other.id for other in ahead)
+    key = (*(other.id for other in ahead), "", *(queue[0].id for queue in turns))
     if key not in table.kept_rooms:
         claims = _Claims(snapshot, table, now_ns)
         for other in ahead:
             claims.add(other)
+        claims.add_turns(turns)
         table.kept_rooms[key] = claims.rooms
     return table.kept_rooms[key]
 
@@ -83,6 +89,7 @@ class _Claims:
         self._snapshot = snapshot
         self._table = table
         self._now_ns = now_ns
+        self._is_adding_turns = False
         self._failed_ids: set[str] = set()
         self._quotas: dict[str, QuotaRoom] = {}
         # Trial placements pick ports, which must not use up the real pass's random numbers.
@@ -107,13 +114,24 @@ class _Claims:
             metric = (evaluation.failed_tg_allocs or {}).get(group.name)
             if metric is None:
                 continue
-            missing = min(metric.coalesced_failures + 1, MAX_CLAIMS)
+            limit = 1 if self._is_adding_turns and not job.all_at_once else MAX_CLAIMS
+            missing = min(metric.coalesced_failures + 1, limit)
             if not metric.quota_exhausted:
-                missing -= self._claim(evaluation, job, group, live, missing)
+                missing -= self._claim(evaluation, job, group, allocs, live, missing)
             is_complete = is_complete and not missing
         if job.all_at_once and not is_complete:
             self.rooms = before
         return is_complete
+
+    def add_turns(self, queues: list[list[Evaluation]]) -> None:
+        """Claim room for the first of each job's evaluations that can fit. Call this after the higher ranks have been added."""
+        self._is_adding_turns = True
+        holders = 0
+        for queue in queues:
+            if any(self.add(evaluation) for evaluation in queue):
+                holders += 1
+            if holders == MAX_TURNS:
+                return
 
     def _keep_for_failed(self, job: Job, allocs: list[Allocation]) -> None:
         """A failed service keeps its room during its reschedule delay."""
@@ -144,7 +162,13 @@ class _Claims:
         return True
 
     def _claim(
-        self, evaluation: Evaluation, job: Job, group: TaskGroup, live: list[Allocation], limit: int
+        self,
+        evaluation: Evaluation,
+        job: Job,
+        group: TaskGroup,
+        allocs: list[Allocation],
+        live: list[Allocation],
+        limit: int,
     ) -> int:
         """Place up to `limit` allocations in a copy of the cluster without batch work, and return how many fit."""
         cluster = Cluster(self._snapshot, self._table, self._table.view(job), live)
@@ -152,6 +176,8 @@ class _Claims:
         index = _first_missing_index(job, group, live)
         placer = GroupPlacer(cluster, job, group, config, self._entropy, index=index)
         placer.expect_newcomer()
+        if avoidance := avoidance_for(job, self._snapshot, self._table, self._now_ns):
+            placer.avoid(avoidance.excluded_for_next(group, allocs, index))
         outdated = _outdated(job, group, live)
         for alloc in outdated.values():
             cluster.remove(alloc)
@@ -230,13 +256,12 @@ class _Claims:
             allocs=room.allocs + 1,
             has_cores=room.has_cores or bool(amount.cores),
             has_devices=room.has_devices or bool(amount.devices),
+            is_for_turns=room.is_for_turns if room.allocs else self._is_adding_turns,
         )
 
 
 def _will_end(alloc: Allocation) -> bool:
-    """A Compose service without a restart policy is a batch job, but often a worker that never exits."""
-    job = alloc.job
-    return job is not None and bool(job.parent_id or STACK_KEY not in (job.meta or ()))
+    return alloc.job is not None and is_expected_to_end(alloc.job)
 
 
 def _first_missing_index(job: Job, group: TaskGroup, live: list[Allocation]) -> int:

@@ -48,6 +48,7 @@ KINDS = {
     "release-slow": "namespace:read-job",
     "deployment-failed": "namespace:read-job",
     "job-failed-over": "namespace:read-job",
+    "job-avoids-node": "namespace:read-job",
     "job-unhealthy": "namespace:read-job",
     "periodic-run-missed": "namespace:read-job",
     "ingress-certificate": "namespace:read-job",

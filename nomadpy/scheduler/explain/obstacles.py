@@ -30,6 +30,7 @@ from nomadpy.models.scheduling.explanation import (
     PlacedAlloc,
     ResourceLoad,
 )
+from nomadpy.models.scheduling.precedence import FAILED_HERE, FAILING_NODE
 from nomadpy.models.statuses import PLACED_DESPITE, REBOOTING
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.capacity import devices as node_devices
@@ -41,6 +42,7 @@ from nomadpy.scheduler.capacity.reservations import RESERVED
 from nomadpy.scheduler.explain import suggestions
 from nomadpy.scheduler.explain.trials import Trials
 from nomadpy.scheduler.job_nodes import in_datacenters, in_pool
+from nomadpy.scheduler.node_avoidance import NodeAvoidance, avoidance_for
 from nomadpy.scheduler.offers import job_share
 from nomadpy.scheduler.operators import holds
 from nomadpy.scheduler.placement.cluster import Cluster, NodeState
@@ -66,6 +68,10 @@ from nomadpy.scheduler.waiting_groups import holds as held_back
 from nomadpy.state.engine.snapshot import Snapshot
 
 NODES_SHOWN = 20
+_AVOIDED = {
+    FAILED_HERE: "an earlier attempt failed here, so the retry waits for another node",
+    FAILING_NODE: "the job keeps failing here, so it avoids the node for now",
+}
 
 
 def explain_job(
@@ -91,7 +97,8 @@ def explain_job(
     quota = quota_room(job, snapshot, table, oversubscribe=oversubscribe)
     cluster = Cluster(snapshot, table, table.view(job), allocs, quota)
     trials = Trials(job, snapshot, entropy, now_ns)
-    inspector = _Inspector(job, snapshot, cluster, table, entropy, trials, trial=trial)
+    avoidance = avoidance_for(job, snapshot, table, now_ns)
+    inspector = _Inspector(job, snapshot, cluster, table, entropy, trials, avoidance, trial=trial)
     held = held_back(job, snapshot.allocs_by_job(job.namespace, job.id), snapshot)
     groups = [
         inspector.group(group, [a for a in allocs if a.task_group == group.name], nodes_shown)
@@ -155,10 +162,12 @@ class _Inspector:
         table: NodeTable,
         entropy: Entropy,
         trials: Trials,
+        avoidance: NodeAvoidance | None,
         *,
         trial: bool,
     ) -> None:
         self._trials = trials
+        self._avoidance = avoidance
         self._trial = trial
         self._replaced: dict[tuple[int, int, str], bool] = {}
         self._released: dict[str, list[Allocation]] = {}
@@ -184,6 +193,9 @@ class _Inspector:
             self._cluster, self._job, group, self._config, self._entropy, index=index
         )
         placer.expect_newcomer()
+        if self._avoidance is not None:
+            history = self._snapshot.allocs_by_job(self._job.namespace, self._job.id)
+            placer.avoid(self._avoidance.excluded_for_next(group, history, index))
         required = requirements(self._job, group, index)
         verdicts = [self._verdict(node, placer, required) for node in self._nodes]
         by_node: dict[str, list[str]] = {}
@@ -352,6 +364,8 @@ class _Inspector:
                 obstacles.append(
                     Obstacle(kind="reservation", text=f"its free capacity is {problem}")
                 )
+            elif problem in _AVOIDED:
+                obstacles.append(Obstacle(kind="recent failures", text=_AVOIDED[problem]))
             elif problem:
                 kind = problem.partition(":")[0]
                 obstacles.append(

@@ -7,7 +7,7 @@ allocations. Ports are checked only on the chosen node; if they are in use, the 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 
 import msgspec
 
@@ -15,7 +15,7 @@ from nomadpy.models.allocations.allocation import Allocation, AllocationMetric, 
 from nomadpy.models.cluster.operator import GPU_AWARE, SchedulerConfiguration
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.resources import Resources
-from nomadpy.models.scheduling.precedence import KEPT_ROOM
+from nomadpy.models.scheduling.precedence import KEPT_ROOM, KEPT_TURN
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.capacity.errors import GrantError
 from nomadpy.scheduler.capacity.fit import Amount
@@ -117,6 +117,7 @@ class GroupPlacer:
         self._rules = bool(
             self._distincts or self.volumes or self._reservations.by_node or self._kept
         )
+        self._avoided: Mapping[str, str] = {}
         self.feasible = known.feasible
         self._packing = request.score_in_lane
         self._requirements = request
@@ -187,6 +188,17 @@ class GroupPlacer:
             yield self._cluster.state(index), self._metrics(top)
             self._log_position += 1
             self._refresh(index)
+
+    def avoid(self, reasons: Mapping[str, str]) -> None:
+        """Exclude these nodes from now on, in place of those of the last call. reasons: by node ID."""
+        if reasons == self._avoided:
+            return
+        affected = sorted({*reasons, *self._avoided})
+        self._avoided = reasons
+        self._rules = True
+        for state in map(self._cluster.get, affected):
+            if state is not None and not self._filtered.reason(state.index):
+                self._refresh(state.index)
 
     def expect_newcomer(self) -> None:
         """Evaluate nodes from now on for an allocation that has no predecessor."""
@@ -348,6 +360,8 @@ class GroupPlacer:
 
     def _rule(self, state: NodeState) -> str:
         """Return why the job's other allocations, volumes, or reservations keep the group off a node, or ""."""
+        if state.node.id in self._avoided:
+            return self._avoided[state.node.id]
         problem = self._distinct.problem(state.node, state.groups) if self._distincts else ""
         if not problem and state.node.id in self._reservations.by_node:
             requested, owner = size_of(self.ask.amount(state.have)), owner_of(self._job)
@@ -358,7 +372,9 @@ class GroupPlacer:
         if problem:
             return problem
         kept = self._kept.get(state.node.id)
-        return KEPT_ROOM if kept and self._takes_from(kept, state) else ""
+        if not kept or not self._takes_from(kept, state):
+            return ""
+        return KEPT_TURN if kept.is_for_turns else KEPT_ROOM
 
     def _takes_from(self, kept: KeptRoom, state: NodeState) -> bool:
         """Whether an allocation would fit on the node, but only by using what is kept for other jobs."""

@@ -5,11 +5,14 @@ from __future__ import annotations
 from nomadpy.jobspec.children import launch_of
 from nomadpy.jobspec.dependencies import BATCH_TYPES
 from nomadpy.jobspec.schedules.periodic import is_launched, launch_after
+from nomadpy.models.allocations.outcome import end_of
 from nomadpy.models.allocations.serving import elected
 from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.models.jobs import health as states
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.network.service_tags import FAILOVER_TAG
+from nomadpy.models.scheduling.precedence import FAIR_QUEUE_FORMAT
+from nomadpy.scheduler.failing_nodes import streaks
 from nomadpy.server.kernel.problems import (
     HOUR,
     MINUTE,
@@ -91,6 +94,33 @@ def memory(facts: Facts) -> Results:
         yield from (
             Unknown(a.id) for a in stored if a.kind in _MEMORY_WAITS_S and a.id not in problems
         )
+
+
+def avoided_nodes(facts: Facts) -> Results:
+    """Report the nodes that a batch job avoids. Its retries succeed elsewhere, so job health does not show them."""
+    state = facts.state
+    if state.log_format() < FAIR_QUEUE_FORMAT:
+        return
+    problems = {}
+    for key in state.histories_with_failures():
+        namespace, job_id, _ = key
+        job = state.job(namespace, job_id)
+        if job is None or job.status == "dead":
+            continue
+        for node_id, streak in streaks(state, key, facts.now_ns).items():
+            node, failure = state.node(node_id), streak.last_failure
+            if not streak.is_blamed or node is None or node.status != "ready":
+                continue
+            condition = _condition("job-avoids-node", job)._replace(object_id=node_id)
+            problems[condition.id] = condition.problem(
+                "warning",
+                f'The job avoids node "{node.name}", because it fails fast there and succeeds '
+                f"elsewhere: {end_of(failure).text}",
+                f"See {command('alloc status', namespace, failure.id[:8])}, then repair or drain "
+                "the node. The job tries it again within about 10 minutes.",
+                group=f"avoided-node/{namespace}/{node_id}",
+            )
+    yield from problems.values()
 
 
 def failovers(facts: Facts) -> Results:

@@ -57,6 +57,7 @@ CHECKS: dict[Check, TableSpec[Any, Any] | None] = {
     host_checks.tunnels: schema.NODES,
     job_checks.memory: schema.NODES,
     job_checks.health: schema.JOB_HEALTH,
+    job_checks.avoided_nodes: schema.ALLOCS,
     job_checks.failovers: schema.SERVICES,
     job_checks.deployments: schema.DEPLOYMENTS,
     job_checks.periodic_runs: schema.PERIODIC_LAUNCHES,

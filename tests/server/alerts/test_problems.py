@@ -57,6 +57,8 @@ from tests.support.server import release_site, release_world
 from tests.support.server.alert_world import Outbox, advance_clocks, alerts, obey
 from tests.support.server.backup_policy import SimulatedBucket, enable
 from tests.support.server.routed_jobs import routed_job
+from tests.support.server.run_fleet import ONE_RETRY, Fleet
+from tests.support.server.run_world import work
 from tests.support.server.server_world import job, rolling, running
 from tests.support.server.volume_storage import storage
 
@@ -86,6 +88,17 @@ async def degraded_job(start, _):
     yield world
     await world.register(job(count=2, cpu=101))
     await obey([node], 60)
+
+
+async def broken_node(start, _):
+    world = await start(running())
+    fleet = await Fleet.of(world, 3, broken={"n0"})
+    await world.register(work(cpu=1000, group=ONE_RETRY))
+    await fleet.finish(await fleet.submit(30))
+    yield world
+    fleet.broken.clear()
+    await asyncio.sleep(120)
+    await fleet.finish(await fleet.submit(6))
 
 
 async def failover(start, _):
@@ -419,6 +432,7 @@ async def failing_channel(start, test):
 CASES = [
     (blocked_job, "job-unhealthy", "critical job/web", "is blocked"),
     (degraded_job, "job-unhealthy", "warning job/web", "is degraded"),
+    (broken_node, "job-avoids-node", "warning job/work", 'avoids node "n0"'),
     (failover, "job-failed-over", "warning job/web", "took over"),
     (rolled_back_deployment, "deployment-failed", "warning job/web", "rolling back"),
     (reverted_release, "release-failed", "warning stack/app", "returned web to release 1"),

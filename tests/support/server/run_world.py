@@ -1,6 +1,7 @@
 """Start runs on simulated servers, and end them as a client would."""
 
 from nomadpy.models.allocations.allocation import Allocation, TaskEvent, TaskState, alloc_index
+from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.calls import UpdateAllocsRequest
 from nomadpy.models.calls.runs import RunRetry, RunSubmit
 from nomadpy.models.envelope import WriteOptions
@@ -46,12 +47,13 @@ async def placed(node, job_id=None):
     return await node.world.until(lambda: live(node, job_id), f"an allocation of {job_id}")
 
 
-async def exit_with(node, alloc, code=0, **fields):
+async def exit_with(node, alloc, code=0, started_at=ZERO_TIME, **fields):
     events = [TaskEvent(type="Started"), TaskEvent(type="Terminated", exit_code=code)]
+    state = TaskState(state="dead", failed=bool(code), started_at=started_at, events=events)
     update = Allocation(
         id=alloc.id,
         client_status="failed" if code else "complete",
-        task_states={"task": TaskState(state="dead", failed=bool(code), events=events)},
+        task_states={"task": state},
         **fields,
     )
     request = UpdateAllocsRequest(node_id=node.id, secret_id=node.node.secret_id, allocs=[update])

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from nomadpy.models.scheduling.evaluation import Evaluation
-from nomadpy.models.scheduling.precedence import has_yielded
+from nomadpy.models.scheduling.precedence import avoids_nodes, has_yielded
 from nomadpy.scheduler.offers.job_share import held_back
 from nomadpy.server.workloads.evaluations.waiting_lines import WaitingLines
 
@@ -130,6 +130,10 @@ class BlockedEvals:
     def unblock_failed(self) -> list[Evaluation]:
         """Return the evaluations that lost too many plan races, for a periodic retry."""
         return self._pop_matching(lambda evaluation: evaluation.triggered_by == "max-plan-attempts")
+
+    def unblock_avoiding(self) -> list[Evaluation]:
+        """Return the evaluations that passed over a node where their job failed, for a periodic retry."""
+        return self._pop_matching(avoids_nodes)
 
     def unblock_held_back(self) -> list[Evaluation]:
         """Evaluations that left resources to frameworks, which may have declined them since."""

@@ -294,10 +294,14 @@ class EvalQueue(Duty):
                 self._enqueue(evaluation)
 
     async def _retry_blocked(self) -> None:
-        """Periodically retry the evaluations that lost too many plan races, or that yielded to work whose claim can lapse."""
+        """Periodically retry the evaluations that lost too many plan races, or whose reason to pass over a node can lapse."""
         while True:
             await asyncio.sleep(RETRY_BLOCKED_S)
-            for evaluation in self.blocked.unblock_failed() + self.blocked.unblock_yielded():
+            for evaluation in (
+                *self.blocked.unblock_failed(),
+                *self.blocked.unblock_yielded(),
+                *self.blocked.unblock_avoiding(),
+            ):
                 self._enqueue(evaluation)
             if self.broker.take_overflow():
                 for evaluation in self._core.snapshot().live(EVALS):

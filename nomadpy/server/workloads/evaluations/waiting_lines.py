@@ -2,6 +2,8 @@
 
 If the first job in a line does not fit, neither do the rest. Only the front of each line is therefore in blocked_evals.py
 or the broker. Each evaluation that leaves the front releases two more, so a large gain in capacity is used quickly.
+
+Each parameterized job has its own lines, so that the scheduler sees the next run of every job and lets them take turns.
 """
 
 from __future__ import annotations
@@ -13,9 +15,11 @@ import msgspec
 
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.scheduling.evaluation import Evaluation
-from nomadpy.models.scheduling.precedence import Rank, rank_of
+from nomadpy.models.scheduling.precedence import Rank, avoids_nodes, queue_name, rank_of
 from nomadpy.scheduler.placement.feasibility import requirements
 from nomadpy.scheduler.placement.volumes import sticky
+from nomadpy.scheduler.reconcile.reschedule import penalty_nodes
+from nomadpy.scheduler.reconcile.slots import unplaced_retries
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import ALLOCS
 
@@ -49,9 +53,11 @@ class WaitingLines:
     def note(self, evaluation: Evaluation, snapshot: Snapshot) -> list[Evaluation]:
         """Record an evaluation's new state, which may park it. Returns the evaluations to schedule as a result."""
         job = _comparable_job(evaluation, snapshot)
-        if job is None:
+        failed_on = None if job is None else _failed_on(evaluation, job, snapshot)
+        if job is None or failed_on is None:
             return self.leave(evaluation.id)
-        needs = _needs_of(job)
+        owner = job.parent_id if avoids_nodes(evaluation) else ""
+        needs = _needs_of(job, queue_name(evaluation) or owner, failed_on)
         turn = (rank_of(evaluation), job.create_index, evaluation.id)
         released = []
         if self._members.get(evaluation.id) == (needs, turn):
@@ -93,21 +99,33 @@ class WaitingLines:
 
 
 def _comparable_job(evaluation: Evaluation, snapshot: Snapshot) -> Job | None:
-    """Return the job if it waits for capacity, and only its specification decides where it fits."""
+    """Return the job if it waits for capacity, and has no volume claims or priority of its own."""
     if evaluation.status != "blocked" or evaluation.type != "batch":
         return None
     if evaluation.waits_for or not evaluation.failed_tg_allocs:
         return None
     key = (evaluation.namespace, evaluation.job_id)
     job = snapshot.job(*key)
-    if job is None or job.stop or snapshot.rows(ALLOCS).count("job", key):
+    if job is None or job.stop:
         return None
     groups = job.task_groups or []
     is_special = job.priority != evaluation.priority or any(map(sticky, groups))
     return None if is_special else job
 
 
-def _needs_of(job: Job) -> bytes:
+def _failed_on(evaluation: Evaluation, job: Job, snapshot: Snapshot) -> list[str] | None:
+    """Return the nodes that a waiting retry has failed on, or None if the job's allocations matter in another way."""
+    key = (job.namespace, job.id)
+    if not snapshot.rows(ALLOCS).count("job", key):
+        return []
+    if not queue_name(evaluation) or sum(group.count for group in job.task_groups or ()) != 1:
+        return None
+    for failed in unplaced_retries(job, snapshot.allocs_by_job(*key)).values():
+        return sorted(penalty_nodes(failed))
+    return None
+
+
+def _needs_of(job: Job, owner: str, failed_on: list[str]) -> bytes:
     """Return a digest of everything that decides whether any of the job's allocations can be placed."""
     groups = [
         (
@@ -121,6 +139,6 @@ def _needs_of(job: Job) -> bytes:
         )
         for group in job.task_groups or ()
     ]
-    location = (job.namespace, job.node_pool, job.datacenters, job.constraints)
+    location = (job.namespace, job.node_pool, job.datacenters, job.constraints, owner, failed_on)
     encoded = msgspec.msgpack.encode((location, job.all_at_once, job.done_indexes, groups))
     return hashlib.blake2b(encoded, digest_size=16).digest()
