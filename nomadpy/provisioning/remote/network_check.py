@@ -190,7 +190,7 @@ class NetworkCheck:
     def repeat_warnings(self) -> None:
         """Remind the user of blocked ports, which the installation's output has scrolled away."""
         for problem in self._problems:
-            if problem.check in _REACHABILITY:
+            if problem.check in ("network", "ports"):
                 self._progress.warn(f"Warning: {problem.message}. {problem.fix}")
 
     def plan(self, host: Host) -> list[str]:
