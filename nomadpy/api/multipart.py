@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
-from email.message import Message
-from email.utils import collapse_rfc2231_value
 from typing import Any
 
 from aiohttp import multipart, web
@@ -15,14 +13,13 @@ from multidict import CIMultiDict, CIMultiDictProxy
 
 from nomadpy.api.messages import Request
 from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.runtime.network.content_disposition import parameter_of
 
 CHUNK_BYTES = 256 * 1024
 CHARSET_FIELD = "_charset_"
 """Browsers put the form's encoding in a hidden field with this name (RFC 7578, section 4.6)."""
 _MAX_CHARSET_FIELDS = 16
 _MAX_PREAMBLE_LINES = 100
-_MAX_DISPOSITION_LENGTH = 2048
-"""Enough for both forms of the longest file name. `email` takes quadratic time for a value with many semicolons."""
 
 
 class _PartReader(multipart.BodyPartReader):
@@ -58,18 +55,8 @@ class Part:
     def __init__(self, reader: _PartReader, timeout_s: float) -> None:
         self._reader = reader
         self._timeout_s = timeout_s
-        if len(reader.disposition) > _MAX_DISPOSITION_LENGTH:
-            raise ValueError(
-                f"a Content-Disposition header exceeds {_MAX_DISPOSITION_LENGTH} characters; use a shorter name"
-            )
-        # aiohttp's own parser drops leading slashes, and fails on semicolons.
-        headers = Message()
-        try:
-            headers["Content-Disposition"] = reader.disposition.encode().decode()
-            self.name = _parameter(headers, "name") or ""
-            self.filename = _parameter(headers, "filename")
-        except UnicodeError as cause:
-            raise ValueError(f"a name is not UTF-8: {reader.disposition!a}") from cause
+        self.name = parameter_of(reader.disposition, "name") or ""
+        self.filename = parameter_of(reader.disposition, "filename")
         if not self.name:
             raise ValueError("a part has no name")
         encoding = reader.headers.get("Content-Transfer-Encoding", "binary").lower()
@@ -127,16 +114,6 @@ def check_charset(charset: bytes) -> None:
     """Raise InvalidRequestError unless a value of CHARSET_FIELD allows UTF-8."""
     if charset.lower() not in (b"", b"utf-8", b"utf8"):
         raise InvalidRequestError("the form must be encoded as UTF-8")
-
-
-def _parameter(headers: Message, name: str) -> str | None:
-    """Prefer `name*` (RFC 6266, section 4.3). .NET sends both forms, and its plain one is not the real name."""
-    parameters = headers.get_params([], header="Content-Disposition")
-    values = [value for key, value in parameters if key.lower() == name]
-    for value in values:
-        if isinstance(value, tuple):
-            return collapse_rfc2231_value(value, errors="strict")
-    return values[0] if values else None
 
 
 @contextlib.asynccontextmanager
